@@ -4,7 +4,9 @@
 //! this machine or `restapi.anonymous` permits them. Tokens and passwords that others could read on
 //! the network are rejected.
 
-use axum::http::{HeaderMap, Method, header};
+use std::net::IpAddr;
+
+use axum::http::{HeaderMap, Method, Uri, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use howdah_pki::{Role, token};
@@ -88,7 +90,10 @@ impl Authorization<'_> {
         kind: RequestKind,
         headers: &HeaderMap,
     ) -> Result<Admitted, Rejected> {
-        if kind == RequestKind::Command && is_cross_site(headers) {
+        let unrestricted = matches!(caller.principal, Principal::Unrestricted);
+        if kind == RequestKind::Command
+            && (is_cross_site(headers) || unrestricted && may_be_rebound(headers))
+        {
             let error = "a web page of another site has sent this request";
             let remedy = "send commands with a program, such as howdah or curl";
             return Err(Rejected { answer: Answer::error(403, error, remedy), guessed: false });
@@ -161,6 +166,17 @@ fn is_cross_site(headers: &HeaderMap) -> bool {
         (None, Some(origin)) => origin.split_once("://").map(|(_, host)| host) != text("host"),
         (None, None) => false,
     }
+}
+
+/// Whether a browser has sent the request to a DNS name. The owner of a web page can point the page's name to this
+/// member (DNS rebinding), and the browser then treats Howdah as the same site. It adds no credentials, so this matters
+/// only if none are required.
+fn may_be_rebound(headers: &HeaderMap) -> bool {
+    let Some(origin) = headers.get(header::ORIGIN) else { return false };
+    let origin = origin.to_str().ok().and_then(|origin| origin.parse::<Uri>().ok());
+    let is_fixed =
+        |host: &str| host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    !origin.as_ref().and_then(Uri::host).is_some_and(is_fixed)
 }
 
 fn unauthenticated(error: &str) -> Answer {

@@ -208,3 +208,27 @@ fn web_pages_of_other_sites_cannot_send_commands() {
     assert_eq!((rejected.answer.code, rejected.guessed), (403, false));
     assert!(authorization.admit(caller, RequestKind::Read, &headers).is_ok());
 }
+
+#[test]
+fn a_web_page_cannot_send_commands_by_dns_rebinding() {
+    let anonymous = Anonymous { health: true, metrics: true, questions: true };
+    let authorization =
+        Authorization { tokens: &TestTokens, password: None, anonymous, encrypted: false };
+    for (host, from_browser, admitted) in [
+        ("example.org:8008", true, false),
+        ("localhost.example.org:8008", true, false),
+        ("example.org:8008", false, true),
+        ("localhost:8008", true, true),
+        ("10.0.0.1:8008", true, true),
+        ("[::1]:8008", true, true),
+    ] {
+        let mut headers = HeaderMap::new();
+        headers.insert(header::HOST, HeaderValue::from_static(host));
+        if from_browser {
+            headers.insert(header::ORIGIN, format!("http://{host}").parse().unwrap());
+        }
+        let caller = Caller { principal: Principal::Unrestricted, from: LOCAL.parse().ok() };
+        let result = authorization.admit(caller, RequestKind::Command, &headers);
+        assert_eq!(result.is_ok(), admitted, "{host}");
+    }
+}
