@@ -131,6 +131,24 @@ mod tests {
     }
 
     #[test]
+    fn another_directory_with_the_same_path_is_not_the_working_directory() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("data");
+        fs::create_dir(&path).unwrap();
+        let mut child =
+            std::process::Command::new("sleep").arg("60").current_dir(&path).spawn().unwrap();
+        let (pid, own) = (child.id().cast_signed(), fs::metadata(&path).unwrap());
+        // Without a mount namespace, only a deleted directory can have the same path as another one.
+        fs::remove_dir(&path).unwrap();
+        let same_path = fs::read_link(format!("/proc/{pid}/cwd")).unwrap();
+        fs::create_dir(&same_path).unwrap();
+        let found = [own, fs::metadata(same_path).unwrap()].map(|dir| runs_in(pid, &dir));
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(found, [Some(true), Some(false)]);
+    }
+
+    #[test]
     fn scan_contains_this_process() {
         let scan = Scan::take().unwrap();
         let me = i32::try_from(std::process::id()).unwrap();

@@ -255,7 +255,10 @@ mod tests {
         assert_ne!(restored.data_id, old.data_id);
         assert_eq!((restored.promise, restored.lost_wal), (Epoch(7), true));
         assert_eq!(identity_at_start(&data, raft).unwrap(), restored);
-        // The promise also survives the loss of the file.
+        // The promise also survives damage to the file, and its loss.
+        std::fs::write(identity::path(&data), "HOWDAH").unwrap();
+        assert_eq!(identity_at_start(&data, raft).unwrap().promise, Epoch(7));
+        save_identity(&restored, &data, raft).unwrap();
         std::fs::remove_file(identity::path(&data)).unwrap();
         assert_eq!(identity_at_start(&data, raft).unwrap().promise, Epoch(7));
         // If the file was only missing because its volume was not mounted, the data keeps its id.

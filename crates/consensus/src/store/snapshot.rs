@@ -165,8 +165,10 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_snapshot_is_read_and_other_files_are_removed() {
+    fn incomplete_snapshots_are_removed_only_when_the_store_is_opened() {
         let dir = tempfile::tempdir().unwrap();
+        let incomplete = dir.path().join("snap-99-1-1.tmp");
+        fs::write(&incomplete, "half").unwrap();
         for index in [3, 12] {
             let leader_id = openraft::vote::leader_id_adv::LeaderId { term: 1, node_id: 2 };
             let meta = SnapshotMeta {
@@ -175,7 +177,7 @@ mod tests {
             };
             write(dir.path(), &RaftSnapshot { meta, snapshot: vec![7] }, 0).unwrap();
         }
-        fs::write(dir.path().join("snap-99-1-1.tmp"), "half").unwrap();
+        assert!(incomplete.exists(), "another task may still be writing it");
         let newest = read_newest(dir.path()).unwrap().unwrap();
         assert_eq!(newest.meta.last_log_id.unwrap().index, 12);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);

@@ -185,29 +185,3 @@ pub(super) fn disk_lsn(view: &View<'_>) -> Option<Lsn> {
         DataView::Unknown | DataView::Empty | DataView::Incomplete | DataView::Unusable(_) => None,
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::settings::{Profile, Timings};
-    use crate::state::ClusterState;
-    use crate::view::{AgentView, LeaseView, LocalView};
-
-    #[test]
-    fn primary_without_a_known_status_is_killed_at_the_deadline() {
-        let state = ClusterState::default();
-        for (may_write, now, killed) in [(true, 10, true), (true, 9, false), (false, 10, false)] {
-            let view = View {
-                state: &state,
-                me: "n1".into(),
-                now: BootInstant(now),
-                timings: Timings::for_profile(Profile::Default, Profile::Default.ttl()).unwrap(),
-                agent: AgentView::default(),
-                lease: LeaseView { deadline: Some(BootInstant(10)), ..LeaseView::default() },
-                local: LocalView { pg: PgView::Starting, may_write, ..LocalView::default() },
-                peers: [].into(),
-            };
-            assert_eq!(kill_if_unsafe(&view).unwrap().actions.contains(&Action::Kill), killed);
-        }
-    }
-}

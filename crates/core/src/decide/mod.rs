@@ -13,6 +13,8 @@ mod holder;
 mod maintenance;
 mod shutdown;
 mod sync;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 

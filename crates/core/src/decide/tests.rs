@@ -1,0 +1,78 @@
+//! Decisions in situations that the golden scripts cannot create.
+
+use super::*;
+use crate::ids::{Epoch, Incarnation, Timeline};
+use crate::record::{Bootstrap, LeaseState};
+use crate::settings::{Profile, Timings};
+use crate::state::ClusterState;
+use crate::view::{AgentView, ClusterData, LeaseView, LocalView, PgView, RunningPg};
+
+/// n1 holds the lease of epoch 3, and has recorded its timeline.
+fn state() -> ClusterState {
+    let leader = LeaderRecord {
+        holder: "n1".into(),
+        incarnation: Incarnation(1),
+        epoch: Epoch(3),
+        state: LeaseState::Held,
+        reserved: Timeline(1),
+        renewals: 1,
+        ttl_ms: 5000,
+        ..LeaderRecord::default()
+    };
+    let bootstrap = Bootstrap::Done { system_identifier: 0 };
+    let mut state = ClusterState { leader: Some(leader), bootstrap, ..ClusterState::default() };
+    state.timelines.begin_with(Epoch(3), Timeline(1), &[]);
+    state
+}
+
+/// The view of a member with data, whose guard has never held the lease.
+fn view<'a>(state: &'a ClusterState, me: &str, pg: PgView) -> View<'a> {
+    View {
+        state,
+        me: me.into(),
+        now: BootInstant(10),
+        timings: Timings::for_profile(Profile::Default, Profile::Default.ttl()).unwrap(),
+        agent: AgentView { incarnation: Incarnation(2), registered: true, ..AgentView::default() },
+        lease: LeaseView::default(),
+        local: LocalView {
+            pg,
+            data: DataView::Cluster(ClusterData::default()),
+            ..LocalView::default()
+        },
+        peers: [].into(),
+    }
+}
+
+#[test]
+fn primary_without_a_known_status_is_killed_at_the_deadline() {
+    let state = state();
+    for (may_write, deadline, killed) in [(true, 10, true), (true, 11, false), (false, 10, false)] {
+        let mut view = view(&state, "n1", PgView::Starting);
+        (view.local.may_write, view.lease.deadline) = (may_write, Some(BootInstant(deadline)));
+        assert_eq!(decide(&view).actions.contains(&Action::Kill), killed);
+    }
+}
+
+#[test]
+fn a_replacement_machine_does_not_release_the_lease_of_the_original() {
+    let releases = |view: &View<'_>| decide(view).reason == Reason::ReleasesPreviousLease(Epoch(3));
+    let mut state = state();
+    let restarted = view(&state, "n1", PgView::Stopped);
+    assert!(releases(&restarted));
+    let (mut without_data, mut new_node) = (restarted.clone(), restarted);
+    (without_data.local.data, new_node.agent.registered) = (DataView::Empty, false);
+    assert!(!releases(&without_data) && !releases(&new_node));
+    state.leader.as_mut().unwrap().node_replaced = true;
+    assert!(!releases(&view(&state, "n1", PgView::Stopped)));
+}
+
+#[test]
+fn a_leader_whose_epoch_is_below_the_promise_is_not_followed() {
+    let state = state();
+    let standby = RunningPg { in_recovery: true, timeline: Timeline(1), ..RunningPg::default() };
+    for (promise, follows) in [(3, true), (4, false)] {
+        let mut view = view(&state, "n2", PgView::Running(standby.clone()));
+        view.local.promise = Epoch(promise);
+        assert_eq!(decide(&view).reason == Reason::Follows("n1".into()), follows);
+    }
+}
