@@ -30,8 +30,8 @@ pub struct Prepared {
     pub changed: bool,
 }
 
-/// Writes the HBA file, the ident file, `howdah.conf` and its include line, and creates the socket
-/// directory. Removes from `postgresql.auto.conf` the parameters that Howdah sets.
+/// Writes the HBA file, the ident file, the main file, `howdah.conf` and its include line, and creates
+/// the socket directory. Removes from `postgresql.auto.conf` the parameters that Howdah sets.
 pub fn prepare(
     settings: &PgSettings,
     now: &Dynamic,
@@ -49,6 +49,7 @@ pub fn prepare(
     {
         changed |= files::write_if_changed(&data.join(name), text.as_bytes(), 0o600)?;
     }
+    changed |= files::write_if_changed(&settings.main_file(), conf.main.as_bytes(), 0o600)?;
     let overrides = remove_overrides(data, &conf.forced)?;
     let warnings = [conf.warnings, overrides.warnings].concat();
     Ok(Prepared { warnings, changed: changed || overrides.changed })

@@ -83,7 +83,9 @@ fn servers_and_standbys_verify_certificates() {
     let dynamic = Dynamic::follow(Follow { tls: tls(), ..follow }, None);
     for major in [14, 15] {
         let settings = PgSettings { tls: tls(), major, ..settings() };
-        golden(&format!("tls-{major}.conf"), &render_conf(&settings, &dynamic).unwrap().text);
+        let rendered = render_conf(&settings, &dynamic).unwrap();
+        golden(&format!("tls-{major}.conf"), &rendered.text);
+        golden(&format!("tls-{major}-main.conf"), &rendered.main);
     }
     let settings = PgSettings { tls: tls(), ..settings() };
     golden("tls_hba.conf", &render_hba(HbaMode::ClientsBlocked, &settings).unwrap());
@@ -97,6 +99,14 @@ fn conf_for_each_version() {
         assert_eq!(rendered.warnings, [""; 0]);
         golden(&format!("follow-{major}.conf"), &rendered.text);
     }
+}
+
+#[test]
+fn a_copy_of_the_data_directory_does_not_name_the_upstream_server() {
+    let rendered = render_conf(&settings(), &follow()).unwrap();
+    assert!(rendered.text.contains("primary_conninfo = ''\nprimary_slot_name = ''\n"));
+    assert!(!settings().main_file().starts_with(settings().data_dir));
+    golden("follow-main.conf", &rendered.main);
 }
 
 #[test]

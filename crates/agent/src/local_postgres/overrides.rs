@@ -23,7 +23,7 @@ impl LocalPostgres {
         controlled.retain(|name| !is_primary || *name != SYNC_NAMES);
         // Other parameters change only at a start, and overrides are removed before each start.
         let sql = "SELECT name FROM pg_settings WHERE name = ANY($1) AND context = 'sighup' \
-                   AND source <> 'command line' AND coalesce(sourcefile, '') NOT LIKE '%/howdah.conf'";
+                   AND source <> 'command line' AND coalesce(sourcefile, '') NOT LIKE '%howdah.conf'";
         let rows = session.query(sql, &[&controlled]).await?;
         let names: Vec<String> = rows.iter().filter_map(|row| row.try_get(0).ok()).collect();
         if names.is_empty() {

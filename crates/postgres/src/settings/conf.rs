@@ -1,5 +1,6 @@
 //! Renders `howdah.conf`: the user's parameters, Howdah's defaults for those that the user does not
-//! set, and the parameters that Howdah controls.
+//! set, and the parameters that Howdah controls. The source of the WAL is in another file, see
+//! [`PgSettings::main_file`].
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -45,12 +46,18 @@ const RECOVERY_TARGETS: [&str; 5] = [
     "recovery_target_xid",
 ];
 
+/// Parameters with which a standby connects to the leader in this member's name.
+const UPSTREAM: [&str; 2] = ["primary_conninfo", "primary_slot_name"];
+
 /// Minimum values. The user can set higher ones.
 const AT_LEAST: [(&str, u32); 2] = [("max_wal_senders", 10), ("max_replication_slots", 10)];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rendered {
+    /// The contents of `howdah.conf`.
     pub text: String,
+    /// The contents of [`PgSettings::main_file`].
+    pub main: String,
     /// Parameters of the user that have no effect, one sentence each.
     pub warnings: Vec<String>,
     /// Parameters that Howdah controls, and that `postgresql.auto.conf` must not set.
@@ -87,10 +94,22 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
         }
     }
     text.push_str("\n# Parameters controlled by Howdah\n");
+    let mut main = main_file_head(settings)?;
     for (name, value) in &forced {
-        line(&mut text, name, value)?;
+        let names_upstream = UPSTREAM.contains(name);
+        line(&mut text, name, if names_upstream { "" } else { value })?;
+        if names_upstream {
+            line(&mut main, name, value)?;
+        }
     }
-    Ok(Rendered { text, warnings, forced: forced.into_iter().map(|(name, _)| name).collect() })
+    let forced = forced.into_iter().map(|(name, _)| name).collect();
+    Ok(Rendered { text, main, warnings, forced })
+}
+
+fn main_file_head(settings: &PgSettings) -> Result<String, SettingsError> {
+    let of_user = settings.data_dir.join("postgresql.conf").display().to_string();
+    let of_user = quote("data_dir", &of_user)?;
+    Ok(format!("# Written by Howdah. Changes to this file are overwritten.\ninclude {of_user}\n"))
 }
 
 fn line(text: &mut String, name: &str, value: &str) -> Result<(), SettingsError> {

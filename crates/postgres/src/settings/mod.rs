@@ -203,6 +203,13 @@ impl PgSettings {
         pinned
     }
 
+    /// The configuration file with which Howdah starts the server. It includes `postgresql.conf`, and
+    /// names the upstream server. It is beside the data directory, so that a copy of the data cannot
+    /// stream and acknowledge commits in this member's name.
+    pub fn main_file(&self) -> PathBuf {
+        crate::files::beside(&self.data_dir, ".howdah.conf")
+    }
+
     /// Rejects settings that cannot be rendered, before anything is written.
     pub fn check(&self) -> Result<(), SettingsError> {
         for (what, path) in [("data_dir", &self.data_dir), ("socket_dir", &self.socket_dir)] {
