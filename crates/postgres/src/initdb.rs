@@ -107,6 +107,8 @@ pub async fn initdb(
         tool = tool.arg(format!("--{option}"));
     }
     tool.run(|line| tracing::debug!(line, "initdb")).await?;
+    // Distinguishes this data from adopted data; see `adopted_hba`.
+    files::write_atomic(&new.join(crate::hba::HBA_FILE), b"", 0o600)?;
     signals::write_standby_signal(&new)?;
     fs::rename(&new, data_dir).context("move the new data to", data_dir)?;
     files::sync_parent(data_dir)?;

@@ -12,6 +12,7 @@
 //! Functions without `async` do blocking file operations, most of them short. Run [`walscan`], and
 //! functions that link or remove many files, on a blocking thread.
 
+pub mod adopted_hba;
 pub mod args;
 pub mod clone;
 pub mod control;

@@ -17,7 +17,7 @@ pub(super) fn read(top: &Section<'_>, profile: Profile) -> BootstrapConfig {
     let mut settings = Settings { ttl_ms, profile, ..Settings::default() };
     let mut initdb = vec!["--encoding=UTF8".to_owned(), "--data-checksums".to_owned()];
     let Some(section) = top.section("bootstrap") else {
-        return BootstrapConfig { settings, initdb };
+        return BootstrapConfig { settings, initdb, has_dcs_hba: false };
     };
     if let Some(dcs) = section.section("dcs") {
         read_settings(dcs, &mut settings);
@@ -26,7 +26,8 @@ pub(super) fn read(top: &Section<'_>, profile: Profile) -> BootstrapConfig {
         initdb = read_initdb(&section, node);
     }
     let lines = hba::lines(&section, "pg_hba");
-    if settings.pg_hba.is_empty() {
+    let has_dcs_hba = !settings.pg_hba.is_empty();
+    if !has_dcs_hba {
         settings.pg_hba = lines;
     } else if !lines.is_empty() {
         let what = "has no effect, because `bootstrap.dcs.postgresql.pg_hba` replaces it";
@@ -38,7 +39,7 @@ pub(super) fn read(top: &Section<'_>, profile: Profile) -> BootstrapConfig {
         section.error("dcs", what, "write long lists below `postgresql.pg_hba` on each member");
     }
     section.finish();
-    BootstrapConfig { settings, initdb }
+    BootstrapConfig { settings, initdb, has_dcs_hba }
 }
 
 fn read_settings(dcs: Section<'_>, settings: &mut Settings) {

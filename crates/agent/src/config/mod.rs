@@ -200,6 +200,8 @@ pub struct BootstrapConfig {
     pub settings: Settings,
     /// Arguments for initdb, for example `--encoding=UTF8`.
     pub initdb: Vec<String>,
+    /// The HBA lines in `settings` are from `bootstrap.dcs`, so they also apply to existing data.
+    pub has_dcs_hba: bool,
 }
 
 /// Tags with a field of their own in [`Tags`].

@@ -8,7 +8,9 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::sync::choose::Mode;
 use howdah_core::{ClusterState, Epoch, MemberName, Problem};
 use howdah_pki::Paths;
+use howdah_postgres::adopted_hba;
 use howdah_postgres::clone::Source;
+use howdah_postgres::hba::HbaMode;
 use howdah_postgres::passfile::{self, Secret};
 use howdah_postgres::roles::{self, Login};
 use howdah_postgres::settings::{PgSettings, RoleNames};
@@ -70,6 +72,16 @@ impl LocalPostgres {
             tls: self.server_tls(),
             synchronous: state.settings.synchronous_mode != Mode::Off,
         }
+    }
+
+    /// The lines of the data's own `pg_hba.conf`, if they apply instead of those in [`Self::settings`].
+    pub(super) fn adopted_hba(&self, mode: HbaMode) -> Result<Option<Vec<String>>, RequestError> {
+        let config = self.current_config();
+        let is_replaced = config.bootstrap.has_dcs_hba || !config.postgresql.pg_hba.is_empty();
+        if is_replaced || mode == HbaMode::ClientsBlocked {
+            return Ok(None);
+        }
+        Ok(adopted_hba::lines(&self.data_dir())?)
     }
 
     /// The member's certificates, unless PostgreSQL was built without TLS, or the user's parameters

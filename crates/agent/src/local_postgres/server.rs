@@ -174,7 +174,11 @@ impl LocalPostgres {
         if role_settings.synchronous_standby_names.is_empty() {
             self.set_sync_check_proven(0);
         }
-        let prepared = prepare::prepare(&self.settings(), &role_settings, mode)?;
+        let mut settings = self.settings();
+        if let Some(lines) = self.adopted_hba(mode)? {
+            settings.hba = lines;
+        }
+        let prepared = prepare::prepare(&settings, &role_settings, mode)?;
         for warning in prepared.warnings {
             tracing::warn!("{warning}");
         }

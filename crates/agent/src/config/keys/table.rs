@@ -112,7 +112,7 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.postgresql.parameters.NAME", "as in postgresql.conf", "the default of Howdah or PostgreSQL", NewCluster, "PostgreSQL parameter of all members."),
     key("bootstrap.dcs.postgresql.pg_hba", "list of lines", "local sockets; TCP from the same machine with a password", NewCluster, "Lines for `pg_hba.conf`, after Howdah's own lines, on all members that do not set `postgresql.pg_hba`."),
     key("bootstrap.initdb", "list of options", "`[encoding: UTF8, data-checksums]`", NewCluster, "Options for `initdb`."),
-    key("bootstrap.pg_hba", "list of lines", "none", NewCluster, "Used if `bootstrap.dcs.postgresql.pg_hba` is not set."),
+    key("bootstrap.pg_hba", "list of lines", "none", NewCluster, "Used if `bootstrap.dcs.postgresql.pg_hba` is not set, and only for data that Howdah creates. An existing data directory keeps the lines of its `pg_hba.conf`."),
     key("tags.nofailover", "boolean", "`false`", Reload, "This member never wins an election or a switchover. It can be the first leader of a new cluster."),
     key("tags.noloadbalance", "boolean", "`false`", Reload, "The read-only port does not lead to this member."),
     key("tags.clonefrom", "boolean", "`false`", Reload, "No effect, because members copy only the leader's data."),
