@@ -176,6 +176,30 @@ fn cluster_wide_settings_that_do_not_fit_into_a_command_are_rejected() {
 }
 
 #[test]
+fn cluster_wide_hba_lists_are_not_merged() {
+    let minimal = std::fs::read_to_string(fixtures().join("minimal.yml")).unwrap();
+    let (lax, strict) = ("host all all 127.0.0.1/32 trust", "host all all all scram-sha-256");
+    let text = format!(
+        "{minimal}\nbootstrap:\n  pg_hba: [{lax}]\n  dcs: {{ postgresql: {{ pg_hba: [{strict}] }} }}\n"
+    );
+    let (config, _) =
+        Config::from_text(Path::new("t.yml"), &text, 0o600, &BTreeMap::new()).unwrap();
+    assert_eq!(config.bootstrap.settings.pg_hba, [strict]);
+}
+
+#[test]
+fn tags_that_do_not_fit_into_a_command_are_rejected() {
+    let minimal = std::fs::read_to_string(fixtures().join("minimal.yml")).unwrap();
+    let read = |length: usize| {
+        let text = format!("{minimal}\ntags: {{ note: {} }}\n", "x".repeat(length));
+        Config::from_text(Path::new("t.yml"), &text, 0o600, &BTreeMap::new())
+    };
+    assert!(read(60_000).is_ok());
+    let error = read(70_000).err().map(|error| error.to_string()).unwrap_or_default();
+    assert!(error.contains("bytes, but the limit is"), "{error}");
+}
+
+#[test]
 fn files_of_a_directory_are_merged_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();

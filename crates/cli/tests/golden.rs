@@ -102,6 +102,17 @@ fn list_shows_healthy_and_unhealthy_clusters() {
 }
 
 #[test]
+fn text_that_others_choose_is_escaped_and_bounded() {
+    let mut cluster = healthy();
+    let member = &mut cluster.members[1];
+    member.tags.insert("\u{1b}[2J".to_owned(), "\u{202e}x\n".repeat(10_000));
+    member.troubles.push("commits of role \u{1b}[31mevil\nINFO do not wait".to_owned());
+    let text = status::list(&cluster, true);
+    assert!(text.contains(r"\u{1b}[31mevil\nINFO") && text.contains(r"\u{1b}[2J="), "{text}");
+    assert!(!text.contains(['\u{1b}', '\u{202e}']) && text.len() < 3000, "{text}");
+}
+
+#[test]
 fn json_and_yaml_contain_all_fields() {
     for (name, cluster) in [("list", healthy()), ("list-unhealthy", unhealthy())] {
         let view = StatusView::from(&cluster);

@@ -99,7 +99,7 @@ pub fn plain(text: &str) -> String {
 }
 
 /// Escapes `text` and limits its length.
-pub(crate) fn clip(text: &mut String) {
+pub fn clip(text: &mut String) {
     *text = plain(text);
     if let Some((at, _)) = text.char_indices().nth(TEXT_MAX) {
         text.truncate(at);

@@ -271,6 +271,9 @@ fn partners(section: &Section<'_>, self_addr: &str) -> Vec<String> {
     partners
 }
 
+/// Maximum size of a member's tags, as JSON. They must fit into one command of the replicated log, with its addresses.
+const MAX_TAGS_BYTES: usize = howdah_consensus::MAX_COMMAND_BYTES - 2048;
+
 fn tags(top: &Section<'_>) -> Tags {
     let mut tags = Tags { failover_priority: 1, sync_priority: 1, ..Tags::default() };
     let Some(section) = top.section("tags") else { return tags };
@@ -298,6 +301,11 @@ fn tags(top: &Section<'_>) -> Tags {
     }
     tags.nofailover |= tags.failover_priority == 0;
     tags.all = all_tags(&section);
+    let size = serde_json::to_string(&tags.all).map_or(0, |text| text.len());
+    if size > MAX_TAGS_BYTES {
+        let what = format!("has {size} bytes, but the limit is {MAX_TAGS_BYTES}");
+        top.error("tags", what, "remove or shorten some tags");
+    }
     tags
 }
 

@@ -191,7 +191,9 @@ fn details(text: &mut String, member: &Member) {
         pairs.join(", ")
     };
     if !member.tags.is_empty() {
-        push_line(text, format_args!(" Tags of {name}: {}", pairs(&member.tags, "=")));
+        let mut tags = pairs(&member.tags, "=");
+        howdah_core::access_control::clip(&mut tags);
+        push_line(text, format_args!(" Tags of {name}: {tags}"));
     }
     if !member.pending_restart.is_empty() {
         let pending = pairs(&member.pending_restart, ": ");
