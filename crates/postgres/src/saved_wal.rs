@@ -4,23 +4,24 @@
 //! the manifests. The manifest is written last: after a crash, WAL without a manifest is saved
 //! again, WAL with a manifest is not.
 
+mod transactions;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use howdah_core::{Epoch, Lsn, Position, Timeline};
+use howdah_core::{Epoch, Position, Timeline};
 use serde::{Deserialize, Serialize};
 
 use crate::files::{self, FileError, IoContext as _};
 use crate::history;
 use crate::install::Install;
-use crate::tool::Tool;
+use transactions::list_transactions;
+pub(crate) use transactions::transaction_of;
 
 const MANIFEST: &str = "manifest.json";
-/// Limit of the transactions that a manifest lists. All commits are counted.
-const MAX_LISTED: usize = 100_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transaction {
@@ -52,6 +53,13 @@ pub struct Manifest {
     pub transactions: Vec<Transaction>,
     /// Why the transactions could not be read.
     pub unread: Option<String>,
+}
+
+impl Manifest {
+    /// Whether all diverged WAL was saved, and could be read.
+    pub fn is_complete(&self) -> bool {
+        self.unread.is_none() && self.left_out.is_empty()
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -152,59 +160,6 @@ fn copy(save: &Save) -> Result<Manifest, FileError> {
     Ok(manifest)
 }
 
-/// Where the saved WAL begins. This is after the fork point if a checkpoint has removed segments.
-fn saved_from(manifest: &Manifest, segment_size: u64) -> Lsn {
-    let segments = manifest.files.iter().filter_map(|name| segment_of(name, segment_size));
-    let first = segments.map(|(_, number)| Lsn(number * segment_size)).min();
-    first.unwrap_or_default().max(manifest.fork.lsn)
-}
-
-/// Failures are only recorded in the manifest: the copied WAL matters more than the list.
-async fn list_transactions(install: &Install, save: &Save, manifest: &mut Manifest) {
-    let start = saved_from(manifest, save.segment_size);
-    if start > save.fork.lsn {
-        manifest.unread = Some(format!("PostgreSQL had already removed the WAL before {start}"));
-    }
-    let dump = Tool::new(install, "pg_waldump")
-        .arg("--rmgr=Transaction")
-        .path_arg("--path", &save.dest_dir)
-        .arg(format!("--timeline={}", save.end.timeline))
-        .arg(format!("--start={start}"))
-        .arg(format!("--end={}", save.end.lsn));
-    match dump.run_unchecked(|_| ()).await {
-        Ok(done) => {
-            for transaction in done.stdout.lines().filter_map(transaction_of) {
-                // Records before the fork point are not diverged. This is only a safeguard, because
-                // `--start` already excludes them.
-                if transaction.lsn.parse::<Lsn>().is_ok_and(|lsn| lsn < save.fork.lsn) {
-                    continue;
-                }
-                manifest.commits += u64::from(transaction.kind.starts_with("COMMIT"));
-                if manifest.transactions.len() < MAX_LISTED {
-                    manifest.transactions.push(transaction);
-                }
-            }
-            if !done.status.success() {
-                manifest.unread = Some(done.message);
-            }
-        }
-        Err(error) => manifest.unread = Some(error.to_string()),
-    }
-}
-
-/// Parses `rmgr: Transaction len ..., tx: 7, lsn: 0/3, prev 0/2, desc: COMMIT 2026-...`.
-pub(crate) fn transaction_of(line: &str) -> Option<Transaction> {
-    let after = |mark: &str| line.split_once(mark).map(|(_, rest)| rest.trim_start());
-    let first = |text: &str| text.split([',', ' ']).next().unwrap_or_default().to_owned();
-    let (kind, detail) = after("desc:")?.split_once(' ')?;
-    Some(Transaction {
-        xid: first(after("tx:")?).parse().ok()?,
-        lsn: first(after("lsn:")?),
-        kind: kind.to_owned(),
-        detail: detail.trim().to_owned(),
-    })
-}
-
 /// Reads the manifest in a directory of saved WAL; `None` if saving was not finished.
 pub fn read_manifest(dest_dir: &Path) -> Result<Option<Manifest>, FileError> {
     let bytes = files::read_if_there(&dest_dir.join(MANIFEST))?;
@@ -252,6 +207,8 @@ pub fn all_manifests(data_dir: &Path) -> Result<Vec<(PathBuf, Manifest)>, FileEr
 
 #[cfg(test)]
 mod tests {
+    use howdah_core::Lsn;
+
     use super::*;
 
     #[test]
@@ -281,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn parses_segment_names_and_pg_waldump_lines() {
+    fn parses_segment_names() {
         let size = 16 << 20;
         let segment = segment_of("000000020000000100000003", size);
         assert_eq!(segment, Some((Timeline(2), 256 + 3)));
@@ -293,13 +250,6 @@ mod tests {
         ] {
             assert_eq!(segment_of(name, size), None, "{name}");
         }
-        let line = "rmgr: Transaction len (rec/tot):     34/    34, tx:        732, \
-            lsn: 0/03000148, prev 0/03000110, desc: COMMIT 2026-01-05 10:11:12.1 UTC";
-        let transaction = transaction_of(line).unwrap();
-        assert_eq!((transaction.xid, transaction.kind.as_str()), (732, "COMMIT"));
-        assert_eq!(transaction.lsn.parse(), Ok(Lsn(0x0300_0148)));
-        assert!(transaction.detail.starts_with("2026-01-05"));
-        assert_eq!(transaction_of("pg_waldump: error: desc: x"), None);
     }
 
     #[test]
@@ -328,17 +278,5 @@ mod tests {
         save.max_bytes = 250;
         let manifest = copy(&save).unwrap();
         assert_eq!((manifest.bytes, manifest.left_out.len()), (200, 1));
-    }
-
-    #[test]
-    fn transactions_are_listed_from_the_first_segment_that_exists() {
-        let fork = Position { timeline: Timeline(1), lsn: Lsn(0x0300_0148) };
-        for (segment, start) in
-            [("000000010000000000000003", 0x0300_0148), ("000000010000000000000005", 0x0500_0000)]
-        {
-            let files = vec!["00000002.history".to_owned(), segment.to_owned()];
-            let manifest = Manifest { fork, files, ..Manifest::default() };
-            assert_eq!(saved_from(&manifest, 16 << 20), Lsn(start));
-        }
     }
 }

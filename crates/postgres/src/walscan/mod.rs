@@ -65,6 +65,19 @@ pub struct WalScan<'a> {
     pub timeline: Timeline,
 }
 
+impl DiskEnd {
+    /// The end of the last record's header, which contains its checksum. Unlike `position`, this is never in the unused
+    /// rest of a segment, which a standby may not have received.
+    pub fn last_header_end(&self) -> Lsn {
+        Lsn(self.last_record.0.saturating_add(record::HEADER as u64))
+    }
+}
+
+pub(crate) fn segment_name(timeline: Timeline, number: u64, segment_size: u64) -> String {
+    let per_4_gib = 0x1_0000_0000 / segment_size;
+    format!("{:08X}{:08X}{:08X}", timeline.0, number / per_4_gib, number % per_4_gib)
+}
+
 impl<'a> WalScan<'a> {
     /// A scan of a data directory along the history of its newest timeline.
     pub fn of(
@@ -94,11 +107,11 @@ impl<'a> WalScan<'a> {
         let mut last = None;
         let why = loop {
             let prev = last.map(|(start, _)| start);
-            let mut next = reader.record(at, prev);
+            let mut next = reader.record(at, prev, |_| ());
             // The record at `at` was aborted, and the WAL continues on a later page. That page is
             // part of the valid WAL only if it contains a record.
             if let Ok(Next::Overwritten { resume }) = next {
-                next = reader.record(resume, prev);
+                next = reader.record(resume, prev, |_| ());
             }
             match next {
                 Ok(Next::Record { start, end }) => {
@@ -119,6 +132,13 @@ impl<'a> WalScan<'a> {
             segments_read: reader.segments_read(),
             why,
         })
+    }
+
+    /// The data of the record that starts at `at`; `None` if it is not valid, or cannot be read.
+    pub(crate) fn record_data(&self, at: Lsn) -> Option<Vec<u8>> {
+        let mut data = Vec::new();
+        let read = Reader::new(self).record(at.0, None, |part| data.extend_from_slice(part));
+        matches!(read, Ok(Next::Record { .. })).then_some(data)
     }
 
     /// The timelines to follow, each with its start, oldest first.

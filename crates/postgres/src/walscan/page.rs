@@ -160,7 +160,11 @@ impl<'a> Reader<'a> {
             if begin >= segment_end {
                 continue;
             }
-            let path = self.scan.wal_dir.join(self.segment_name(timeline, number));
+            let path = self.scan.wal_dir.join(super::segment_name(
+                timeline,
+                number,
+                self.scan.segment_size,
+            ));
             match File::open(&path) {
                 Ok(file) => {
                     let segment = Segment { number, timeline, file, path };
@@ -171,11 +175,6 @@ impl<'a> Reader<'a> {
             }
         }
         end(format!("no segment file for {}", Lsn(number * self.scan.segment_size)))
-    }
-
-    fn segment_name(&self, timeline: Timeline, number: u64) -> String {
-        let per_4_gib = 0x1_0000_0000 / self.scan.segment_size;
-        format!("{:08X}{:08X}{:08X}", timeline.0, number / per_4_gib, number % per_4_gib)
     }
 
     /// Makes this the current segment. First checks the long header at its start, as PostgreSQL

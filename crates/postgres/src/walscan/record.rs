@@ -6,7 +6,7 @@ use super::page::{
     FIRST_IS_CONTRECORD, FIRST_IS_OVERWRITE_CONTRECORD, Reader, Stop, end, u32_at, u64_at,
 };
 
-const HEADER: usize = 24;
+pub(super) const HEADER: usize = 24;
 /// Offset of the checksum in the header. The checksum covers the header only up to here.
 const CRC_AT: usize = 20;
 /// Maximum length of a record in PostgreSQL.
@@ -42,8 +42,14 @@ struct Aborted {
 }
 
 impl Reader<'_> {
-    /// Reads the record at `at`. `prev` is the start of the previous record, if it was read.
-    pub(super) fn record(&mut self, at: u64, prev: Option<u64>) -> Result<Next, Stop> {
+    /// Reads the record at `at`, and passes its data to `sink`, in pieces. `prev` is the start of the
+    /// previous record, if it was read.
+    pub(super) fn record(
+        &mut self,
+        at: u64,
+        prev: Option<u64>,
+        mut sink: impl FnMut(&[u8]),
+    ) -> Result<Next, Stop> {
         let page = self.load_containing(at)?;
         let mut offset = (at - page) as usize;
         if offset == 0 {
@@ -75,8 +81,10 @@ impl Reader<'_> {
         }
         let mut crc = 0;
         let body = total - HEADER;
-        let aborted =
-            self.take(&mut cursor, body, |part| crc = crc32c::crc32c_append(crc, part))?;
+        let aborted = self.take(&mut cursor, body, |part| {
+            crc = crc32c::crc32c_append(crc, part);
+            sink(part);
+        })?;
         if let Some(Aborted { resume }) = aborted {
             return Ok(Next::Overwritten { resume });
         }
