@@ -78,8 +78,8 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
     }
     let by_hand = |ballot: &Ballot| before_promotion_by_hand(state, ballot);
     let accepts_loss = election.allow_data_loss && state.feature_level >= TYPED_FACTS;
-    if accepts_loss && matches!(winner, Err(Rejection::NoneEligible(_))) {
-        // A member that was not promoted by hand might still become eligible. Therefore, the operator must name the
+    if accepts_loss {
+        // A member that was not promoted by hand may be eligible, or become so. Therefore, the operator must name the
         // candidate, unless all members that have voted were promoted by hand.
         let all = election.ballots.values().all(|ballot| by_hand(ballot).is_some());
         reconsider(state, election, written, &mut verdicts, |member, ballot| {
@@ -198,8 +198,8 @@ fn reconsider(
     }
 }
 
-/// If PostgreSQL was promoted by hand: the ballot for the WAL before this promotion, and the timeline of the data. If
-/// no member is eligible, an operator who allows data loss can accept such data; see `count`.
+/// If PostgreSQL was promoted by hand: the ballot for the WAL before this promotion, and the timeline of the data. An
+/// operator who allows data loss can accept such data; see `count`.
 pub(crate) fn before_promotion_by_hand(
     state: &ClusterState,
     ballot: &Ballot,
