@@ -136,6 +136,8 @@ async fn a_diverged_leader_whose_wal_is_gone_is_copied() -> Result<()> {
     std::fs::remove_dir_all(cluster.members[old].data.join("pg_wal"))?;
     cluster.start(old)?;
     ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
+    let kept = cluster.members[old].data.with_extension("diverged");
+    ensure!(kept.join("base").exists(), "the data was deleted although its WAL was not saved");
     let rows = cluster.members[old].psql("SELECT count(*) FROM t WHERE id >= 900000")?;
     ensure!(rows == "0", "{rows} rows of the old timeline are visible");
     cluster.check_logs()

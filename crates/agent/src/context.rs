@@ -32,7 +32,10 @@ impl Context {
     /// Proposes a command, and waits until it is applied. An error does not prove that the command
     /// was not applied.
     pub(crate) async fn propose(&self, command: Command, limit: Duration) -> Result<(), String> {
-        match self.node.propose(command.stamped(clock::wall()), limit).await {
+        let kind = std::mem::discriminant(&command);
+        let result = self.node.propose(command.stamped(clock::wall()), limit).await;
+        self.postgres.problems.proposed(kind, result.as_ref().map(drop));
+        match result {
             Ok(proposed) => match proposed.outcome {
                 Outcome::Applied => Ok(()),
                 Outcome::Rejected(why) => Err(why.to_string()),

@@ -165,5 +165,6 @@ pub(crate) fn peer_view(status: &Status, age: Duration) -> PeerView {
             .iter()
             .map(|one| HistoryEntry { timeline: Timeline(one.timeline), end: Lsn(one.end_lsn) })
             .collect(),
+        was_writable: status.was_writable,
     }
 }

@@ -9,11 +9,14 @@
 mod watch;
 
 use std::collections::BTreeMap;
+use std::mem::Discriminant;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use howdah_consensus::ProposeError;
 use howdah_core::access_control::plain;
-use howdah_core::{Lsn, Problem};
+use howdah_core::reason::Diagnostic;
+use howdah_core::{Command, Lsn, Problem};
 pub use watch::watch;
 
 /// There is at most one problem of each kind.
@@ -27,6 +30,10 @@ pub enum ProblemKind {
     RaftVolume,
     /// The data directory has the wrong owner or mode.
     Permissions,
+    /// Data that a copy has replaced waits for an operator.
+    OldData,
+    /// The replicated log has refused a command for good.
+    CommandRefused,
     /// Nearly all connections are in use.
     Connections,
     /// PostgreSQL accepts connections, but opens no session.
@@ -59,6 +66,8 @@ pub enum ProblemKind {
 #[derive(Debug, Default)]
 pub struct Problems {
     known: Mutex<BTreeMap<ProblemKind, Problem>>,
+    /// The kind of the last command that the replicated log has refused.
+    refused: Mutex<Option<Discriminant<Command>>>,
     /// See [`Problems::oldest_wal`].
     oldest_wal: AtomicU64,
 }
@@ -87,6 +96,21 @@ impl Problems {
         }
     }
 
+    /// Reports a command that the replicated log refuses, because repeating it cannot help. The problem ends when the log
+    /// accepts a command of the same kind.
+    pub fn proposed(&self, kind: Discriminant<Command>, result: Result<(), &ProposeError>) {
+        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let problem = match result {
+            Err(ProposeError::Refused(why)) => {
+                Some(Problem::CommandRefused(Diagnostic(why.clone())))
+            }
+            Ok(()) if *refused == Some(kind) => None,
+            Ok(()) | Err(_) => return,
+        };
+        *refused = problem.is_some().then_some(kind);
+        self.set(ProblemKind::CommandRefused, problem);
+    }
+
     pub fn all(&self) -> Vec<Problem> {
         self.known().values().cloned().collect()
     }
@@ -104,6 +128,24 @@ impl Problems {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refused_command_is_a_problem_until_one_of_its_kind_is_accepted() {
+        let at = howdah_core::WallTime(0);
+        let pause = std::mem::discriminant(&Command::SetPause { paused: true, at });
+        let fence =
+            std::mem::discriminant(&Command::SetFence { member: "n1".into(), fenced: true, at });
+        let (problems, no_leader) =
+            (Problems::default(), ProposeError::NotReady(Default::default()));
+        problems.proposed(pause, Err(&no_leader));
+        assert!(problems.all().is_empty());
+        problems.proposed(pause, Err(&ProposeError::Refused("too large".into())));
+        problems.proposed(pause, Err(&no_leader));
+        problems.proposed(fence, Ok(()));
+        assert_eq!(problems.all(), [Problem::CommandRefused(Diagnostic("too large".into()))]);
+        problems.proposed(pause, Ok(()));
+        assert!(problems.all().is_empty());
+    }
 
     #[test]
     fn problem_is_replaced_by_a_newer_one_and_removed() {

@@ -207,6 +207,7 @@ impl Agent {
         node.start();
         let (every, limit) = (timings.ttl / 10, timings.probe_timeout);
         tasks.push(tokio::spawn(postgres.clone().watch(every, limit, inbox_sender.clone())));
+        tasks.push(tokio::spawn(postgres.clone().watch_disk(inbox_sender.clone())));
         tasks.push(tokio::spawn(maintain_member_record(context.clone())));
         tasks.push(tokio::spawn(passwords::run(context.clone())));
         tasks.extend(client_access.begin(&context));

@@ -39,6 +39,10 @@ pub enum Problem {
     LoginFails(Diagnostic),
     /// A server runs in the data directory, but the guard has not started it.
     UnguardedServer,
+    /// Data that a copy has replaced is kept in this directory.
+    OldDataKept(String),
+    /// The replicated log will never accept a command of this member.
+    CommandRefused(Diagnostic),
     ArchiveFails {
         count: i64,
         last_at: String,
@@ -72,7 +76,11 @@ pub enum Problem {
         on: String,
     },
     /// The commits of these roles, databases and subscriptions do not wait for synchronous standbys.
-    SyncCommitBypassed(Vec<SyncCommitOverride>),
+    SyncCommitBypassed {
+        first: Vec<SyncCommitOverride>,
+        /// The number of those that are not listed.
+        others: usize,
+    },
     /// Howdah controls these parameters, but PostgreSQL uses values from another place, such as ALTER SYSTEM.
     ParametersOverridden(Vec<String>),
     /// Replication slots for other members are missing.
@@ -81,6 +89,17 @@ pub enum Problem {
         role: String,
         cause: Diagnostic,
     },
+}
+
+impl Problem {
+    /// `None` if there is no override. Only the first three are listed, because users can create any number of roles, and
+    /// each status of the member contains its problems.
+    pub fn sync_commit_bypassed(
+        mut overrides: impl Iterator<Item = SyncCommitOverride>,
+    ) -> Option<Self> {
+        let first: Vec<_> = overrides.by_ref().take(3).collect();
+        (!first.is_empty()).then(|| Self::SyncCommitBypassed { first, others: overrides.count() })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,4 +140,23 @@ pub struct SyncCommitOverride {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subscription: Option<String>,
     pub value: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn problem_remains_short_however_many_roles_cause_it() {
+        let role = |number| SyncCommitOverride {
+            role: Some(format!("r{number}")),
+            database: None,
+            subscription: None,
+            value: "off".to_owned(),
+        };
+        assert_eq!(Problem::sync_commit_bypassed((0..0).map(role)), None);
+        let problem = Problem::sync_commit_bypassed((0..5000).map(role)).unwrap();
+        assert!(problem.to_string().contains("role r2 (off), 4997 others"), "{problem}");
+        assert!(format!("{problem:?}").len() < 500);
+    }
 }

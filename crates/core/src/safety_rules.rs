@@ -77,6 +77,12 @@ rules! {
     complete_wal,
     /// The data of a standby that has run read-write without Howdah is replaced.
     standby_only,
+    /// Data of unknown origin is compared with the leader's WAL before it follows the leader (S10).
+    origin,
+    /// A new cluster does not choose between primaries that may have written different WAL on one timeline.
+    one_writer,
+    /// While no session is possible, the files of the server show its role and its position.
+    disk_evidence,
 }
 
 /// The rules in force: all of them.

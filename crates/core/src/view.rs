@@ -313,6 +313,8 @@ pub struct PeerView {
     pub oldest_wal: Option<Lsn>,
     /// Until the cluster has its first data: the newest timelines from which the timeline of `position` descends.
     pub history: Vec<HistoryEntry>,
+    /// Until the cluster has its first data: the last server that used the data was not in recovery.
+    pub was_writable: bool,
 }
 
 impl PeerView {

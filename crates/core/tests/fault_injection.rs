@@ -105,6 +105,25 @@ fn data_changed_by_hand() {
     }
 }
 
+/// The random faults neither add data of other primaries nor block sessions, so scripts do.
+#[test]
+fn foreign_data_and_blocked_sessions() {
+    let two_primaries = include_str!("../testscripts/decide/data_of_two_primaries");
+    let sessions_blocked = include_str!("../testscripts/decide/sessions_blocked");
+    for (name, script) in [
+        ("origin", two_primaries),
+        ("one_writer", two_primaries),
+        ("disk_evidence", sessions_blocked),
+    ] {
+        let passes = || {
+            goldenscript::generate(&mut Golden::default(), script)
+                .is_ok_and(|output| output == script)
+        };
+        assert!(passes(), "{name}");
+        assert!(!with_rules(SafetyRules::all_but(name).unwrap(), passes), "{name}");
+    }
+}
+
 #[test]
 fn the_first_seeds_pass_with_all_rules() {
     for seed in 0..20 {

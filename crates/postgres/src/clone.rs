@@ -88,6 +88,23 @@ pub fn old_dir(data_dir: &Path) -> PathBuf {
     files::beside(data_dir, ".replaced")
 }
 
+/// Directory for replaced data that only an operator deletes.
+pub fn kept_dir(data_dir: &Path) -> PathBuf {
+    files::beside(data_dir, ".diverged")
+}
+
+/// Moves the data directory to [`kept_dir`] before [`swap_in`], which then finds nothing to replace. Data that was kept
+/// earlier is deleted, so that repeated copies cannot fill the volume.
+pub fn keep_old_data(data_dir: &Path) -> Result<(), CloneError> {
+    check_complete(data_dir, &new_dir(data_dir))?;
+    if files::exists(data_dir)? {
+        files::remove_tree(&kept_dir(data_dir))?;
+        fs::rename(data_dir, kept_dir(data_dir)).context("rename", data_dir)?;
+        files::sync_parent(data_dir)?;
+    }
+    Ok(())
+}
+
 /// Copies the source's data into `<data_dir>.new`, replacing any earlier copy. `slot` is an
 /// existing slot on the source that retains WAL until this member streams.
 pub async fn base_backup(
@@ -257,6 +274,22 @@ mod tests {
         make(&new_dir(&data), "third");
         swap_in(&data).unwrap();
         assert_eq!((label(&data), label(&old_dir(&data))), ("third".into(), "second".into()));
+    }
+
+    #[test]
+    fn data_is_kept_only_when_its_replacement_is_complete() {
+        let parent = tempfile::tempdir().unwrap();
+        let data = parent.path().join("main");
+        make(&data, "old");
+        assert!(matches!(keep_old_data(&data), Err(CloneError::Incomplete { .. })));
+        make(&new_dir(&data), "new");
+        for _ in 0..2 {
+            keep_old_data(&data).unwrap();
+            assert!(is_half_swapped(&data).unwrap());
+        }
+        swap_in(&data).unwrap();
+        assert_eq!((label(&data), label(&kept_dir(&data))), ("new".into(), "old".into()));
+        assert!(!old_dir(&data).exists());
     }
 
     #[test]

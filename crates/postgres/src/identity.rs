@@ -134,6 +134,7 @@ mod tests {
             standby: true,
             written_by_hand: true,
             lost_wal: true,
+            origin: howdah_core::member::Origin::Other,
             floor: Position { timeline: Timeline(3), lsn: Lsn(0x0300_0148) },
             saves: 6,
         }

@@ -40,4 +40,5 @@ pub mod signals;
 pub mod slots;
 pub mod tool;
 pub mod versions;
+pub mod wal_sample;
 pub mod walscan;

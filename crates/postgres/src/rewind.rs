@@ -24,7 +24,7 @@ use crate::hba::HbaMode;
 use crate::install::Install;
 use crate::passfile::Secret;
 use crate::prepare::{PrepareError, Prepared, prepare};
-use crate::session::{self, SessionError, get};
+use crate::session::{self, Session, SessionError, get};
 use crate::settings::{Dynamic, PgSettings, SettingsError};
 use crate::signals;
 use crate::tool::{Tool, ToolError};
@@ -76,24 +76,33 @@ pub fn rewind_possible(control: &ControlData) -> Result<(), CannotRewind> {
     Ok(())
 }
 
-/// Queries the state of a source over TCP, as the rewind role.
+/// Opens a session on a source over TCP, as the rewind role.
+pub async fn connect(
+    source: &Source,
+    password: &Secret,
+    timeout: Duration,
+) -> Result<Session, SessionError> {
+    let mut config = Config::new();
+    config.host(&source.host).port(source.port).user(&source.user).dbname("postgres");
+    config.password(password.expose());
+    match &source.tls {
+        None => session::connect_with(config, NoTls, timeout).await,
+        Some((paths, _)) => {
+            let tls = howdah_pki::tls_store::postgres_client_config(paths);
+            let tls = tls.map_err(|why| SessionError::Certificates(why.to_string()))?;
+            config.ssl_mode(SslMode::Require);
+            session::connect_with(config, MakeRustlsConnect::new(tls), timeout).await
+        }
+    }
+}
+
+/// Queries the state of a source.
 pub async fn check_source(
     source: &Source,
     password: &Secret,
     timeout: Duration,
 ) -> Result<SourceCheck, SessionError> {
-    let mut config = Config::new();
-    config.host(&source.host).port(source.port).user(&source.user).dbname("postgres");
-    config.password(password.expose());
-    let session = match &source.tls {
-        None => session::connect_with(config, NoTls, timeout).await?,
-        Some((paths, _)) => {
-            let tls = howdah_pki::tls_store::postgres_client_config(paths);
-            let tls = tls.map_err(|why| SessionError::Certificates(why.to_string()))?;
-            config.ssl_mode(SslMode::Require);
-            session::connect_with(config, MakeRustlsConnect::new(tls), timeout).await?
-        }
-    };
+    let session = connect(source, password, timeout).await?;
     let sql = "SELECT (pg_stat_file('standby.signal', true)).size IS NOT NULL,
         pg_is_in_recovery(), timeline_id, redo_lsn::text FROM pg_control_checkpoint()";
     let rows = session.query(sql, &[]).await?;

@@ -11,6 +11,8 @@ pub struct Wal {
     pub end: Position,
     /// The end of each earlier timeline, as in a timeline history file.
     pub history: Vec<HistoryEntry>,
+    /// Distinguishes copies of a data directory that have run as primaries independently of each other.
+    pub writer: u8,
 }
 
 impl Wal {
@@ -29,7 +31,8 @@ impl Wal {
         let last = HistoryEntry { timeline: other.end.timeline, end: other.end.lsn };
         // The timeline of `other` on which this WAL ends if it is a prefix.
         let branch = branch.unwrap_or(last);
-        depth <= other.history.len()
+        self.writer == other.writer
+            && depth <= other.history.len()
             && self.history[..] == other.history[..depth]
             && self.end.timeline == branch.timeline
             && self.end.lsn <= branch.end
@@ -95,6 +98,7 @@ mod tests {
         Wal {
             end: Position { timeline: Timeline(timeline), lsn: Lsn(lsn) },
             history: history.iter().map(entry).collect(),
+            writer: 0,
         }
     }
 

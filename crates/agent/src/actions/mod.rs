@@ -6,6 +6,7 @@
 
 pub mod admit_clients;
 mod block_clients;
+pub mod compare_wal;
 pub mod follow;
 pub mod hand_over;
 pub mod promise;

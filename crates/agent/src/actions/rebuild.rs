@@ -8,6 +8,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use howdah_core::member::Origin;
 use howdah_core::member::host::Answer;
 use howdah_core::{Epoch, MemberName, Position, Timeline};
 use howdah_postgres::clone;
@@ -70,10 +71,13 @@ pub async fn prepare_rewind(
     rewind::rewind_possible(&control)?;
     let (end, _) = postgres.disk_end(&control).await?;
     check_source(context, &rewind_source(context, source)?).await?;
-    save_diverged(context, &control, epoch, fork, end).await
+    save_diverged(context, &control, epoch, fork, end).await.map(drop)
 }
 
-fn rewind_source(context: &Context, source: &MemberName) -> Result<clone::Source, RequestError> {
+pub(super) fn rewind_source(
+    context: &Context,
+    source: &MemberName,
+) -> Result<clone::Source, RequestError> {
     let user = &context.config.postgresql.authentication.rewind.username;
     context.postgres.source(source, user)
 }
@@ -133,14 +137,14 @@ async fn keep_common_wal(
 }
 
 /// Saves the WAL that is not part of the cluster's history, and a list of its transactions (rule
-/// S10).
+/// S10). Returns whether all of it was saved.
 async fn save_diverged(
     context: &Context,
     control: &ControlData,
     epoch: Epoch,
     fork: Position,
     end: Position,
-) -> Result<(), RequestError> {
+) -> Result<bool, RequestError> {
     let postgres = &context.postgres;
     let data_dir = postgres.data_dir();
     let save = Save {
@@ -156,20 +160,21 @@ async fn save_diverged(
         %fork, %end, commits = saved.commits,
         "saved the WAL that only this member had; `howdah history --lost` lists its transactions"
     );
-    Ok(())
+    Ok(saved.is_complete())
 }
 
 /// Like `save_diverged`, before a copy. Data that cannot be read cannot be saved, but this does not
 /// prevent the copy.
-async fn save_diverged_before_copy(context: &Context, epoch: Epoch) -> Result<(), RequestError> {
+async fn save_diverged_before_copy(context: &Context, epoch: Epoch) -> Result<bool, RequestError> {
     match find_diverged(context).await {
-        Ok(Some((control, fork, end))) => {
-            save_diverged(context, &control, epoch, fork, end).await?
+        Ok(Some((control, fork, end))) => save_diverged(context, &control, epoch, fork, end).await,
+        Ok(None) => Ok(true),
+        Err(why) => {
+            tracing::warn!(%why, "cannot save the WAL that only this member may have");
+            // An unfinished rewind leaves data that cannot be read. Its WAL was saved before.
+            Ok(Marker::Rewinding.is_set(&context.postgres.data_dir())?)
         }
-        Ok(None) => {}
-        Err(why) => tracing::warn!(%why, "cannot read the WAL that only this member may have"),
     }
-    Ok(())
 }
 
 /// The control file, the fork point and the disk end, if the data has WAL that is not part of the
@@ -185,6 +190,9 @@ async fn find_diverged(
     let (end, history) = postgres.disk_end(&control).await?;
     // After a promotion by hand, the log may have granted the same timeline number to another member.
     let by_hand = match identity::load(&postgres.data_dir())? {
+        Loaded::Valid(identity) if identity.origin == Origin::Other => {
+            return Err(RequestError("it is not known where the data has diverged".into()));
+        }
         Loaded::Valid(identity) if identity.written_by_hand => Some(identity.floor),
         Loaded::Valid(identity) if identity.foreign != Timeline(0) => history
             .iter()
@@ -257,13 +265,13 @@ pub async fn copy(
     context: &Context,
     source: &MemberName,
     epoch: Epoch,
-) -> Result<(), RequestError> {
+) -> Result<Answer, RequestError> {
     let postgres = &context.postgres;
     let data_dir = postgres.data_dir();
     if data_dir.exists() && datadir::is_mount_point(&data_dir)? {
         return Err(RequestError(format!("{}: {}", data_dir.display(), datadir::MOUNT_POINT)));
     }
-    save_diverged_before_copy(context, epoch).await?;
+    let wal_saved = save_diverged_before_copy(context, epoch).await?;
     let user = context.config.postgresql.authentication.replication.username.clone();
     let from = postgres.source(source, &user)?;
     let slot = postgres.state().settings.has_slots().then(|| slot_name(&context.me));
@@ -274,17 +282,20 @@ pub async fn copy(
         postgres.set_progress(u32::try_from(percent).unwrap_or(100), progress.bytes);
     })
     .await?;
-    Ok(())
+    Ok(Answer::Copied { wal_saved })
 }
 
 /// Replaces the data by the complete copy. The old directory is kept until this member streams with
-/// the new data.
-pub async fn use_copy(context: &Context) -> Result<(), RequestError> {
+/// the new data or, with `keep_old`, until an operator deletes it.
+pub async fn use_copy(context: &Context, keep_old: bool) -> Result<(), RequestError> {
     let data_dir = context.postgres.data_dir();
     // This can delete the data that an earlier copy has replaced, which may take minutes.
     let replace = move || -> Result<(), RequestError> {
         if matches!(datadir::inspect(&data_dir)?, datadir::DataDir::Empty) {
             files::remove_tree(&data_dir)?;
+        }
+        if keep_old {
+            clone::keep_old_data(&data_dir)?;
         }
         Ok(clone::swap_in(&data_dir)?)
     };

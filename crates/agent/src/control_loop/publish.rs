@@ -49,6 +49,7 @@ impl ControlLoop {
             quorum: self.context.node.status().quorum,
             data_id: own.data_id.0,
             ancestors: own.history.iter().map(ancestor).collect(),
+            was_writable: own.was_writable,
             stopping: own.stopping,
             checkpointed_since_promotion: own.checkpointed,
             pending_restart: postgres.pending_restart().into_iter().collect(),

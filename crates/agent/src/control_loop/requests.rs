@@ -10,7 +10,7 @@ use howdah_postgres::history;
 
 use super::ControlLoop;
 use crate::actions::{
-    admit_clients, follow, hand_over, promise, promote, rebuild, start, sync_standbys,
+    admit_clients, compare_wal, follow, hand_over, promise, promote, rebuild, start, sync_standbys,
 };
 use crate::clock;
 use crate::context::Context;
@@ -106,14 +106,17 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         }
         Request::Start(start) => return start::start(context, start).await,
         Request::Reload => postgres.reload().await?,
+        Request::CompareWal { source, fork } => {
+            return compare_wal::compare(context, &source, fork).await;
+        }
         Request::Follow(upstream) => follow::follow(context, &upstream).await?,
         Request::Initdb => rebuild::initdb(context).await?,
         Request::PrepareRewind { source, epoch, fork } => {
             rebuild::prepare_rewind(context, &source, epoch, fork).await?;
         }
         Request::Rewind { source, fork } => rebuild::rewind(context, &source, fork).await?,
-        Request::Copy { source, epoch } => rebuild::copy(context, &source, epoch).await?,
-        Request::UseCopy => rebuild::use_copy(context).await?,
+        Request::Copy { source, epoch } => return rebuild::copy(context, &source, epoch).await,
+        Request::UseCopy { keep_old } => rebuild::use_copy(context, keep_old).await?,
         Request::BlockClients => return promote::block_clients(context).await,
         Request::Promote { epoch, from, timeline } => {
             return promote::promote(context, epoch, from, timeline).await;

@@ -12,7 +12,7 @@ use howdah_postgres::control::{ClusterControlState, ControlData};
 use howdah_postgres::datadir::{self, DataDir, Marker};
 use howdah_postgres::history;
 use howdah_postgres::identity::{self, Loaded};
-use howdah_postgres::walscan::WalScan;
+use howdah_postgres::walscan::{DiskEnd, WalScan};
 
 use super::{LocalPostgres, RequestError};
 
@@ -211,7 +211,17 @@ impl LocalPostgres {
         &self,
         control: &ControlData,
     ) -> Result<(Position, Vec<HistoryEntry>), RequestError> {
-        let (control, from) = (control.clone(), control.scan_start());
+        let (end, history) = self.scan_wal(control, control.scan_start()).await?;
+        Ok((end.position, history))
+    }
+
+    /// Like [`Self::disk_end`], but begins with the record at `from`, and also finds the last record.
+    pub(crate) async fn scan_wal(
+        &self,
+        control: &ControlData,
+        from: Position,
+    ) -> Result<(DiskEnd, Vec<HistoryEntry>), RequestError> {
+        let control = control.clone();
         let data_dir = self.data_dir();
         let newest = history::highest_with_entries(&data_dir)?.max(from.timeline);
         let full = history::read_history(&data_dir, newest).unwrap_or_default();
@@ -230,7 +240,7 @@ impl LocalPostgres {
         .await??;
         let history =
             full.into_iter().take_while(|entry| entry.timeline < end.position.timeline).collect();
-        Ok((end.position, history))
+        Ok((end, history))
     }
 }
 

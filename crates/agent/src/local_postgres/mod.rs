@@ -15,6 +15,7 @@ mod server;
 mod settings_proof;
 mod types;
 mod watch;
+mod watch_disk;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -83,6 +84,8 @@ pub struct LocalPostgres {
     secrets_version: AtomicU64,
     probe_now: Notify,
     probe_often: AtomicBool,
+    /// Wakes `watch_disk` after a failed probe.
+    read_disk_now: Notify,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -128,6 +131,7 @@ impl LocalPostgres {
             roles_set: tokio::sync::Mutex::default(),
             secrets_version: AtomicU64::new(0),
             probe_now: Notify::new(),
+            read_disk_now: Notify::new(),
             probe_often: AtomicBool::new(false),
         })
     }

@@ -15,11 +15,10 @@ use std::time::Duration;
 use howdah_core::member::host::{Event, Probe, ProbeResult};
 use howdah_guard::wire::{Reply, Request};
 use howdah_postgres::session::{Session, SessionError};
-use howdah_postgres::signals;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::{GUARD_LIMIT, LocalPostgres, RequestError};
+use super::{GUARD_LIMIT, LocalPostgres};
 use crate::clock;
 use crate::control_loop::LoopEvent;
 
@@ -65,8 +64,9 @@ impl LocalPostgres {
                 } else {
                     failures = MAX_PAUSE_FACTOR.min(failures + 1);
                     pause = SHORT_PAUSE * failures;
-                    if let Err(why) = self.kill_if_promoted_by_hand().await {
-                        tracing::debug!(%why, "cannot check whether PostgreSQL is a standby");
+                    // A start or a shutdown also makes probes fail, but usually not for so long.
+                    if postmaster.authority.is_none() || failures == MAX_PAUSE_FACTOR {
+                        self.read_disk_now.notify_one();
                     }
                 }
                 if let ProbeResult::Answer(seen) = &result {
@@ -84,22 +84,6 @@ impl LocalPostgres {
             }
             let _ = tokio::time::timeout(pause, self.probe_now.notified()).await;
         }
-    }
-
-    /// Without a session, only the missing `standby.signal` shows that a standby was promoted.
-    async fn kill_if_promoted_by_hand(&self) -> Result<(), RequestError> {
-        let Some(server) = self.guard_status().await?.postmaster else { return Ok(()) };
-        if server.authority.is_some() || signals::has_standby_signal(&self.data_dir())? {
-            return Ok(());
-        }
-        // The guard may have promoted or replaced the server in the meantime.
-        if self.guard_status().await?.postmaster == Some(server) {
-            tracing::warn!(
-                "killing PostgreSQL, because it may have been promoted: standby.signal is missing"
-            );
-            self.kill().await?;
-        }
-        Ok(())
     }
 
     /// Probes the server with the kept session, or with a new one, which is then kept.

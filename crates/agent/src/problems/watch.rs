@@ -38,6 +38,7 @@ pub async fn watch(postgres: Arc<LocalPostgres>, raft_dir: PathBuf) {
             postgres.problems.set(ProblemKind::WalVolume, volumes.wal);
             postgres.problems.set(ProblemKind::RaftVolume, volumes.raft);
             postgres.problems.set(ProblemKind::Permissions, volumes.permissions);
+            postgres.problems.set(ProblemKind::OldData, volumes.old_data);
         }
         let postmaster = postgres.postmaster().await;
         let primary = match postmaster {
@@ -78,6 +79,7 @@ struct VolumeProblems {
     wal: Option<Problem>,
     raft: Option<Problem>,
     permissions: Option<Problem>,
+    old_data: Option<Problem>,
 }
 
 impl VolumeProblems {
@@ -88,6 +90,7 @@ impl VolumeProblems {
         let wal = std::fs::canonicalize(data_dir.join("pg_wal"));
         let device = |path: &Path| std::fs::metadata(path).map(|meta| meta.dev()).ok();
         let own_wal = wal.ok().filter(|wal| device(wal) != device(existing));
+        let kept = howdah_postgres::clone::kept_dir(data_dir);
         Self {
             data: volume(Volume::Data, existing),
             wal: own_wal.and_then(|wal| volume(Volume::Wal, &wal)),
@@ -95,6 +98,7 @@ impl VolumeProblems {
                 .then(|| volume(Volume::RaftLog, raft_dir))
                 .flatten(),
             permissions: permissions(data_dir),
+            old_data: kept.exists().then(|| Problem::OldDataKept(kept.display().to_string())),
         }
     }
 }
@@ -208,8 +212,7 @@ async fn sync_commit_overrides(session: &Session) -> Result<Option<Problem>, Req
         value: row.try_get(2).unwrap_or_default(),
         subscription: row.try_get(3).ok().flatten(),
     });
-    let overrides: Vec<_> = overrides.collect();
-    Ok((!overrides.is_empty()).then_some(Problem::SyncCommitBypassed(overrides)))
+    Ok(Problem::sync_commit_bypassed(overrides))
 }
 
 /// Start of the oldest segment in pg_wal.

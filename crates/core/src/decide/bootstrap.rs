@@ -3,11 +3,14 @@
 //! initdb runs only after every expected member has reported that its data directory is empty. The result
 //! becomes the cluster's data only by a committed command, so a cluster cannot be bootstrapped twice.
 
+use std::cmp::Reverse;
+
 use crate::action::{Action, Decision};
 use crate::command::Command;
 use crate::ids::{HistoryEntry, MemberName, Position, WallTime};
 use crate::reason::Reason;
 use crate::record::Bootstrap;
+use crate::safety_rules::safety_rules;
 use crate::view::{DataView, Job, PeerData, PgView, View};
 
 pub(super) fn decide(view: &View<'_>) -> Decision {
@@ -36,14 +39,12 @@ fn choose(view: &View<'_>, attempt: u64) -> Decision {
     if known < expected {
         return Decision::wait(Reason::BootstrapAwaitsMembers { known, expected });
     }
-    let mut clusters: Vec<(Position, MemberName, u64, &[HistoryEntry])> = Vec::new();
+    let mut clusters: Vec<(&MemberName, Existing<'_>)> = Vec::new();
     let mut empty: Vec<MemberName> = Vec::new();
     for name in view.state.members.keys() {
         match report(view, name) {
             Some(Report::Empty) => empty.push(name.clone()),
-            Some(Report::Cluster(system, position, history)) => {
-                clusters.push((position, name.clone(), system, history));
-            }
+            Some(Report::Cluster(data)) => clusters.push((name, data)),
             Some(Report::Unusable) | None => {
                 return Decision::wait(Reason::BootstrapAwaitsReport(name.clone()))
                     .until(view.now + view.timings.window);
@@ -52,19 +53,16 @@ fn choose(view: &View<'_>, attempt: u64) -> Decision {
     }
     // The data with the highest position, and the first name among equals. Without any data, the first name, if
     // possible of a member that may lead.
-    let best = clusters.iter().max_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)));
-    let is_mine = best.is_some_and(|(_, name, ..)| *name == view.me);
-    let has_diverged = |(position, _, _, history): &(Position, _, _, &[HistoryEntry])| {
-        !contains(&view.local.data, *position, history)
-    };
-    if clusters.iter().any(|(_, _, system, _)| *system != clusters[0].2)
-        || is_mine && clusters.iter().any(has_diverged)
+    let best = clusters.iter().max_by_key(|(name, data)| (data.end, Reverse(*name)));
+    let is_mine = best.is_some_and(|(name, _)| **name == view.me);
+    if clusters.iter().any(|(_, data)| data.system_identifier != clusters[0].1.system_identifier)
+        || is_mine && clusters.iter().any(|(_, data)| !contains(&view.local.data, data))
     {
         return Decision::wait(Reason::BootstrapConflict);
     }
     let may_not_lead = |name: &MemberName| view.state.members[name].tags.nofailover;
     let first = empty.into_iter().min_by_key(|name| (may_not_lead(name), name.clone()));
-    let chosen = best.map(|(_, name, ..)| name.clone()).or(first);
+    let chosen = best.map(|(name, _)| (*name).clone()).or(first);
     match chosen {
         Some(name) if name == view.me => {
             let command = Command::GrantBootstrap {
@@ -80,16 +78,20 @@ fn choose(view: &View<'_>, attempt: u64) -> Decision {
     }
 }
 
-/// Whether this data contains everything up to a position of another member, whose timeline descends from `ancestors`. If
-/// not, a rewind would remove WAL that may have been acknowledged, so an operator must decide. Two timelines with the same
-/// number can be different ones, if servers were promoted independently.
-fn contains(data: &DataView, other: Position, ancestors: &[HistoryEntry]) -> bool {
+/// Whether this data contains everything that another member has. If not, a rewind would remove WAL that may have been
+/// acknowledged, so an operator must decide. Two timelines with the same number can be different ones, if servers were
+/// promoted independently.
+fn contains(data: &DataView, other: &Existing<'_>) -> bool {
     let DataView::Cluster(data) = data else { return false };
     let own = data.disk_end.map(|end| HistoryEntry { timeline: end.timeline, end: end.lsn });
     let mut timelines = data.history.iter().copied().chain(own);
-    let older = data.history.iter().take_while(|entry| entry.timeline < other.timeline).count();
-    newest_ancestors(&data.history[..older]) == ancestors
-        && timelines.any(|entry| entry.timeline == other.timeline && other.lsn <= entry.end)
+    let Position { timeline, lsn } = other.end;
+    let older = data.history.iter().take_while(|entry| entry.timeline < timeline).count();
+    // If a timeline continues after the end of a primary's WAL, a second primary has written on it.
+    let may_be_behind = !other.was_writable || !safety_rules().one_writer;
+    let reaches = |end| lsn == end || lsn < end && may_be_behind;
+    newest_ancestors(&data.history[..older]) == other.ancestors
+        && timelines.any(|entry| entry.timeline == timeline && reaches(entry.end))
 }
 
 /// Maximum number of ancestor timelines that are recorded for the first data. If another member's data ends on an even
@@ -102,18 +104,28 @@ pub(crate) fn newest_ancestors(history: &[HistoryEntry]) -> &[HistoryEntry] {
 
 enum Report<'a> {
     Empty,
-    Cluster(u64, Position, &'a [HistoryEntry]),
+    Cluster(Existing<'a>),
     Unusable,
+}
+
+/// Data that a member had before the cluster was created.
+struct Existing<'a> {
+    system_identifier: u64,
+    end: Position,
+    ancestors: &'a [HistoryEntry],
+    was_writable: bool,
 }
 
 fn report<'a>(view: &'a View<'_>, name: &MemberName) -> Option<Report<'a>> {
     if *name == view.me {
         return match &view.local.data {
             DataView::Empty => Some(Report::Empty),
-            DataView::Cluster(data) => {
-                let history = newest_ancestors(&data.history);
-                Some(Report::Cluster(data.system_identifier, data.disk_end?, history))
-            }
+            DataView::Cluster(data) => Some(Report::Cluster(Existing {
+                system_identifier: data.system_identifier,
+                end: data.disk_end?,
+                ancestors: newest_ancestors(&data.history),
+                was_writable: data.was_writable,
+            })),
             DataView::Incomplete | DataView::Unusable(_) => Some(Report::Unusable),
             DataView::Unknown => None,
         };
@@ -121,7 +133,12 @@ fn report<'a>(view: &'a View<'_>, name: &MemberName) -> Option<Report<'a>> {
     let peer = view.peers.get(name).filter(|peer| peer.is_recent(view.timings.ttl))?;
     Some(match peer.data? {
         PeerData::Empty => Report::Empty,
-        PeerData::Cluster(system) => Report::Cluster(system, peer.position, &peer.history),
+        PeerData::Cluster(system_identifier) => Report::Cluster(Existing {
+            system_identifier,
+            end: peer.position,
+            ancestors: &peer.history,
+            was_writable: peer.was_writable,
+        }),
         PeerData::Unusable => Report::Unusable,
     })
 }

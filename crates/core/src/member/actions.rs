@@ -71,13 +71,12 @@ impl Member {
         let now = self.now;
         let nonce = Nonce(self.random.draw());
         self.lease.sending(nonce, now);
-        let status = self.postgres.status().filter(|status| !status.in_recovery);
         let command = Command::Renew {
             epoch,
             incarnation: self.lease.incarnation,
             nonce,
             ttl_ms: state.settings.ttl_ms,
-            wal_lsn: status.map(|status| status.received).unwrap_or_default(),
+            wal_lsn: self.postgres.written(),
             paused,
             seen: state.held().map_or(0, |record| record.renewals),
         };

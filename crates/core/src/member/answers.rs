@@ -7,9 +7,8 @@ use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
 use crate::command::Command;
-use crate::ids::{DataId, Epoch, Lsn, Position, WallTime};
+use crate::ids::{DataId, Lsn, WallTime};
 use crate::reason::Diagnostic;
-use crate::record::Ballot;
 use crate::safety_rules::safety_rules;
 use crate::view::{DataView, Job};
 
@@ -28,7 +27,7 @@ const ADOPTION_PAUSE: Duration = Duration::from_secs(1);
 const GROUP_PAUSE: Duration = Duration::from_secs(1);
 
 /// The result of taking a step.
-enum Next {
+pub(super) enum Next {
     Ask(Request),
     /// The step has nothing left to do.
     Done,
@@ -78,7 +77,7 @@ impl Member {
         self.effects.push(Effect::Ask { task: id, request });
     }
 
-    fn push_front(&mut self, id: TaskId, step: Step) {
+    pub(super) fn push_front(&mut self, id: TaskId, step: Step) {
         if let Some(task) = self.tasks.get_mut(&id) {
             task.steps.push_front(step);
         }
@@ -97,26 +96,11 @@ impl Member {
             )),
             Step::Ask(request) => Next::Ask(request),
             Step::Record(change) => self.record(change),
+            Step::CheckOrigin { source, fork } => self.check_origin(source, fork),
+            Step::UseCopy(data_id) => self.use_copy(id, data_id, found.wal_saved),
             Step::CastBallot { epoch, ineligible, non_electable } => {
+                let ballot = self.ballot(found, ineligible, non_electable);
                 let member = self.config.me.clone();
-                let tags = self.state.members.get(&member).map(|known| &known.tags);
-                let (mut position, mut history) = (found.position, found.history);
-                // After a promotion by hand, the ballot states only the WAL from before it, because another member may
-                // have been granted a timeline with the same number.
-                while self.was_promoted_by_hand(position.timeline, &history)
-                    && let Some(fork) = history.pop()
-                {
-                    position = Position { timeline: fork.timeline, lsn: fork.end };
-                }
-                let ballot = Ballot {
-                    incarnation: self.lease.incarnation,
-                    data_id: self.identity().data_id,
-                    position,
-                    history: self.state.timelines.new_part(history),
-                    ineligible,
-                    non_electable,
-                    priority: tags.map(|tags| tags.failover_priority).unwrap_or_default(),
-                };
                 self.propose_now(Command::CastBallot { epoch, member, ballot, at })
             }
             Step::RecordTimeline { epoch, timeline } => self.propose_now(Command::RecordTimeline {
@@ -178,15 +162,8 @@ impl Member {
         Next::Wait(Step::Record(change))
     }
 
-    /// The position that this member stated in its ballot for this epoch.
-    fn stated_in_ballot(&self, epoch: Epoch) -> Option<Position> {
-        let change = self.state.changes.iter().find(|change| change.epoch == epoch)?;
-        let mine = |verdict: &&crate::record::Verdict| verdict.member == self.config.me;
-        change.verdicts.iter().find(mine).map(|verdict| verdict.position)
-    }
-
     /// Replaces the remaining steps of a task with `last`, after which the task fails.
-    fn fail_after(&mut self, id: TaskId, last: Step, why: Diagnostic) {
+    pub(super) fn fail_after(&mut self, id: TaskId, last: Step, why: Diagnostic) {
         if let Some(task) = self.tasks.get_mut(&id) {
             task.steps = [last].into();
             task.failed = Some(why);
@@ -247,6 +224,9 @@ impl Member {
                 }
                 self.postgres.promised(epoch);
             }
+            (Request::CompareWal { source, fork }, Answer::SameWal(Some(same))) => {
+                self.compared(id, &source, fork, same);
+            }
             (Request::FindMissingWal, Answer::MissingWal(Some(end))) => {
                 return self.start_with_leader(id, end);
             }
@@ -291,6 +271,7 @@ impl Member {
             Answer::History(history) => found.history = history,
             Answer::HandedOver { end, ballot } => found.handed_over = Some((end, *ballot)),
             Answer::Data(data) => found.data = Some(data),
+            Answer::Copied { wal_saved } => found.wal_saved = wal_saved,
             _ => {}
         }
     }
@@ -360,14 +341,14 @@ impl Member {
         Err(why)
     }
 
-    /// A change to the identity could not be saved. Tasks that are waiting for it fail, unless it is a new floor: the
-    /// floor only helps to detect lost WAL, so they continue without it.
+    /// A change to the identity could not be saved. Tasks that are waiting for it fail, unless they do not rely on it:
+    /// the floor only helps to detect lost WAL, and WAL can be compared again.
     fn not_recorded(&mut self, change: Change, why: &Diagnostic) {
         let waits = |step: Option<&Step>| step == Some(&Step::Record(change));
         let waiting = self.tasks.iter().filter(|(_, task)| waits(task.steps.front()));
         let waiting: Vec<TaskId> = waiting.map(|(id, _)| *id).collect();
         for id in waiting {
-            if let Change::Floor(_) = change {
+            if let Change::Floor(_) | Change::SameWal = change {
                 self.tasks.get_mut(&id).and_then(|task| task.steps.pop_front());
             } else {
                 self.complete(id, Err(why.clone()));

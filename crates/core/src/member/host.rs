@@ -41,6 +41,11 @@ pub enum Event {
         fast: bool,
     },
     Probed(Probe),
+    /// The agent cannot open a session, but has found this in the server's data directory.
+    SeenOnDisk {
+        pid: i32,
+        evidence: DiskEvidence,
+    },
     /// An operator has requested that the configuration be read again.
     ReloadRequested,
     Answered {
@@ -128,6 +133,15 @@ pub enum ProbeResult {
     NoResponse,
 }
 
+/// What the data directory shows about a server that answers no query.
+#[derive(Clone, Copy, Debug)]
+pub enum DiskEvidence {
+    /// The file `standby.signal` is missing, so a standby may have been promoted.
+    NoStandbySignal,
+    /// A primary has written WAL up to this position.
+    WalEnd(Lsn),
+}
+
 /// The status of a server that answered a query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerStatus {
@@ -189,6 +203,12 @@ pub enum Request {
     Start(Start),
     /// Make the server read its configuration files again.
     Reload,
+    /// Compare the last WAL that this member and the source should have in common: `Answer::SameWal`.
+    CompareWal {
+        source: MemberName,
+        /// Where the data has left the cluster's history; `None` if it has not.
+        fork: Option<Position>,
+    },
     /// Stream from this leader.
     Follow(Upstream),
     Initdb,
@@ -203,13 +223,17 @@ pub enum Request {
         source: MemberName,
         fork: Position,
     },
-    /// Copy the source's data into a new directory beside the present data.
+    /// Save the WAL that only this member has, and copy the source's data into a new directory beside the present
+    /// data: `Answer::Copied`.
     Copy {
         source: MemberName,
         epoch: Epoch,
     },
     /// Replace the data by the copy.
-    UseCopy,
+    UseCopy {
+        /// The present data may contain transactions that exist nowhere else, so it must not be deleted.
+        keep_old: bool,
+    },
     /// End all client sessions, admit no new ones, and find the end of the WAL: `Answer::End`.
     BlockClients,
     /// Promote the server to this timeline: `Answer::Status`.
@@ -278,6 +302,12 @@ pub enum Answer {
     History(Vec<HistoryEntry>),
     /// The end of the WAL that recovery needs, if a part of it is missing.
     MissingWal(Option<Lsn>),
+    /// `None` if the WAL to be compared no longer exists on one of the two members.
+    SameWal(Option<bool>),
+    Copied {
+        /// All WAL that only this member has was saved.
+        wal_saved: bool,
+    },
     Started {
         pid: i32,
     },

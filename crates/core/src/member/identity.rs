@@ -26,10 +26,23 @@ pub struct Identity {
     pub written_by_hand: bool,
     /// The disk has lost WAL that other members may have, so PostgreSQL must not continue to write on its timeline.
     pub lost_wal: bool,
+    pub origin: Origin,
     /// A position that the WAL on disk has reached. If the WAL ends before it, the disk has lost data.
     pub floor: Position,
     /// Increases with each save, so that an older copy of the record is recognized.
     pub saves: u64,
+}
+
+/// Whether the data descends from the data of the Raft group in the identity. Timeline and position cannot show this:
+/// two copies of a data directory that are started as primaries write different WAL on the same timeline.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Origin {
+    /// The data was not created in this group, and its WAL has not been compared with a leader's.
+    #[default]
+    Unknown,
+    Cluster,
+    /// Its WAL differs from the leader's at a position that both should have in common.
+    Other,
 }
 
 /// A change of the record.
@@ -41,12 +54,18 @@ pub enum Change {
     Foreign(Timeline),
     /// Raises the floor to this position, which is on the same timeline as the present one or on a descendant.
     Floor(Position),
-    /// The data is about to be replaced: earlier ballots and acknowledgements are not valid for it.
+    /// The data is about to be created or rewound: earlier ballots and acknowledgements are not valid for it.
     NewData(DataId),
-    /// Like `NewData`, for data that has lost WAL.
+    /// Like `NewData`, before a copy replaces the data. The origin is unknown, because the replacement can fail.
+    OtherData(DataId),
+    /// Like `OtherData`, for data that has lost WAL, for example because an operator has replaced it.
     LostWal(DataId),
     /// Like `NewData`, for a standby that was started read-write by hand.
     WrittenByHand(DataId),
+    /// The WAL is identical to the leader's.
+    SameWal,
+    /// The WAL on this timeline differs from the leader's.
+    OtherWal(Timeline),
     /// PostgreSQL streams from the leader.
     Standby,
     /// PostgreSQL is about to become the primary. If it was promoted by hand, an operator has accepted its data.
@@ -70,27 +89,42 @@ impl Identity {
             Change::Floor(position) if position.lsn > self.floor.lsn => self.floor = position,
             Change::Floor(_) => {}
             Change::NewData(data_id) => {
-                self = Self { group: self.group, ..Self::new(data_id, self.promise) };
+                let Self { group, origin, .. } = self;
+                self = Self { group, origin, ..Self::new(data_id, self.promise) };
+            }
+            Change::OtherData(data_id) => {
+                self = Self { origin: Origin::Unknown, ..self.with(Change::NewData(data_id)) };
             }
             Change::LostWal(data_id) => {
-                self = Self { lost_wal: true, ..self.with(Change::NewData(data_id)) };
+                self = Self { lost_wal: true, ..self.with(Change::OtherData(data_id)) };
             }
             Change::WrittenByHand(data_id) => {
                 self =
                     Self { data_id, foreign: self.floor.timeline, written_by_hand: true, ..self };
             }
+            Change::SameWal => self.origin = Origin::Cluster,
+            Change::OtherWal(timeline) => (self.origin, self.foreign) = (Origin::Other, timeline),
             Change::Standby => (self.standby, self.lost_wal) = (true, false),
             Change::Primary => {
-                self = Self { floor: self.floor, ..self.with(Change::NewData(self.data_id)) };
+                let (floor, origin) = (self.floor, Origin::Cluster);
+                self = Self { floor, origin, ..self.with(Change::NewData(self.data_id)) };
             }
             Change::Group(group) => {
                 if self.group != ClusterId(0) && self.group != group {
                     self.promise = Epoch(0);
                 }
+                if self.group != group && self.origin == Origin::Cluster {
+                    self.origin = Origin::Unknown;
+                }
                 self.group = group;
             }
         }
         self
+    }
+
+    /// Whether the data is known to descend from the data of this Raft group.
+    pub(super) fn descends_from(&self, group: ClusterId) -> bool {
+        self.group == group && self.origin == Origin::Cluster
     }
 
     /// Whether a disk whose WAL ends here has lost WAL that it once had.
@@ -122,7 +156,9 @@ impl DurableIdentity {
 
     /// The record that must be saved for this change; `None` if the one on disk already includes it.
     pub fn begin(&mut self, change: Change) -> Option<Identity> {
-        if matches!(change, Change::NewData(_) | Change::LostWal(_)) && !safety_rules().data_id {
+        let renews_id =
+            matches!(change, Change::NewData(_) | Change::OtherData(_) | Change::LostWal(_));
+        if renews_id && !safety_rules().data_id {
             return None;
         }
         let saves = self.current.saves;
@@ -179,6 +215,20 @@ mod tests {
         let renewed = first.with(Change::NewData(DataId(8))).with(Change::Group(ClusterId(1)));
         assert_eq!((renewed.group, renewed.promise), (ClusterId(1), Epoch(40)));
         assert_eq!(renewed.with(Change::Group(ClusterId(2))).promise, Epoch(0));
+    }
+
+    #[test]
+    fn data_must_be_compared_again_in_another_group_and_after_a_loss_of_wal() {
+        let (first, second) = (ClusterId(1), ClusterId(2));
+        let found = Identity::new(DataId(7), Epoch(0)).with(Change::Group(first));
+        assert!(!found.descends_from(first));
+        for change in [Change::SameWal, Change::Primary] {
+            let known = found.with(change).with(Change::Group(first));
+            assert!(known.descends_from(first) && !known.descends_from(second), "{change:?}");
+            assert!(!known.with(Change::Group(second)).descends_from(second), "{change:?}");
+            assert!(!known.with(Change::LostWal(DataId(9))).descends_from(first), "{change:?}");
+            assert!(!known.with(Change::OtherData(DataId(9))).descends_from(first), "{change:?}");
+        }
     }
 
     #[test]

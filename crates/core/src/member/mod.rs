@@ -6,10 +6,12 @@
 
 mod actions;
 mod answers;
+mod ballot;
 pub mod host;
 mod identity;
 mod inspection;
 pub mod lease;
+mod origin;
 mod postgres;
 mod status;
 mod task;
@@ -27,9 +29,9 @@ use crate::safety_rules::safety_rules;
 use crate::settings::{Timings, holder_limit};
 use crate::state::ClusterState;
 use crate::view::{AgentView, Job, PeerView, Stopping, View};
-use host::{Adopted, Effect, End, Event, PeerReport, Request, TaskId};
-pub use identity::Identity;
+use host::{Adopted, DiskEvidence, Effect, End, Event, PeerReport, Request, TaskId};
 use identity::{Change, DurableIdentity};
+pub use identity::{Identity, Origin};
 use lease::{ForGuard, Lease};
 use postgres::Postgres;
 use task::{ProposalKind, Purpose, Step, Task};
@@ -212,8 +214,21 @@ impl Member {
                 }
                 self.record_floor();
             }
+            Event::SeenOnDisk { pid, evidence } if self.postgres.pid() == Some(pid) => {
+                self.seen_on_disk(evidence);
+            }
+            Event::SeenOnDisk { .. } => {}
             Event::ReloadRequested => self.reloads += 1,
             Event::Answered { task, result } => self.answered(task, result),
+        }
+    }
+
+    fn seen_on_disk(&mut self, evidence: DiskEvidence) {
+        match evidence {
+            _ if !safety_rules().disk_evidence => {}
+            DiskEvidence::NoStandbySignal if self.postgres.may_write() => {}
+            DiskEvidence::NoStandbySignal => self.begin_job(&Action::Kill),
+            DiskEvidence::WalEnd(end) => self.postgres.wal_found(end),
         }
     }
 

@@ -23,6 +23,8 @@ struct Server {
     /// When the postmaster stopped responding to new connections.
     unresponsive_since: Option<BootInstant>,
     primary_epoch: Option<Epoch>,
+    /// The end of a primary's WAL that was last found on disk, while no session was possible.
+    wal_found: Lsn,
     following: Option<(MemberName, Epoch)>,
     admits_clients: bool,
     /// The commit quorum that is proven to be in force for all commits after the WAL position.
@@ -110,6 +112,21 @@ impl Postgres {
     /// The server's last known status.
     pub fn status(&self) -> Option<&ServerStatus> {
         self.server.status.as_ref()
+    }
+
+    /// Whether the server was started or promoted as the primary.
+    pub fn may_write(&self) -> bool {
+        self.server.primary_epoch.is_some()
+    }
+
+    pub fn wal_found(&mut self, end: Lsn) {
+        self.server.wal_found = end;
+    }
+
+    /// The last known end of the WAL that the primary has written; 0 for a standby.
+    pub fn written(&self) -> Lsn {
+        let status = self.status().filter(|status| !status.in_recovery);
+        status.map(|status| status.received).unwrap_or_default().max(self.server.wal_found)
     }
 
     /// Called when the server has ended.
@@ -296,7 +313,7 @@ impl Postgres {
             // `Member::local` sets this, because it depends on the replicated state.
             promoted_by_hand: None,
             pg: self.pg(now, probe_timeout),
-            may_write: self.server.primary_epoch.is_some(),
+            may_write: self.may_write(),
             pg_since: self.since,
             job,
             failed: self.failed.clone(),

@@ -108,6 +108,7 @@ impl Member {
                 Some(data) => newest_ancestors(&data.history).to_vec(),
                 None => Vec::new(),
             },
+            was_writable: is_new && self.postgres.cluster().is_some_and(|data| data.was_writable),
         }
     }
 

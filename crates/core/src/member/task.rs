@@ -97,6 +97,13 @@ pub(super) enum Step {
         epoch: Epoch,
         timeline: Timeline,
     },
+    /// Compare the WAL with the source's, unless the data is known to descend from the cluster's.
+    CheckOrigin {
+        source: MemberName,
+        fork: Option<Position>,
+    },
+    /// Replace the data with the copy, and give it this id.
+    UseCopy(DataId),
     /// Propose the transfer of the lease.
     Transfer {
         epoch: Epoch,
@@ -110,6 +117,8 @@ pub(super) struct Found {
     pub position: Position,
     pub history: Vec<HistoryEntry>,
     pub data: Option<DataView>,
+    /// All WAL that only this member has was saved.
+    pub wal_saved: bool,
     /// The end of the shutdown checkpoint, and the target's ballot.
     pub handed_over: Option<(Lsn, Ballot)>,
 }
@@ -152,7 +161,6 @@ pub(super) fn job(
     use Step::{Ask, Record};
     let stop = |checkpoint| [Ask(Request::FindServer), Ask(Request::ShutDown { checkpoint })];
     let start = |primary_epoch| Ask(Request::Start(Start { primary_epoch, ..Start::default() }));
-    let new_data = || Record(Change::NewData(new_id()));
     let promise = |epoch| Record(Change::Promise(epoch));
     let primary = Record(Change::Primary);
     Some(match action.clone() {
@@ -161,7 +169,9 @@ pub(super) fn job(
         Action::StopToRestart => (Job::Restart, stop(true).into()),
         Action::StartIsolated => (Job::Start, vec![Ask(Request::FindMissingWal), start(None)]),
         Action::StartInPlace { epoch } => (Job::StartInPlace, vec![primary, start(Some(epoch))]),
-        Action::Initdb { .. } => (Job::Initdb, vec![new_data(), Ask(Request::Initdb)]),
+        Action::Initdb { .. } => {
+            (Job::Initdb, vec![Record(Change::NewData(new_id())), Ask(Request::Initdb)])
+        }
         Action::Promise { epoch } => (
             Job::Promise,
             vec![promise(epoch), Ask(Request::FindServer), Ask(Request::EndWalReceiver { epoch })],
@@ -171,15 +181,21 @@ pub(super) fn job(
             (Job::Promote, vec![Ask(Request::BlockClients), primary, promote])
         }
         Action::Follow { leader, epoch } => {
+            let check = Step::CheckOrigin { source: leader.clone(), fork: None };
             let upstream = Upstream { leader, epoch, data_id };
-            (Job::Follow, vec![promise(epoch), Ask(Request::Follow(upstream))])
+            (Job::Follow, vec![promise(epoch), check, Ask(Request::Follow(upstream))])
         }
         Action::Rewind { source, epoch, fork } => {
             let prepare = Request::PrepareRewind { source: source.clone(), epoch, fork };
-            (Job::Rewind, vec![Ask(prepare), new_data(), Ask(Request::Rewind { source, fork })])
+            let check = Step::CheckOrigin { source: source.clone(), fork: Some(fork) };
+            let new_data = Record(Change::NewData(new_id()));
+            (
+                Job::Rewind,
+                vec![check, Ask(prepare), new_data, Ask(Request::Rewind { source, fork })],
+            )
         }
         Action::Clone { source, epoch } => {
-            let copy = [Ask(Request::Copy { source, epoch }), new_data(), Ask(Request::UseCopy)];
+            let copy = [Ask(Request::Copy { source, epoch }), Step::UseCopy(new_id())];
             (Job::Clone, stop(false).into_iter().chain(copy).collect())
         }
         Action::PreparePrimary { epoch } => {

@@ -3,31 +3,24 @@ use std::fmt::{Display, Formatter, Result};
 use super::list;
 use crate::problem::{Problem, SyncCommitOverride, Validity, Volume, VolumeState, WaitingCommits};
 
-/// Maximum number of roles and databases that a message names.
-const OVERRIDES_SHOWN: usize = 3;
-
 /// The problem, then a hint after `: `, which `howdah doctor` shows separately.
 impl Display for Problem {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Self::Volume { volume, path, state } => {
-                write!(f, "the volume of {volume} ({path}) {state}")
-            }
-            Self::WrongOwner { path, owner, required } => write!(
-                f,
-                "{path} belongs to user {owner}, but PostgreSQL runs as user {required}: run `chown -R \
-                 {required} {path}`"
-            ),
-            Self::WrongMode { path, mode } => write!(
-                f,
-                "{path} has mode {mode:04o}, but PostgreSQL requires 0700 or 0750: run `chmod 700 {path}`"
-            ),
+            Self::Volume { .. }
+            | Self::WrongOwner { .. }
+            | Self::WrongMode { .. }
+            | Self::OldDataKept(_) => files(self, f),
             Self::FewConnectionsLeft { .. }
             | Self::NoConnectionLeft(_)
             | Self::LoginFails(_)
             | Self::SessionsBlocked { .. } => connections(self, f),
             Self::UnguardedServer => f.write_str(
                 "PostgreSQL was started outside Howdah, and can become a second primary: stop it with `pg_ctl stop`",
+            ),
+            Self::CommandRefused(cause) => write!(
+                f,
+                "the replicated log refuses a command of this member: correct the cause ({cause})"
             ),
             Self::CertificatesNotLoaded(_)
             | Self::CertificateEnds(_)
@@ -57,7 +50,7 @@ impl Display for Problem {
                 f,
                 "the virtual address has a problem: correct the cause ({cause})"
             ),
-            Self::SyncCommitBypassed(by) => sync_commit_bypassed(by, f),
+            Self::SyncCommitBypassed { first, others } => sync_commit_bypassed(first, *others, f),
             Self::ParametersOverridden(names) => write!(
                 f,
                 "PostgreSQL does not use Howdah's value for {}: Howdah restores it; if this message remains, look \
@@ -79,10 +72,14 @@ impl Display for Problem {
     }
 }
 
-fn sync_commit_bypassed(by: &[SyncCommitOverride], f: &mut Formatter<'_>) -> Result {
-    let mut shown: Vec<String> = by.iter().take(OVERRIDES_SHOWN).map(ToString::to_string).collect();
-    if by.len() > OVERRIDES_SHOWN {
-        shown.push(format!("{} others", by.len() - OVERRIDES_SHOWN));
+fn sync_commit_bypassed(
+    first: &[SyncCommitOverride],
+    others: usize,
+    f: &mut Formatter<'_>,
+) -> Result {
+    let mut shown: Vec<String> = first.iter().map(ToString::to_string).collect();
+    if others > 0 {
+        shown.push(format!("{others} others"));
     }
     write!(
         f,
@@ -91,6 +88,30 @@ fn sync_commit_bypassed(by: &[SyncCommitOverride], f: &mut Formatter<'_>) -> Res
          ... SET (synchronous_commit = on)",
         shown.join(", ")
     )
+}
+
+/// Writes only the problems that `Problem::fmt` passes to it.
+fn files(problem: &Problem, f: &mut Formatter<'_>) -> Result {
+    match problem {
+        Problem::Volume { volume, path, state } => {
+            write!(f, "the volume of {volume} ({path}) {state}")
+        }
+        Problem::WrongOwner { path, owner, required } => write!(
+            f,
+            "{path} belongs to user {owner}, but PostgreSQL runs as user {required}: run `chown -R \
+             {required} {path}`"
+        ),
+        Problem::WrongMode { path, mode } => write!(
+            f,
+            "{path} has mode {mode:04o}, but PostgreSQL requires 0700 or 0750: run `chmod 700 {path}`"
+        ),
+        Problem::OldDataKept(path) => write!(
+            f,
+            "the data that a copy has replaced may contain transactions that the cluster does not have: save \
+             what you need from {path}, then delete this directory"
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// Writes only the problems that `Problem::fmt` passes to it.

@@ -140,7 +140,7 @@ fn bootstrap(reason: &Reason, f: &mut Formatter<'_>) -> Result {
             write!(f, "waiting for {member}: the contents of its data directory are unknown or cannot be used")
         }
         Reason::BootstrapConflict => f.write_str(
-            "members have data of different clusters, or data that has diverged: move away all data directories but one",
+            "members have data of different clusters, or data that may have diverged: move away all data directories but one",
         ),
         Reason::BootstrapByOther(member) => {
             write!(f, "waiting for {member} to provide the cluster's first data")
@@ -196,7 +196,7 @@ fn standby(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::CloneAwaits(from) => write!(f, "waiting until data can be copied from {from}"),
         Reason::ClonesUnknownTimeline(timeline) => write!(
             f,
-            "discarding the local data: PostgreSQL was made writable outside Howdah (timeline {timeline})"
+            "replacing the local data: PostgreSQL was made writable outside Howdah (timeline {timeline})"
         ),
         Reason::StopsToRewind(fork) => {
             write!(f, "stopping PostgreSQL to rewind it: its data has diverged at {fork}")

@@ -101,6 +101,7 @@ fn on_member(
         "hang-guard" => Fault::GuardHang,
         "isolate" => Fault::Isolation,
         "block-port" => Fault::BlockedPort,
+        "block-sessions" => Fault::BlockedSessions,
         "lag" => Fault::Lag,
         "suspend" => Fault::Suspension,
         "fill-disk" => Fault::FullDisk,
@@ -166,7 +167,8 @@ fn command(
     Ok(())
 }
 
-/// `data n1 [empty|incomplete|unusable] [at=2@0/3000000] [fork=1@0/2000000] [promise=40] [system=42]`
+/// `data n1 [empty|incomplete|unusable|primary] [at=2@0/3000000] [fork=1@0/2000000] [promise=40] [system=42] [writer=1]
+/// [identity=missing]`
 fn contents(args: &mut Args<'_>) -> Result<Contents, Box<dyn Error>> {
     let kind = args.word();
     let end: Position = args.position("at")?.unwrap_or(position("1@0/3000000")?);
@@ -176,6 +178,9 @@ fn contents(args: &mut Args<'_>) -> Result<Contents, Box<dyn Error>> {
         end,
         fork: args.position("fork")?,
         promise: args.number("promise")?,
+        writer: args.number("writer")?.unwrap_or(0),
+        was_writable: kind == Some("primary"),
+        is_new: args.text("identity") == Some("missing"),
         incomplete: kind == Some("incomplete"),
         unusable: kind == Some("unusable"),
     })

@@ -26,6 +26,8 @@ pub(crate) enum Fault {
     Isolation,
     /// The other members can connect to its agent, but not to its PostgreSQL.
     BlockedPort,
+    /// The agent's probes cannot open a session, but clients can.
+    BlockedSessions,
     /// PostgreSQL remains connected, but receives no WAL.
     Lag,
     /// All its processes are suspended.
@@ -116,6 +118,10 @@ impl Sim {
             Fault::BlockedPort => {
                 machine.port_blocked_until = until;
                 "its PostgreSQL port is blocked"
+            }
+            Fault::BlockedSessions => {
+                machine.sessions_blocked_until = until;
+                "its agent cannot open a session"
             }
             Fault::Lag => {
                 machine.lags_until = until;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use howdah_core::member::host::{
-    Adopted, AdoptedServer, Answer, Event, PeerReport, Probe, ProbeResult, Request, ServerStatus,
-    TaskId, Upstream,
+    Adopted, AdoptedServer, Answer, DiskEvidence, Event, PeerReport, Probe, ProbeResult, Request,
+    ServerStatus, TaskId, Upstream,
 };
 use howdah_core::member::{Config, Identity, Member};
 use howdah_core::reason::{Diagnostic, Reason};
@@ -160,6 +160,8 @@ pub(super) struct Machine {
     pub sends_nothing: (BootInstant, BootInstant),
     /// Other members cannot connect to its PostgreSQL until this time.
     pub port_blocked_until: BootInstant,
+    /// Its agent's probes get no status until this time.
+    pub sessions_blocked_until: BootInstant,
     /// Its standby receives no WAL until this time, although it is connected.
     pub lags_until: BootInstant,
     /// All its processes are suspended until this time.
@@ -310,8 +312,19 @@ impl Machine {
             return;
         }
         agent.next_probe = now + every;
-        let answer = ProbeResult::Answer(Box::new(status));
-        let result = if server.hung { ProbeResult::NoResponse } else { answer };
+        let result = if server.hung {
+            ProbeResult::NoResponse
+        } else if now < self.sessions_blocked_until {
+            let evidence = match server.primary_epoch {
+                Some(_) => Some(DiskEvidence::WalEnd(status.received)),
+                None => (!server.in_recovery).then_some(DiskEvidence::NoStandbySignal),
+            };
+            let seen = |evidence| (now, Event::SeenOnDisk { pid: server.pid, evidence });
+            agent.inbox.extend(evidence.map(seen));
+            ProbeResult::Alive
+        } else {
+            ProbeResult::Answer(Box::new(status))
+        };
         let probe = Probe { pid: server.pid, started_at: now, result };
         agent.inbox.push((now, Event::Probed(probe)));
     }

@@ -8,7 +8,7 @@ use howdah_core::{Ballot, Epoch, MemberName, Position, Timeline};
 
 use super::Sim;
 use super::host::{Files, Server, reading};
-use super::requests::{Result, refused};
+use super::requests::{Result, SYSTEM, refused};
 
 impl Sim {
     pub(super) fn promote_late(&mut self) {
@@ -124,7 +124,29 @@ impl Sim {
         if let Some(machine) = self.machines.get_mut(name) {
             machine.disk.copy = Some(wal);
         }
+        Ok(Answer::Copied { wal_saved: true })
+    }
+
+    pub(super) fn use_copy(&mut self, name: &MemberName, keep_old: bool) -> Result {
+        let disk = self.machines.get_mut(name).map(|machine| &mut machine.disk);
+        let Some((wal, disk)) = disk.and_then(|disk| Some((disk.copy.take()?, disk))) else {
+            return Err(refused("no copy"));
+        };
+        let (had_data, is_other) = (disk.system.is_some(), disk.wal.writer != wal.writer);
+        (disk.system, disk.wal) = (Some(SYSTEM), wal);
+        (disk.incomplete, disk.shut_down) = (false, false);
+        if had_data && keep_old {
+            self.record(format!("{name}: its old data is kept"));
+        } else if had_data && is_other {
+            self.fail(format!("{name} deletes data that another primary has written"));
+        }
         Ok(Answer::Done)
+    }
+
+    pub(super) fn compare_wal(&self, name: &MemberName, source: &MemberName) -> Result {
+        self.serves(source, name)?;
+        let writer = |name| self.machines[name].disk.wal.writer;
+        Ok(Answer::SameWal(Some(writer(name) == writer(source))))
     }
 
     /// Stops the primary. As in a fast shutdown, the target receives the remaining WAL first, if it is connected.

@@ -36,7 +36,9 @@ fn requirements(request: &Request) -> (u64, u64, bool) {
         | Request::RemoveOldData
         | Request::ReadConfiguration
         | Request::Propose { .. } => (0, 1, false),
-        Request::Inspect { .. } | Request::UseCopy => (1, 3, false),
+        Request::Inspect { .. } | Request::UseCopy { .. } | Request::CompareWal { .. } => {
+            (1, 3, false)
+        }
         Request::PreparePrimary { .. } => (2, 10, true),
         Request::SetCommitQuorum { .. } => (1, 4, true),
         Request::Initdb | Request::PrepareRewind { .. } | Request::Rewind { .. } => (5, 30, false),
@@ -232,12 +234,8 @@ impl Sim {
             Request::PrepareRewind { .. } => machine.end_server(now, delay),
             Request::Rewind { source, fork } => return self.rewind(name, source, *fork),
             Request::Copy { source, .. } => return self.copy(name, source),
-            Request::UseCopy => {
-                let Some(wal) = machine.disk.copy.take() else { return Err(refused("no copy")) };
-                machine.disk.system = Some(SYSTEM);
-                machine.disk.wal = wal;
-                (machine.disk.incomplete, machine.disk.shut_down) = (false, false);
-            }
+            Request::UseCopy { keep_old } => return self.use_copy(name, *keep_old),
+            Request::CompareWal { source, .. } => return self.compare_wal(name, source),
             Request::HandOver { to, .. } => return self.hand_over(name, to),
             Request::RemoveOldData | Request::ReadConfiguration | Request::Propose { .. } => {}
             other => return self.change_server(name, other),

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_core::member::Identity;
 use howdah_core::member::host::Request;
 use howdah_core::sync::CommitQuorum;
 use howdah_core::{
-    ClusterId, Command, Decision, Epoch, HistoryEntry, MemberName, Position, Settings, Timeline,
-    WallTime,
+    ClusterId, Command, DataId, Decision, Epoch, HistoryEntry, MemberName, Position, Settings,
+    Timeline, WallTime,
 };
 
 use super::chance::Source;
@@ -61,6 +62,12 @@ pub(crate) struct Contents {
     pub fork: Option<Position>,
     /// A promise that was made in another Raft group.
     pub promise: Option<u64>,
+    /// See `Wal::writer`.
+    pub writer: u8,
+    /// The last server was not in recovery.
+    pub was_writable: bool,
+    /// The identity file is missing.
+    pub is_new: bool,
     pub incomplete: bool,
     pub unusable: bool,
 }
@@ -177,6 +184,9 @@ impl Sim {
     pub(crate) fn set_contents(&mut self, name: &MemberName, contents: &Contents) {
         let Some(machine) = self.machines.get_mut(name) else { return };
         let mut identity = machine.disk.identity;
+        if contents.is_new {
+            identity = Identity::new(DataId(identity.data_id.0 ^ 1), identity.promise);
+        }
         if let Some(promise) = contents.promise {
             (identity.promise, identity.group) = (Epoch(promise), ClusterId(99));
         }
@@ -184,10 +194,11 @@ impl Sim {
             system: contents.system,
             incomplete: contents.incomplete,
             unusable: contents.unusable,
+            was_writable: contents.was_writable,
             identity,
             ..Disk::default()
         };
-        machine.disk.wal.end = contents.end;
+        (machine.disk.wal.end, machine.disk.wal.writer) = (contents.end, contents.writer);
         let fork = contents.fork.map(|at| HistoryEntry { timeline: at.timeline, end: at.lsn });
         machine.disk.wal.history = fork.into_iter().collect();
     }

@@ -1,0 +1,44 @@
+//! Compares the WAL of data of unknown origin with the leader's (rule S10).
+
+use std::time::Duration;
+
+use howdah_core::member::host::Answer;
+use howdah_core::{HistoryEntry, MemberName, Position};
+use howdah_postgres::control::ControlData;
+use howdah_postgres::rewind;
+use howdah_postgres::wal_sample::Sample;
+
+use super::rebuild::rewind_source;
+use crate::context::Context;
+use crate::local_postgres::RequestError;
+
+/// Time limit for each call to the leader's PostgreSQL.
+const LIMIT: Duration = Duration::from_secs(5);
+
+/// Compares the last WAL before `fork`, or before the end of the local WAL.
+pub async fn compare(
+    context: &Context,
+    source: &MemberName,
+    fork: Option<Position>,
+) -> Result<Answer, RequestError> {
+    let postgres = &context.postgres;
+    let data_dir = postgres.data_dir();
+    let control = ControlData::read(&postgres.install, &data_dir).await?;
+    let (end, history) = postgres.scan_wal(&control, control.scan_start()).await?;
+    let until = fork.map_or(end.last_header_end(), |fork| fork.lsn);
+    let chain = postgres.state().timelines.chain();
+    let (Some(sample), Some((newest, _))) =
+        (Sample::before(until, control.wal_segment_size), chain.last())
+    else {
+        return Ok(Answer::SameWal(None));
+    };
+    let read = move || sample.read(&data_dir, &history, end.position.timeline);
+    let Some(own) = tokio::task::spawn_blocking(read).await?? else {
+        return Ok(Answer::SameWal(None));
+    };
+    let ended = |&(timeline, end): &(_, Option<_>)| Some(HistoryEntry { timeline, end: end? });
+    let history: Vec<HistoryEntry> = chain.iter().filter_map(ended).collect();
+    let (_, password) = postgres.passwords()?;
+    let leader = rewind::connect(&rewind_source(context, source)?, &password, LIMIT).await?;
+    Ok(Answer::SameWal(sample.matches(&own, &leader, &history, *newest).await?))
+}

@@ -1,0 +1,43 @@
+//! What a member states in its ballot.
+
+use super::Member;
+use super::task::Found;
+use crate::eligibility::Ineligible;
+use crate::ids::{Epoch, Position};
+use crate::record::{Ballot, Verdict};
+
+impl Member {
+    /// The ballot for the end of the WAL that a task has found.
+    pub(super) fn ballot(
+        &self,
+        found: Found,
+        ineligible: Option<Ineligible>,
+        non_electable: bool,
+    ) -> Ballot {
+        let tags = self.state.members.get(&self.config.me).map(|known| &known.tags);
+        let (mut position, mut history) = (found.position, found.history);
+        // After a promotion by hand, the ballot states only the WAL from before it, because another member may
+        // have been granted a timeline with the same number.
+        while self.was_promoted_by_hand(position.timeline, &history)
+            && let Some(fork) = history.pop()
+        {
+            position = Position { timeline: fork.timeline, lsn: fork.end };
+        }
+        Ballot {
+            incarnation: self.lease.incarnation,
+            data_id: self.identity().data_id,
+            position,
+            history: self.state.timelines.new_part(history),
+            ineligible,
+            non_electable,
+            priority: tags.map(|tags| tags.failover_priority).unwrap_or_default(),
+        }
+    }
+
+    /// The position that this member stated in its ballot for this epoch.
+    pub(super) fn stated_in_ballot(&self, epoch: Epoch) -> Option<Position> {
+        let change = self.state.changes.iter().find(|change| change.epoch == epoch)?;
+        let mine = |verdict: &&Verdict| verdict.member == self.config.me;
+        change.verdicts.iter().find(mine).map(|verdict| verdict.position)
+    }
+}

@@ -1,0 +1,49 @@
+//! Data of unknown [`Origin`](super::Origin): it is compared with the leader's WAL before it is used, and is never
+//! deleted when a copy replaces it (rule S10).
+
+use super::Member;
+use super::answers::Next;
+use super::host::{Request, TaskId};
+use super::identity::Change;
+use super::task::Step;
+use crate::ids::{DataId, MemberName, Position};
+use crate::reason::Diagnostic;
+use crate::safety_rules::safety_rules;
+
+impl Member {
+    fn has_data_of_cluster(&self) -> bool {
+        self.identity().descends_from(self.state.cluster_id) || !safety_rules().origin
+    }
+
+    pub(super) fn check_origin(&self, source: MemberName, fork: Option<Position>) -> Next {
+        if self.has_data_of_cluster() {
+            return Next::Done;
+        }
+        Next::Ask(Request::CompareWal { source, fork })
+    }
+
+    /// Records the result of a comparison. If the WAL differs, the task fails, and the next decision is to copy.
+    pub(super) fn compared(
+        &mut self,
+        id: TaskId,
+        source: &MemberName,
+        fork: Option<Position>,
+        same: bool,
+    ) {
+        if same {
+            return self.push_front(id, Step::Record(Change::SameWal));
+        }
+        let timeline = fork.unwrap_or(self.status().position).timeline;
+        let why = format!("the WAL on timeline {timeline} differs from that of {source}");
+        self.fail_after(id, Step::Record(Change::OtherWal(timeline)), Diagnostic(why));
+    }
+
+    /// Adds the steps that replace the data. The origin is read first, because the new id resets it.
+    pub(super) fn use_copy(&mut self, id: TaskId, data_id: DataId, wal_saved: bool) -> Next {
+        let keep_old = !wal_saved || !self.has_data_of_cluster();
+        self.push_front(id, Step::Record(Change::SameWal));
+        self.push_front(id, Step::Ask(Request::UseCopy { keep_old }));
+        self.push_front(id, Step::Record(Change::OtherData(data_id)));
+        Next::Done
+    }
+}
