@@ -17,8 +17,7 @@ use crate::context::Context;
 use crate::pgbouncer::PgBouncers;
 use crate::{agent_check, proxy_control, vip};
 
-/// When this member stops, the sessions that its proxy forwards to other members have this time to
-/// end.
+/// How long a stopping member waits for the sessions that its proxy forwards to other members.
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);
 
 pub struct ClientAccess {

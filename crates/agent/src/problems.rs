@@ -30,7 +30,7 @@ pub enum ProblemKind {
     RaftVolume,
     /// The data directory has the wrong owner or mode.
     Permissions,
-    /// Data that a copy has replaced waits for an operator.
+    /// A previous data directory is kept for an operator.
     OldData,
     /// The replicated log has refused a command for good.
     CommandRefused,

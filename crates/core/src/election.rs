@@ -181,8 +181,7 @@ fn none_eligible(verdicts: &[Verdict]) -> Rejection {
     Rejection::NoneEligible(Candidates::Ineligible(members))
 }
 
-/// Evaluates the ballots again for which `change` returns a replacement. Their members are eligible only if no other
-/// member can win.
+/// Evaluates the ballots again for which `change` returns a replacement.
 fn reconsider(
     state: &ClusterState,
     election: &Election,

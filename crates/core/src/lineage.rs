@@ -44,7 +44,7 @@ impl std::fmt::Display for LogPosition {
     }
 }
 
-/// Why a history cannot be recorded. The texts continue "the timeline history contradicts the log: ".
+/// Why a history cannot be recorded. Each text is appended to "the timeline history contradicts the log: ".
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum HistoryConflict {
     #[error("timeline {child} begins at {given}, but the log has {recorded}")]
@@ -111,8 +111,8 @@ impl Timelines {
         self.recorded.iter().find(|(_, record)| record.epoch == epoch).map(|(number, _)| *number)
     }
 
-    /// Whether data on `timeline` is not on the recorded timeline with this number, but on another one, which a
-    /// promotion by hand has begun at a different position.
+    /// Whether the data's `timeline` only shares its number with the recorded one, because a promotion by hand began
+    /// it at another position.
     pub(crate) fn differs_from_recorded(
         &self,
         timeline: Timeline,

@@ -41,7 +41,7 @@ pub enum Problem {
     UnguardedServer,
     /// Data that a copy has replaced is kept in this directory.
     OldDataKept(String),
-    /// The replicated log will never accept a command of this member.
+    /// The replicated log has permanently refused one of this member's commands.
     CommandRefused(Diagnostic),
     ArchiveFails {
         count: i64,

@@ -155,7 +155,7 @@ impl World {
         Some(())
     }
 
-    /// If the guard is killing PostgreSQL: all processes have now ended, and the guard starts a new incarnation.
+    /// Completes a pending kill: all processes of PostgreSQL have ended, and the guard starts a new incarnation.
     fn killed(&mut self, id: Id) {
         let member = self.member(id);
         if member.kill_deadline.take().is_some() {

@@ -88,7 +88,7 @@ pub fn old_dir(data_dir: &Path) -> PathBuf {
     files::beside(data_dir, ".replaced")
 }
 
-/// Directory for replaced data that only an operator deletes.
+/// Directory for replaced data that may contain transactions which exist nowhere else.
 pub fn kept_dir(data_dir: &Path) -> PathBuf {
     files::beside(data_dir, ".diverged")
 }

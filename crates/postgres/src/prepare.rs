@@ -9,7 +9,6 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use crate::adopted_hba;
 use crate::files::{self, FileError, IoContext as _};
 use crate::hba::{self, HbaMode};
 use crate::settings::{self, Dynamic, PgSettings, SettingsError};
@@ -44,7 +43,6 @@ pub fn prepare(
     let conf = settings::render_conf(settings, now)?;
     let data = &settings.data_dir;
     create_socket_dir(&settings.socket_dir)?;
-    adopted_hba::mark_if_new(data)?;
     let mut changed = false;
     for (name, text) in
         [(hba::HBA_FILE, &hba), (hba::IDENT_FILE, &ident), ("howdah.conf", &conf.text)]

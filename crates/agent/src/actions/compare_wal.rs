@@ -15,7 +15,7 @@ use crate::local_postgres::RequestError;
 /// Time limit for each call to the leader's PostgreSQL.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Compares the last WAL before `fork`, or before the end of the local WAL.
+/// Compares up to 1 MB of WAL with the leader's, ending at `fork` or, without one, at the last local record.
 pub async fn compare(
     context: &Context,
     source: &MemberName,

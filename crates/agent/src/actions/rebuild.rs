@@ -191,7 +191,7 @@ async fn find_diverged(
     // After a promotion by hand, the log may have granted the same timeline number to another member.
     let by_hand = match identity::load(&postgres.data_dir())? {
         Loaded::Valid(identity) if identity.origin == Origin::Other => {
-            return Err(RequestError("it is not known where the data has diverged".into()));
+            return Err(RequestError("the point at which the data diverged is unknown".into()));
         }
         Loaded::Valid(identity) if identity.written_by_hand => Some(identity.floor),
         Loaded::Valid(identity) if identity.foreign != Timeline(0) => history
@@ -286,7 +286,7 @@ pub async fn copy(
 }
 
 /// Replaces the data by the complete copy. The old directory is kept until this member streams with
-/// the new data or, with `keep_old`, until an operator deletes it.
+/// the new data or, with `keep_old`, moved to `<data_dir>.diverged`.
 pub async fn use_copy(context: &Context, keep_old: bool) -> Result<(), RequestError> {
     let data_dir = context.postgres.data_dir();
     // This can delete the data that an earlier copy has replaced, which may take minutes.

@@ -10,7 +10,6 @@ use howdah_core::{ClusterState, Epoch, MemberName, Problem};
 use howdah_pki::Paths;
 use howdah_postgres::adopted_hba;
 use howdah_postgres::clone::Source;
-use howdah_postgres::hba::HbaMode;
 use howdah_postgres::passfile::{self, Secret};
 use howdah_postgres::roles::{self, Login};
 use howdah_postgres::settings::{PgSettings, RoleNames};
@@ -75,13 +74,18 @@ impl LocalPostgres {
     }
 
     /// The lines of the data's own `pg_hba.conf`, if they apply instead of those in [`Self::settings`].
-    pub(super) fn adopted_hba(&self, mode: HbaMode) -> Result<Option<Vec<String>>, RequestError> {
+    /// Called before the HBA file is written.
+    pub(super) fn adopted_hba(&self) -> Result<Option<Vec<String>>, RequestError> {
         let config = self.current_config();
-        let is_replaced = config.bootstrap.has_dcs_hba || !config.postgresql.pg_hba.is_empty();
-        if is_replaced || mode == HbaMode::ClientsBlocked {
+        if config.bootstrap.has_dcs_hba {
             return Ok(None);
         }
-        Ok(adopted_hba::lines(&self.data_dir())?)
+        // If the cluster has other lines, they can be from `bootstrap.dcs` of another member.
+        if self.state().settings.pg_hba == config.bootstrap.settings.pg_hba {
+            adopted_hba::mark_if_new(&self.data_dir())?;
+        }
+        let lines = adopted_hba::lines(&self.data_dir())?;
+        Ok(lines.filter(|_| config.postgresql.pg_hba.is_empty()))
     }
 
     /// The member's certificates, unless PostgreSQL was built without TLS, or the user's parameters

@@ -175,7 +175,7 @@ impl LocalPostgres {
             self.set_sync_check_proven(0);
         }
         let mut settings = self.settings();
-        if let Some(lines) = self.adopted_hba(mode)? {
+        if let Some(lines) = self.adopted_hba()? {
             settings.hba = lines;
         }
         let prepared = prepare::prepare(&settings, &role_settings, mode)?;

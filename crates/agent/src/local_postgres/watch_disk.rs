@@ -38,7 +38,7 @@ impl LocalPostgres {
         }
     }
 
-    /// `last_record` is the postmaster and the WAL record at which the last call has ended. The search continues there.
+    /// `last_record` holds the postmaster's pid and the last record that the previous call found. The scan resumes there.
     async fn read_disk(
         &self,
         last_record: &mut Option<(i32, Position)>,

@@ -87,7 +87,7 @@ fn contains(data: &DataView, other: &Existing<'_>) -> bool {
     let mut timelines = data.history.iter().copied().chain(own);
     let Position { timeline, lsn } = other.end;
     let older = data.history.iter().take_while(|entry| entry.timeline < timeline).count();
-    // If a timeline continues after the end of a primary's WAL, a second primary has written on it.
+    // If a timeline continues after the end of a primary's WAL, a second primary may have written on it.
     let may_be_behind = !other.was_writable || !safety_rules().one_writer;
     let reaches = |end| lsn == end || lsn < end && may_be_behind;
     newest_ancestors(&data.history[..older]) == other.ancestors

@@ -224,8 +224,8 @@ impl Member {
                 }
                 self.postgres.promised(epoch);
             }
-            (Request::CompareWal { source, fork }, Answer::SameWal(Some(same))) => {
-                self.compared(id, &source, fork, same);
+            (Request::CompareWal { source, fork }, Answer::SameWal(same)) => {
+                return self.compared(id, &source, fork, same);
             }
             (Request::FindMissingWal, Answer::MissingWal(Some(end))) => {
                 return self.start_with_leader(id, end);
@@ -341,7 +341,7 @@ impl Member {
         Err(why)
     }
 
-    /// A change to the identity could not be saved. Tasks that are waiting for it fail, unless they do not rely on it:
+    /// A change to the identity could not be saved. Tasks that wait for it fail, except for `Floor` and `SameWal`:
     /// the floor only helps to detect lost WAL, and WAL can be compared again.
     fn not_recorded(&mut self, change: Change, why: &Diagnostic) {
         let waits = |step: Option<&Step>| step == Some(&Step::Record(change));

@@ -26,6 +26,8 @@ pub struct Identity {
     pub written_by_hand: bool,
     /// The disk has lost WAL that other members may have, so PostgreSQL must not continue to write on its timeline.
     pub lost_wal: bool,
+    /// Version 0.1.0 does not record it, but has already let the data follow a leader.
+    #[serde(default = "Origin::cluster")]
     pub origin: Origin,
     /// A position that the WAL on disk has reached. If the WAL ends before it, the disk has lost data.
     pub floor: Position,
@@ -45,6 +47,12 @@ pub enum Origin {
     Other,
 }
 
+impl Origin {
+    fn cluster() -> Self {
+        Self::Cluster
+    }
+}
+
 /// A change of the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -56,7 +64,8 @@ pub enum Change {
     Floor(Position),
     /// The data is about to be created or rewound: earlier ballots and acknowledgements are not valid for it.
     NewData(DataId),
-    /// Like `NewData`, before a copy replaces the data. The origin is unknown, because the replacement can fail.
+    /// Like `NewData`, before a copy replaces the data. Resets the origin, because the old data remains if the
+    /// replacement fails.
     OtherData(DataId),
     /// Like `OtherData`, for data that has lost WAL, for example because an operator has replaced it.
     LostWal(DataId),
@@ -110,11 +119,11 @@ impl Identity {
                 self = Self { floor, origin, ..self.with(Change::NewData(self.data_id)) };
             }
             Change::Group(group) => {
-                if self.group != ClusterId(0) && self.group != group {
+                if self.is_of_other_group(group) {
                     self.promise = Epoch(0);
-                }
-                if self.group != group && self.origin == Origin::Cluster {
-                    self.origin = Origin::Unknown;
+                    if self.origin == Origin::Cluster {
+                        self.origin = Origin::Unknown;
+                    }
                 }
                 self.group = group;
             }
@@ -122,9 +131,13 @@ impl Identity {
         self
     }
 
+    fn is_of_other_group(&self, group: ClusterId) -> bool {
+        self.group != ClusterId(0) && self.group != group
+    }
+
     /// Whether the data is known to descend from the data of this Raft group.
     pub(super) fn descends_from(&self, group: ClusterId) -> bool {
-        self.group == group && self.origin == Origin::Cluster
+        !self.is_of_other_group(group) && self.origin == Origin::Cluster
     }
 
     /// Whether a disk whose WAL ends here has lost WAL that it once had.
@@ -222,6 +235,8 @@ mod tests {
         let (first, second) = (ClusterId(1), ClusterId(2));
         let found = Identity::new(DataId(7), Epoch(0)).with(Change::Group(first));
         assert!(!found.descends_from(first));
+        let upgraded: Identity = serde_json::from_str(r#"{"promise":3}"#).unwrap();
+        assert!(upgraded.with(Change::Group(first)).descends_from(first));
         for change in [Change::SameWal, Change::Primary] {
             let known = found.with(change).with(Change::Group(first));
             assert!(known.descends_from(first) && !known.descends_from(second), "{change:?}");

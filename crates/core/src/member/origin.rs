@@ -1,5 +1,5 @@
-//! Data of unknown [`Origin`](super::Origin): it is compared with the leader's WAL before it is used, and is never
-//! deleted when a copy replaces it (rule S10).
+//! Data of unknown [`Origin`](super::Origin): it is compared with the leader's WAL before it is used, and is kept
+//! when a copy replaces it (rule S10).
 
 use super::Member;
 use super::answers::Next;
@@ -28,14 +28,24 @@ impl Member {
         id: TaskId,
         source: &MemberName,
         fork: Option<Position>,
-        same: bool,
-    ) {
-        if same {
-            return self.push_front(id, Step::Record(Change::SameWal));
+        same: Option<bool>,
+    ) -> Result<(), Diagnostic> {
+        match same {
+            Some(true) => self.push_front(id, Step::Record(Change::SameWal)),
+            Some(false) => {
+                let timeline = fork.unwrap_or(self.status().position).timeline;
+                let why = format!("the WAL on timeline {timeline} differs from that of {source}");
+                self.fail_after(id, Step::Record(Change::OtherWal(timeline)), Diagnostic(why));
+            }
+            // A rewind would overwrite the data. After some failures, a copy replaces it instead.
+            None if fork.is_some() => {
+                return Err(Diagnostic(format!(
+                    "the WAL before the fork point cannot be compared with that of {source}"
+                )));
+            }
+            None => {}
         }
-        let timeline = fork.unwrap_or(self.status().position).timeline;
-        let why = format!("the WAL on timeline {timeline} differs from that of {source}");
-        self.fail_after(id, Step::Record(Change::OtherWal(timeline)), Diagnostic(why));
+        Ok(())
     }
 
     /// Adds the steps that replace the data. The origin is read first, because the new id resets it.

@@ -107,8 +107,8 @@ fn files(problem: &Problem, f: &mut Formatter<'_>) -> Result {
         ),
         Problem::OldDataKept(path) => write!(
             f,
-            "the data that a copy has replaced may contain transactions that the cluster does not have: save \
-             what you need from {path}, then delete this directory"
+            "the previous data directory may contain transactions that the cluster does not have: save \
+             what you need from {path}, then delete it"
         ),
         _ => Ok(()),
     }

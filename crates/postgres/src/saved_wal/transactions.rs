@@ -63,7 +63,7 @@ pub(super) async fn list_transactions(install: &Install, save: &Save, manifest: 
 }
 
 /// The transactions in the output of pg_waldump. It prints the name of a prepared transaction unchanged, so a client can
-/// choose a name that looks like further lines. The record's data, from `read_record`, shows how many there are.
+/// choose a name that looks like further lines. The raw record, from `read_record`, shows how many to skip.
 fn transactions_in(
     output: &str,
     read_record: impl Fn(Lsn) -> Option<Vec<u8>>,

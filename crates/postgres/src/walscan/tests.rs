@@ -7,7 +7,7 @@ const SEGMENT: u64 = 1 << 20;
 const PAGE: u64 = 8192;
 /// The system identifier.
 const SYSTEM: u64 = 77;
-/// Resource managers, and record types of the first one.
+/// Ids of the resource managers XLOG and HEAP, and two record types of XLOG.
 const XLOG: u8 = 0;
 const HEAP: u8 = 10;
 const SWITCH: u8 = 0x40;

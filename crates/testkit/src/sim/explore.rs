@@ -77,7 +77,7 @@ impl Scenario {
 enum Disturbance {
     /// `Sim::disturb` with this number.
     Fault(MemberName, u64),
-    /// Of the things that can go wrong in this step: the number of the first one that does, and how many do.
+    /// Fails consecutive operations in this step: the index of the first, and how many.
     GoesWrong(u32, u32),
 }
 
@@ -86,7 +86,7 @@ enum Disturbance {
 pub struct Explorer {
     /// The number of deviations in one run.
     pub deviations: u32,
-    /// After the first deviation, one in this number of possible ones is tried, chosen at random.
+    /// After the first deviation, only a random 1 in `one_in` of the possible deviations is tried.
     pub one_in: u64,
     pub random: Random,
     pub runs: u64,
