@@ -187,6 +187,10 @@ async fn a_leader_whose_guard_hangs_stops_postgresql_before_another_member_leads
     let leader = cluster.leader().await?;
     let writer = start_writer(&cluster, 50).await?;
     let guard = cluster.members[leader].guard()?;
+    // A page fault must not make the guard hang. Without root, it may lack the permission to prevent this.
+    let is_locked = howdah_tests::systemd_machine::status_line(guard, "VmLck")? != "0 kB";
+    let has_tried = cluster.members[leader].log().contains("cannot lock its memory");
+    ensure!(is_locked || has_tried, "the guard has not locked its memory");
     cluster.members[leader].signal(guard, Signal::SIGSTOP)?;
     let new = cluster.other_leader(leader, Duration::from_secs(30)).await?;
     wait_for_acks_by(&writer, new, 100).await?;

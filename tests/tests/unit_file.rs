@@ -124,10 +124,6 @@ async fn check_privileges(machine: &SystemdMachine, test_env: &TestEnv) -> Resul
         for process in &processes {
             check_process(process, &granted, &uid).with_context(|| format!("{process:?}"))?;
         }
-        let is_locked = |process: &Process| {
-            systemd_machine::status_line(process.pid, "VmLck").is_ok_and(|size| size != "0 kB")
-        };
-        ensure!(processes.iter().any(is_locked), "the guard has not locked its memory");
         let count = |name| processes.iter().filter(|process| has_name(process, name)).count();
         let (vip, postgres) = (count("howdah-vip"), count("postgres"));
         ensure!(
