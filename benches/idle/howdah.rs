@@ -20,8 +20,12 @@ pub(crate) fn measure(time: Duration) -> Result<Vec<Node>> {
     for member in demo.members(&processes)? {
         let name = member.name;
         groups.insert((name.clone(), "agent"), vec![member.agent]);
-        groups.insert((name.clone(), "guard"), vec![member.guard]);
-        groups.insert((name.clone(), "postgres"), process::tree(&processes, member.postmaster));
+        let postgres = process::tree(&processes, member.postmaster);
+        // The guard has a child process that writes its log.
+        let mut guard = process::tree(&processes, member.guard);
+        guard.retain(|pid| *pid != member.agent && !postgres.contains(pid));
+        groups.insert((name.clone(), "guard"), guard);
+        groups.insert((name.clone(), "postgres"), postgres);
         logs.push((name, member.log));
     }
     let before = logs.iter().map(|(_, log)| lines(log)).collect::<Result<Vec<_>>>()?;
