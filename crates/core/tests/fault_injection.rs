@@ -21,14 +21,14 @@ fn settings(synchronous_mode: Mode, synchronous_mode_strict: bool) -> Settings {
 /// The first seed to try. Without some rules, only few seeds fail, and to try all seeds before them would take minutes.
 fn first_seed(name: &str) -> u64 {
     match name {
-        "nonce" => 1720,
-        "flushed_first" => 1720,
-        "floor" => 1280,
-        "barrier" => 970,
-        "data_id" => 390,
+        "nonce" => 1780,
+        "flushed_first" => 1880,
+        "floor" => 1450,
+        "barrier" => 1650,
+        "data_id" => 430,
         "promise" => 340,
-        "running_server" => 780,
-        "unknown" => 200,
+        "running_server" => 950,
+        "unknown" => 220,
         _ => 0,
     }
 }
