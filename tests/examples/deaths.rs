@@ -27,7 +27,7 @@ enum Change {
     Failover,
 }
 
-/// Points of `howdah_agent::failpoint`, each with a change of leader that reaches it. A point consists of a name and a
+/// Points of `howdah_postgres::failpoint`, each with a change of leader that reaches it. A point consists of a name and a
 /// stage. The name is that of a `Request` or, if the request proposes a `Command`, that of the command.
 const POINTS: [(&str, Change); 31] = [
     ("HandOver begun", Change::Switchover),

@@ -18,10 +18,10 @@ use howdah_core::problem::Validity;
 use howdah_core::reason::Diagnostic;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::{Identity, Renewal, Role, TlsStore};
+use howdah_postgres::problems::ProblemKind;
 
 use crate::config::Config;
 use crate::context::Context;
-use crate::problems::ProblemKind;
 
 /// The files are checked this often, so that no command is required after they were replaced.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -3,20 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_consensus::Node;
+use howdah_consensus::{Node, ProposeError};
+use howdah_core::reason::Diagnostic;
 use howdah_core::{Command, MemberName, Outcome, Timings};
+use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::Access;
+use tokio::sync::watch;
 
 use crate::clock;
 use crate::config::Config;
-use crate::local_postgres::LocalPostgres;
 use crate::metrics::Metrics;
 use crate::peer_status::PeerStatusStore;
 
 pub struct Context {
-    /// The configuration at the start; `LocalPostgres::current_config` includes the changes of
-    /// reloads.
+    /// The configuration at the start.
     pub config: Config,
+    /// The configuration, with the changes of all reloads.
+    pub current_config: watch::Sender<Arc<Config>>,
     pub me: MemberName,
     pub timings: Timings,
     pub node: Arc<Node>,
@@ -34,7 +37,14 @@ impl Context {
     pub(crate) async fn propose(&self, command: Command, limit: Duration) -> Result<(), String> {
         let kind = std::mem::discriminant(&command);
         let result = self.node.propose(command.stamped(clock::wall()), limit).await;
-        self.postgres.problems.proposed(kind, result.as_ref().map(drop));
+        let problems = &self.postgres.problems;
+        match &result {
+            Ok(_) => problems.proposed(kind, Ok(())),
+            Err(ProposeError::Refused(why)) => {
+                problems.proposed(kind, Err(Diagnostic(why.clone())))
+            }
+            Err(_) => {}
+        }
         match result {
             Ok(proposed) => match proposed.outcome {
                 Outcome::Applied => Ok(()),

@@ -6,7 +6,6 @@
 //! else again at each start. If it dies, PostgreSQL continues to run until the guard's deadline,
 //! and the guard starts a new agent, which adopts the running server.
 
-pub mod actions;
 mod agent_check;
 pub mod certificates;
 pub mod client_access;
@@ -16,17 +15,16 @@ pub mod config;
 pub mod context;
 pub mod control_loop;
 pub mod explain;
-mod failpoint;
 #[doc(hidden)]
 pub mod fuzzing;
+mod hand_over;
 pub mod local_commands;
-pub mod local_postgres;
+mod local_postgres;
 pub mod metrics;
 mod passwords;
 pub mod peer_status;
 pub mod peers;
 pub mod pgbouncer;
-pub mod problems;
 pub mod proxy_control;
 pub mod reload;
 pub mod rest;

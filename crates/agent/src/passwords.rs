@@ -10,16 +10,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_postgres::local::RequestError;
+use howdah_postgres::problems::ProblemKind;
+
 use crate::context::Context;
-use crate::local_postgres::RequestError;
-use crate::problems::ProblemKind;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Runs until the agent ends.
 pub async fn run(context: Arc<Context>) {
     let (mut applied, mut own) = (context.node.applied(), context.peers.own());
-    let mut configured = context.postgres.config_changes();
+    let mut configured = context.current_config.subscribe();
     loop {
         applied.borrow_and_update();
         own.borrow_and_update();
@@ -54,7 +55,7 @@ async fn update(context: &Context) -> Result<(), RequestError> {
     };
     postgres.set_roles(&state, record.epoch).await?;
     // The version is irrelevant if the roles use configured passwords.
-    if !postgres.current_config().has_configured_passwords() {
+    if !context.current_config.borrow().has_configured_passwords() {
         postgres.set_secrets_version(version);
     }
     Ok(())

@@ -7,19 +7,21 @@
 //! is restarted. If the file contains an error, nothing changes.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::operation::Reloaded;
 
 use crate::config::Config;
 use crate::context::Context;
+use crate::local_postgres::local_config;
 
 /// Time limit for each call to PostgreSQL.
 const LIMIT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn reload(context: &Context) -> Result<Reloaded, String> {
     let postgres = &context.postgres;
-    let old = postgres.current_config();
+    let old = context.current_config.borrow().clone();
     let (new, warnings) = Config::load(&old.file).map_err(|error| error.to_string())?;
     for warning in warnings {
         tracing::warn!("{warning}");
@@ -43,11 +45,11 @@ pub(crate) async fn reload(context: &Context) -> Result<Reloaded, String> {
     }
     roles.monitoring = given.monitoring;
     postgres.forget_roles().await;
-    postgres.set_current_config(config);
+    set_current(context, config);
     match write_files(context).await {
         Ok(parameters) => reloaded.needs_restart = parameters,
         Err(why) => {
-            postgres.set_current_config((*old).clone());
+            set_current(context, (*old).clone());
             // The files may already contain the new settings.
             if let Err(why) = write_files(context).await {
                 tracing::warn!(why, "cannot restore PostgreSQL's previous configuration files");
@@ -56,6 +58,11 @@ pub(crate) async fn reload(context: &Context) -> Result<Reloaded, String> {
         }
     }
     Ok(reloaded)
+}
+
+fn set_current(context: &Context, config: Config) {
+    context.postgres.set_current_config(local_config(&config, context.timings.ttl));
+    context.current_config.send_replace(Arc::new(config));
 }
 
 /// Writes PostgreSQL's configuration files and reloads them. Returns the parameters that require a

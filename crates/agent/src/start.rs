@@ -8,6 +8,7 @@ use howdah_core::{Command, Member, Timings};
 use howdah_guard::client::GuardClient;
 use howdah_guard::wire::Event;
 use howdah_postgres::install::Install;
+use howdah_postgres::local::LocalPostgres;
 use howdah_postgres::lock::DataDirLock;
 use howdah_rpc::access::Access;
 use nix::sys::resource::{Resource, setrlimit};
@@ -21,7 +22,7 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, End, Inbox, LoopEvent};
 use crate::local_commands::LocalCommands;
-use crate::local_postgres::LocalPostgres;
+use crate::local_postgres::{KnownCluster, local_config};
 use crate::passwords;
 use crate::peer_status::PeerStatusStore;
 use crate::peers::PeerWatcher;
@@ -174,18 +175,20 @@ impl Agent {
         let node = Arc::new(node);
         let data_lock = lock_data_dir(&config).await?;
         let timings = timings_of_cluster(&node, timings);
-        let postgres = LocalPostgres::new(config.clone(), install, guard, node.applied())
-            .map_err(|why| other(why.to_string()))?;
-        let postgres = Arc::new(postgres);
         let (peers, me) = (Arc::new(PeerStatusStore::default()), config.name.clone());
+        let cluster = Box::new(KnownCluster { applied: node.applied(), peers: peers.clone() });
+        let postgres =
+            LocalPostgres::new(local_config(&config, timings.ttl), install, guard, cluster)
+                .map_err(|why| other(why.to_string()))?;
         let (local_commands, commands) = LocalCommands::channel();
         let context = Arc::new(Context {
+            current_config: tokio::sync::watch::Sender::new(Arc::new(config.clone())),
             config,
             me: me.clone(),
             timings,
             node: node.clone(),
             peers: peers.clone(),
-            postgres: postgres.clone(),
+            postgres: Arc::new(postgres),
             metrics: Arc::default(),
             access,
         });
@@ -200,22 +203,18 @@ impl Agent {
             timings,
             metrics,
             data_dir,
-            configured: postgres.config_changes(),
+            configured: context.current_config.subscribe(),
         };
         let mut client_access = ClientAccess::open(&context.config).await.map_err(other)?;
         let mut tasks = crate::servers::start(&context, &api).await.map_err(other)?;
         node.start();
-        let (every, limit) = (timings.ttl / 10, timings.probe_timeout);
-        tasks.push(tokio::spawn(postgres.clone().watch(every, limit, inbox_sender.clone())));
-        tasks.push(tokio::spawn(postgres.clone().watch_disk(inbox_sender.clone())));
+        tasks.extend(watch_postgres(&context, inbox_sender.clone()));
         tasks.push(tokio::spawn(maintain_member_record(context.clone())));
         tasks.push(tokio::spawn(passwords::run(context.clone())));
         tasks.extend(client_access.begin(&context));
         if let Access::Tls(tls_store) = &context.access {
             tasks.push(tokio::spawn(certificates::run(tls_store.clone(), context.clone())));
         }
-        let raft_dir = context.config.raft.data_dir.clone();
-        tasks.push(tokio::spawn(crate::problems::watch(postgres.clone(), raft_dir)));
         let watcher = PeerWatcher {
             scope: context.config.scope.clone(),
             me: context.me.clone(),
@@ -257,6 +256,25 @@ impl Agent {
             End::Internal | End::GuardGone => ExitCode::Internal,
         }
     }
+}
+
+/// Starts the tasks that observe the local PostgreSQL.
+fn watch_postgres(
+    context: &Context,
+    inbox_sender: mpsc::UnboundedSender<LoopEvent>,
+) -> Vec<JoinHandle<()>> {
+    let (postgres, timings) = (&context.postgres, context.timings);
+    // Fails only if the control loop has ended.
+    let report = move |event| drop(inbox_sender.send(LoopEvent::Member(event)));
+    vec![
+        tokio::spawn(postgres.clone().watch(
+            timings.ttl / 10,
+            timings.probe_timeout,
+            report.clone(),
+        )),
+        tokio::spawn(postgres.clone().watch_disk(report)),
+        tokio::spawn(howdah_postgres::problems::watch(postgres.clone())),
+    ]
 }
 
 /// The time limits that follow from the replicated settings, or `configured` if this member does
@@ -354,7 +372,7 @@ fn forward_guard_events(
 async fn maintain_member_record(context: Arc<Context>) {
     let mut applied = context.node.applied();
     let mut status = context.node.status_changes();
-    let mut configured = context.postgres.config_changes();
+    let mut configured = context.current_config.subscribe();
     loop {
         let state = applied.borrow_and_update().state.clone();
         let node = context.node.status();
@@ -388,7 +406,7 @@ async fn maintain_member_record(context: Arc<Context>) {
 
 /// What the other members must know about this member.
 fn member_record(context: &Context, node_id: howdah_core::NodeId) -> Member {
-    let config = context.postgres.current_config();
+    let config = context.current_config.borrow().clone();
     let tags = &config.tags;
     let other =
         tags.all.iter().filter(|(key, _)| !crate::config::KNOWN_TAGS.contains(&key.as_str()));

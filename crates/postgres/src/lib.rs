@@ -1,8 +1,8 @@
 //! One local PostgreSQL server: its files, its WAL on disk, its sessions and its helper programs.
 //!
-//! The guard starts, stops, signals and promotes the server. This crate prepares the files and
-//! arguments for the start, reads the results, and runs the helper programs (initdb,
-//! pg_controldata, pg_rewind, pg_basebackup, pg_waldump).
+//! The agent uses [`local::LocalPostgres`] and the [`actions`]. They prepare the files, run the helper programs
+//! (initdb, pg_controldata, pg_rewind, pg_basebackup, pg_waldump), and ask the guard to start, stop, signal and
+//! promote the server.
 //!
 //! All state is in files, which are replaced atomically and durably, so every function can be
 //! repeated after a crash at any point. A data directory with an unfinished rewind has a marker
@@ -12,11 +12,13 @@
 //! Functions without `async` do blocking file operations, most of them short. Run [`walscan`], and
 //! functions that link or remove many files, on a blocking thread.
 
+pub mod actions;
 pub mod adopted_hba;
 pub mod args;
 pub mod clone;
 pub mod control;
 pub mod datadir;
+pub mod failpoint;
 pub mod files;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -26,10 +28,12 @@ pub mod identity;
 pub mod initdb;
 pub mod install;
 pub mod kept_wal;
+pub mod local;
 pub mod lock;
 pub mod passfile;
 pub mod pgbouncer;
 pub mod prepare;
+pub mod problems;
 pub mod procs;
 pub mod rewind;
 pub mod roles;

@@ -44,7 +44,6 @@ use howdah_core::{MemberName, Profile, Settings, Timings};
 use howdah_guard::vip::Vip;
 use howdah_pki::{Paths, Renewal, TlsStore, TlsStoreError};
 use howdah_rpc::access::Access;
-pub(crate) use parameters::replaces_tls;
 pub use pgbouncer::{PgbouncerConfig, parse_address as parse_pgbouncer_address};
 pub use proxy::ProxyConfig;
 pub use rest::{Anonymous, BasicAuth, RestConfig};

@@ -14,16 +14,6 @@ use super::value::{Entry, Place, Value};
 
 pub(crate) use table::needs_restart;
 
-/// Whether this parameter of the user replaces Howdah's TLS settings for PostgreSQL. Other `ssl*` parameters are
-/// compatible with them.
-pub(crate) fn replaces_tls(name: &str, value: &str) -> bool {
-    match name.to_ascii_lowercase().as_str() {
-        "ssl_cert_file" | "ssl_key_file" => true,
-        "ssl" => check::boolean(value) == Some(false),
-        _ => false,
-    }
-}
-
 /// Parameters that are ignored with a warning, because howdah sets them.
 const IGNORED: &[(&str, &str)] = &[
     ("cluster_name", "remove it; howdah uses `scope`"),
@@ -163,7 +153,7 @@ fn check_for_cluster(name: &str, value: &str) -> Result<(), check::Mistake> {
         return Err((what, "write replica or logical".to_owned()));
     }
     if let Some((_, required, why)) = REQUIRED_VALUES.iter().find(|(known, ..)| *known == name)
-        && check::boolean(value) != Some(*required)
+        && howdah_postgres::settings::boolean(value) != Some(*required)
     {
         let what = format!("must not be `{value}`: {why}");
         return Err((what, "remove it".to_owned()));
@@ -282,16 +272,6 @@ mod tests {
         };
         assert_eq!(names(15), ["io_method", "maintenance_work_mem"]);
         assert_eq!(names(18), ["promote_trigger_file"]);
-    }
-
-    #[test]
-    fn only_certificate_files_and_ssl_off_replace_the_tls_settings() {
-        for (name, value) in [("SSL", "off"), ("ssl", "false"), ("ssl_cert_file", "/a.crt")] {
-            assert!(replaces_tls(name, value), "{name}");
-        }
-        for (name, value) in [("ssl", "on"), ("ssl_min_protocol_version", "TLSv1.3")] {
-            assert!(!replaces_tls(name, value), "{name}");
-        }
     }
 
     /// Includes versions that are not installed on this machine.

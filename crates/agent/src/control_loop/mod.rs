@@ -25,6 +25,7 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::view::Job;
 use howdah_core::{BootInstant, ClusterState, NodeId, Problem, Reason};
 use howdah_guard::wire;
+use howdah_postgres::problems::ProblemKind;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
@@ -32,7 +33,6 @@ use crate::clock;
 use crate::context::Context;
 use crate::local_commands::{LocalCommand, PendingCommand};
 use crate::peer_status::peer_view;
-use crate::problems::ProblemKind;
 
 /// The guard kills an agent that has sent no request for 7.5 times this long.
 const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_secs(5);

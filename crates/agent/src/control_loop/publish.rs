@@ -5,7 +5,8 @@ use howdah_core::format1::TYPED_FACTS;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::view::{Job, PeerData, PgView};
 use howdah_core::{ClusterState, HistoryEntry};
-use howdah_rpc::peer::{Ancestor, Status};
+use howdah_postgres::session::Replication;
+use howdah_rpc::peer::{Ancestor, Standby, Status};
 
 use super::ControlLoop;
 use crate::peer_status::OwnLease;
@@ -56,7 +57,7 @@ impl ControlLoop {
             facts: facts.to_json(),
             oldest_wal_lsn: postgres.problems.oldest_wal().0,
             replication_state: replication_state(seen),
-            replication: details.replication,
+            replication: details.replication.into_iter().map(standby).collect(),
             replay_lag_ms: details.replay_lag_ms,
             // Rounded to seconds, so that the published status does not change all the time.
             writes_wait_ms: waits.map_or(0, |(_, waited)| waited.as_secs() * 1000),
@@ -117,4 +118,14 @@ fn data_dir_state(data: Option<PeerData>) -> &'static str {
 
 fn ancestor(entry: &HistoryEntry) -> Ancestor {
     Ancestor { timeline: entry.timeline.0, end_lsn: entry.end.0 }
+}
+
+fn standby(sender: Replication) -> Standby {
+    Standby {
+        user: sender.user,
+        application_name: sender.application_name,
+        client_addr: sender.client_addr.unwrap_or_default(),
+        state: sender.state,
+        sync_state: sender.sync_state,
+    }
 }

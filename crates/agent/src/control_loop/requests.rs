@@ -6,16 +6,15 @@
 use howdah_core::Command;
 use howdah_core::member::host::{Answer, Event, Request, TaskId};
 use howdah_core::reason::Diagnostic;
-use howdah_postgres::history;
+use howdah_postgres::actions::{
+    admit_clients, compare_wal, follow, promise, promote, rebuild, start, sync_standbys,
+};
+use howdah_postgres::local::RequestError;
+use howdah_postgres::{failpoint, history};
 
 use super::ControlLoop;
-use crate::actions::{
-    admit_clients, compare_wal, follow, hand_over, promise, promote, rebuild, start, sync_standbys,
-};
-use crate::clock;
 use crate::context::Context;
-use crate::failpoint;
-use crate::local_postgres::{RequestError, save_identity};
+use crate::{clock, hand_over};
 
 impl ControlLoop {
     pub(super) fn begin(&mut self, id: TaskId, request: Request) {
@@ -65,11 +64,7 @@ async fn carry_out(context: &Context, request: Request) -> Result<Answer, Reques
 async fn run(context: &Context, request: Request) -> Result<Answer, RequestError> {
     let postgres = &context.postgres;
     match request {
-        Request::Save(record) => {
-            let (data_dir, raft_dir) = (postgres.data_dir(), postgres.raft_dir());
-            let save = move || save_identity(&record, &data_dir, &raft_dir);
-            tokio::task::spawn_blocking(save).await??;
-        }
+        Request::Save(identity) => postgres.save_identity(identity).await?,
         Request::Arm(arming) => postgres.arm(arming).await?,
         Request::Disarm { epoch, renewals, lease_lost } => {
             postgres.disarm(epoch, renewals, lease_lost).await?;
@@ -81,17 +76,19 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
             {
                 postgres.kill_server_in_data_dir().await?;
             }
-            context.propose(*command, limit).await.map_err(RequestError)?;
+            context.propose(*command, limit).await.map_err(RequestError::Unknown)?;
         }
         // If the guard hangs, fail at once instead of after a longer time limit. The task of a promise continues after
         // this failure, and ends the WAL receiver without the guard.
         Request::FindServer if postgres.guard_hangs().await => {
-            return Err(RequestError("the guard does not answer".into()));
+            return Err(RequestError::Unknown("the guard does not answer".into()));
         }
         Request::FindServer => return Ok(Answer::Server(postgres.find_postmaster().await?)),
-        Request::ShutDown { checkpoint } => return start::shut_down(context, checkpoint).await,
+        Request::ShutDown { checkpoint } => return start::shut_down(postgres, checkpoint).await,
         Request::Kill => postgres.kill().await?,
-        Request::EndWalReceiver { epoch } => return promise::end_walreceiver(context, epoch).await,
+        Request::EndWalReceiver { epoch } => {
+            return promise::end_walreceiver(postgres, epoch).await;
+        }
         Request::FindEnd => {
             let (position, history) = postgres.current_end().await?;
             return Ok(Answer::End { position, history });
@@ -102,35 +99,35 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::FindMissingWal => {
             // If the guard hangs, the start fails here, before it has begun.
             postgres.find_postmaster().await?;
-            return Ok(Answer::MissingWal(start::missing_wal(context).await?));
+            return Ok(Answer::MissingWal(start::missing_wal(postgres).await?));
         }
-        Request::Start(start) => return start::start(context, start).await,
+        Request::Start(start) => return start::start(postgres, start).await,
         Request::Reload => postgres.reload().await?,
         Request::CompareWal { source, fork } => {
-            return compare_wal::compare(context, &source, fork).await;
+            return compare_wal::compare(postgres, &source, fork).await;
         }
-        Request::Follow(upstream) => follow::follow(context, &upstream).await?,
-        Request::Initdb => rebuild::initdb(context).await?,
+        Request::Follow(upstream) => follow::follow(postgres, &upstream).await?,
+        Request::Initdb => rebuild::initdb(postgres).await?,
         Request::PrepareRewind { source, epoch, fork } => {
-            rebuild::prepare_rewind(context, &source, epoch, fork).await?;
+            rebuild::prepare_rewind(postgres, &source, epoch, fork).await?;
         }
-        Request::Rewind { source, fork } => rebuild::rewind(context, &source, fork).await?,
-        Request::Copy { source, epoch } => return rebuild::copy(context, &source, epoch).await,
-        Request::UseCopy { keep_old } => rebuild::use_copy(context, keep_old).await?,
-        Request::BlockClients => return promote::block_clients(context).await,
+        Request::Rewind { source, fork } => rebuild::rewind(postgres, &source, fork).await?,
+        Request::Copy { source, epoch } => return rebuild::copy(postgres, &source, epoch).await,
+        Request::UseCopy { keep_old } => rebuild::use_copy(postgres, keep_old).await?,
+        Request::BlockClients => return promote::block_clients(postgres).await,
         Request::Promote { epoch, from, timeline } => {
-            return promote::promote(context, epoch, from, timeline).await;
+            return promote::promote(postgres, epoch, from, timeline).await;
         }
-        Request::PreparePrimary { epoch } => admit_clients::prepare(context, epoch).await?,
+        Request::PreparePrimary { epoch } => admit_clients::prepare(postgres, epoch).await?,
         Request::SetCommitQuorum { epoch, commits } => {
-            return sync_standbys::set(context, epoch, commits).await;
+            return sync_standbys::set(postgres, epoch, commits).await;
         }
-        Request::AdmitClients => admit_clients::open(context).await?,
+        Request::AdmitClients => admit_clients::open(postgres).await?,
         Request::HandOver { epoch, to } => return hand_over::run(context, epoch, &to).await,
         Request::Inspect { running } => {
             return Ok(Answer::Data(postgres.inspect(running).await?));
         }
-        Request::RemoveOldData => rebuild::remove_old_data(context).await?,
+        Request::RemoveOldData => rebuild::remove_old_data(postgres).await?,
         // `begin` reads Howdah's configuration. This request arrives here only if the operator's
         // command has already got an error, so there is nothing left to do.
         Request::ReadConfiguration => {}

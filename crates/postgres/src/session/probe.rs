@@ -1,7 +1,8 @@
 //! Queries the state of a running server. The queries read no user tables, because a lock on one could block them.
 
-use super::{Session, SessionError, TextRow};
 use howdah_core::{Lsn, Timeline, WallTime};
+
+use super::{Session, SessionError, TextRow};
 
 /// State of a server. On a standby, the positions of a primary are `None`, and vice versa.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +33,8 @@ pub struct Probe {
     pub slots: Vec<Slot>,
     /// Start time of the postmaster, by the local clock.
     pub started: WallTime,
+    /// Time of this probe, by the local clock.
+    pub now: WallTime,
     /// `primary_conninfo` as the postmaster last read it; empty while isolated.
     pub upstream: String,
     /// For example 150018.
@@ -110,7 +113,7 @@ const SERVER: &str = "SELECT r, (SELECT system_identifier FROM pg_control_system
   (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8,
   (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::int8,
   current_setting('primary_conninfo'), current_setting('server_version_num'),
-  current_setting('synchronous_standby_names')
+  current_setting('synchronous_standby_names'), (extract(epoch FROM now()) * 1000)::int8
 FROM (SELECT pg_is_in_recovery() AS r) AS role";
 
 // Until a WAL receiver gets its first message, the times of the last message are both the time of its start.
@@ -180,6 +183,7 @@ fn server_row(row: &TextRow) -> Result<Probe, SessionError> {
         receive_lsn: lsn(row, 6)?,
         replay_paused: row.flag(7, WHAT)?,
         started: wall(row.value(9, "the start time")?),
+        now: wall(row.value(14, "the time")?),
         last_replayed: row.maybe(10, "the replay time")?.map(wall),
         upstream: row.text(11, WHAT)?.to_owned(),
         server_version: row.value(12, WHAT)?,

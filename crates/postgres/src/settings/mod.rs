@@ -22,7 +22,8 @@ use howdah_pki::Paths;
 
 pub use conf::{Rendered, render_conf};
 pub use sync_names::{parse_sync_names, sync_names};
-pub use text::{clean_auto_conf, conninfo_value, quote, with_include};
+pub use text::{boolean, clean_auto_conf, conninfo_value, quote, with_include};
+pub use tls::replaces_tls;
 
 /// Maximum length of the path of the socket directory, in bytes. The path of a Unix socket has at most 107 bytes,
 /// including its name, which contains the port.

@@ -100,3 +100,13 @@ fn synchronous_replication_allows_no_weaker_commits() {
     assert_eq!(pinned(true, "remote_apply").as_deref(), Some("remote_apply"));
     assert_eq!(pinned(false, "off"), None);
 }
+
+#[test]
+fn only_certificate_files_and_ssl_off_replace_the_tls_settings() {
+    for (name, value) in [("SSL", "off"), ("ssl", "false"), ("ssl_cert_file", "/a.crt")] {
+        assert!(replaces_tls(name, value), "{name}");
+    }
+    for (name, value) in [("ssl", "on"), ("ssl_min_protocol_version", "TLSv1.3")] {
+        assert!(!replaces_tls(name, value), "{name}");
+    }
+}

@@ -53,3 +53,17 @@ pub fn clean_auto_conf(text: &str, names: &[&str]) -> (String, Vec<String>) {
     }
     (kept, removed)
 }
+
+/// Parses PostgreSQL's booleans. Unambiguous abbreviations are valid.
+pub fn boolean(value: &str) -> Option<bool> {
+    let value = value.to_ascii_lowercase();
+    let begins =
+        |word: &str, min_length: usize| value.len() >= min_length && word.starts_with(&value);
+    match value.as_str() {
+        "1" => Some(true),
+        "0" => Some(false),
+        _ if begins("true", 1) || begins("yes", 1) || begins("on", 2) => Some(true),
+        _ if begins("false", 1) || begins("no", 1) || begins("off", 2) => Some(false),
+        _ => None,
+    }
+}

@@ -48,3 +48,12 @@ fn text(path: &Path) -> Result<String, SettingsError> {
         path: path.display().to_string(),
     })
 }
+
+/// Whether this parameter of the user replaces Howdah's certificates, or switches TLS off.
+pub fn replaces_tls(name: &str, value: &str) -> bool {
+    match name.to_ascii_lowercase().as_str() {
+        "ssl_cert_file" | "ssl_key_file" => true,
+        "ssl" => super::boolean(value) == Some(false),
+        _ => false,
+    }
+}

@@ -1,5 +1,7 @@
 //! Checks a value in the same way as PostgreSQL's own parser.
 
+use howdah_postgres::settings::boolean;
+
 use super::super::units;
 use super::table::{Kind, Row};
 
@@ -41,20 +43,6 @@ pub(super) fn check(name: &str, value: &str, row: &Row) -> Result<(), Mistake> {
             check_range(value, row)?;
             check_unlisted_rules(name, number(value, row).unwrap_or_default())
         }
-    }
-}
-
-/// Parses PostgreSQL's booleans. Unambiguous abbreviations are valid.
-pub(super) fn boolean(value: &str) -> Option<bool> {
-    let value = value.to_ascii_lowercase();
-    let begins =
-        |word: &str, min_length: usize| value.len() >= min_length && word.starts_with(&value);
-    match value.as_str() {
-        "1" => Some(true),
-        "0" => Some(false),
-        _ if begins("true", 1) || begins("yes", 1) || begins("on", 2) => Some(true),
-        _ if begins("false", 1) || begins("no", 1) || begins("off", 2) => Some(false),
-        _ => None,
     }
 }
 

@@ -1,31 +1,31 @@
 //! Makes a standby stream from the leader.
 
 use howdah_core::member::host::Upstream;
-use howdah_postgres::settings::{Dynamic, Follow, application_name};
-use howdah_postgres::slots::slot_name;
 
-use crate::context::Context;
-use crate::local_postgres::RequestError;
+use crate::local::{LocalPostgres, RequestError};
+use crate::settings::{Dynamic, Follow, application_name};
+use crate::slots::slot_name;
 
 /// Changes the upstream server of the running standby.
-pub async fn follow(context: &Context, upstream: &Upstream) -> Result<(), RequestError> {
-    let postgres = &context.postgres;
+pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(), RequestError> {
     let (_, mode) = postgres.last_written();
-    postgres.write_files(settings(context, upstream)?, mode)?;
+    postgres.write_files(settings(postgres, upstream)?, mode)?;
     postgres.reload().await
 }
 
 /// The settings with which this member streams from the leader, through its replication slot if
 /// slots are used.
-pub(super) fn settings(context: &Context, upstream: &Upstream) -> Result<Dynamic, RequestError> {
-    let postgres = &context.postgres;
-    let user = context.config.postgresql.authentication.replication.username.clone();
+pub(super) fn settings(
+    postgres: &LocalPostgres,
+    upstream: &Upstream,
+) -> Result<Dynamic, RequestError> {
+    let user = postgres.config.replication.username.clone();
     let source = postgres.source(&upstream.leader, &user)?;
-    let slot = postgres.state().settings.has_slots().then(|| slot_name(&context.me));
+    let slot = postgres.state().settings.has_slots().then(|| slot_name(&postgres.config.name));
     let follow = Follow {
         host: source.host,
         port: source.port,
-        application_name: application_name(&context.me, upstream.data_id)?,
+        application_name: application_name(&postgres.config.name, upstream.data_id)?,
         slot,
         user: source.user,
         passfile: source.passfile,

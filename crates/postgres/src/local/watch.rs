@@ -14,13 +14,10 @@ use std::time::Duration;
 
 use howdah_core::member::host::{Event, Probe, ProbeResult};
 use howdah_guard::wire::{Reply, Request};
-use howdah_postgres::session::{Session, SessionError};
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::{GUARD_LIMIT, LocalPostgres};
-use crate::clock;
-use crate::control_loop::LoopEvent;
+use crate::session::{Session, SessionError};
 
 /// The pause between probes while a decision, here or on another member, waits for the results, and
 /// after a failed probe.
@@ -39,21 +36,16 @@ struct KeptSession {
 }
 
 impl LocalPostgres {
-    /// Probes the server until the control loop ends. The interval is normally `every`, or twice as
+    /// Probes the server until the agent ends. The interval is normally `every`, or twice as
     /// long while the results do not change.
-    pub async fn watch(
-        self: Arc<Self>,
-        every: Duration,
-        limit: Duration,
-        control_loop: mpsc::UnboundedSender<LoopEvent>,
-    ) {
+    pub async fn watch(self: Arc<Self>, every: Duration, limit: Duration, report: impl Fn(Event)) {
         let (mut last, mut kept, mut failures) = (None, None, 0);
         loop {
             let mut pause = every;
             if let Ok(Reply::Status(status)) = self.guard(Request::Status, GUARD_LIMIT).await
                 && let Some(postmaster) = status.postmaster
             {
-                let started_at = clock::boot();
+                let started_at = howdah_guard::clock::boot_now();
                 let result = self.probe_with_kept_session(postmaster.pid, &mut kept, limit).await;
                 let probe_often = self.probe_often.load(Ordering::Relaxed);
                 if probe_often {
@@ -76,9 +68,7 @@ impl LocalPostgres {
                     last = Some(seen.clone());
                 }
                 let probe = Probe { pid: postmaster.pid, started_at, result };
-                if control_loop.send(LoopEvent::Member(Event::Probed(probe))).is_err() {
-                    return;
-                }
+                report(Event::Probed(probe));
             } else {
                 (kept, failures) = (None, 0);
             }

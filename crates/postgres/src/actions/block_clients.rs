@@ -8,13 +8,12 @@
 use std::time::Duration;
 
 use howdah_core::Epoch;
-use howdah_postgres::hba::HbaMode;
-use howdah_postgres::procs::{Children, Kind};
-use howdah_postgres::session::Session;
 use nix::libc;
 
-use crate::context::Context;
-use crate::local_postgres::{Processes, RequestError};
+use crate::hba::HbaMode;
+use crate::local::{LocalPostgres, Processes, RequestError};
+use crate::procs::{Children, Kind};
+use crate::session::Session;
 
 /// Time limit for a reload and the end of all older sessions.
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);
@@ -30,8 +29,7 @@ pub(super) const CHECKS: u32 = 2;
 /// standbys, so terminating it cannot make an unacknowledged commit visible.
 ///
 /// Returns a session that was opened after the reload.
-pub(super) async fn block(context: &Context) -> Result<Session, RequestError> {
-    let postgres = &context.postgres;
+pub(super) async fn block(postgres: &LocalPostgres) -> Result<Session, RequestError> {
     let pid = postgres.postmaster().await?;
     if postgres.are_clients_blocked(pid) {
         return Ok(postgres.session(RELOAD_LIMIT).await?);
@@ -40,7 +38,7 @@ pub(super) async fn block(context: &Context) -> Result<Session, RequestError> {
     postgres.write_files(role_settings, HbaMode::ClientsBlocked)?;
     let mut session = postgres.session(RELOAD_LIMIT).await?;
     for _ in 0..CHECKS {
-        (session, _) = reload_and_end_sessions(context, pid, session).await?;
+        (session, _) = reload_and_end_sessions(postgres, pid, session).await?;
     }
     postgres.set_clients_blocked(pid);
     Ok(session)
@@ -50,24 +48,24 @@ pub(super) async fn block(context: &Context) -> Result<Session, RequestError> {
 /// older session. `before` was opened before this reload, the returned session after it, and the
 /// returned process list is newer than both.
 pub(super) async fn reload_and_end_sessions(
-    context: &Context,
+    postgres: &LocalPostgres,
     postmaster: i32,
     before: Session,
 ) -> Result<(Session, Processes), RequestError> {
     let deadline = tokio::time::Instant::now() + RELOAD_LIMIT;
     let (session, own_pid) =
-        session_after_reload(context, postmaster, before, None, deadline).await?;
+        session_after_reload(postgres, postmaster, before, None, deadline).await?;
     // Processes that are not in this list are forked later, and read the new file.
-    let mut processes = context.postgres.processes().await?;
+    let mut processes = postgres.processes().await?;
     let mut old = possible_clients(&processes.children());
     old.retain(|pid| *pid != own_pid);
     while !old.is_empty() {
-        end_clients(context, &processes.children(), &old).await;
+        end_clients(postgres, &processes.children(), &old).await;
         if tokio::time::Instant::now() >= deadline {
-            return Err(RequestError(format!("client sessions did not end: {old:?}")));
+            return Err(RequestError::Failed(format!("client sessions did not end: {old:?}")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        processes = context.postgres.processes().await?;
+        processes = postgres.processes().await?;
         let left = possible_clients(&processes.children());
         old.retain(|pid| left.contains(pid));
     }
@@ -78,13 +76,12 @@ pub(super) async fn reload_and_end_sessions(
 /// after it had read the files. Returns the session and its process id. If `authority` is set, the
 /// guard sends the signal only before the deadline of this epoch.
 pub(super) async fn session_after_reload(
-    context: &Context,
+    postgres: &LocalPostgres,
     postmaster: i32,
     before: Session,
     authority: Option<Epoch>,
     deadline: tokio::time::Instant,
 ) -> Result<(Session, i32), RequestError> {
-    let postgres = &context.postgres;
     let (loaded_before, _) = loaded_at(&before).await?;
     drop(before);
     postgres.signal(postmaster, libc::SIGHUP, authority).await?;
@@ -95,7 +92,9 @@ pub(super) async fn session_after_reload(
             return Ok((session, pid));
         }
         if tokio::time::Instant::now() >= deadline {
-            return Err(RequestError("PostgreSQL did not reload its configuration in time".into()));
+            return Err(RequestError::Failed(
+                "PostgreSQL did not reload its configuration in time".into(),
+            ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -114,9 +113,9 @@ fn possible_clients(children: &Children<'_>) -> Vec<i32> {
 }
 
 /// Terminates those of the `old` processes that have become client sessions.
-async fn end_clients(context: &Context, children: &Children<'_>, old: &[i32]) {
+async fn end_clients(postgres: &LocalPostgres, children: &Children<'_>, old: &[i32]) {
     for pid in children.clients().into_iter().filter(|pid| old.contains(pid)) {
         // The process may already have ended; the next process list shows it.
-        let _ = context.postgres.signal(pid, libc::SIGTERM, None).await;
+        let _ = postgres.signal(pid, libc::SIGTERM, None).await;
     }
 }

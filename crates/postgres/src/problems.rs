@@ -13,7 +13,6 @@ use std::mem::Discriminant;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use howdah_consensus::ProposeError;
 use howdah_core::access_control::plain;
 use howdah_core::reason::Diagnostic;
 use howdah_core::{Command, Lsn, Problem};
@@ -96,16 +95,14 @@ impl Problems {
         }
     }
 
-    /// Reports a command that the replicated log refuses, because repeating it cannot help. The problem ends when the log
+    /// Reports a command that the replicated log has accepted, or refused for good. The problem ends when the log
     /// accepts a command of the same kind.
-    pub fn proposed(&self, kind: Discriminant<Command>, result: Result<(), &ProposeError>) {
+    pub fn proposed(&self, kind: Discriminant<Command>, result: Result<(), Diagnostic>) {
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         let problem = match result {
-            Err(ProposeError::Refused(why)) => {
-                Some(Problem::CommandRefused(Diagnostic(why.clone())))
-            }
+            Err(why) => Some(Problem::CommandRefused(why)),
             Ok(()) if *refused == Some(kind) => None,
-            Ok(()) | Err(_) => return,
+            Ok(()) => return,
         };
         *refused = problem.is_some().then_some(kind);
         self.set(ProblemKind::CommandRefused, problem);
@@ -135,12 +132,8 @@ mod tests {
         let pause = std::mem::discriminant(&Command::SetPause { paused: true, at });
         let fence =
             std::mem::discriminant(&Command::SetFence { member: "n1".into(), fenced: true, at });
-        let (problems, no_leader) =
-            (Problems::default(), ProposeError::NotReady(Default::default()));
-        problems.proposed(pause, Err(&no_leader));
-        assert!(problems.all().is_empty());
-        problems.proposed(pause, Err(&ProposeError::Refused("too large".into())));
-        problems.proposed(pause, Err(&no_leader));
+        let problems = Problems::default();
+        problems.proposed(pause, Err(Diagnostic("too large".into())));
         problems.proposed(fence, Ok(()));
         assert_eq!(problems.all(), [Problem::CommandRefused(Diagnostic("too large".into()))]);
         problems.proposed(pause, Ok(()));

@@ -8,7 +8,6 @@ pub mod admit_clients;
 mod block_clients;
 pub mod compare_wal;
 pub mod follow;
-pub mod hand_over;
 pub mod promise;
 pub mod promote;
 pub mod rebuild;

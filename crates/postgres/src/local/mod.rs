@@ -1,5 +1,5 @@
-//! The local PostgreSQL, as the control loop and its actions use it. `howdah_postgres` provides
-//! files, settings and sessions; the guard starts, signals and kills the processes.
+//! The local PostgreSQL, as the agent and the [`actions`](crate::actions) use it. The other modules of this crate
+//! provide files, settings and sessions; the guard starts, signals and kills the processes.
 //!
 //! A restarted agent uses the identity file (data id, promise, floor), the saved proof of the
 //! commit quorum (`settings_proof`), and the HBA file, which shows whether clients are admitted.
@@ -8,12 +8,14 @@
 //! deadline.
 
 mod access;
+mod config;
+mod details;
 mod disk;
+mod error;
 mod overrides;
 mod probe;
 mod server;
 mod settings_proof;
-mod types;
 mod watch;
 mod watch_disk;
 
@@ -23,30 +25,30 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use howdah_consensus::Applied;
 use howdah_core::member::Identity;
 use howdah_core::{ClusterState, Lsn, Timeline};
 use howdah_guard::client::GuardClient;
-use howdah_postgres::control::ControlData;
-use howdah_postgres::hba::HbaMode;
-use howdah_postgres::install::Install;
-use howdah_postgres::session::{Session, SessionError};
-use howdah_postgres::settings::Dynamic;
 use tokio::sync::Notify;
 
-use crate::config::Config;
+use crate::control::ControlData;
+use crate::hba::HbaMode;
+use crate::install::Install;
 use crate::problems::Problems;
-pub(crate) use disk::save_identity;
-pub(crate) use server::Processes;
-pub use types::{Progress, RequestError, ServerDetails};
+use crate::session::{Session, SessionError};
+use crate::settings::Dynamic;
+pub use config::{Cluster, LocalConfig, Role};
+pub use details::{Progress, ServerDetails};
+pub use error::RequestError;
+pub use server::Processes;
 
 /// Time limit for most requests to the guard.
 pub(crate) const GUARD_LIMIT: Duration = Duration::from_secs(2);
 
 pub struct LocalPostgres {
-    config: Config,
+    /// The configuration at the start of this agent.
+    pub(crate) config: LocalConfig,
     guard: GuardClient,
-    pub(crate) install: Install,
+    pub install: Install,
     os_user: String,
     /// The identity file at the start of this agent.
     identity_at_start: Identity,
@@ -62,10 +64,10 @@ pub struct LocalPostgres {
     /// The postmaster that is proven to have no client sessions; 0: none.
     clients_blocked: AtomicI32,
     /// The configuration, with the changes of all reloads.
-    current_config: tokio::sync::watch::Sender<Arc<Config>>,
+    current_config: Mutex<Arc<LocalConfig>>,
     /// Parameters that require a restart, as `old->new`.
     pending_restart: Mutex<BTreeMap<String, String>>,
-    applied: tokio::sync::watch::Receiver<Applied>,
+    pub(crate) cluster: Box<dyn Cluster>,
     /// The part of the last status that decisions do not use.
     details: Mutex<ServerDetails>,
     /// See [`Progress`].
@@ -95,22 +97,21 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl LocalPostgres {
     /// Reads the identity file, and completes an interrupted replacement of the data directory.
     pub fn new(
-        config: Config,
+        config: LocalConfig,
         install: Install,
         guard: GuardClient,
-        applied: tokio::sync::watch::Receiver<Applied>,
+        cluster: Box<dyn Cluster>,
     ) -> Result<Self, RequestError> {
         let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
         let os_user = user.ok().flatten().map(|user| user.name);
         let os_user = os_user.ok_or_else(|| {
-            RequestError(
+            RequestError::Failed(
                 "the operating system user of howdah has no entry in the user database".into(),
             )
         })?;
-        let identity_at_start =
-            disk::identity_at_start(&config.postgresql.data_dir, &config.raft.data_dir)?;
+        let identity_at_start = disk::identity_at_start(&config.data_dir, &config.raft_dir)?;
         Ok(Self {
-            current_config: tokio::sync::watch::Sender::new(Arc::new(config.clone())),
+            current_config: Mutex::new(Arc::new(config.clone())),
             pending_restart: Mutex::default(),
             timeline_read_at: Mutex::default(),
             config,
@@ -122,7 +123,7 @@ impl LocalPostgres {
             sync_names_known: AtomicBool::new(true),
             sync_check_proven: AtomicI32::new(0),
             clients_blocked: AtomicI32::new(0),
-            applied,
+            cluster,
             details: Mutex::default(),
             percent: AtomicU32::new(0),
             bytes: AtomicU64::new(0),
@@ -136,44 +137,40 @@ impl LocalPostgres {
         })
     }
 
-    pub(crate) fn data_dir(&self) -> PathBuf {
-        self.config.postgresql.data_dir.clone()
+    pub fn data_dir(&self) -> PathBuf {
+        self.config.data_dir.clone()
     }
 
-    pub(crate) fn raft_dir(&self) -> PathBuf {
-        self.config.raft.data_dir.clone()
+    pub(crate) fn ttl(&self) -> Duration {
+        self.config.ttl
     }
 
     /// The replicated state that this member has applied.
-    pub(crate) fn state(&self) -> Arc<ClusterState> {
-        self.applied.borrow().state.clone()
+    pub fn state(&self) -> Arc<ClusterState> {
+        self.cluster.state()
     }
 
     /// The part of the server's last status that decisions do not use.
-    pub(crate) fn details(&self) -> ServerDetails {
+    pub fn details(&self) -> ServerDetails {
         lock(&self.details).clone()
     }
 
     /// The configuration, with the changes of all reloads.
-    pub(crate) fn current_config(&self) -> Arc<Config> {
-        self.current_config.borrow().clone()
+    pub(crate) fn current_config(&self) -> Arc<LocalConfig> {
+        lock(&self.current_config).clone()
     }
 
-    pub(crate) fn config_changes(&self) -> tokio::sync::watch::Receiver<Arc<Config>> {
-        self.current_config.subscribe()
-    }
-
-    pub(crate) fn set_current_config(&self, config: Config) {
-        self.current_config.send_replace(Arc::new(config));
+    pub fn set_current_config(&self, config: LocalConfig) {
+        *lock(&self.current_config) = Arc::new(config);
     }
 
     /// Parameters that require a restart, as `old->new`.
-    pub(crate) fn pending_restart(&self) -> BTreeMap<String, String> {
+    pub fn pending_restart(&self) -> BTreeMap<String, String> {
         lock(&self.pending_restart).clone()
     }
 
     /// Reads from the server which parameters require a restart, and stores the result.
-    pub(crate) async fn update_pending_restart(
+    pub async fn update_pending_restart(
         &self,
         limit: Duration,
     ) -> Result<BTreeMap<String, String>, RequestError> {
@@ -182,7 +179,7 @@ impl LocalPostgres {
     }
 
     /// Like `update_pending_restart`, but with an open session.
-    pub(crate) async fn update_pending_restart_with(
+    pub async fn update_pending_restart_with(
         &self,
         session: &Session,
     ) -> Result<BTreeMap<String, String>, SessionError> {
@@ -192,7 +189,7 @@ impl LocalPostgres {
     }
 
     /// Size of a WAL segment in bytes; `None` if the control file cannot be read.
-    pub(crate) async fn segment_size(&self) -> Option<u64> {
+    pub async fn segment_size(&self) -> Option<u64> {
         let known = self.segment_size.load(Ordering::Relaxed);
         if known > 0 {
             return Some(known);
@@ -211,13 +208,13 @@ impl LocalPostgres {
         }
     }
 
-    pub(crate) fn set_progress(&self, percent: u32, bytes: u64) {
+    pub fn set_progress(&self, percent: u32, bytes: u64) {
         self.percent.store(percent, Ordering::Relaxed);
         self.bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Called when the roles of the local primary have the passwords of this version.
-    pub(crate) fn set_secrets_version(&self, version: u64) {
+    pub fn set_secrets_version(&self, version: u64) {
         if self.secrets_version.swap(version, Ordering::Relaxed) != version {
             // A probe publishes the new version, which a command may be waiting for.
             self.probe_now.notify_one();
@@ -225,7 +222,7 @@ impl LocalPostgres {
     }
 
     /// Version of the cluster's passwords that the roles of the local primary have.
-    pub(crate) fn secrets_version(&self) -> u64 {
+    pub fn secrets_version(&self) -> u64 {
         self.secrets_version.load(Ordering::Relaxed)
     }
 

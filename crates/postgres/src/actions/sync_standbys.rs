@@ -15,20 +15,19 @@
 //!   begins one.
 //!
 //! If the agent is killed, the setting may be in force or not, and the next agent proves it again.
-//! A completed proof is saved for the next agent, see `local_postgres/settings_proof.rs`.
+//! A completed proof is saved for the next agent, see `local/settings_proof.rs`.
 
 use std::time::Duration;
 
 use howdah_core::member::host::{Answer, ServerStatus};
 use howdah_core::sync::CommitQuorum;
 use howdah_core::{Epoch, Lsn};
-use howdah_postgres::session::Session;
-use howdah_postgres::settings::{parse_application_name, parse_sync_names, sync_names};
 use nix::libc;
 
 use super::block_clients;
-use crate::context::Context;
-use crate::local_postgres::RequestError;
+use crate::local::{LocalPostgres, RequestError};
+use crate::session::Session;
+use crate::settings::{parse_application_name, parse_sync_names, sync_names};
 
 /// Time limit for the reload and the end of the existing WAL senders.
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);
@@ -41,11 +40,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// Sets the commit quorum under `epoch`, and proves it.
 pub async fn set(
-    context: &Context,
+    postgres: &LocalPostgres,
     epoch: Epoch,
     commit_quorum: CommitQuorum,
 ) -> Result<Answer, RequestError> {
-    let postgres = &context.postgres;
     let postmaster = postgres.postmaster().await?;
     let before = postgres.session(RELOAD_LIMIT).await?;
     let previous = current_setting(&before).await?;
@@ -60,11 +58,11 @@ pub async fn set(
     postgres.write_files(role_settings, mode)?;
     let deadline = tokio::time::Instant::now() + RELOAD_LIMIT;
     let (session, _) =
-        block_clients::session_after_reload(context, postmaster, before, Some(epoch), deadline)
+        block_clients::session_after_reload(postgres, postmaster, before, Some(epoch), deadline)
             .await?;
     if current_setting(&session).await? != wanted {
         let text = "PostgreSQL did not apply synchronous_standby_names; see its log";
-        return Err(RequestError(text.into()));
+        return Err(RequestError::Failed(text.into()));
     }
     if commit_quorum.acks > 0 {
         if !postgres.sync_check_proven(postmaster) {
@@ -79,13 +77,13 @@ pub async fn set(
         if !released_no_commit {
             // The checkpoint may have taken long.
             let deadline = tokio::time::Instant::now() + RELOAD_LIMIT;
-            end_walsenders(context, epoch, &session, deadline).await?;
+            end_walsenders(postgres, epoch, &session, deadline).await?;
         }
     }
     let row = session.row("SELECT pg_current_wal_flush_lsn()").await?;
     let since: Lsn = row.value(0, "the flushed position")?;
     postgres.save_settings_proof(postmaster, &commit_quorum, since)?;
-    let status = until_flushed(context, &session, &commit_quorum, since).await?;
+    let status = until_flushed(postgres, &session, &commit_quorum, since).await?;
     Ok(Answer::CommitQuorum { since, status: Box::new(status) })
 }
 
@@ -99,7 +97,7 @@ async fn current_setting(session: &Session) -> Result<String, RequestError> {
 /// listed, but reads the new setting before it receives the first acknowledgement. Those of base
 /// backups receive none.
 async fn end_walsenders(
-    context: &Context,
+    postgres: &LocalPostgres,
     epoch: Epoch,
     session: &Session,
     deadline: tokio::time::Instant,
@@ -107,11 +105,11 @@ async fn end_walsenders(
     let mut old = walsenders(session).await?;
     for pid in &old {
         // The process may already have ended; the next query shows it.
-        let _ = context.postgres.signal(*pid, libc::SIGTERM, Some(epoch)).await;
+        let _ = postgres.signal(*pid, libc::SIGTERM, Some(epoch)).await;
     }
     while !old.is_empty() {
         if tokio::time::Instant::now() >= deadline {
-            return Err(RequestError(format!("WAL senders did not end: {old:?}")));
+            return Err(RequestError::Failed(format!("WAL senders did not end: {old:?}")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         let left = walsenders(session).await?;
@@ -131,14 +129,14 @@ async fn walsenders(session: &Session) -> Result<Vec<i32>, RequestError> {
 /// Waits for at most [`FLUSH_LIMIT`] until `commit_quorum` has flushed all WAL before `since`, and
 /// returns the server's status.
 async fn until_flushed(
-    context: &Context,
+    postgres: &LocalPostgres,
     session: &Session,
     commit_quorum: &CommitQuorum,
     since: Lsn,
 ) -> Result<ServerStatus, RequestError> {
     let deadline = tokio::time::Instant::now() + FLUSH_LIMIT;
     loop {
-        let seen = context.postgres.status_from(&session.probe().await?);
+        let seen = postgres.status_from(&session.probe().await?);
         let flushed = seen.standbys.iter().map(|(standby, lsn)| (standby, *lsn));
         if commit_quorum.is_blocked()
             || commit_quorum.is_flushed(since, flushed)

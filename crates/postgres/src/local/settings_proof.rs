@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 
 use howdah_core::Lsn;
 use howdah_core::sync::CommitQuorum;
-use howdah_postgres::settings::{parse_sync_names, sync_names};
 
 use super::RequestError;
+use crate::settings::{parse_sync_names, sync_names};
 
 fn path(data_dir: &Path) -> PathBuf {
     let mut name = data_dir.as_os_str().to_owned();
@@ -34,7 +34,7 @@ pub(super) fn remove(data_dir: &Path) -> Result<(), RequestError> {
     let path = path(data_dir);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(RequestError(format!("cannot remove {}: {error}", path.display())))
+            Err(RequestError::Failed(format!("cannot remove {}: {error}", path.display())))
         }
         _ => Ok(()),
     }
@@ -48,8 +48,9 @@ pub(super) fn save(
 ) -> Result<(), RequestError> {
     let Some(process_identity) = process_identity(postmaster) else { return Ok(()) };
     let (path, names) = (path(data_dir), sync_names(commit_quorum)?);
-    let failed =
-        |error: std::io::Error| RequestError(format!("cannot write {}: {error}", path.display()));
+    let failed = |error: std::io::Error| {
+        RequestError::Failed(format!("cannot write {}: {error}", path.display()))
+    };
     let temporary = path.with_extension("sync.new");
     std::fs::write(&temporary, format!("{process_identity}\n{since}\n{names}\n"))
         .map_err(failed)?;

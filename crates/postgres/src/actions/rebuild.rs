@@ -11,21 +11,20 @@ use std::time::Duration;
 use howdah_core::member::Origin;
 use howdah_core::member::host::Answer;
 use howdah_core::{Epoch, MemberName, Position, Timeline};
-use howdah_postgres::clone;
-use howdah_postgres::control::ControlData;
-use howdah_postgres::datadir::Marker;
-use howdah_postgres::hba::HbaMode;
-use howdah_postgres::identity::{self, Loaded};
-use howdah_postgres::initdb::{self, InitdbOptions};
-use howdah_postgres::kept_wal::{self, KeptWal};
-use howdah_postgres::rewind;
-use howdah_postgres::saved_wal::{self, Save, save_divergent_wal};
-use howdah_postgres::slots::slot_name;
-use howdah_postgres::{datadir, files};
 
 use super::start::{self, isolation};
-use crate::context::Context;
-use crate::local_postgres::RequestError;
+use crate::clone;
+use crate::control::ControlData;
+use crate::datadir::Marker;
+use crate::hba::HbaMode;
+use crate::identity::{self, Loaded};
+use crate::initdb::{self, InitdbOptions};
+use crate::kept_wal::{self, KeptWal};
+use crate::local::{LocalPostgres, RequestError};
+use crate::rewind;
+use crate::saved_wal::{self, Save, save_divergent_wal};
+use crate::slots::slot_name;
+use crate::{datadir, files};
 
 /// At most this much diverged WAL is saved.
 const LOST_WAL_BYTES_MAX: u64 = 1 << 30;
@@ -33,11 +32,10 @@ const LOST_WAL_BYTES_MAX: u64 = 1 << 30;
 const REPLAY_LIMIT: Duration = Duration::from_secs(300);
 
 /// Creates the first data of a new cluster.
-pub async fn initdb(context: &Context) -> Result<(), RequestError> {
-    let postgres = &context.postgres;
+pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let data_dir = postgres.data_dir();
-    let options = initdb_options(&context.config.bootstrap.initdb);
-    let superuser = &context.config.postgresql.authentication.superuser.username;
+    let options = initdb_options(&postgres.config.initdb);
+    let superuser = &postgres.config.superuser;
     Ok(initdb::initdb(&postgres.install, &data_dir, &options, superuser).await?)
 }
 
@@ -60,38 +58,36 @@ fn initdb_options(arguments: &[String]) -> InitdbOptions {
 /// Prepares the removal of the WAL that the leader does not have: the server replays its WAL to the
 /// end and stops cleanly, and the diverged WAL is saved.
 pub async fn prepare_rewind(
-    context: &Context,
+    postgres: &LocalPostgres,
     source: &MemberName,
     epoch: Epoch,
     fork: Position,
 ) -> Result<(), RequestError> {
-    let postgres = &context.postgres;
-    stop_cleanly(context).await?;
+    stop_cleanly(postgres).await?;
     let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
     rewind::rewind_possible(&control)?;
     let (end, _) = postgres.disk_end(&control).await?;
-    check_source(context, &rewind_source(context, source)?).await?;
-    save_diverged(context, &control, epoch, fork, end).await.map(drop)
+    check_source(postgres, &rewind_source(postgres, source)?).await?;
+    save_diverged(postgres, &control, epoch, fork, end).await.map(drop)
 }
 
 pub(super) fn rewind_source(
-    context: &Context,
+    postgres: &LocalPostgres,
     source: &MemberName,
 ) -> Result<clone::Source, RequestError> {
-    let user = &context.config.postgresql.authentication.rewind.username;
-    context.postgres.source(source, user)
+    let user = &postgres.config.rewind.username;
+    postgres.source(source, user)
 }
 
 /// Removes the WAL that the leader does not have, with pg_rewind.
 pub async fn rewind(
-    context: &Context,
+    postgres: &LocalPostgres,
     source: &MemberName,
     fork: Position,
 ) -> Result<(), RequestError> {
-    let postgres = &context.postgres;
     let data_dir = postgres.data_dir();
     let control = ControlData::read(&postgres.install, &data_dir).await?;
-    let from = rewind_source(context, source)?;
+    let from = rewind_source(postgres, source)?;
     let kept = keep_common_wal(&data_dir, fork, &control).await?;
     rewind::run_rewind(&postgres.install, &data_dir, &from, |line| {
         if let Some(percent) = percent_of(line) {
@@ -107,8 +103,8 @@ pub async fn rewind(
     rewind::finish_rewind(&postgres.settings(), &isolation(), HbaMode::ClientsBlocked)?;
     // If the leader no longer has WAL that the server needs, the marker remains, and the data is
     // copied next.
-    if let Some(required) = start::required_wal(context).await?
-        && let Some(why) = start::check_wal_available(context, &required, source)
+    if let Some(required) = start::required_wal(postgres).await?
+        && let Some(why) = start::check_wal_available(postgres, &required, source)
     {
         return Err(why);
     }
@@ -139,13 +135,12 @@ async fn keep_common_wal(
 /// Saves the WAL that is not part of the cluster's history, and a list of its transactions (rule
 /// S10). Returns whether all of it was saved.
 async fn save_diverged(
-    context: &Context,
+    postgres: &LocalPostgres,
     control: &ControlData,
     epoch: Epoch,
     fork: Position,
     end: Position,
 ) -> Result<bool, RequestError> {
-    let postgres = &context.postgres;
     let data_dir = postgres.data_dir();
     let save = Save {
         segment_size: control.wal_segment_size,
@@ -165,14 +160,17 @@ async fn save_diverged(
 
 /// Like `save_diverged`, before a copy. Data that cannot be read cannot be saved, but this does not
 /// prevent the copy.
-async fn save_diverged_before_copy(context: &Context, epoch: Epoch) -> Result<bool, RequestError> {
-    match find_diverged(context).await {
-        Ok(Some((control, fork, end))) => save_diverged(context, &control, epoch, fork, end).await,
+async fn save_diverged_before_copy(
+    postgres: &LocalPostgres,
+    epoch: Epoch,
+) -> Result<bool, RequestError> {
+    match find_diverged(postgres).await {
+        Ok(Some((control, fork, end))) => save_diverged(postgres, &control, epoch, fork, end).await,
         Ok(None) => Ok(true),
         Err(why) => {
             tracing::warn!(%why, "cannot save the WAL that only this member may have");
             // An unfinished rewind leaves data that cannot be read. Its WAL was saved before.
-            Ok(Marker::Rewinding.is_set(&context.postgres.data_dir())?)
+            Ok(Marker::Rewinding.is_set(&postgres.data_dir())?)
         }
     }
 }
@@ -180,9 +178,8 @@ async fn save_diverged_before_copy(context: &Context, epoch: Epoch) -> Result<bo
 /// The control file, the fork point and the disk end, if the data has WAL that is not part of the
 /// cluster's history.
 async fn find_diverged(
-    context: &Context,
+    postgres: &LocalPostgres,
 ) -> Result<Option<(ControlData, Position, Position)>, RequestError> {
-    let postgres = &context.postgres;
     if !matches!(datadir::inspect(&postgres.data_dir())?, datadir::DataDir::Cluster(_)) {
         return Ok(None);
     }
@@ -191,7 +188,9 @@ async fn find_diverged(
     // After a promotion by hand, the log may have granted the same timeline number to another member.
     let by_hand = match identity::load(&postgres.data_dir())? {
         Loaded::Valid(identity) if identity.origin == Origin::Other => {
-            return Err(RequestError("the point at which the data diverged is unknown".into()));
+            return Err(RequestError::Failed(
+                "the point at which the data diverged is unknown".into(),
+            ));
         }
         Loaded::Valid(identity) if identity.written_by_hand => Some(identity.floor),
         Loaded::Valid(identity) if identity.foreign != Timeline(0) => history
@@ -208,8 +207,7 @@ async fn find_diverged(
 
 /// Stops the server cleanly, as pg_rewind requires, or kills it if it does not stop in time.
 /// pg_rewind's own attempt to recover the data would fail because of standby.signal.
-async fn stop_cleanly(context: &Context) -> Result<(), RequestError> {
-    let postgres = &context.postgres;
+async fn stop_cleanly(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
     let running = postgres.find_postmaster().await?.is_some();
     if control.state.is_clean() && !running {
@@ -228,26 +226,29 @@ async fn stop_cleanly(context: &Context) -> Result<(), RequestError> {
             return Err(why);
         }
     }
-    match start::shut_down(context, false).await? {
+    match start::shut_down(postgres, false).await? {
         Answer::StillRunning => postgres.kill().await,
         _ => Ok(()),
     }
 }
 
-async fn check_source(context: &Context, source: &clone::Source) -> Result<(), RequestError> {
-    let (_, password) = context.postgres.passwords()?;
+async fn check_source(
+    postgres: &LocalPostgres,
+    source: &clone::Source,
+) -> Result<(), RequestError> {
+    let (_, password) = postgres.passwords()?;
     let check = rewind::check_source(source, &password, Duration::from_secs(5)).await?;
     if check.in_recovery {
-        return Err(RequestError("the source of the rewind is in recovery".into()));
+        return Err(RequestError::Failed("the source of the rewind is in recovery".into()));
     }
     if !check.standby_signal {
         // pg_rewind would remove the target's standby.signal, and the target would then start
         // read-write.
-        return Err(RequestError("the source of the rewind has no standby.signal".into()));
+        return Err(RequestError::Failed("the source of the rewind has no standby.signal".into()));
     }
-    let newest = context.postgres.state().timelines.newest();
+    let newest = postgres.state().timelines.newest();
     if Some(check.checkpoint_timeline) != newest {
-        return Err(RequestError(
+        return Err(RequestError::Failed(
             "the source of the rewind has not completed a checkpoint since its promotion".into(),
         ));
     }
@@ -262,19 +263,22 @@ fn percent_of(line: &str) -> Option<u32> {
 
 /// Copies the leader's data into a new directory.
 pub async fn copy(
-    context: &Context,
+    postgres: &LocalPostgres,
     source: &MemberName,
     epoch: Epoch,
 ) -> Result<Answer, RequestError> {
-    let postgres = &context.postgres;
     let data_dir = postgres.data_dir();
     if data_dir.exists() && datadir::is_mount_point(&data_dir)? {
-        return Err(RequestError(format!("{}: {}", data_dir.display(), datadir::MOUNT_POINT)));
+        return Err(RequestError::Failed(format!(
+            "{}: {}",
+            data_dir.display(),
+            datadir::MOUNT_POINT
+        )));
     }
-    let wal_saved = save_diverged_before_copy(context, epoch).await?;
-    let user = context.config.postgresql.authentication.replication.username.clone();
+    let wal_saved = save_diverged_before_copy(postgres, epoch).await?;
+    let user = postgres.config.replication.username.clone();
     let from = postgres.source(source, &user)?;
-    let slot = postgres.state().settings.has_slots().then(|| slot_name(&context.me));
+    let slot = postgres.state().settings.has_slots().then(|| slot_name(&postgres.config.name));
     tracing::info!(%source, %epoch, "copying the leader's data");
     clone::base_backup(&postgres.install, &data_dir, &from, slot.as_deref(), |progress| {
         let percent_done = progress.bytes.saturating_mul(100).checked_div(progress.total.max(1));
@@ -287,8 +291,8 @@ pub async fn copy(
 
 /// Replaces the data by the complete copy. The old directory is kept until this member streams with
 /// the new data or, with `keep_old`, moved to `<data_dir>.diverged`.
-pub async fn use_copy(context: &Context, keep_old: bool) -> Result<(), RequestError> {
-    let data_dir = context.postgres.data_dir();
+pub async fn use_copy(postgres: &LocalPostgres, keep_old: bool) -> Result<(), RequestError> {
+    let data_dir = postgres.data_dir();
     // This can delete the data that an earlier copy has replaced, which may take minutes.
     let replace = move || -> Result<(), RequestError> {
         if matches!(datadir::inspect(&data_dir)?, datadir::DataDir::Empty) {
@@ -303,8 +307,8 @@ pub async fn use_copy(context: &Context, keep_old: bool) -> Result<(), RequestEr
 }
 
 /// Removes the data that a copy has replaced, if any. Called whenever this member begins to stream.
-pub async fn remove_old_data(context: &Context) -> Result<(), RequestError> {
-    let data_dir = context.postgres.data_dir();
+pub async fn remove_old_data(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    let data_dir = postgres.data_dir();
     tokio::task::spawn_blocking(move || {
         kept_wal::remove_links(&data_dir)?;
         files::remove_tree(&clone::old_dir(&data_dir))

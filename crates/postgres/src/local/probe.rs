@@ -7,15 +7,14 @@ use howdah_core::member::host::{ProbeResult, ServerStatus};
 use howdah_core::reason::Diagnostic;
 use howdah_core::sync::Standby;
 use howdah_core::{Lsn, Problem, Timeline};
-use howdah_postgres::control::ControlData;
-use howdah_postgres::history;
-use howdah_postgres::session::{self, Probe, Session, SessionError, WalReceiver};
-use howdah_postgres::settings::{parse_application_name, parse_sync_names};
-use howdah_postgres::slots;
 
 use super::{LocalPostgres, RequestError, ServerDetails, lock};
-use crate::clock;
+use crate::control::ControlData;
+use crate::history;
 use crate::problems::ProblemKind;
+use crate::session::{self, Probe, Session, SessionError, WalReceiver};
+use crate::settings::{parse_application_name, parse_sync_names};
+use crate::slots;
 
 /// Pauses between probes of a server that is starting. They grow with the time that the start
 /// takes.
@@ -24,14 +23,14 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 impl LocalPostgres {
     /// Opens a session as the local superuser.
-    pub(crate) async fn session(&self, limit: Duration) -> Result<Session, SessionError> {
-        let pg = &self.config.postgresql;
-        let user = &pg.authentication.superuser.username;
+    pub async fn session(&self, limit: Duration) -> Result<Session, SessionError> {
+        let pg = &self.config;
+        let user = &pg.superuser;
         session::connect(&self.socket_dir(), pg.port, user, limit).await
     }
 
     /// Probes the server with a new session.
-    pub(crate) async fn probe(&self, limit: Duration) -> ProbeResult {
+    pub async fn probe(&self, limit: Duration) -> ProbeResult {
         self.open_and_probe(limit).await.1
     }
 
@@ -84,7 +83,7 @@ impl LocalPostgres {
 
     /// Checks that the postmaster accepts a connection and starts a process for it.
     pub(super) async fn accepts(&self, limit: Duration) -> Result<(), SessionError> {
-        let port = self.config.postgresql.port;
+        let port = self.config.port;
         session::accepts_connections(&self.socket_dir(), port, limit).await
     }
 
@@ -154,12 +153,12 @@ impl LocalPostgres {
     }
 
     /// Returns the part of a probe's result that decisions use, and stores the [`ServerDetails`].
-    pub(crate) fn status_from(&self, probe: &Probe) -> ServerStatus {
+    pub fn status_from(&self, probe: &Probe) -> ServerStatus {
         *lock(&self.details) = ServerDetails {
             server_version: probe.server_version,
             started_ms: probe.started.0,
             replay_lag_ms: replay_lag_ms(probe),
-            replication: probe.replication.iter().map(standby).collect(),
+            replication: probe.replication.clone(),
         };
         let timeline = timeline(probe);
         let history = history::read_history(&self.data_dir(), timeline);
@@ -178,7 +177,7 @@ impl LocalPostgres {
 
     /// Waits for at most `limit` until the server's status meets the condition, and returns the
     /// status. `pid` is the postmaster.
-    pub(crate) async fn wait_until_ready(
+    pub async fn wait_until_ready(
         &self,
         pid: i32,
         limit: Duration,
@@ -198,14 +197,14 @@ impl LocalPostgres {
             // The postmaster has ended, and will never answer.
             if postmaster.is_ok_and(|found| found != Some(pid)) {
                 let last = last_log_error(&self.data_dir()).unwrap_or_default();
-                return Err(RequestError(format!(
+                return Err(RequestError::Failed(format!(
                     "PostgreSQL ended during its start; {last}see {}/log",
                     self.data_dir().display()
                 )));
             }
             if started_at.elapsed() >= limit {
                 let text = format!("PostgreSQL was not ready within {} s", limit.as_secs());
-                return Err(RequestError(text));
+                return Err(RequestError::Failed(text));
             }
             // PostgreSQL logs each failed connection: do not fill its log during a long recovery.
             let pause = started_at.elapsed() / 20;
@@ -255,24 +254,13 @@ fn streaming(probe: &Probe) -> BTreeMap<Standby, Lsn> {
     streaming
 }
 
-fn standby(standby: &howdah_postgres::session::Replication) -> howdah_rpc::peer::Standby {
-    howdah_rpc::peer::Standby {
-        user: standby.user.clone(),
-        application_name: standby.application_name.clone(),
-        client_addr: standby.client_addr.clone().unwrap_or_default(),
-        state: standby.state.clone(),
-        sync_state: standby.sync_state.clone(),
-    }
-}
-
 /// The age of the last replayed commit, if more WAL is waiting to be replayed. It is rounded to
 /// seconds, so that the status does not change with each probe. The commit time comes from the
 /// primary's clock, so the value may be inaccurate and is only displayed.
 fn replay_lag_ms(probe: &Probe) -> u64 {
     let left = probe.in_recovery && probe.receive_lsn > probe.replay_lsn;
     let last = probe.last_replayed.filter(|_| left);
-    let now = clock::wall().0;
-    last.map_or(0, |last| now.saturating_sub(last.0) / 1000 * 1000)
+    last.map_or(0, |last| probe.now.0.saturating_sub(last.0) / 1000 * 1000)
 }
 
 /// The last fatal error in PostgreSQL's log.

@@ -8,57 +8,54 @@ use std::time::Duration;
 
 use howdah_core::member::host::{Answer, ServerStatus};
 use howdah_core::{Epoch, Problem, Timeline};
-use howdah_postgres::control::ControlData;
-use howdah_postgres::session::Session;
 
 use super::{admit_clients, block_clients};
-use crate::context::Context;
+use crate::control::ControlData;
 use crate::failpoint;
-use crate::local_postgres::RequestError;
+use crate::local::{LocalPostgres, RequestError};
 use crate::problems::ProblemKind;
+use crate::session::Session;
 
 /// Time limit for opening a session.
 const SESSION_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// Ends all client sessions, and finds the end of the WAL on disk.
-pub async fn block_clients(context: &Context) -> Result<Answer, RequestError> {
-    let postgres = &context.postgres;
+pub async fn block_clients(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
     // After the promise, no more WAL arrives, so the disk end does not change while sessions are
     // terminated. It is read from the files, because a session would be terminated as well.
     let disk_end = async {
         let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
         postgres.disk_end(&control).await
     };
-    let (session, end) = tokio::join!(block_clients::block(context), disk_end);
+    let (session, end) = tokio::join!(block_clients::block(postgres), disk_end);
     let (_, (position, history)) = (session?, end?);
     Ok(Answer::End { position, history })
 }
 
 /// Promotes the server under `epoch`. Its WAL is on timeline `from`, and it must begin `timeline`.
 pub async fn promote(
-    context: &Context,
+    postgres: &LocalPostgres,
     epoch: Epoch,
     from: Timeline,
     timeline: Timeline,
 ) -> Result<Answer, RequestError> {
-    let postgres = &context.postgres;
     let session = postgres.session(SESSION_LIMIT).await?;
     postgres.reserve_timeline(from, timeline).await?;
     failpoint::point("Promote", "reserved");
     postgres.leave_recovery(epoch).await?;
     failpoint::point("Promote", "requested");
-    let status = until_promoted(context, &session).await?;
+    let status = until_promoted(postgres, &session).await?;
     failpoint::point("Promote", "promoted");
     if status.timeline != timeline {
-        return Err(RequestError(format!(
+        return Err(RequestError::Failed(format!(
             "PostgreSQL began timeline {}, but timeline {timeline} was granted",
             status.timeline
         )));
     }
     // The slots must exist before the timeline is recorded, because the other members follow as
     // soon as it is. A member that finds no slot tries again only after a pause.
-    if let Err(why) = admit_clients::ensure_slots(context, &session).await {
+    if let Err(why) = admit_clients::ensure_slots(postgres, &session).await {
         tracing::warn!(
             %why,
             "cannot create the other members' slots yet; the next attempt follows when clients are admitted"
@@ -70,11 +67,10 @@ pub async fn promote(
 /// Waits for the end of the promotion. If the replay makes no progress, this is reported as a
 /// problem after `ttl`, and the promotion fails after 3 × `ttl`.
 async fn until_promoted(
-    context: &Context,
+    postgres: &LocalPostgres,
     session: &Session,
 ) -> Result<ServerStatus, RequestError> {
-    let postgres = &context.postgres;
-    let limit = context.timings.ttl * 3;
+    let limit = postgres.ttl() * 3;
     let (mut replayed, mut since) = (String::new(), tokio::time::Instant::now());
     loop {
         let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()::text \
@@ -86,14 +82,14 @@ async fn until_promoted(
         if now != replayed {
             (replayed, since) = (now, tokio::time::Instant::now());
         }
-        if since.elapsed() >= context.timings.ttl {
+        if since.elapsed() >= postgres.ttl() {
             let problem =
                 Problem::PromotionStuck { replayed: replayed.clone(), limit_s: limit.as_secs() };
             postgres.problems.set(ProblemKind::Promotion, Some(problem));
         }
         if since.elapsed() >= limit {
             let text = format!("the replay has been stuck at {replayed} for {limit:?}");
-            return Err(RequestError(text));
+            return Err(RequestError::Failed(text));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -9,13 +9,13 @@
 use howdah_core::member::host::Request;
 
 #[cfg(not(feature = "fault-injection"))]
-pub(crate) const fn point(_: &str, _: &str) {}
+pub const fn point(_: &str, _: &str) {}
 
 #[cfg(not(feature = "fault-injection"))]
-pub(crate) const fn of_request(_: &Request, _: &str) {}
+pub const fn of_request(_: &Request, _: &str) {}
 
 #[cfg(feature = "fault-injection")]
-pub(crate) fn of_request(request: &Request, stage: &str) {
+pub fn of_request(request: &Request, stage: &str) {
     let name = match request {
         Request::Propose { command, .. } => format!("{command:?}"),
         other => format!("{other:?}"),
@@ -24,7 +24,7 @@ pub(crate) fn of_request(request: &Request, stage: &str) {
 }
 
 #[cfg(feature = "fault-injection")]
-pub(crate) fn point(request: &str, stage: &str) {
+pub fn point(request: &str, stage: &str) {
     use nix::sys::signal::{Signal, kill};
     use nix::unistd::Pid;
 

@@ -4,26 +4,24 @@ use std::time::Duration;
 
 use howdah_core::member::host::{Answer, ServerStatus, Start};
 use howdah_core::{Lsn, MemberName};
-use howdah_postgres::control::ControlData;
-use howdah_postgres::datadir::Marker;
-use howdah_postgres::kept_wal::{self, Needed};
-use howdah_postgres::settings::{Dynamic, TargetTimeline};
-use howdah_postgres::{history, signals};
 
 use super::follow;
-use crate::context::Context;
-use crate::local_postgres::RequestError;
+use crate::control::ControlData;
+use crate::datadir::Marker;
+use crate::kept_wal::{self, Needed};
+use crate::local::{LocalPostgres, RequestError};
+use crate::settings::{Dynamic, TargetTimeline};
+use crate::{history, signals};
 
 /// How often a starting server is checked for WAL that it cannot get.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shuts the server down. With `checkpoint`, a checkpoint runs first, while clients can still work,
 /// so that the shutdown is shorter.
-pub async fn shut_down(context: &Context, checkpoint: bool) -> Result<Answer, RequestError> {
-    let postgres = &context.postgres;
+pub async fn shut_down(postgres: &LocalPostgres, checkpoint: bool) -> Result<Answer, RequestError> {
     if checkpoint {
         let completed = async {
-            let session = postgres.session(context.timings.ttl).await?;
+            let session = postgres.session(postgres.ttl()).await?;
             session.checkpoint(Duration::from_secs(600)).await
         };
         if let Err(why) = completed.await {
@@ -32,7 +30,7 @@ pub async fn shut_down(context: &Context, checkpoint: bool) -> Result<Answer, Re
     }
     let Some(pid) = postgres.find_postmaster().await? else { return Ok(Answer::Done) };
     postgres.signal(pid, nix::libc::SIGINT, None).await?;
-    if until_gone(context, pid, context.config.stop_timeout).await {
+    if until_gone(postgres, pid, postgres.config.stop_timeout).await {
         return Ok(Answer::Done);
     }
     tracing::warn!("PostgreSQL did not stop in time; killing it");
@@ -40,11 +38,11 @@ pub async fn shut_down(context: &Context, checkpoint: bool) -> Result<Answer, Re
 }
 
 /// Waits until the postmaster `pid` has ended. Returns false if this is not proven within `limit`.
-pub(super) async fn until_gone(context: &Context, pid: i32, limit: Duration) -> bool {
+pub async fn until_gone(postgres: &LocalPostgres, pid: i32, limit: Duration) -> bool {
     let deadline = tokio::time::Instant::now() + limit;
     loop {
         // If the guard does not answer, the server may still be running.
-        if context.postgres.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {
+        if postgres.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {
             return true;
         }
         if tokio::time::Instant::now() >= deadline {
@@ -61,11 +59,11 @@ pub(super) fn isolation() -> Dynamic {
 }
 
 /// Starts the server, and waits until it answers. Without an upstream, the server gets no WAL.
-pub async fn start(context: &Context, start: Start) -> Result<Answer, RequestError> {
-    let (postgres, primary_epoch) = (&context.postgres, start.primary_epoch);
+pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, RequestError> {
+    let primary_epoch = start.primary_epoch;
     let Some(upstream) = start.upstream else {
         let pid = postgres.start(primary_epoch, start.holds_lease, isolation()).await?;
-        wait_for_start(context, pid, primary_epoch.is_none()).await?;
+        wait_for_start(postgres, pid, primary_epoch.is_none()).await?;
         if primary_epoch.is_some() {
             // The guard removed standby.signal for this start. The server has started, so the file
             // affects only later starts.
@@ -73,17 +71,17 @@ pub async fn start(context: &Context, start: Start) -> Result<Answer, RequestErr
         }
         return Ok(Answer::Started { pid });
     };
-    let required = required_wal(context).await?;
+    let required = required_wal(postgres).await?;
     let pid =
-        postgres.start(None, start.holds_lease, follow::settings(context, &upstream)?).await?;
+        postgres.start(None, start.holds_lease, follow::settings(postgres, &upstream)?).await?;
     let wal_unavailable = async {
         match &required {
-            Some(required) => until_wal_unavailable(context, required, &upstream.leader).await,
+            Some(required) => until_wal_unavailable(postgres, required, &upstream.leader).await,
             None => std::future::pending().await,
         }
     };
     tokio::select! {
-        answered = wait_for_start(context, pid, true) => answered?,
+        answered = wait_for_start(postgres, pid, true) => answered?,
         why = wal_unavailable => {
             postgres.kill().await?;
             // Because of the marker, this member copies the leader's data next. Another rewind
@@ -97,8 +95,7 @@ pub async fn start(context: &Context, start: Start) -> Result<Answer, RequestErr
 
 /// After a rewind or a copy, the WAL that recovery must read before the server accepts connections.
 /// `None` if there is no `backup_label`, so that recovery begins at the latest checkpoint.
-pub(super) async fn required_wal(context: &Context) -> Result<Option<Needed>, RequestError> {
-    let postgres = &context.postgres;
+pub(super) async fn required_wal(postgres: &LocalPostgres) -> Result<Option<Needed>, RequestError> {
     let data_dir = postgres.data_dir();
     let Some(from) = signals::backup_start(&data_dir)? else { return Ok(None) };
     let control = ControlData::read(&postgres.install, &data_dir).await?;
@@ -112,26 +109,26 @@ pub(super) async fn required_wal(context: &Context) -> Result<Option<Needed>, Re
 /// needs. PostgreSQL would request this WAL forever, and accept no connections that could show the
 /// problem. The leader's status contains the oldest WAL that it still has.
 pub(super) fn check_wal_available(
-    context: &Context,
+    postgres: &LocalPostgres,
     required: &Needed,
     leader: &MemberName,
 ) -> Option<RequestError> {
-    let missing = kept_wal::first_missing(&context.postgres.data_dir(), required).ok()??;
-    let oldest = Lsn(context.peers.all().get(leader)?.status.oldest_wal_lsn);
+    let missing = kept_wal::first_missing(&postgres.data_dir(), required).ok()??;
+    let oldest = postgres.cluster.oldest_wal(leader)?;
     (oldest > missing).then(|| {
-        RequestError(format!(
+        RequestError::Failed(format!(
             "PostgreSQL needs WAL from {missing} on, which {leader} no longer has"
         ))
     })
 }
 
 async fn until_wal_unavailable(
-    context: &Context,
+    postgres: &LocalPostgres,
     required: &Needed,
     leader: &MemberName,
 ) -> RequestError {
     loop {
-        if let Some(why) = check_wal_available(context, required, leader) {
+        if let Some(why) = check_wal_available(postgres, required, leader) {
             return why;
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -141,9 +138,8 @@ async fn until_wal_unavailable(
 /// The end of the WAL that recovery needs, if a part of it is not on disk. The missing part can be
 /// at the end or in the middle, because a rewind copies the newest segments of the source,
 /// regardless of what precedes them.
-pub async fn missing_wal(context: &Context) -> Result<Option<Lsn>, RequestError> {
-    let postgres = &context.postgres;
-    if let Some(required) = required_wal(context).await?
+pub async fn missing_wal(postgres: &LocalPostgres) -> Result<Option<Lsn>, RequestError> {
+    if let Some(required) = required_wal(postgres).await?
         && kept_wal::first_missing(&postgres.data_dir(), &required)?.is_some()
     {
         return Ok(Some(required.to.lsn));
@@ -158,11 +154,11 @@ pub async fn missing_wal(context: &Context) -> Result<Option<Lsn>, RequestError>
 }
 
 async fn wait_for_start(
-    context: &Context,
+    postgres: &LocalPostgres,
     pid: i32,
     in_recovery: bool,
 ) -> Result<(), RequestError> {
-    let limit = context.postgres.state().settings.start_limit(!in_recovery);
+    let limit = postgres.state().settings.start_limit(!in_recovery);
     let is_ready = |status: &ServerStatus| status.in_recovery == in_recovery;
-    context.postgres.wait_until_ready(pid, limit, is_ready).await.map(drop)
+    postgres.wait_until_ready(pid, limit, is_ready).await.map(drop)
 }

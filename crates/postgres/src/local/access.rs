@@ -8,15 +8,14 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::sync::choose::Mode;
 use howdah_core::{ClusterState, Epoch, MemberName, Problem};
 use howdah_pki::Paths;
-use howdah_postgres::adopted_hba;
-use howdah_postgres::clone::Source;
-use howdah_postgres::passfile::{self, Secret};
-use howdah_postgres::roles::{self, Login};
-use howdah_postgres::settings::{PgSettings, RoleNames};
 
-use super::{LocalPostgres, RequestError};
-use crate::config::{self, Role};
+use super::{LocalPostgres, RequestError, Role};
+use crate::adopted_hba;
+use crate::clone::Source;
+use crate::passfile::{self, Secret};
 use crate::problems::ProblemKind;
+use crate::roles::{self, Login};
+use crate::settings::{PgSettings, RoleNames, replaces_tls};
 
 const ROLES_LIMIT: Duration = Duration::from_secs(10);
 
@@ -31,14 +30,13 @@ pub(super) struct RolesSet {
 
 impl LocalPostgres {
     /// The settings for PostgreSQL, from the configuration and the replicated log.
-    pub(crate) fn settings(&self) -> PgSettings {
+    pub fn settings(&self) -> PgSettings {
         let (state, config) = (self.state(), self.current_config());
-        let pg = &config.postgresql;
+        let pg = &*config;
         let mut parameters = state.settings.parameters.clone();
         parameters.extend(pg.parameters.clone());
         // Certificates of the user replace Howdah's, but do not switch TLS off.
-        if self.install.has_tls
-            && parameters.iter().any(|(name, value)| config::replaces_tls(name, value))
+        if self.install.has_tls && parameters.iter().any(|(name, value)| replaces_tls(name, value))
         {
             parameters.entry("ssl".to_owned()).or_insert_with(|| "on".to_owned());
         }
@@ -50,10 +48,9 @@ impl LocalPostgres {
             state.members.values().map(|member| host(&member.postgres_address)).collect();
         members.sort();
         members.dedup();
-        let roles = &pg.authentication;
         PgSettings {
             data_dir: pg.data_dir.clone(),
-            listen: pg.listen_hosts.join(","),
+            listen: pg.listen.clone(),
             port: pg.port,
             socket_dir: self.socket_dir(),
             cluster_name: self.config.scope.clone(),
@@ -63,9 +60,9 @@ impl LocalPostgres {
             ident: pg.pg_ident.clone(),
             members,
             roles: RoleNames {
-                superuser: roles.superuser.username.clone(),
-                replication: roles.replication.username.clone(),
-                rewind: roles.rewind.username.clone(),
+                superuser: pg.superuser.clone(),
+                replication: pg.replication.username.clone(),
+                rewind: pg.rewind.username.clone(),
             },
             os_user: self.os_user.clone(),
             tls: self.server_tls(),
@@ -77,51 +74,41 @@ impl LocalPostgres {
     /// Called before the HBA file is written.
     pub(super) fn adopted_hba(&self) -> Result<Option<Vec<String>>, RequestError> {
         let config = self.current_config();
-        if config.bootstrap.has_dcs_hba {
-            return Ok(None);
-        }
+        let Some(bootstrap_hba) = &config.bootstrap_hba else { return Ok(None) };
         // If the cluster has other lines, they can be from `bootstrap.dcs` of another member.
-        if self.state().settings.pg_hba == config.bootstrap.settings.pg_hba {
+        if self.state().settings.pg_hba == *bootstrap_hba {
             adopted_hba::mark_if_new(&self.data_dir())?;
         }
         let lines = adopted_hba::lines(&self.data_dir())?;
-        Ok(lines.filter(|_| config.postgresql.pg_hba.is_empty()))
+        Ok(lines.filter(|_| config.pg_hba.is_empty()))
     }
 
     /// The member's certificates, unless PostgreSQL was built without TLS, or the user's parameters
     /// name other certificates or switch TLS off.
     fn server_tls(&self) -> Option<Paths> {
         let (state, config) = (self.state(), self.current_config());
-        let mut configured =
-            state.settings.parameters.iter().chain(config.postgresql.parameters.iter());
-        let replaced = configured.any(|(name, value)| config::replaces_tls(name, value));
+        let mut configured = state.settings.parameters.iter().chain(config.parameters.iter());
+        let replaced = configured.any(|(name, value)| replaces_tls(name, value));
         config.tls.clone().filter(|_| self.install.has_tls && !replaced)
     }
 
     pub fn socket_dir(&self) -> PathBuf {
-        self.config.socket_dir()
+        self.config.socket_dir.clone()
     }
 
     /// Passwords of the replication role and of the rewind role. Configured passwords take
     /// precedence over the generated ones in the log.
-    pub(crate) fn passwords(&self) -> Result<(Secret, Secret), RequestError> {
+    pub fn passwords(&self) -> Result<(Secret, Secret), RequestError> {
         self.passwords_of(&self.state())
     }
 
     /// Like `passwords`, with the given state of the log.
-    pub(crate) fn passwords_of(
-        &self,
-        state: &ClusterState,
-    ) -> Result<(Secret, Secret), RequestError> {
-        let config = self.current_config();
-        let roles = &config.postgresql.authentication;
-        let pick = |configured: Option<&crate::config::Secret>, shared: Option<&String>| {
-            configured
-                .map(|secret| Secret::new(secret.reveal()))
-                .or_else(|| shared.map(Secret::new))
-                .ok_or_else(|| {
-                    RequestError("the cluster's passwords have not been generated yet".into())
-                })
+    pub fn passwords_of(&self, state: &ClusterState) -> Result<(Secret, Secret), RequestError> {
+        let roles = self.current_config();
+        let pick = |configured: Option<&Secret>, shared: Option<&String>| {
+            configured.cloned().or_else(|| shared.map(Secret::new)).ok_or_else(|| {
+                RequestError::Failed("the cluster's passwords have not been generated yet".into())
+            })
         };
         let shared = state.secrets.as_ref();
         let replication =
@@ -131,15 +118,14 @@ impl LocalPostgres {
     }
 
     /// Writes the password file, and returns its path.
-    pub(crate) fn passfile(&self) -> Result<PathBuf, RequestError> {
+    pub fn passfile(&self) -> Result<PathBuf, RequestError> {
         self.passfile_of(&self.state())
     }
 
     /// Like `passfile`, with the given state of the log.
-    pub(crate) fn passfile_of(&self, state: &ClusterState) -> Result<PathBuf, RequestError> {
+    pub fn passfile_of(&self, state: &ClusterState) -> Result<PathBuf, RequestError> {
         let (replication, rewind) = self.passwords_of(state)?;
-        let config = self.current_config();
-        let roles = &config.postgresql.authentication;
+        let roles = self.current_config();
         let entries = [
             (roles.replication.username.as_str(), &replication),
             (&roles.rewind.username, &rewind),
@@ -150,13 +136,9 @@ impl LocalPostgres {
     /// Creates the roles with which other members connect, or sets their passwords, unless this was
     /// already done in this epoch with the same passwords. The role for monitoring is set up, too;
     /// a failure of this is only reported as a problem. Called only on the leader.
-    pub(crate) async fn set_roles(
-        &self,
-        state: &ClusterState,
-        epoch: Epoch,
-    ) -> Result<(), RequestError> {
+    pub async fn set_roles(&self, state: &ClusterState, epoch: Epoch) -> Result<(), RequestError> {
         let (replication, rewind) = self.passwords_of(state)?;
-        let names = self.current_config().postgresql.authentication.clone();
+        let names = self.current_config();
         let wanted = RolesSet { epoch, replication, rewind, monitoring: names.monitoring.clone() };
         // Locked until the roles are set: after a promotion, the job that prepares the primary and
         // the task in `passwords.rs` call this at the same time.
@@ -172,8 +154,7 @@ impl LocalPostgres {
         // A failure here must not delay the admission of clients.
         let mut failed = None;
         if let Some(role) = &names.monitoring {
-            let password = role.password.as_ref().map(|password| Secret::new(password.reveal()));
-            let login = Login { name: &role.username, password: password.as_ref() };
+            let login = Login { name: &role.username, password: role.password.as_ref() };
             failed = roles::ensure_monitoring(&session, &login).await.err().map(|why| {
                 Problem::MonitoringRole {
                     role: role.username.clone(),
@@ -187,18 +168,20 @@ impl LocalPostgres {
     }
 
     /// Lets the leader set the roles again, because an operator may have corrected what made this fail.
-    pub(crate) async fn forget_roles(&self) {
+    pub async fn forget_roles(&self) {
         *self.roles_set.lock().await = None;
     }
 
     /// How to connect to a member's PostgreSQL as `user`.
-    pub(crate) fn source(&self, member: &MemberName, user: &str) -> Result<Source, RequestError> {
+    pub fn source(&self, member: &MemberName, user: &str) -> Result<Source, RequestError> {
         let state = self.state();
         let known = state.members.get(member);
         let address = known.map(|member| member.postgres_address.clone());
-        let address = address.ok_or_else(|| RequestError(format!("unknown member {member}")))?;
+        let address =
+            address.ok_or_else(|| RequestError::Failed(format!("unknown member {member}")))?;
         let (host, port) = address.rsplit_once(':').unwrap_or((&address, "5432"));
-        let port = port.parse().map_err(|_| RequestError(format!("invalid address {address}")))?;
+        let port =
+            port.parse().map_err(|_| RequestError::Failed(format!("invalid address {address}")))?;
         let host = host.trim_matches(['[', ']']).to_owned();
         let tls = self.server_tls().map(|paths| (paths, self.install.major));
         Ok(Source { host, port, user: user.to_owned(), passfile: Some(self.passfile()?), tls })

@@ -8,27 +8,21 @@ use std::time::Duration;
 
 use howdah_core::Position;
 use howdah_core::member::host::{DiskEvidence, Event};
-use howdah_postgres::control::ControlData;
-use howdah_postgres::signals;
-use tokio::sync::mpsc;
 
 use super::{LocalPostgres, RequestError};
-use crate::control_loop::LoopEvent;
+use crate::control::ControlData;
+use crate::signals;
 
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl LocalPostgres {
-    /// Runs until the control loop ends.
-    pub async fn watch_disk(self: Arc<Self>, control_loop: mpsc::UnboundedSender<LoopEvent>) {
+    /// Runs until the agent ends.
+    pub async fn watch_disk(self: Arc<Self>, report: impl Fn(Event)) {
         let mut last_record = None;
         loop {
             self.read_disk_now.notified().await;
             match self.read_disk(&mut last_record).await {
-                Ok(Some(event)) => {
-                    if control_loop.send(LoopEvent::Member(event)).is_err() {
-                        return;
-                    }
-                }
+                Ok(Some(event)) => report(event),
                 Ok(None) => {}
                 Err(why) => {
                     tracing::debug!(%why, "cannot read the state of PostgreSQL from its files")

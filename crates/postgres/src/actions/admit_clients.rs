@@ -5,20 +5,18 @@ use std::time::Duration;
 
 use howdah_core::reason::Diagnostic;
 use howdah_core::{Epoch, MemberName, Problem};
-use howdah_postgres::hba::HbaMode;
-use howdah_postgres::session::Session;
-use howdah_postgres::slots;
 
-use crate::context::Context;
-use crate::local_postgres::RequestError;
+use crate::hba::HbaMode;
+use crate::local::{LocalPostgres, RequestError};
 use crate::problems::ProblemKind;
+use crate::session::Session;
+use crate::slots;
 
 const SESSION_LIMIT: Duration = Duration::from_secs(10);
 
 /// Admits clients, and then updates the replication slots: a primary has one for each other member,
 /// and a standby drops those that it had as a primary.
-pub async fn open(context: &Context) -> Result<(), RequestError> {
-    let postgres = &context.postgres;
+pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let (role_settings, _) = postgres.last_written();
     postgres.write_files(role_settings, HbaMode::Open)?;
     postgres.reload().await?;
@@ -29,27 +27,30 @@ pub async fn open(context: &Context) -> Result<(), RequestError> {
     if probe.in_recovery {
         slots::change(&session, &slots::on_standby(&probe.slots)).await?;
     } else {
-        ensure_slots_or_report(context, &session).await;
+        ensure_slots_or_report(postgres, &session).await;
     }
     Ok(())
 }
 
 /// Like `ensure_slots`. A failure is only reported: without a slot, a standby can stream, but the leader does not keep
 /// WAL for it.
-async fn ensure_slots_or_report(context: &Context, session: &Session) {
-    let problem = match ensure_slots(context, session).await {
+async fn ensure_slots_or_report(postgres: &LocalPostgres, session: &Session) {
+    let problem = match ensure_slots(postgres, session).await {
         Ok(()) => None,
         Err(why) => Some(Problem::SlotsMissing(Diagnostic(why.to_string()))),
     };
-    context.postgres.problems.set(ProblemKind::Slots, problem);
+    postgres.problems.set(ProblemKind::Slots, problem);
 }
 
 /// On a primary, creates a slot for each other member, and drops those of former members.
-pub(super) async fn ensure_slots(context: &Context, session: &Session) -> Result<(), RequestError> {
-    let state = context.postgres.state();
+pub(super) async fn ensure_slots(
+    postgres: &LocalPostgres,
+    session: &Session,
+) -> Result<(), RequestError> {
+    let state = postgres.state();
     if state.settings.has_slots() {
         let others: BTreeSet<MemberName> =
-            state.members.keys().filter(|name| **name != context.me).cloned().collect();
+            state.members.keys().filter(|name| **name != postgres.config.name).cloned().collect();
         let probe = session.probe().await?;
         slots::change(session, &slots::on_primary(&others, &probe.slots)).await?;
     }
@@ -59,13 +60,12 @@ pub(super) async fn ensure_slots(context: &Context, session: &Session) -> Result
 /// Prepares the primary: `standby.signal`, roles, slots, and a checkpoint. After a promotion,
 /// pg_rewind on another member would find the old timeline in this server's control file until this
 /// checkpoint is complete.
-pub async fn prepare(context: &Context, epoch: Epoch) -> Result<(), RequestError> {
-    let postgres = &context.postgres;
+pub async fn prepare(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestError> {
     // A promotion removes this file.
     postgres.put_standby_signal().await?;
     postgres.set_roles(&postgres.state(), epoch).await?;
     let session = postgres.session(SESSION_LIMIT).await?;
-    ensure_slots_or_report(context, &session).await;
+    ensure_slots_or_report(postgres, &session).await;
     tracing::debug!(%epoch, "roles and slots are set");
     session.checkpoint(Duration::from_secs(600)).await?;
     Ok(())

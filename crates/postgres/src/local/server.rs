@@ -10,15 +10,15 @@ use howdah_core::sync::choose::Mode;
 use howdah_core::{Epoch, Lsn, Timeline};
 use howdah_guard::client::GuardCallError;
 use howdah_guard::wire::{ProcessInfo, Reply, Request, StartPostgres, Status};
-use howdah_postgres::datadir::Marker;
-use howdah_postgres::hba::HbaMode;
-use howdah_postgres::procs::{Children, Proc};
-use howdah_postgres::settings::{Dynamic, sync_names};
-use howdah_postgres::{args, history, prepare, signals};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{GUARD_LIMIT, LocalPostgres, RequestError, lock, settings_proof};
+use crate::datadir::Marker;
+use crate::hba::HbaMode;
+use crate::procs::{Children, Proc};
+use crate::settings::{Dynamic, sync_names};
+use crate::{args, history, prepare, signals};
 
 /// Time limit for the reply to a kill request. The guard continues to try after it.
 const KILL_LIMIT: Duration = Duration::from_secs(15);
@@ -31,11 +31,7 @@ const HANGING_GUARD: Duration = Duration::from_millis(300);
 impl LocalPostgres {
     /// Sends a request to the guard. Nothing on this path waits for the runtime's thread pool, which
     /// can be full of hanging operations, such as DNS lookups.
-    pub(crate) async fn guard(
-        &self,
-        request: Request,
-        limit: Duration,
-    ) -> Result<Reply, RequestError> {
+    pub async fn guard(&self, request: Request, limit: Duration) -> Result<Reply, RequestError> {
         let (sender, reply) = oneshot::channel();
         let id = self.guard.submit(request, move |reply| drop(sender.send(reply)))?;
         match timeout(limit, reply).await {
@@ -54,8 +50,8 @@ impl LocalPostgres {
             self.kill_foreign_server().await?;
         }
         self.sync_names_known.store(postmaster.is_none(), Ordering::Relaxed);
-        let hba = std::fs::read_to_string(self.data_dir().join(howdah_postgres::hba::HBA_FILE));
-        let admits_clients = hba.is_ok_and(|text| !howdah_postgres::hba::blocks_clients(&text));
+        let hba = std::fs::read_to_string(self.data_dir().join(crate::hba::HBA_FILE));
+        let admits_clients = hba.is_ok_and(|text| !crate::hba::blocks_clients(&text));
         if admits_clients {
             lock(&self.last_written).1 = HbaMode::Open;
         }
@@ -78,7 +74,7 @@ impl LocalPostgres {
     pub(super) async fn guard_status(&self) -> Result<Status, RequestError> {
         match self.guard(Request::Status, GUARD_LIMIT).await? {
             Reply::Status(status) => Ok(status),
-            other => Err(RequestError(format!("unexpected reply from the guard: {other:?}"))),
+            other => Err(RequestError::of_reply(other)),
         }
     }
 
@@ -120,7 +116,7 @@ impl LocalPostgres {
 
     /// Takes over `synchronous_standby_names` from a server that an earlier agent has started. The
     /// server may never have read the value in the configuration file.
-    pub(crate) fn adopt_sync_names(&self, shown: &str) {
+    pub fn adopt_sync_names(&self, shown: &str) {
         if !self.sync_names_known.swap(true, Ordering::Relaxed) {
             lock(&self.last_written).0.synchronous_standby_names = shown.to_owned();
         }
@@ -129,24 +125,24 @@ impl LocalPostgres {
     /// `synchronous_standby_names` for a server that is being started, or is a standby. Unless
     /// synchronous replication is off, it names a standby that does not exist, so that a primary
     /// acknowledges no commit before the commit quorum is set.
-    pub(crate) fn initial_sync_names(&self) -> Result<String, RequestError> {
+    pub fn initial_sync_names(&self) -> Result<String, RequestError> {
         let state = self.state();
         let off = state.settings.synchronous_mode == Mode::Off && state.sync.record().is_none();
         Ok(sync_names(&if off { CommitQuorum::none() } else { CommitQuorum::blocked() })?)
     }
 
     /// Whether commits of this postmaster are proven to check for synchronous standbys.
-    pub(crate) fn sync_check_proven(&self, postmaster: i32) -> bool {
+    pub fn sync_check_proven(&self, postmaster: i32) -> bool {
         self.sync_check_proven.load(Ordering::Relaxed) == postmaster
     }
 
     /// Called before `synchronous_standby_names` is changed.
-    pub(crate) fn forget_settings_proof(&self) -> Result<(), RequestError> {
+    pub fn forget_settings_proof(&self) -> Result<(), RequestError> {
         settings_proof::remove(&self.data_dir())
     }
 
     /// Saves for the next agent that this commit quorum is in force from this WAL position on.
-    pub(crate) fn save_settings_proof(
+    pub fn save_settings_proof(
         &self,
         postmaster: i32,
         commit_quorum: &CommitQuorum,
@@ -156,20 +152,16 @@ impl LocalPostgres {
     }
 
     /// Records that commits of this postmaster check for synchronous standbys; 0: of no postmaster.
-    pub(crate) fn set_sync_check_proven(&self, postmaster: i32) {
+    pub fn set_sync_check_proven(&self, postmaster: i32) {
         self.sync_check_proven.store(postmaster, Ordering::Relaxed);
     }
 
     /// Writes PostgreSQL's configuration files, including the HBA file. The server reads them when
     /// it starts or reloads.
-    pub(crate) fn write_files(
-        &self,
-        role_settings: Dynamic,
-        mode: HbaMode,
-    ) -> Result<(), RequestError> {
+    pub fn write_files(&self, role_settings: Dynamic, mode: HbaMode) -> Result<(), RequestError> {
         if !self.sync_names_known.load(Ordering::Relaxed) {
             let text = "the server of an earlier agent has not been probed yet; try again";
-            return Err(RequestError(text.into()));
+            return Err(RequestError::Failed(text.into()));
         }
         if role_settings.synchronous_standby_names.is_empty() {
             self.set_sync_check_proven(0);
@@ -191,16 +183,16 @@ impl LocalPostgres {
 
     /// Records that this postmaster is proven to have no client sessions, and that the HBA file
     /// admits none; 0: no postmaster.
-    pub(crate) fn set_clients_blocked(&self, postmaster: i32) {
+    pub fn set_clients_blocked(&self, postmaster: i32) {
         self.clients_blocked.store(postmaster, Ordering::Relaxed);
     }
 
-    pub(crate) fn are_clients_blocked(&self, postmaster: i32) -> bool {
+    pub fn are_clients_blocked(&self, postmaster: i32) -> bool {
         self.clients_blocked.load(Ordering::Relaxed) == postmaster
     }
 
     /// The settings and the HBA mode that were written last.
-    pub(crate) fn last_written(&self) -> (Dynamic, HbaMode) {
+    pub fn last_written(&self) -> (Dynamic, HbaMode) {
         lock(&self.last_written).clone()
     }
 
@@ -208,7 +200,7 @@ impl LocalPostgres {
     /// under the lease of this epoch; otherwise, it is a standby. Unless this member holds the
     /// lease, the guard's deadline is removed, because the guard would kill the standby at the
     /// deadline.
-    pub(crate) async fn start(
+    pub async fn start(
         &self,
         authority: Option<Epoch>,
         holds_lease: bool,
@@ -216,7 +208,7 @@ impl LocalPostgres {
     ) -> Result<i32, RequestError> {
         let data_dir = self.data_dir();
         if Marker::Rewinding.is_set(&data_dir)? {
-            return Err(RequestError(
+            return Err(RequestError::Failed(
                 "cannot start PostgreSQL: a rewind of the data directory is unfinished".into(),
             ));
         }
@@ -251,7 +243,7 @@ impl LocalPostgres {
             log: Some(data_dir.join("log").join("postmaster.log")),
         });
         std::fs::create_dir_all(data_dir.join("log")).map_err(|error| {
-            RequestError(format!("cannot create {}/log: {error}", data_dir.display()))
+            RequestError::Failed(format!("cannot create {}/log: {error}", data_dir.display()))
         })?;
         match self.guard(request, DISK_LIMIT).await? {
             Reply::Started { pid } => {
@@ -262,10 +254,7 @@ impl LocalPostgres {
                 self.set_sync_check_proven(if checks_standbys { pid } else { 0 });
                 Ok(pid)
             }
-            Reply::Refused(why) => {
-                Err(RequestError(format!("the guard rejected the request: {why}")))
-            }
-            other => Err(RequestError(format!("unexpected reply from the guard: {other:?}"))),
+            other => Err(RequestError::of_reply(other)),
         }
     }
 
@@ -273,7 +262,9 @@ impl LocalPostgres {
     /// server was started by hand, or by a guard that was killed, and is never adopted.
     async fn kill_foreign_server(&self) -> Result<(), RequestError> {
         if let Some(pid) = self.find_postmaster().await? {
-            return Err(RequestError(format!("PostgreSQL is already running: process {pid}")));
+            return Err(RequestError::Failed(format!(
+                "PostgreSQL is already running: process {pid}"
+            )));
         }
         let killed = self.kill_server_in_data_dir().await?;
         if killed > 0 {
@@ -286,14 +277,14 @@ impl LocalPostgres {
     }
 
     /// Returns the number of processes that were killed.
-    pub(crate) async fn kill_server_in_data_dir(&self) -> Result<usize, RequestError> {
+    pub async fn kill_server_in_data_dir(&self) -> Result<usize, RequestError> {
         let data_dir = self.data_dir();
         let kill = move || howdah_guard::orphans::kill_postgres_of(&data_dir);
         Ok(tokio::task::spawn_blocking(kill).await??)
     }
 
     /// Whether the guard does not answer a simple request.
-    pub(crate) async fn guard_hangs(&self) -> bool {
+    pub async fn guard_hangs(&self) -> bool {
         self.guard(Request::Status, HANGING_GUARD).await.is_err()
     }
 
@@ -330,7 +321,7 @@ impl LocalPostgres {
 
     /// Sends a signal to a process of the server. With `authority`, the guard sends it only before
     /// the deadline of this epoch.
-    pub(crate) async fn signal(
+    pub async fn signal(
         &self,
         pid: i32,
         signal: i32,
@@ -339,7 +330,7 @@ impl LocalPostgres {
         expect_done(self.guard(Request::Signal { pid, signal, authority }, GUARD_LIMIT).await?)
     }
 
-    pub(crate) async fn processes(&self) -> Result<Processes, RequestError> {
+    pub async fn processes(&self) -> Result<Processes, RequestError> {
         match self.guard(Request::Processes, GUARD_LIMIT).await? {
             Reply::Processes(list) => {
                 // Reading a title can wait for the process.
@@ -351,45 +342,44 @@ impl LocalPostgres {
                     };
                     list.into_iter().map(titled).collect::<Vec<Proc>>()
                 });
-                let late =
-                    |_| RequestError("cannot read the titles of PostgreSQL's processes".into());
+                let late = |_| {
+                    RequestError::Unknown("cannot read the titles of PostgreSQL's processes".into())
+                };
                 let list = timeout(GUARD_LIMIT, titles).await.map_err(late)??;
                 // The guard lists the postmaster first.
                 let postmaster = list.first().map(|process| process.pid);
-                let not_running = || RequestError("PostgreSQL is not running".into());
-                let postmaster = postmaster.ok_or_else(not_running)?;
+                let postmaster = postmaster.ok_or(RequestError::NotRunning)?;
                 Ok(Processes { postmaster, list, cluster_name: self.config.scope.clone() })
             }
-            other => Err(RequestError(format!("unexpected reply from the guard: {other:?}"))),
+            other => Err(RequestError::of_reply(other)),
         }
     }
 
     /// The running postmaster, if there is one. An error proves nothing.
-    pub(crate) async fn find_postmaster(&self) -> Result<Option<i32>, RequestError> {
+    pub async fn find_postmaster(&self) -> Result<Option<i32>, RequestError> {
         Ok(self.guard_status().await?.postmaster.map(|postmaster| postmaster.pid))
     }
 
     /// The running postmaster; an error if there is none.
-    pub(crate) async fn postmaster(&self) -> Result<i32, RequestError> {
-        let found = self.find_postmaster().await?;
-        found.ok_or_else(|| RequestError("PostgreSQL is not running".into()))
+    pub async fn postmaster(&self) -> Result<i32, RequestError> {
+        self.find_postmaster().await?.ok_or(RequestError::NotRunning)
     }
 
     /// Reloads the server's configuration.
-    pub(crate) async fn reload(&self) -> Result<(), RequestError> {
+    pub async fn reload(&self) -> Result<(), RequestError> {
         let pid = self.postmaster().await?;
         self.signal(pid, nix::libc::SIGHUP, None).await
     }
 
     /// Promotes the server, if the guard still holds this epoch's deadline.
-    pub(crate) async fn leave_recovery(&self, epoch: Epoch) -> Result<(), RequestError> {
+    pub async fn leave_recovery(&self, epoch: Epoch) -> Result<(), RequestError> {
         let data_dir = self.data_dir();
         expect_done(self.guard(Request::Promote { epoch, data_dir }, DISK_LIMIT).await?)
     }
 
     /// Writes standby.signal again, so that PostgreSQL is a standby if it is started again with
     /// this data directory.
-    pub(crate) async fn put_standby_signal(&self) -> Result<(), RequestError> {
+    pub async fn put_standby_signal(&self) -> Result<(), RequestError> {
         let data_dir = self.data_dir();
         expect_done(self.guard(Request::PutStandbySignal { data_dir }, DISK_LIMIT).await?)
     }
@@ -403,7 +393,7 @@ impl LocalPostgres {
 
     /// Makes the next promotion begin exactly the timeline `reserved`. The WAL is on timeline
     /// `from`.
-    pub(crate) async fn reserve_timeline(
+    pub async fn reserve_timeline(
         &self,
         from: Timeline,
         reserved: Timeline,
@@ -415,7 +405,7 @@ impl LocalPostgres {
 }
 
 /// The postmaster and its descendants.
-pub(crate) struct Processes {
+pub struct Processes {
     postmaster: i32,
     list: Vec<Proc>,
     cluster_name: String,
@@ -431,7 +421,8 @@ impl Processes {
 /// Removes other users' access to the data directory. Otherwise, PostgreSQL would not start.
 fn fix_mode(data_dir: &std::path::Path) -> Result<(), RequestError> {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
-    let failed = |error: std::io::Error| RequestError(format!("{}: {error}", data_dir.display()));
+    let failed =
+        |error: std::io::Error| RequestError::Failed(format!("{}: {error}", data_dir.display()));
     let meta = std::fs::metadata(data_dir).map_err(failed)?;
     if meta.mode() & 0o027 == 0 || meta.uid() != nix::unistd::geteuid().as_raw() {
         return Ok(());
@@ -447,7 +438,6 @@ fn fix_mode(data_dir: &std::path::Path) -> Result<(), RequestError> {
 fn expect_done(reply: Reply) -> Result<(), RequestError> {
     match reply {
         Reply::Done => Ok(()),
-        Reply::Refused(why) => Err(RequestError(format!("the guard rejected the request: {why}"))),
-        other => Err(RequestError(format!("unexpected reply from the guard: {other:?}"))),
+        other => Err(RequestError::of_reply(other)),
     }
 }

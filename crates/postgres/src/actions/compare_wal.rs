@@ -4,24 +4,22 @@ use std::time::Duration;
 
 use howdah_core::member::host::Answer;
 use howdah_core::{HistoryEntry, MemberName, Position};
-use howdah_postgres::control::ControlData;
-use howdah_postgres::rewind;
-use howdah_postgres::wal_sample::Sample;
 
 use super::rebuild::rewind_source;
-use crate::context::Context;
-use crate::local_postgres::RequestError;
+use crate::control::ControlData;
+use crate::local::{LocalPostgres, RequestError};
+use crate::rewind;
+use crate::wal_sample::Sample;
 
 /// Time limit for each call to the leader's PostgreSQL.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// Compares up to 1 MB of WAL with the leader's, ending at `fork` or, without one, at the last local record.
 pub async fn compare(
-    context: &Context,
+    postgres: &LocalPostgres,
     source: &MemberName,
     fork: Option<Position>,
 ) -> Result<Answer, RequestError> {
-    let postgres = &context.postgres;
     let data_dir = postgres.data_dir();
     let control = ControlData::read(&postgres.install, &data_dir).await?;
     let (end, history) = postgres.scan_wal(&control, control.scan_start()).await?;
@@ -39,6 +37,6 @@ pub async fn compare(
     let ended = |&(timeline, end): &(_, Option<_>)| Some(HistoryEntry { timeline, end: end? });
     let history: Vec<HistoryEntry> = chain.iter().filter_map(ended).collect();
     let (_, password) = postgres.passwords()?;
-    let leader = rewind::connect(&rewind_source(context, source)?, &password, LIMIT).await?;
+    let leader = rewind::connect(&rewind_source(postgres, source)?, &password, LIMIT).await?;
     Ok(Answer::SameWal(sample.matches(&own, &leader, &history, *newest).await?))
 }

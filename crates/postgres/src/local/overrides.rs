@@ -2,18 +2,18 @@
 //! `postgresql.conf` has overridden them.
 
 use howdah_core::Problem;
-use howdah_postgres::prepare;
-use howdah_postgres::session::Session;
-use howdah_postgres::settings::{Dynamic, render_conf};
 
 use super::{LocalPostgres, RequestError};
+use crate::prepare;
 use crate::problems::ProblemKind;
+use crate::session::Session;
+use crate::settings::{Dynamic, render_conf};
 
 const SYNC_NAMES: &str = "synchronous_standby_names";
 
 impl LocalPostgres {
     /// Finds overridden parameters, reports them, and makes PostgreSQL use Howdah's values again.
-    pub(crate) async fn restore_parameters(
+    pub async fn restore_parameters(
         &self,
         session: &Session,
         is_primary: bool,

@@ -7,14 +7,14 @@ use howdah_core::member::Identity;
 use howdah_core::reason::Diagnostic;
 use howdah_core::view::{ClusterData, DataView};
 use howdah_core::{HistoryEntry, Position};
-use howdah_postgres::clone;
-use howdah_postgres::control::{ClusterControlState, ControlData};
-use howdah_postgres::datadir::{self, DataDir, Marker};
-use howdah_postgres::history;
-use howdah_postgres::identity::{self, Loaded};
-use howdah_postgres::walscan::{DiskEnd, WalScan};
 
 use super::{LocalPostgres, RequestError};
+use crate::clone;
+use crate::control::{ClusterControlState, ControlData};
+use crate::datadir::{self, DataDir, Marker};
+use crate::history;
+use crate::identity::{self, Loaded};
+use crate::walscan::{DiskEnd, WalScan};
 
 /// A failed inspection of the data directory is repeated up to this many times.
 const INSPECT_RETRIES: u32 = 5;
@@ -56,7 +56,7 @@ pub(super) fn identity_at_start(
             Identity { saves: last.saves, ..new(last) }
         }
         Loaded::Newer { format } => {
-            return Err(RequestError(format!(
+            return Err(RequestError::Failed(format!(
                 "{} has format {format}, which this version does not know; start the version that \
                  wrote it",
                 identity::path(data_dir).display()
@@ -78,7 +78,7 @@ pub(super) fn identity_at_start(
 }
 
 /// Saves the identity file, and then its copy.
-pub(crate) fn save_identity(
+fn save_identity(
     identity: &Identity,
     data_dir: &Path,
     raft_dir: &Path,
@@ -91,6 +91,12 @@ pub(crate) fn save_identity(
 }
 
 impl LocalPostgres {
+    /// Replaces the identity file, and flushes it to disk.
+    pub async fn save_identity(&self, identity: Identity) -> Result<(), RequestError> {
+        let (data_dir, raft_dir) = (self.data_dir(), self.config.raft_dir.clone());
+        tokio::task::spawn_blocking(move || save_identity(&identity, &data_dir, &raft_dir)).await?
+    }
+
     /// Determines what the data directory contains and, if no server is running, where its WAL
     /// ends.
     ///
@@ -138,7 +144,7 @@ impl LocalPostgres {
         let has_wal = || std::fs::read_dir(&wal).is_ok_and(|mut entries| entries.next().is_some());
         if wal.is_symlink() && !has_wal() {
             let text = "is empty or cannot be read; check whether its volume is mounted";
-            return Err(RequestError(format!("{} {text}", wal.display())));
+            return Err(RequestError::Failed(format!("{} {text}", wal.display())));
         }
         let control = ControlData::read(&self.install, &data_dir).await?;
         let (disk_end, history) = if running {
@@ -166,7 +172,7 @@ impl LocalPostgres {
     }
 
     /// Like [`Self::disk_end`], for a server that may still be replaying WAL.
-    pub(crate) async fn current_end(&self) -> Result<(Position, Vec<HistoryEntry>), RequestError> {
+    pub async fn current_end(&self) -> Result<(Position, Vec<HistoryEntry>), RequestError> {
         let limit = Duration::from_secs(2);
         // The search for the end begins at the last checkpoint in the control file. A server that
         // is disconnected from its upstream still replays WAL, and removes old segments. If it
@@ -193,13 +199,13 @@ impl LocalPostgres {
             last = Some((end, replayed));
         }
         let (end, replayed) = last.unwrap_or_default();
-        Err(RequestError(format!(
+        Err(RequestError::Failed(format!(
             "the WAL on disk ends at {end}, but PostgreSQL has replayed WAL up to {replayed}"
         )))
     }
 
     /// Whether a server runs in the data directory, also if the guard does not answer.
-    pub(crate) async fn server_runs(&self) -> Result<bool, RequestError> {
+    pub async fn server_runs(&self) -> Result<bool, RequestError> {
         let data_dir = self.data_dir();
         let find = move || howdah_guard::orphans::is_running(&data_dir);
         Ok(tokio::task::spawn_blocking(find).await??)
@@ -207,7 +213,7 @@ impl LocalPostgres {
 
     /// The end of the valid WAL on disk, and the ancestors of its timeline. The search follows the
     /// newest timeline whose history file is in pg_wal.
-    pub(crate) async fn disk_end(
+    pub async fn disk_end(
         &self,
         control: &ControlData,
     ) -> Result<(Position, Vec<HistoryEntry>), RequestError> {
@@ -216,7 +222,7 @@ impl LocalPostgres {
     }
 
     /// Like [`Self::disk_end`], but begins with the record at `from`, and also finds the last record.
-    pub(crate) async fn scan_wal(
+    pub async fn scan_wal(
         &self,
         control: &ControlData,
         from: Position,

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use howdah_core::member::host::Answer;
 use howdah_core::{Ballot, Epoch, Lsn, MemberName, Position, Timeline};
+use howdah_postgres::actions::start::until_gone;
 use howdah_postgres::control::{ClusterControlState, ControlData};
+use howdah_postgres::failpoint;
+use howdah_postgres::local::RequestError;
 use howdah_postgres::session::Replication;
 use howdah_postgres::settings::parse_application_name;
 use howdah_rpc::peer::Status;
 use nix::libc;
 
-use super::start::until_gone;
 use crate::clock;
 use crate::context::Context;
-use crate::failpoint;
-use crate::local_postgres::RequestError;
 
 /// Stops PostgreSQL, and returns the ballot with which the member `to` can receive the lease.
 pub async fn run(context: &Context, epoch: Epoch, to: &MemberName) -> Result<Answer, RequestError> {
@@ -40,12 +40,14 @@ pub async fn run(context: &Context, epoch: Epoch, to: &MemberName) -> Result<Ans
     wait_for_proxies(context, epoch).await;
     postgres.signal(pid, libc::SIGINT, None).await?;
     let stopped = tokio::select! {
-        gone = until_gone(context, pid, context.timings.ttl * 2) => gone,
+        gone = until_gone(postgres, pid, context.timings.ttl * 2) => gone,
         () = end_walsenders(context, &other_walsenders) => false,
     };
     if !stopped {
         postgres.kill().await?;
-        return Err(RequestError("PostgreSQL did not stop in time for the switchover".into()));
+        return Err(RequestError::Failed(
+            "PostgreSQL did not stop in time for the switchover".into(),
+        ));
     }
     failpoint::point("HandOver", "stopped");
     let end = shutdown_end(context).await?;
@@ -100,7 +102,7 @@ async fn shutdown_end(context: &Context) -> Result<Position, RequestError> {
     let postgres = &context.postgres;
     let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
     if control.state != ClusterControlState::ShutDown {
-        return Err(RequestError(format!(
+        return Err(RequestError::Failed(format!(
             "PostgreSQL was not shut down cleanly: {:?}",
             control.state
         )));
@@ -137,7 +139,9 @@ async fn target_ballot(
             });
         }
         if tokio::time::Instant::now() >= deadline {
-            return Err(RequestError(format!("{to} did not receive the last WAL, up to {end}")));
+            return Err(RequestError::Failed(format!(
+                "{to} did not receive the last WAL, up to {end}"
+            )));
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -1,19 +1,19 @@
 //! Regular checks for problems that cause no event.
 
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::problem::{SyncCommitOverride, Volume, VolumeState};
 use howdah_core::reason::Diagnostic;
 use howdah_core::{Lsn, Problem};
-use howdah_postgres::saved_wal::segment_of;
-use howdah_postgres::session::Session;
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::ProblemKind;
-use crate::local_postgres::{LocalPostgres, RequestError};
+use crate::local::{LocalPostgres, RequestError};
+use crate::saved_wal::segment_of;
+use crate::session::Session;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Time limit for each call to PostgreSQL.
@@ -27,10 +27,10 @@ const MIN_FREE_PERCENT: u64 = 5;
 const MAX_CONNECTIONS_PERCENT: i64 = 95;
 
 /// Runs until the process ends.
-pub async fn watch(postgres: Arc<LocalPostgres>, raft_dir: PathBuf) {
+pub async fn watch(postgres: Arc<LocalPostgres>) {
     loop {
         let volumes = {
-            let (data, raft) = (postgres.data_dir(), raft_dir.clone());
+            let (data, raft) = (postgres.data_dir(), postgres.config.raft_dir.clone());
             tokio::task::spawn_blocking(move || VolumeProblems::find(&data, &raft)).await
         };
         if let Ok(volumes) = volumes {
@@ -90,7 +90,7 @@ impl VolumeProblems {
         let wal = std::fs::canonicalize(data_dir.join("pg_wal"));
         let device = |path: &Path| std::fs::metadata(path).map(|meta| meta.dev()).ok();
         let own_wal = wal.ok().filter(|wal| device(wal) != device(existing));
-        let kept = howdah_postgres::clone::kept_dir(data_dir);
+        let kept = crate::clone::kept_dir(data_dir);
         Self {
             data: volume(Volume::Data, existing),
             wal: own_wal.and_then(|wal| volume(Volume::Wal, &wal)),

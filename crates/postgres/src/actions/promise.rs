@@ -9,26 +9,29 @@ use std::time::Duration;
 
 use howdah_core::Epoch;
 use howdah_core::member::host::Answer;
-use howdah_postgres::hba::HbaMode;
 
 use super::block_clients;
-use crate::context::Context;
-use crate::local_postgres::RequestError;
+use crate::hba::HbaMode;
+use crate::local::{LocalPostgres, RequestError};
 
 const PROOF_LIMIT: Duration = Duration::from_secs(2);
 
 /// Ends the WAL receiver, and proves that none is running. `epoch` is the epoch of the promise.
-pub async fn end_walreceiver(context: &Context, epoch: Epoch) -> Result<Answer, RequestError> {
+pub async fn end_walreceiver(
+    postgres: &LocalPostgres,
+    epoch: Epoch,
+) -> Result<Answer, RequestError> {
     // Checked before the proof, which would first have to time out. A member whose guard hangs
     // cannot lead, but while its standby sends acknowledgements, it can get WAL that no other member
     // has. Then no other member can win the election either.
-    if context.postgres.guard_hangs().await {
-        return kill_without_guard(context).await;
+    if postgres.guard_hangs().await {
+        return kill_without_guard(postgres).await;
     }
-    let proven = tokio::time::timeout(PROOF_LIMIT, prove(context, epoch)).await;
-    let proven = proven.unwrap_or_else(|_| Err(RequestError("the proof took too long".into())));
+    let proven = tokio::time::timeout(PROOF_LIMIT, prove(postgres, epoch)).await;
+    let proven =
+        proven.unwrap_or_else(|_| Err(RequestError::Failed("the proof took too long".into())));
     match proven {
-        Err(_) if context.postgres.guard_hangs().await => kill_without_guard(context).await,
+        Err(_) if postgres.guard_hangs().await => kill_without_guard(postgres).await,
         proven => proven.map(|()| Answer::Done),
     }
 }
@@ -36,8 +39,7 @@ pub async fn end_walreceiver(context: &Context, epoch: Epoch) -> Result<Answer, 
 /// Kills PostgreSQL while the guard hangs. When the guard continues, it may still carry out an
 /// earlier request to start the server. This does not break the promise, because the configuration
 /// files then contain no source of WAL.
-async fn kill_without_guard(context: &Context) -> Result<Answer, RequestError> {
-    let postgres = &context.postgres;
+async fn kill_without_guard(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
     let (role_settings, _) = postgres.last_written();
     postgres.write_files(role_settings.promised(), HbaMode::ClientsBlocked)?;
     tracing::warn!("the guard does not answer; killing PostgreSQL without it");
@@ -45,14 +47,13 @@ async fn kill_without_guard(context: &Context) -> Result<Answer, RequestError> {
     Ok(Answer::KilledWithoutGuard)
 }
 
-async fn prove(context: &Context, epoch: Epoch) -> Result<(), RequestError> {
-    let postgres = &context.postgres;
+async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestError> {
     let (role_settings, mode) = postgres.last_written();
     // During an election, a standby continues to serve clients until it wins. The target of a
     // switchover already has the lease, so its clients are blocked now: the reloads below prove
     // this as well.
     let has_lease = postgres.state().leader.as_ref().is_some_and(|record| {
-        record.epoch == epoch && record.holder == context.me && record.renewals == 0
+        record.epoch == epoch && record.holder == postgres.config.name && record.renewals == 0
     });
     let serves_clients = mode == HbaMode::Open && !has_lease;
     let mode = if serves_clients { HbaMode::Open } else { HbaMode::ClientsBlocked };
@@ -62,7 +63,7 @@ async fn prove(context: &Context, epoch: Epoch) -> Result<(), RequestError> {
     let mut before = if has_lease { Some(postgres.session(PROOF_LIMIT).await?) } else { None };
     for check in 1.. {
         let (session, processes) = if let Some(before) = before.take() {
-            block_clients::reload_and_end_sessions(context, postmaster, before).await?
+            block_clients::reload_and_end_sessions(postgres, postmaster, before).await?
         } else {
             postgres.reload().await?;
             let session = postgres.session(PROOF_LIMIT).await?;

@@ -1,0 +1,58 @@
+//! Gives `howdah_postgres` its part of the configuration, and what this member knows of the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_consensus::Applied;
+use howdah_core::{ClusterState, Lsn, MemberName};
+use howdah_postgres::local::{Cluster, LocalConfig, Role};
+use howdah_postgres::passfile::Secret;
+use tokio::sync::watch;
+
+use crate::config::{self, Config};
+use crate::peer_status::PeerStatusStore;
+
+pub(crate) fn local_config(config: &Config, ttl: Duration) -> LocalConfig {
+    let (pg, bootstrap) = (&config.postgresql, &config.bootstrap);
+    let role = |role: &config::Role| Role {
+        username: role.username.clone(),
+        password: role.password.as_ref().map(|password| Secret::new(password.reveal())),
+    };
+    LocalConfig {
+        name: config.name.clone(),
+        scope: config.scope.clone(),
+        data_dir: pg.data_dir.clone(),
+        raft_dir: config.raft.data_dir.clone(),
+        socket_dir: config.socket_dir(),
+        listen: pg.listen_hosts.join(","),
+        port: pg.port,
+        parameters: pg.parameters.clone(),
+        pg_hba: pg.pg_hba.clone(),
+        pg_ident: pg.pg_ident.clone(),
+        bootstrap_hba: (!bootstrap.has_dcs_hba).then(|| bootstrap.settings.pg_hba.clone()),
+        superuser: pg.authentication.superuser.username.clone(),
+        replication: role(&pg.authentication.replication),
+        rewind: role(&pg.authentication.rewind),
+        monitoring: pg.authentication.monitoring.as_ref().map(role),
+        tls: config.tls.clone(),
+        initdb: bootstrap.initdb.clone(),
+        stop_timeout: config.stop_timeout,
+        ttl,
+    }
+}
+
+pub(crate) struct KnownCluster {
+    pub applied: watch::Receiver<Applied>,
+    pub peers: Arc<PeerStatusStore>,
+}
+
+impl Cluster for KnownCluster {
+    fn state(&self) -> Arc<ClusterState> {
+        self.applied.borrow().state.clone()
+    }
+
+    fn oldest_wal(&self, member: &MemberName) -> Option<Lsn> {
+        let oldest = self.peers.all().get(member)?.status.oldest_wal_lsn;
+        (oldest > 0).then_some(Lsn(oldest))
+    }
+}

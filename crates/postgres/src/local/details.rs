@@ -1,0 +1,24 @@
+//! The part of the local PostgreSQL's status that decisions do not use.
+
+use crate::session::Replication;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServerDetails {
+    /// For example 150018.
+    pub server_version: u32,
+    /// Milliseconds since 1970.
+    pub started_ms: u64,
+    /// The clients of this server's WAL senders.
+    pub replication: Vec<Replication>,
+    /// The age of the last replayed commit, in steps of a second; 0 if there is nothing left to
+    /// replay.
+    pub replay_lag_ms: u64,
+}
+
+/// Progress of a copy or rewind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    pub percent: u32,
+    /// Bytes copied so far; 0 during a rewind.
+    pub bytes: u64,
+}

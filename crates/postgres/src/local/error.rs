@@ -1,0 +1,73 @@
+//! Why a request to the local PostgreSQL or its guard failed.
+
+use howdah_guard::client::GuardCallError;
+use howdah_guard::wire::Reply;
+
+use crate::session::SessionError;
+
+/// The text is a message for the operator.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The guard has answered that no server is running.
+    #[error("PostgreSQL is not running")]
+    NotRunning,
+    /// PostgreSQL or the guard has answered, and has refused the request.
+    #[error("{0}")]
+    Refused(String),
+    /// There was no answer in time. The request may have taken effect, or may do so later.
+    #[error("{0}")]
+    Unknown(String),
+    /// A step of the request has failed. Earlier steps have taken effect.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl RequestError {
+    /// The error for a reply of the guard other than the expected one.
+    pub(super) fn of_reply(reply: Reply) -> Self {
+        match reply {
+            Reply::Refused(why) => Self::Refused(format!("the guard rejected the request: {why}")),
+            other => Self::Unknown(format!("unexpected reply from the guard: {other:?}")),
+        }
+    }
+}
+
+impl From<GuardCallError> for RequestError {
+    fn from(error: GuardCallError) -> Self {
+        Self::Unknown(error.to_string())
+    }
+}
+
+impl From<SessionError> for RequestError {
+    fn from(error: SessionError) -> Self {
+        let kind = if error.proves_server_alive() { Self::Refused } else { Self::Unknown };
+        kind(error.to_string())
+    }
+}
+
+macro_rules! failed_from {
+    ($($error:ty),* $(,)?) => {$(
+        impl From<$error> for RequestError {
+            fn from(error: $error) -> Self {
+                Self::Failed(error.to_string())
+            }
+        }
+    )*};
+}
+
+failed_from!(
+    howdah_guard::orphans::OrphanError,
+    crate::clone::CloneError,
+    crate::control::ControlError,
+    crate::files::FileError,
+    crate::history::HistoryError,
+    crate::initdb::InitdbError,
+    crate::passfile::PassfileError,
+    crate::prepare::PrepareError,
+    crate::rewind::CannotRewind,
+    crate::rewind::RewindError,
+    crate::saved_wal::SaveError,
+    crate::settings::SettingsError,
+    crate::walscan::WalScanError,
+    tokio::task::JoinError,
+);
