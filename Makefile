@@ -5,7 +5,7 @@ SHELL := /bin/bash
 export CARGO_TERM_COLOR ?= auto
 
 .PHONY: demo tour build release check test compat lint supply sbom verify fix doc fault-injection sim model soak kills \
-  durable promises deaths jepsen jepsen-fault-injection fuzz perf idle commit-latency proxy-throughput pg-16 pg-18
+  settings durable promises deaths jepsen jepsen-fault-injection fuzz perf idle commit-latency proxy-throughput pg-16 pg-18
 
 demo: build ## start a local cluster of three PostgreSQL servers; Ctrl-C stops it
 	./target/debug/howdah demo $(ARGS)
@@ -112,6 +112,10 @@ sim: ## run the simulation in each replication mode; SEEDS (100000), FROM (0)
 
 kills: build ## kill random processes of a cluster; SEED, COUNT (200)
 	COUNT=$${COUNT:-200} tools/with-test-root cargo nextest run --locked -p howdah-tests --no-capture -E 'test(/^kills::/)'
+
+settings: build ## change random settings of a running cluster, ten at a time; SEED, COUNT (200)
+	COUNT=$${COUNT:-200} tools/with-test-root cargo nextest run --locked -p howdah-tests --profile long --no-capture \
+	  -E 'test(/random_settings/)'
 
 jepsen: build ## chaos test: inject faults for MINUTES (10), check the clients' histories; MODE, SEED, ROUNDS, THROUGH=proxy, AGAINST=patroni|postgres
 	cargo build --locked -p howdah-test-shim

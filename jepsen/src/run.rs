@@ -197,6 +197,7 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
         net: net.as_ref(),
         machines: &machines,
         disks: disks.as_ref(),
+        copies: None,
     };
     let results = test_system(&plan, &kinds, &mut environment, clients, dir).await?;
     let mut verdicts = results.verdicts;

@@ -421,6 +421,20 @@ impl Cluster {
         .await
     }
 
+    /// How many copies of the data the members have begun.
+    pub fn copies(&self) -> usize {
+        self.members.iter().map(Member::copies).sum()
+    }
+
+    /// Kills all processes of the leader, waits for another leader, and starts the member again. Returns the new leader.
+    pub async fn fail_leader(&mut self, limit: Duration) -> Result<usize> {
+        let old = self.leader().await?;
+        self.members[old].kill_processes();
+        let new = self.other_leader(old, limit).await?;
+        self.start(old)?;
+        Ok(new)
+    }
+
     /// Fails if a log reports a panic of Howdah or of PostgreSQL. Otherwise, marks the test as passed.
     pub fn check_logs(&self) -> Result<()> {
         self.check_logs_for(&["panicked at", "PANIC:"])

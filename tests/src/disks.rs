@@ -41,9 +41,14 @@ impl Disks {
     /// Delays each `fsync` during `length`, always by the same random time between 50 ms and 1.5 s.
     pub async fn slow(&self, index: usize, length: Duration, rng: &mut SeededRng) -> Result<()> {
         let delay = rng.between(Duration::from_millis(50), Duration::from_millis(1500));
-        self.set_behavior(index, &format!("slow {}", delay.as_millis()))?;
+        self.set_delay(index, delay)?;
         tokio::time::sleep(length).await;
         self.set_behavior(index, "normal")
+    }
+
+    /// Delays each `fsync` from now on.
+    pub fn set_delay(&self, index: usize, delay: Duration) -> Result<()> {
+        self.set_behavior(index, &format!("slow {}", delay.as_millis()))
     }
 
     /// Lets each `fsync` fail during `length`. A member ends if its Raft store fails; it is then started again.

@@ -277,6 +277,25 @@ impl Member {
             .collect()
     }
 
+    /// How often the member has begun to copy the leader's data.
+    pub fn copies(&self) -> usize {
+        self.log().matches("copying the leader's data source=").count()
+    }
+
+    /// Runs psql as the role `tester` over TCP, and returns its output.
+    pub fn psql_as_client(&self, database: &str, sql: &str) -> Result<String> {
+        let mut command = self.test_env.postgres_command("psql");
+        let dsn = format!(
+            "host={} port={} user=tester dbname={database} connect_timeout=5",
+            self.host, self.pg_port
+        );
+        printed(
+            command
+                .args(["-XqAt", "-d", &dsn, "-c", sql])
+                .env("PGPASSWORD", crate::cluster::PASSWORD),
+        )
+    }
+
     /// Runs psql as the superuser over the local socket and returns its output.
     pub fn psql(&self, sql: &str) -> Result<String> {
         let output = self.psql_command(sql).output()?;

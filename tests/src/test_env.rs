@@ -21,6 +21,9 @@ const PORTS_END: u16 = 24_000;
 /// Contains the next port to reserve. The host has only one such file, so that test runs with different root
 /// directories use different ports.
 const PORTS: &str = "/var/tmp/howdah-test.ports";
+/// Tests change the defaults of roles and databases, and must still be able to change them back.
+const PSQL_OPTIONS: &str = "-c default_transaction_isolation=read\\ committed -c default_transaction_read_only=off \
+    -c session_preload_libraries=";
 /// Number of ports that each cluster gets.
 pub const BLOCK: u16 = 64;
 
@@ -75,7 +78,7 @@ impl TestEnv {
         let mut command = self.postgres_command("psql");
         command.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-U", "postgres"]);
         command.args(["-d", "postgres", "-p", &port.to_string(), "-c", sql, "-h"]).arg(dir);
-        command.env("PGCONNECT_TIMEOUT", "3");
+        command.env("PGCONNECT_TIMEOUT", "3").env("PGOPTIONS", PSQL_OPTIONS);
         command
     }
 }

@@ -11,6 +11,7 @@ mod health_checks;
 mod init;
 mod kills;
 mod operator;
+mod ordinary;
 mod partition;
 mod power;
 mod problems;

@@ -20,6 +20,8 @@ pub struct Context {
     pub config: Config,
     /// The configuration, with the changes of all reloads.
     pub current_config: watch::Sender<Arc<Config>>,
+    /// Held during a reload.
+    pub reloading: tokio::sync::Mutex<()>,
     pub me: MemberName,
     pub timings: Timings,
     pub node: Arc<Node>,

@@ -10,44 +10,42 @@ use std::time::Duration;
 
 use howdah_core::member::host::Answer;
 use howdah_core::{Ballot, Epoch, Lsn, MemberName, Position, Timeline};
-use howdah_postgres::actions::start::until_gone;
+use howdah_postgres::actions::stop;
 use howdah_postgres::control::{ClusterControlState, ControlData};
 use howdah_postgres::failpoint;
 use howdah_postgres::local::RequestError;
-use howdah_postgres::session::Replication;
-use howdah_postgres::settings::parse_application_name;
+use howdah_postgres::session::Session;
 use howdah_rpc::peer::Status;
-use nix::libc;
 
 use crate::clock;
 use crate::context::Context;
 
-/// Stops PostgreSQL, and returns the ballot with which the member `to` can receive the lease.
-pub async fn run(context: &Context, epoch: Epoch, to: &MemberName) -> Result<Answer, RequestError> {
+/// Clients cannot write during the shutdown checkpoint, which takes about as long as the checkpoint before it. If that one
+/// takes longer than this, the switchover is refused.
+const QUICK_CHECKPOINT: Duration = Duration::from_secs(1);
+/// At least this number of checkpoints is tried. More follow while they get shorter.
+const MIN_CHECKPOINTS: u32 = 3;
+
+/// Stops PostgreSQL, and returns the ballot with which the member `to` can receive the lease. With `must_stop`, a slow
+/// checkpoint is no reason to refuse.
+pub async fn run(
+    context: &Context,
+    epoch: Epoch,
+    to: &MemberName,
+    must_stop: bool,
+) -> Result<Answer, RequestError> {
     let postgres = &context.postgres;
     let pid = postgres.postmaster().await?;
-    // This checkpoint runs while clients still write, so that the one at the shutdown is short.
     let session = postgres.session(context.timings.ttl).await?;
-    session.checkpoint(context.timings.ttl * 8).await?;
-    let serves_target = |sender: &Replication| {
-        parse_application_name(&sender.application_name).is_some_and(|(member, _)| member == *to)
-    };
-    let mut other_walsenders = session.probe().await?.replication;
-    other_walsenders.retain(|sender| !serves_target(sender));
+    shorten_shutdown(&session, must_stop).await?;
+    let dispensable = stop::other_walsenders(&session, |member| member == to).await?;
     drop(session);
     // The proxies of all members hold new connections until the job `SwitchOver` ends.
     context.peers.update_proxy(|report| report.handing_over = true);
     wait_for_proxies(context, epoch).await;
-    postgres.signal(pid, libc::SIGINT, None).await?;
-    let stopped = tokio::select! {
-        gone = until_gone(postgres, pid, context.timings.ttl * 2) => gone,
-        () = end_walsenders(context, &other_walsenders) => false,
-    };
-    if !stopped {
+    if !stop::stop(postgres, pid, dispensable, context.timings.ttl * 2).await? {
         postgres.kill().await?;
-        return Err(RequestError::Failed(
-            "PostgreSQL did not stop in time for the switchover".into(),
-        ));
+        return Err(RequestError::Failed("the shutdown of PostgreSQL made no progress".into()));
     }
     failpoint::point("HandOver", "stopped");
     let end = shutdown_end(context).await?;
@@ -84,17 +82,26 @@ async fn wait_for_proxies(context: &Context, epoch: Epoch) {
     }
 }
 
-/// Ends these WAL senders after a moment. PostgreSQL would otherwise not stop until their standbys
-/// have received the last WAL, even if one of them hangs, but only the target needs this WAL. This
-/// function does not return; the caller drops it when the server has stopped.
-async fn end_walsenders(context: &Context, walsenders: &[Replication]) {
-    tokio::time::sleep(context.timings.ttl / 10).await;
-    for pid in walsenders.iter().map(|sender| sender.pid) {
-        if let Err(why) = context.postgres.signal(pid, libc::SIGTERM, None).await {
-            tracing::debug!(pid, %why, "the WAL sender has already ended");
+/// Runs checkpoints while clients still write, until one is quick.
+async fn shorten_shutdown(session: &Session, must_stop: bool) -> Result<(), RequestError> {
+    let mut previous = Duration::MAX;
+    for count in 1.. {
+        let began = tokio::time::Instant::now();
+        session.checkpoint_if_allowed(stop::CHECKPOINT_LIMIT).await?;
+        let took = began.elapsed();
+        if took <= QUICK_CHECKPOINT || must_stop {
+            break;
         }
+        if count >= MIN_CHECKPOINTS && took > previous / 4 * 3 {
+            return Err(RequestError::Refused(format!(
+                "checkpoints take {:.1} s, and writes would stop for about as long; try again when less is written, \
+                 or accept this with `howdah failover`",
+                took.as_secs_f64()
+            )));
+        }
+        previous = took;
     }
-    std::future::pending().await
+    Ok(())
 }
 
 /// The end of the WAL after a clean shutdown of a primary.

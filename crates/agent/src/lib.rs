@@ -20,6 +20,7 @@ pub mod fuzzing;
 mod hand_over;
 pub mod local_commands;
 mod local_postgres;
+mod member_addresses;
 pub mod metrics;
 mod passwords;
 pub mod peer_status;

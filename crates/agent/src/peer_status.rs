@@ -6,6 +6,7 @@
 //! the ballots in the replicated log, not by this store.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +16,9 @@ use howdah_core::{
 };
 use howdah_rpc::peer::Status;
 use tokio::sync::watch;
+
+/// Limits the memory that callers with invented names can occupy.
+const MAX_SOURCES: usize = 1024;
 
 /// The latest status of another member.
 #[derive(Clone, Debug)]
@@ -52,6 +56,7 @@ pub struct PeerStatusStore {
     lease: watch::Sender<OwnLease>,
     peers: Mutex<BTreeMap<MemberName, ReceivedStatus>>,
     changed: watch::Sender<u64>,
+    sources: watch::Sender<BTreeMap<MemberName, IpAddr>>,
 }
 
 impl ProxyReport {
@@ -70,6 +75,7 @@ impl Default for PeerStatusStore {
             lease: watch::Sender::new(OwnLease::default()),
             peers: Mutex::default(),
             changed: watch::Sender::new(0),
+            sources: watch::Sender::default(),
         }
     }
 }
@@ -131,6 +137,18 @@ impl PeerStatusStore {
     /// The latest status of each other member.
     pub fn all(&self) -> BTreeMap<MemberName, ReceivedStatus> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Records the address from which the agent of a member has connected.
+    pub fn record_source(&self, member: MemberName, from: IpAddr) {
+        self.sources.send_if_modified(|sources| {
+            (sources.len() < MAX_SOURCES || sources.contains_key(&member))
+                && sources.insert(member, from) != Some(from)
+        });
+    }
+
+    pub fn sources(&self) -> watch::Receiver<BTreeMap<MemberName, IpAddr>> {
+        self.sources.subscribe()
     }
 
     /// Notifies when the status of another member changes.

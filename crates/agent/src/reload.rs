@@ -8,18 +8,37 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use howdah_core::operation::Reloaded;
+use tokio::sync::oneshot;
 
 use crate::config::Config;
 use crate::context::Context;
+use crate::local_commands::ReloadError;
 use crate::local_postgres::local_config;
 
-/// Time limit for each call to PostgreSQL.
-const LIMIT: Duration = Duration::from_secs(5);
+/// Reloads the configuration, and sends or logs the result. It does not wait for a job, which may take hours or may fail
+/// because of the configuration.
+pub(crate) async fn run(
+    context: Arc<Context>,
+    response: Option<oneshot::Sender<Result<Reloaded, ReloadError>>>,
+) {
+    let result = {
+        let _one_at_a_time = context.reloading.lock().await;
+        reload(&context).await
+    };
+    match (&result, &response) {
+        (Ok(reloaded), _) => tracing::info!("reloaded the configuration: {reloaded}"),
+        (Err(why), None) => tracing::error!("cannot reload the configuration: {why}"),
+        (Err(_), Some(_)) => {}
+    }
+    if let Some(response) = response {
+        // The client may have disconnected.
+        let _ = response.send(result.map_err(ReloadError::Invalid));
+    }
+}
 
-pub(crate) async fn reload(context: &Context) -> Result<Reloaded, String> {
+async fn reload(context: &Context) -> Result<Reloaded, String> {
     let postgres = &context.postgres;
     let old = context.current_config.borrow().clone();
     let (new, warnings) = Config::load(&old.file).map_err(|error| error.to_string())?;
@@ -44,40 +63,25 @@ pub(crate) async fn reload(context: &Context) -> Result<Reloaded, String> {
         roles.rewind.password = given.rewind.password;
     }
     roles.monitoring = given.monitoring;
-    postgres.forget_roles().await;
-    set_current(context, config);
-    match write_files(context).await {
-        Ok(parameters) => reloaded.needs_restart = parameters,
+    let reconfigure =
+        |config: &Config| postgres.reconfigure(local_config(config, context.timings.ttl));
+    match reconfigure(&config).await {
+        Ok(pending) => reloaded.needs_restart = pending.into_keys().collect(),
         Err(why) => {
-            set_current(context, (*old).clone());
             // The files may already contain the new settings.
-            if let Err(why) = write_files(context).await {
-                tracing::warn!(why, "cannot restore PostgreSQL's previous configuration files");
+            if let Err(why) = reconfigure(&old).await {
+                tracing::warn!(%why, "cannot restore PostgreSQL's previous configuration files");
             }
-            return Err(why);
+            return Err(why.to_string());
         }
     }
-    Ok(reloaded)
-}
-
-fn set_current(context: &Context, config: Config) {
-    context.postgres.set_current_config(local_config(&config, context.timings.ttl));
     context.current_config.send_replace(Arc::new(config));
-}
-
-/// Writes PostgreSQL's configuration files and reloads them. Returns the parameters that require a
-/// restart of PostgreSQL.
-async fn write_files(context: &Context) -> Result<Vec<String>, String> {
-    let postgres = &context.postgres;
-    if postgres.postmaster().await.is_err() {
-        // The files are written before each start.
-        return Ok(Vec::new());
+    match postgres.refusals() {
+        Some(refusals) => {
+            Err(format!("PostgreSQL refuses {refusals}; the rest of the configuration is in force"))
+        }
+        None => Ok(reloaded),
     }
-    let (role_settings, mode) = postgres.last_written();
-    postgres.write_files(role_settings, mode).map_err(|why| why.to_string())?;
-    postgres.reload().await.map_err(|why| why.to_string())?;
-    let pending = postgres.update_pending_restart(LIMIT).await.map_err(|why| why.to_string())?;
-    Ok(pending.into_keys().collect())
 }
 
 /// The changed keys that do not require a restart of Howdah.

@@ -182,6 +182,7 @@ impl Agent {
                 .map_err(|why| other(why.to_string()))?;
         let (local_commands, commands) = LocalCommands::channel();
         let context = Arc::new(Context {
+            reloading: tokio::sync::Mutex::default(),
             current_config: tokio::sync::watch::Sender::new(Arc::new(config.clone())),
             config,
             me: me.clone(),
@@ -260,7 +261,7 @@ impl Agent {
 
 /// Starts the tasks that observe the local PostgreSQL.
 fn watch_postgres(
-    context: &Context,
+    context: &Arc<Context>,
     inbox_sender: mpsc::UnboundedSender<LoopEvent>,
 ) -> Vec<JoinHandle<()>> {
     let (postgres, timings) = (&context.postgres, context.timings);
@@ -274,6 +275,7 @@ fn watch_postgres(
         )),
         tokio::spawn(postgres.clone().watch_disk(report)),
         tokio::spawn(howdah_postgres::problems::watch(postgres.clone())),
+        tokio::spawn(crate::member_addresses::run(context.clone())),
     ]
 }
 

@@ -7,19 +7,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_consensus::RaftStatus;
+use howdah_consensus::{GroupNode, RaftStatus};
 use howdah_core::sync::Standby;
 use howdah_core::sync::choose::Mode;
 use howdah_core::view::PeerView;
 use howdah_core::{
     BootInstant, ClusterState, DataId, LeaseState, Lsn, Member, MemberName, SyncState,
 };
+use howdah_postgres::settings::parse_application_name;
 use howdah_rpc::control;
 use howdah_rpc::peer::Status;
 
 use crate::metrics::Metrics;
 use crate::peer_status::ReceivedStatus;
 use crate::status_facts::StatusTexts;
+
+/// The state of a member whose PostgreSQL is running on a volume that does not complete writes.
+pub const STALLED: &str = "stalled";
 
 pub struct ClusterView<'a> {
     pub state: &'a ClusterState,
@@ -63,13 +67,24 @@ impl ClusterView<'_> {
         if let Some(open) = &self.state.election {
             return Some(format!("an election is open for epoch {}", open.epoch));
         }
-        let Some(leader) = self.leader() else { return Some("there is no leader".into()) };
+        let Some(leader) = self.leader() else {
+            let why = ", and maintenance mode prevents an election; run `howdah failover` or `howdah resume`";
+            return Some(format!(
+                "there is no leader{}",
+                if self.state.paused() { why } else { "" }
+            ));
+        };
         match self.status_of(leader) {
             Some((status, age)) if self.is_recent(age) => {
                 let serves = status.running && !status.in_recovery && status.open_for_clients;
                 let texts = StatusTexts::of(status);
                 if !serves {
                     return Some(format!("the leader {leader} is not ready: {}", texts.reason));
+                }
+                if status.state == STALLED {
+                    return Some(format!(
+                        "a volume of the leader {leader} does not complete writes"
+                    ));
                 }
                 let seconds = status.writes_wait_ms / 1000;
                 texts.waiting_commits.map(|waits| format!("{waits} (for {seconds} s)"))
@@ -94,7 +109,7 @@ impl ClusterView<'_> {
             raft_leader: self.raft.leader_name.clone().unwrap_or_default(),
             quorum_reached: self.reachable_voters(),
             quorum_size: u32::try_from(self.raft.voters.len()).unwrap_or(u32::MAX),
-            quorum: self.raft.quorum,
+            quorum: self.has_quorum(),
             leader: self.leader().map(|name| name.0.clone()).unwrap_or_default(),
             lease: lease.into(),
             ttl_ms: record.map_or(self.state.settings.ttl_ms, |record| record.ttl_ms),
@@ -117,7 +132,26 @@ impl ClusterView<'_> {
     pub fn recent_peer(&self, name: &MemberName) -> Option<PeerView> {
         let (status, age) = self.status_of(name)?;
         let peer = crate::peer_status::peer_view(status, age);
+        let standby = peer.standby(name);
+        let of_leader = self.leader().and_then(|leader| self.status_of(leader));
+        let sender =
+            of_leader.into_iter().flat_map(|(status, _)| &status.replication).find(|sender| {
+                parse_application_name(&sender.application_name)
+                    == Some((name.clone(), standby.data_id))
+            });
+        let peer = peer.with_flushed(sender.map(|sender| Lsn(sender.flush_lsn)));
         peer.is_recent(self.state.settings.ttl()).then_some(peer)
+    }
+
+    /// Whether commands can be written to the log. Raft can still name a leader for a moment after most voters are lost.
+    pub fn has_quorum(&self) -> bool {
+        let (_, total) = self.voters();
+        // A member that has just started has not received any status yet.
+        let is_lost = |node: &&GroupNode| {
+            self.status_of(&MemberName::from(node.member.as_str()))
+                .is_some_and(|(_, age)| !self.is_recent(age))
+        };
+        self.raft.quorum && self.raft.voters.iter().filter(is_lost).count() * 2 < total.max(1)
     }
 
     /// The number of reachable voters in the Raft group, and the number of all voters.

@@ -5,6 +5,8 @@
 //! version 0.1.0 sends and expects texts instead.
 
 use howdah_core::problem::WaitingCommits;
+use howdah_core::reason::Diagnostic;
+use howdah_core::view::Job;
 use howdah_core::{Problem, Reason};
 use howdah_rpc::peer::Status;
 use serde::de::DeserializeOwned;
@@ -66,6 +68,20 @@ impl StatusTexts {
         status.troubles = self.problems;
         status.writes_wait = self.waiting_commits.unwrap_or_default();
     }
+}
+
+/// What a member is doing; `None` if it has another version, which reports this in another form.
+pub fn reason_of(status: &Status) -> Option<Reason> {
+    Reason::deserialize(serde_json::from_slice::<ReceivedFacts>(&status.facts).ok()?.reason).ok()
+}
+
+/// The job of a member that has failed at least twice, how often, and the cause.
+pub fn failing_job(status: &Status) -> Option<(Job, u32, Diagnostic)> {
+    let problems = serde_json::from_slice::<ReceivedFacts>(&status.facts).ok()?.problems;
+    problems.iter().find_map(|problem| match Problem::deserialize(problem) {
+        Ok(Problem::JobFails { job, count, cause }) => Some((job, count, cause)),
+        _ => None,
+    })
 }
 
 /// The text of a fact; `None` for `null`. If this version does not know the fact, the text contains

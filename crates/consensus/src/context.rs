@@ -48,6 +48,8 @@ pub(crate) struct NodeContext {
     store: StoreHandle,
     channels: Mutex<BTreeMap<String, Channel>>,
     addresses: Mutex<BTreeMap<u64, String>>,
+    /// Nodes that have answered at a configured address: their address in the membership, and that one.
+    moved: Mutex<BTreeMap<u64, (String, String)>>,
     ack_history: Mutex<AckHistory>,
     fatal: watch::Sender<Option<Fatal>>,
 }
@@ -62,6 +64,7 @@ impl NodeContext {
             store,
             channels: Mutex::default(),
             addresses: Mutex::default(),
+            moved: Mutex::default(),
             ack_history: Mutex::default(),
             fatal,
         }
@@ -131,7 +134,27 @@ impl NodeContext {
     /// A client for the current address of a node.
     pub fn client_for_node(&self, node: u64) -> Result<RaftClient<Channel>, BadAddress> {
         let address = lock(&self.addresses).get(&node).cloned().unwrap_or_default();
-        self.client(&address)
+        self.client(&self.current_address(node, address))
+    }
+
+    /// Where a node can be reached whose address in the membership is `recorded`.
+    pub fn current_address(&self, node: u64, recorded: String) -> String {
+        let moved = lock(&self.moved).get(&node).filter(|(from, _)| *from == recorded).cloned();
+        moved.map_or(recorded, |(_, to)| to)
+    }
+
+    /// Looks for the nodes of this group at the configured addresses. If all addresses have changed at once, there is no
+    /// majority that could update the membership first. Messages name their target, so a wrong address does no harm.
+    pub async fn find_moved_nodes(&self) {
+        let partners = &self.options.partner_addrs;
+        let answers =
+            futures::future::join_all(partners.iter().map(|address| self.hello(address))).await;
+        let (group, recorded) = (self.cluster_id(), lock(&self.addresses).clone());
+        let found = partners.iter().zip(answers).filter_map(|(address, answer)| {
+            let node = answer.filter(|answer| answer.cluster_id == group)?.node_id;
+            Some((node, (recorded.get(&node)?.clone(), address.clone())))
+        });
+        *lock(&self.moved) = found.collect();
     }
 
     pub fn ack_history(&self) -> MutexGuard<'_, AckHistory> {

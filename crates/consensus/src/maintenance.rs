@@ -146,6 +146,9 @@ pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
         if status.quorum {
             last_quorum = Instant::now();
         }
+        if !status.quorum && address_has_changed(&core) {
+            core.context.find_moved_nodes().await;
+        }
         let mut interval = IDLE_INTERVAL;
         if status.is_leader {
             let settled = membership::maintain(&core).await;

@@ -109,7 +109,7 @@ impl NodeCore {
         let metrics = self.metrics();
         let leader = metrics.current_leader?;
         let node = metrics.membership_config.get_node(&leader)?;
-        Some((leader, node.address.clone()))
+        Some((leader, self.context.current_address(leader, node.address.clone())))
     }
 
     pub fn leader_address(&self) -> Option<String> {

@@ -9,11 +9,12 @@ use serde::{Deserialize, Serialize};
 use crate::access_control::{Audit, Token};
 use crate::eligibility::Ineligible;
 use crate::event::{AsyncReason, CancelReason, Quorum, ReleaseReason};
-use crate::format1::Format1Text;
+use crate::format1::{Format1Text, TYPED_FACTS};
 use crate::ids::{
     ClusterId, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Nonce, Position,
     Timeline, WallTime,
 };
+use crate::incident::Incident;
 use crate::lineage::{HistoryConflict, LogPosition};
 use crate::operation::AuditEnd;
 use crate::record::{Ballot, LeaseState, Member, OpenReason, Secrets};
@@ -166,6 +167,12 @@ pub enum Command {
     SetFence {
         member: MemberName,
         fenced: bool,
+        at: WallTime,
+    },
+    RecordIncident {
+        member: MemberName,
+        incident: Incident,
+        /// When it happened.
         at: WallTime,
     },
     RequestSwitchover {
@@ -414,6 +421,7 @@ impl Command {
             | Command::CancelSwitchover { .. }
             | Command::TransferLease { .. }
             | Command::Reclaim { .. } => 1,
+            Command::RecordIncident { .. } => TYPED_FACTS,
         }
     }
 
@@ -446,6 +454,7 @@ impl Command {
             Command::FoundGroup { .. }
             | Command::RetireNode { .. }
             | Command::SetSecrets { .. }
+            | Command::RecordIncident { .. }
             | Command::Renew { .. } => {}
         }
         self

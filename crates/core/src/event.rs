@@ -8,8 +8,10 @@ use crate::access_control::TokenRole;
 use crate::eligibility::Ineligible;
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, Lsn, MemberName, NodeId, Position, Timeline, WallTime};
+use crate::incident::Incident;
 use crate::lineage::LogPosition;
 use crate::operation::{AuditEnd, Operation};
+use crate::reason::Diagnostic;
 use crate::record::OpenReason;
 use crate::sync::{CommitQuorum, ElectionQuorum, Standby};
 
@@ -74,6 +76,7 @@ pub enum EventDetail {
         node_id: NodeId,
     },
     MemberChanged,
+    Incident(Incident),
     BootstrapStarted {
         attempt: u64,
     },
@@ -161,9 +164,10 @@ pub enum EventDetail {
 impl EventDetail {
     pub fn kind(&self) -> EventKind {
         match self {
-            Self::MemberJoined { .. } | Self::MemberReplaced { .. } | Self::MemberChanged => {
-                EventKind::Member
-            }
+            Self::MemberJoined { .. }
+            | Self::MemberReplaced { .. }
+            | Self::MemberChanged
+            | Self::Incident(_) => EventKind::Member,
             Self::BootstrapStarted { .. } | Self::BootstrapFinished => EventKind::Bootstrap,
             Self::ElectionOpened { .. } => EventKind::ElectionOpened,
             Self::BallotCast { .. } => EventKind::Ballot,
@@ -307,8 +311,7 @@ pub enum CancelReason {
         candidate: MemberName,
         reason: Ineligible,
     },
-    /// The leader's log has the cause.
-    HandoverFailed,
+    HandoverFailed(Diagnostic),
     #[serde(untagged)]
     Format1(Format1Text),
 }

@@ -131,6 +131,8 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         }
         E::MemberReplaced { node_id } => format!("{member} came back as a new Raft node {node_id}"),
         E::MemberChanged => format!("{member} changed its addresses, tags or version"),
+        // The command that records it requires `TYPED_FACTS`.
+        E::Incident(_) => String::new(),
         E::BootstrapStarted { attempt } => {
             format!("{member} makes or brings the first data (attempt {attempt})")
         }
@@ -303,7 +305,7 @@ fn cancel(reason: &CancelReason) -> Format1Text {
         CancelReason::CandidateNotReady { candidate, reason } => {
             Format1Text(format!("{candidate}: {}", ineligible(reason)))
         }
-        CancelReason::HandoverFailed => Format1Text::of("the hand-over failed"),
+        CancelReason::HandoverFailed(_) => Format1Text::of("the hand-over failed"),
         CancelReason::Format1(text) => text.clone(),
     }
 }

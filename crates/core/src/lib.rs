@@ -18,6 +18,7 @@ pub mod eligibility;
 pub mod event;
 pub mod format1;
 pub mod ids;
+pub mod incident;
 pub mod lineage;
 pub mod member;
 pub mod membership;

@@ -7,6 +7,7 @@ use crate::command::Rejection;
 use crate::eligibility::{Ineligible, Requirement};
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, MemberName, WallTime};
+use crate::reason::Diagnostic;
 use crate::view::Job;
 
 /// What an operator requested. Names are as the operator wrote them.
@@ -187,6 +188,12 @@ pub enum OperationError {
         candidate: MemberName,
     },
     LeaderUnchanged,
+    /// A job that the command needs has failed on the member.
+    JobFailed {
+        member: MemberName,
+        job: Job,
+        cause: Diagnostic,
+    },
     TimedOut {
         waiting_for: WaitingFor,
         seconds: u64,
@@ -320,7 +327,7 @@ impl OperationError {
             Self::PasswordsInConfiguration => "configured",
             Self::NoPasswords => "no_secrets",
             Self::NoChange(_) => "no_change",
-            Self::LeaderUnchanged => "given_up",
+            Self::LeaderUnchanged | Self::JobFailed { .. } => "given_up",
             Self::TimedOut { .. } => "timeout",
             Self::Rejected(_)
             | Self::OutcomeUnknown

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::access_control::clip;
 use crate::ids::MemberName;
 use crate::reason::Diagnostic;
 use crate::view::Job;
@@ -37,6 +38,30 @@ pub enum Problem {
     },
     /// PostgreSQL rejects the agent's login.
     LoginFails(Diagnostic),
+    /// PostgreSQL rejects the login of the superuser, so the agent uses the replication role.
+    SuperuserLoginFails(Diagnostic),
+    /// PostgreSQL refuses these parts of Howdah's configuration, so they are left out.
+    LeftOut(Refusals),
+    /// PostgreSQL refuses these lines of files that Howdah does not write.
+    FileErrors(Refusals),
+    /// A standby is configured to stream, but does not.
+    NotStreaming(Diagnostic),
+    ReplayPaused,
+    /// `archive_command` fails for a file that this standby has left from its time as the primary.
+    NotArchived {
+        file: String,
+        cause: Diagnostic,
+    },
+    /// An inactive slot retains so much WAL that it will soon be lost, or the volume full.
+    SlotRetainsWal {
+        slot: String,
+        retained_mb: u64,
+    },
+    /// A logical slot can no longer be used, or is on a member that does not lead.
+    LogicalSlotUnusable {
+        slot: String,
+        on_standby: bool,
+    },
     /// A server runs in the data directory, but the guard has not started it.
     UnguardedServer,
     /// Data that a copy has replaced is kept in this directory.
@@ -113,7 +138,41 @@ pub enum Volume {
 pub enum VolumeState {
     Inaccessible(Diagnostic),
     ReadOnly,
-    NearlyFull { free_mb: u64, total_mb: u64 },
+    /// A write has not ended for some seconds.
+    Stalled,
+    NearlyFull {
+        free_mb: u64,
+        total_mb: u64,
+    },
+}
+
+/// Something in a configuration that PostgreSQL refuses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    /// For example `postgresql.pg_hba, line 2`.
+    pub place: String,
+    pub cause: Diagnostic,
+}
+
+/// The first refusals. There can be any number of them, and each status of a member contains its problems.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusals {
+    pub first: Vec<Refusal>,
+    /// The number of those that are not listed.
+    pub others: usize,
+}
+
+impl Refusals {
+    /// `None` if there is no refusal.
+    pub fn of(refusals: impl IntoIterator<Item = Refusal>) -> Option<Self> {
+        let mut refusals = refusals.into_iter();
+        let mut first: Vec<_> = refusals.by_ref().take(3).collect();
+        for refusal in &mut first {
+            clip(&mut refusal.place);
+            clip(&mut refusal.cause.0);
+        }
+        (!first.is_empty()).then(|| Self { first, others: refusals.count() })
+    }
 }
 
 /// Why commits are waiting: these synchronous standbys are not streaming.

@@ -17,22 +17,16 @@ pub struct Diagnostic(pub String);
 /// Why a member copies data although it has some.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CloneCause {
-    JobFailed {
-        job: Job,
-        cause: Diagnostic,
-    },
+    /// PostgreSQL reports this about the data.
+    Damaged(Diagnostic),
     /// The end of the WAL on disk cannot be read.
     UnreadableWal,
     /// The data has diverged at this position, and pg_rewind cannot be used.
-    CannotRewind {
-        fork: Position,
-    },
+    CannotRewind { fork: Position },
     /// The leader no longer has the WAL that this member needs.
-    WalRemoved {
-        from: Lsn,
-    },
-    /// The leader is running but has sent no WAL for a long time.
-    NoWalReceived,
+    WalRemoved { from: Lsn },
+    /// PostgreSQL reports this about the leader's WAL.
+    WalDoesNotFit(Diagnostic),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +117,8 @@ pub enum Reason {
     /// The next renewal ends maintenance mode: an operator has ended it, or an operator's command needs a deadline.
     LeavesPause,
     RestartsOnRequest,
+    /// See `Replay::NeedsRestart`.
+    RestartsWithHigherLimits,
     Fenced,
     AwaitsLeader(Epoch),
     AwaitsPromotion(MemberName),
@@ -135,6 +131,8 @@ pub enum Reason {
         cause: CloneCause,
     },
     CloneAwaits(MemberName),
+    /// The data should be copied, but this number of copies has not helped.
+    CopiesDoNotHelp(usize),
     /// The local PostgreSQL was promoted without the lease.
     ClonesUnknownTimeline(Timeline),
     StopsToRewind(Position),

@@ -104,6 +104,8 @@ pub struct LocalView {
     pub failed: Option<Failure>,
     /// The epoch of the last lease that this member gave up, and why.
     pub gives_up: Option<(Epoch, ReleaseReason)>,
+    /// When each copy of this epoch ended that has not led to streaming, although it put load on the leader.
+    pub useless_copies: Vec<BootInstant>,
     /// An operator has requested a new copy of the data.
     pub reinit: bool,
     /// An operator has requested a restart of PostgreSQL, and it has not started again yet.
@@ -126,7 +128,8 @@ pub enum DataView {
     Unknown,
     /// The directory is missing or empty.
     Empty,
-    /// A rewind was interrupted, or recovery needs WAL that the leader no longer has. This data is never started.
+    /// A rewind was interrupted, the control file is lost, or recovery needs WAL that the leader no longer has. This
+    /// data is never started.
     Incomplete,
     /// Not a data directory of this PostgreSQL version, or one that cannot be read. It is left unchanged.
     Unusable(Diagnostic),
@@ -147,9 +150,15 @@ pub struct ClusterData {
     pub shutdown_end: Option<Lsn>,
     /// The last server that used the data was not in recovery.
     pub was_writable: bool,
+    /// The last servers have ended with this error, which shows that the data is damaged.
+    pub damage: Option<Diagnostic>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "it exists once for each decision, and is usually `Running`"
+)]
 pub enum PgView {
     #[default]
     Stopped,
@@ -175,13 +184,30 @@ pub struct RunningPg {
     /// The position up to which a primary has flushed, or a standby has received WAL.
     pub received: Lsn,
     pub replayed: Lsn,
+    pub replay: Replay,
     pub admits_clients: bool,
     /// The epoch in which it was promoted, or started as the primary.
     pub primary_epoch: Option<Epoch>,
     /// On a primary: the connected standbys, and the positions up to which they have flushed WAL.
     pub standbys: BTreeMap<Standby, Lsn>,
+    /// On a primary whose commits wait for the replay: the positions up to which the standbys have replayed WAL.
+    pub replayed_by: BTreeMap<Standby, Lsn>,
     /// On a primary: the synchronous standbys.
     pub sync: SyncView,
+}
+
+/// Whether the replay of a standby can continue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Replay {
+    /// As far as is known.
+    #[default]
+    Continues,
+    /// It is paused or delayed on purpose. PostgreSQL may not request more WAL until it continues.
+    Held,
+    /// The primary has higher values for `max_connections` or a similar limit, which only a restart can raise.
+    NeedsRestart,
+    /// PostgreSQL reports that the WAL of its upstream server does not continue the data.
+    WalDoesNotFit(Diagnostic),
 }
 
 /// The synchronous standbys of a primary, as far as they are known.
@@ -208,8 +234,6 @@ pub enum Job {
     Stop,
     /// Stop it, to start it again.
     Restart,
-    /// Reload the configuration.
-    Reload,
     Kill,
     /// Create the cluster's first data.
     Initdb,
@@ -234,12 +258,7 @@ impl Job {
     /// command fail with the job's name.
     pub fn is_short(self) -> bool {
         match self {
-            Self::Reload
-            | Self::Promise
-            | Self::Follow
-            | Self::AdmitClients
-            | Self::Prepare
-            | Self::Sync => true,
+            Self::Promise | Self::Follow | Self::AdmitClients | Self::Prepare | Self::Sync => true,
             Self::Start
             | Self::StartInPlace
             | Self::Stop
@@ -261,7 +280,6 @@ impl std::fmt::Display for Job {
             Job::StartInPlace => "starting PostgreSQL as the primary",
             Job::Stop => "stopping PostgreSQL",
             Job::Restart => "restarting PostgreSQL",
-            Job::Reload => "reloading the configuration",
             Job::Kill => "killing PostgreSQL",
             Job::Initdb => "creating the cluster's first data",
             Job::Promise => "disconnecting from the former leader",
@@ -321,6 +339,14 @@ impl PeerView {
     /// Whether the status is recent enough for most decisions.
     pub fn is_recent(&self, ttl: Duration) -> bool {
         self.age <= ttl * 2 / 5
+    }
+
+    /// The status with the position that the leader knows to be flushed. The member's own report can be older than the
+    /// leader's, and would then make it seem behind, by a whole segment after a WAL switch.
+    #[must_use]
+    pub fn with_flushed(mut self, flushed: Option<Lsn>) -> Self {
+        self.position.lsn = self.position.lsn.max(flushed.unwrap_or_default());
+        self
     }
 
     /// The identity with which it connects to the leader.

@@ -1,4 +1,4 @@
-//! The `pg_hba.conf` of data that Howdah has not created.
+//! The `pg_hba.conf` and `pg_ident.conf` of data that Howdah has not created.
 //!
 //! As in Patroni, `bootstrap.pg_hba` applies only to data from `initdb`: on existing data, these lines could admit
 //! clients that its owner has kept out. Such data is marked when Howdah first uses it. The marker is in the data
@@ -19,18 +19,18 @@ pub fn mark_if_new(data_dir: &Path) -> Result<(), FileError> {
     files::write_atomic(&data_dir.join(MARKER), b"", 0o600)
 }
 
-/// The lines of `pg_hba.conf`; `None` if Howdah has created the data, or if the file is missing.
-pub fn lines(data_dir: &Path) -> Result<Option<Vec<String>>, FileError> {
+/// The lines of the file `name`; `None` if Howdah has created the data, or if the file is missing.
+pub fn lines(data_dir: &Path, name: &str) -> Result<Option<Vec<String>>, FileError> {
     if !files::exists(&data_dir.join(MARKER))? {
         return Ok(None);
     }
-    Ok(files::read_if_there(&data_dir.join("pg_hba.conf"))?.map(|bytes| {
+    Ok(files::read_if_there(&data_dir.join(name))?.map(|bytes| {
         // A backslash continues a line.
         let text = String::from_utf8_lossy(&bytes).replace(['\r', '\0'], "").replace("\\\n", "");
         let rules =
             text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         // Without any line, the default lines would apply.
-        std::iter::once("# From pg_hba.conf").chain(rules).map(str::to_owned).collect()
+        std::iter::once(format!("# From {name}")).chain(rules.map(str::to_owned)).collect()
     }))
 }
 
@@ -55,7 +55,10 @@ mod tests {
             }
             let expected =
                 ["# From pg_hba.conf", "host app   app 10.0.0.0/8 md5"].map(str::to_owned);
-            assert_eq!(lines(dir.path()).unwrap(), is_new.then(|| expected.to_vec()));
+            assert_eq!(
+                lines(dir.path(), "pg_hba.conf").unwrap(),
+                is_new.then(|| expected.to_vec())
+            );
         }
     }
 }

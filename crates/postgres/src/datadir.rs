@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::files::{self, FileError, IoContext as _};
+use crate::layout::{self, Place};
 use crate::{install, signals};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +18,7 @@ pub enum Marker {
     /// A rewind was started and is not finished, or recovery needs WAL that the leader no longer
     /// has. The directory may be inconsistent: it must never be started, only replaced by a copy.
     Rewinding,
-    /// A copy is being written to `<data_dir>.new`; the directory itself is unchanged.
+    /// New data is being written to its stage; the present data is unchanged.
     Cloning,
 }
 
@@ -44,10 +45,6 @@ impl Marker {
         files::exists(&self.path(data_dir))
     }
 }
-
-/// Why a mount point cannot be used for new data.
-pub const MOUNT_POINT: &str =
-    "it is a mount point, which cannot be replaced by a copy of the data; use a directory below it";
 
 /// Whether a file system is mounted at exactly this path.
 pub fn is_mount_point(path: &Path) -> Result<bool, FileError> {
@@ -76,6 +73,8 @@ pub enum DataDir {
     Foreign {
         why: String,
     },
+    /// PostgreSQL's data without its control file.
+    NoControlFile,
     /// PostgreSQL's data.
     Cluster(Cluster),
 }
@@ -102,18 +101,23 @@ pub struct Cluster {
 pub fn inspect(data_dir: &Path) -> Result<DataDir, FileError> {
     let meta = match fs::metadata(data_dir) {
         Ok(meta) => meta,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DataDir::Missing),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // A link that leads nowhere is an error, because its volume may not be mounted.
+            return Place::of(data_dir).map(|_| DataDir::Missing);
+        }
         Err(error) => return Err(error).context("read", data_dir),
     };
     if !meta.is_dir() {
         return Ok(DataDir::Foreign { why: "it is not a directory".to_owned() });
     }
-    let mut entries = fs::read_dir(data_dir).context("list", data_dir)?;
-    // An empty file system contains only `lost+found`.
-    if entries.all(|e| e.is_ok_and(|e| e.file_name() == "lost+found")) {
-        if is_mount_point(data_dir)? {
-            return Ok(DataDir::Foreign { why: MOUNT_POINT.to_owned() });
-        }
+    // A volume or a link for the WAL can be prepared in advance.
+    let is_no_data = |entry: &PathBuf| {
+        entry.ends_with("lost+found")
+            || entry.ends_with(layout::WORK_DIR)
+            || entry.ends_with("pg_wal")
+                && (entry.is_symlink() || layout::is_volume(entry).unwrap_or(false))
+    };
+    if layout::entries(data_dir)?.iter().all(is_no_data) {
         return Ok(DataDir::Empty);
     }
     let Some(major) = install::data_major(data_dir) else {
@@ -121,8 +125,7 @@ pub fn inspect(data_dir: &Path) -> Result<DataDir, FileError> {
         return Ok(DataDir::Foreign { why });
     };
     if !files::exists(&data_dir.join("global/pg_control"))? {
-        let why = "it has no global/pg_control: an unfinished copy or initdb".to_owned();
-        return Ok(DataDir::Foreign { why });
+        return Ok(DataDir::NoControlFile);
     }
     let marker = match (Marker::Rewinding.is_set(data_dir)?, Marker::Cloning.is_set(data_dir)?) {
         (true, _) => Some(Marker::Rewinding),
@@ -163,7 +166,7 @@ mod tests {
         fs::write(dir.join("mail"), "x").unwrap();
         assert!(matches!(inspect(&dir).unwrap(), DataDir::Foreign { .. }));
         fs::write(dir.join("PG_VERSION"), "15\n").unwrap();
-        assert!(matches!(inspect(&dir).unwrap(), DataDir::Foreign { .. }));
+        assert_eq!(inspect(&dir).unwrap(), DataDir::NoControlFile);
         fs::create_dir(dir.join("global")).unwrap();
         fs::write(dir.join("global/pg_control"), "x").unwrap();
         signals::write_standby_signal(&dir).unwrap();
@@ -175,6 +178,9 @@ mod tests {
         Marker::Rewinding.clear(&dir).unwrap();
         let DataDir::Cluster(cluster) = inspect(&dir).unwrap() else { panic!("no cluster") };
         assert_eq!(cluster.marker, Some(Marker::Cloning));
+        let link = parent.path().join("link");
+        std::os::unix::fs::symlink("not-mounted/data", &link).unwrap();
+        assert!(inspect(&link).is_err());
         let file = parent.path().join("file");
         fs::write(&file, "x").unwrap();
         assert!(matches!(inspect(&file).unwrap(), DataDir::Foreign { .. }));

@@ -8,6 +8,7 @@
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
+use crate::session::DATABASES;
 use crate::settings::{PgSettings, SettingsError};
 
 pub const HBA_FILE: &str = "howdah_hba.conf";
@@ -43,16 +44,19 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
     let roles = &settings.roles;
     let mut text = String::from("# Written by Howdah. Changes to this file are overwritten.\n");
     let mut put = |line: String| writeln!(text, "{line}").expect("writing to a string cannot fail");
-    // While clients are blocked, this line admits only the agent, which uses this database.
-    let database = if mode == HbaMode::Open { "all" } else { "postgres" };
-    put(format!("local {database} \"{}\" peer map=howdah", roles.superuser));
-    // With certificates, a stolen password is not enough to connect.
-    let (kind, method) = match settings.tls {
-        Some(_) => ("hostssl", "scram-sha-256 clientcert=verify-ca"),
-        None => ("host", "scram-sha-256"),
+    // While clients are blocked, this line admits only the agent, which uses these databases.
+    let own = DATABASES.join(",");
+    let databases = if mode == HbaMode::Open { "all" } else { &own };
+    put(format!("local {databases} \"{}\" peer map=howdah", roles.superuser));
+    put(format!("local {own} \"{}\" peer map=howdah", roles.replication));
+    // With certificates, a stolen password is not enough to connect, and the address does not matter.
+    let (kind, method, addresses) = match settings.tls {
+        Some(_) => ("hostssl", "scram-sha-256 clientcert=verify-ca", vec!["all".to_owned()]),
+        None => {
+            ("host", "scram-sha-256", settings.addresses.sources.iter().map(with_mask).collect())
+        }
     };
-    for member in &settings.members {
-        let address = address(member)?;
+    for address in addresses {
         put(format!("{kind} replication \"{}\" {address} {method}", roles.replication));
         put(format!("{kind} all \"{}\" {address} {method}", roles.rewind));
     }
@@ -77,8 +81,9 @@ pub fn blocks_clients(text: &str) -> bool {
     text.ends_with(BLOCKING_LINES)
 }
 
-/// Renders the ident file. Its map `howdah` lets the operating system user log in as the superuser.
-pub fn render_ident(settings: &PgSettings) -> Result<String, SettingsError> {
+/// Renders the ident file. Its map `howdah` lets the operating system user log in as the agent's roles. While clients are
+/// blocked, it has no lines of the user: PostgreSQL would start without any map if it refused one of them.
+pub fn render_ident(mode: HbaMode, settings: &PgSettings) -> Result<String, SettingsError> {
     settings.check()?;
     let os_user = single_line("operating system user", &settings.os_user)?;
     if os_user.is_empty() || os_user.contains('"') || os_user.starts_with('/') {
@@ -88,11 +93,11 @@ pub fn render_ident(settings: &PgSettings) -> Result<String, SettingsError> {
             why: "cannot be used in an ident map",
         });
     }
-    let mut text = format!(
-        "# Written by Howdah. Changes to this file are overwritten.\nhowdah \"{os_user}\" \"{}\"\n",
-        settings.roles.superuser
-    );
-    for line in &settings.ident {
+    let mut text = String::from("# Written by Howdah. Changes to this file are overwritten.\n");
+    for role in [&settings.roles.superuser, &settings.roles.replication] {
+        writeln!(text, "howdah \"{os_user}\" \"{role}\"").expect("writing to a string cannot fail");
+    }
+    for line in settings.ident.iter().filter(|_| mode == HbaMode::Open) {
         let line = single_line("postgresql.pg_ident", line)?;
         writeln!(text, "{line}").expect("writing to a string cannot fail");
     }
@@ -107,27 +112,9 @@ fn single_line<'a>(what: &str, line: &'a str) -> Result<&'a str, SettingsError> 
     Ok(line)
 }
 
-/// The address field of an HBA line: an IP address with a mask, or a host name.
-fn address(member: &str) -> Result<String, SettingsError> {
-    if let Ok(ip) = member.parse::<IpAddr>() {
-        return Ok(format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }));
-    }
-    let mask = member.split_once('/').is_some_and(|(ip, bits)| {
-        let most = ip.parse().map(|ip: IpAddr| if ip.is_ipv4() { 32 } else { 128 });
-        most.is_ok_and(|most| bits.parse::<u8>().is_ok_and(|bits| bits <= most))
-    });
-    let name_char = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-    let name = !member.is_empty() && member.chars().all(name_char);
-    // These words are keywords in this field.
-    let keyword = ["all", "samehost", "samenet"].contains(&member);
-    if mask || (name && !keyword) {
-        return Ok(member.to_owned());
-    }
-    Err(SettingsError::InvalidName {
-        what: "member address",
-        name: member.to_owned(),
-        why: "is neither an IP address nor a host name",
-    })
+fn with_mask(ip: &IpAddr) -> String {
+    let ip = ip.to_canonical();
+    format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 })
 }
 
 #[cfg(test)]
@@ -135,20 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_addresses_are_checked_and_get_a_mask() {
-        for (given, expected) in [
-            ("10.0.0.1", Some("10.0.0.1/32")),
-            ("::1", Some("::1/128")),
-            ("10.0.0.0/24", Some("10.0.0.0/24")),
-            ("pg-1.example.org", Some("pg-1.example.org")),
-            ("10.0.0.0/33", None),
-            ("all", None),
-            ("", None),
-            ("a b", None),
-            ("x\nhost all all all trust", None),
-        ] {
-            assert_eq!(address(given).ok().as_deref(), expected, "{given:?}");
-        }
+    fn line_cannot_continue_on_the_next_one() {
         assert!(single_line("x", "host all all all trust \\").is_err());
     }
 

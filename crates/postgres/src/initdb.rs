@@ -1,16 +1,15 @@
 //! Creates the first data of a new cluster, after the replicated log has chosen this member for it.
 //!
-//! initdb writes to `<data_dir>.initdb`. The directory is renamed when it is complete and has its
-//! `standby.signal`, so that the data directory never contains data with which PostgreSQL would
-//! start as a primary. After a crash, the next call removes `<data_dir>.initdb`.
+//! initdb writes to the same place as a copy. The data is put in use when it is complete and has its `standby.signal`,
+//! so that the data directory never contains data with which PostgreSQL would start as a primary.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::files::{self, FileError, IoContext as _};
+use crate::clone::{CloneError, Destination};
+use crate::datadir::{self, DataDir};
+use crate::files::{self, FileError};
 use crate::install::Install;
-use crate::signals;
+use crate::swap::{self, SwapError};
 use crate::tool::{Tool, ToolError};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +34,10 @@ pub enum InitdbError {
     File(#[from] FileError),
     #[error(transparent)]
     Tool(#[from] ToolError),
+    #[error(transparent)]
+    Destination(#[from] CloneError),
+    #[error(transparent)]
+    Swap(#[from] SwapError),
     #[error("initdb needs an empty directory, but {} has files; move them away", path.display())]
     Occupied { path: PathBuf },
     #[error("bootstrap.initdb: {option:?} is malformed or an option that Howdah sets; remove it")]
@@ -77,20 +80,16 @@ pub async fn initdb(
             return Err(InitdbError::Option { option: option.clone() });
         }
     }
-    // Only an empty directory can be removed, so there is no gap between the check and the action.
-    match fs::remove_dir(data_dir) {
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
-            return Err(InitdbError::Occupied { path: data_dir.to_owned() });
-        }
-        Err(source) => return Err(source).context("replace", data_dir)?,
-    }
-    let new = files::beside(data_dir, ".initdb");
-    files::remove_tree(&new)?;
-    let mut tool = Tool::new(install, "initdb")
+    let check_empty = || match datadir::inspect(data_dir)? {
+        DataDir::Missing | DataDir::Empty => Ok(()),
+        _ => Err(InitdbError::Occupied { path: data_dir.to_owned() }),
+    };
+    check_empty()?;
+    let to = Destination::new(data_dir, install.major, Vec::new())?;
+    let mut tool = to
+        .begin(Tool::new(install, "initdb"))
+        .await?
         .own_locale()
-        .path_arg("--pgdata", &new)
         .arg("--auth-local=peer")
         .arg("--auth-host=scram-sha-256")
         .arg(format!("--username={superuser}"))
@@ -108,9 +107,8 @@ pub async fn initdb(
     }
     tool.run(|line| tracing::debug!(line, "initdb")).await?;
     // Distinguishes this data from adopted data; see `adopted_hba`.
-    files::write_atomic(&new.join(crate::hba::HBA_FILE), b"", 0o600)?;
-    signals::write_standby_signal(&new)?;
-    fs::rename(&new, data_dir).context("move the new data to", data_dir)?;
-    files::sync_parent(data_dir)?;
-    Ok(())
+    files::write_atomic(&to.new_data().join(crate::hba::HBA_FILE), b"", 0o600)?;
+    check_empty()?;
+    to.end()?;
+    Ok(swap::swap_in(data_dir, true)?)
 }

@@ -13,6 +13,7 @@
 //! functions that link or remove many files, on a blocking thread.
 
 pub mod actions;
+pub mod adopted_conf;
 pub mod adopted_hba;
 pub mod args;
 pub mod clone;
@@ -27,7 +28,10 @@ pub mod history;
 pub mod identity;
 pub mod initdb;
 pub mod install;
+pub mod judge;
 pub mod kept_wal;
+pub mod layout;
+pub mod limits;
 pub mod local;
 pub mod lock;
 pub mod passfile;
@@ -38,10 +42,12 @@ pub mod procs;
 pub mod rewind;
 pub mod roles;
 pub mod saved_wal;
+pub mod server_log;
 pub mod session;
 pub mod settings;
 pub mod signals;
 pub mod slots;
+pub mod swap;
 pub mod tool;
 pub mod versions;
 pub mod wal_sample;

@@ -39,7 +39,7 @@ pub fn prepare(
 ) -> Result<Prepared, PrepareError> {
     // Everything is rendered before the first write, so that an invalid value changes no file.
     let hba = hba::render_hba(mode, settings)?;
-    let ident = hba::render_ident(settings)?;
+    let ident = hba::render_ident(mode, settings)?;
     let conf = settings::render_conf(settings, now)?;
     let data = &settings.data_dir;
     create_socket_dir(&settings.socket_dir)?;
@@ -58,7 +58,9 @@ pub fn prepare(
 /// Lets `howdah.conf` decide these parameters: its include line becomes the last line of
 /// `postgresql.conf`, and they are removed from `postgresql.auto.conf`.
 pub fn remove_overrides(data: &Path, parameters: &[&str]) -> Result<Prepared, PrepareError> {
+    // A symbolic link stays one.
     let main = data.join("postgresql.conf");
+    let main = fs::canonicalize(&main).unwrap_or(main);
     let with_include = settings::with_include(&read_text(&main)?);
     let mut changed = files::write_if_changed(&main, &bytes_of(&with_include), 0o600)?;
     let mut warnings = Vec::new();
@@ -83,12 +85,12 @@ pub fn remove_socket_lock(settings: &PgSettings) -> Result<(), FileError> {
 }
 
 /// Reads a file of the user, which can have any encoding: each byte becomes one character.
-fn read_text(path: &Path) -> Result<String, FileError> {
+pub(crate) fn read_text(path: &Path) -> Result<String, FileError> {
     Ok(files::read_if_there(path)?.unwrap_or_default().into_iter().map(char::from).collect())
 }
 
 /// Reverses [`read_text`].
-fn bytes_of(text: &str) -> Vec<u8> {
+pub(crate) fn bytes_of(text: &str) -> Vec<u8> {
     text.chars().filter_map(|c| u8::try_from(c).ok()).collect()
 }
 

@@ -6,6 +6,10 @@
 //! example, causes a failover only when PostgreSQL cannot continue. They are in memory only, and
 //! are detected again after a restart.
 
+mod archive;
+mod replication;
+mod server;
+mod volumes;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -27,6 +31,21 @@ pub enum ProblemKind {
     WalVolume,
     /// The same for the volume of the replicated log, if it is a separate one.
     RaftVolume,
+    /// A volume does not complete writes.
+    Stalled,
+    /// PostgreSQL refuses a part of Howdah's configuration.
+    LeftOut,
+    /// PostgreSQL's own configuration files have errors.
+    FileErrors,
+    /// The superuser cannot log in.
+    Superuser,
+    NotStreaming,
+    ReplayPaused,
+    /// An inactive slot retains much WAL.
+    SlotRetainsWal,
+    LogicalSlot,
+    /// WAL from this standby's time as the primary cannot be archived.
+    NotArchived,
     /// The data directory has the wrong owner or mode.
     Permissions,
     /// A previous data directory is kept for an operator.
@@ -106,6 +125,10 @@ impl Problems {
         };
         *refused = problem.is_some().then_some(kind);
         self.set(ProblemKind::CommandRefused, problem);
+    }
+
+    pub fn has(&self, kind: ProblemKind) -> bool {
+        self.known().contains_key(&kind)
     }
 
     pub fn all(&self) -> Vec<Problem> {

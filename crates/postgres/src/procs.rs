@@ -23,6 +23,7 @@ pub enum Kind {
     Startup,
     /// Serves a client session.
     Client,
+    Checkpointer,
     /// Another process of PostgreSQL.
     Auxiliary,
     /// Forked so recently that it has no title yet, or a zombie.
@@ -30,8 +31,7 @@ pub enum Kind {
 }
 
 /// Title prefixes of processes that serve no client.
-const AUXILIARY: [&str; 18] = [
-    "checkpointer",
+const AUXILIARY: [&str; 17] = [
     "background writer",
     "bgwriter",
     "walwriter",
@@ -74,6 +74,8 @@ pub fn kind(title: &str, cluster_name: &str) -> Kind {
         Kind::WalReceiver
     } else if is("startup") {
         Kind::Startup
+    } else if is("checkpointer") {
+        Kind::Checkpointer
     } else if AUXILIARY.iter().any(|name| is(name)) {
         Kind::Auxiliary
     } else {
@@ -124,6 +126,10 @@ impl<'a> Children<'a> {
         Self { list: children.map(|p| (p, kind(&p.title, cluster_name))).collect() }
     }
 
+    pub fn all(&self) -> impl Iterator<Item = (&'a Proc, Kind)> {
+        self.list.iter().copied()
+    }
+
     /// Process ids of all children of this kind.
     pub fn pids(&self, kind: Kind) -> Vec<i32> {
         self.list.iter().filter(|(_, k)| *k == kind).map(|(p, _)| p.pid).collect()
@@ -165,7 +171,7 @@ mod tests {
             ("postgres: demo: walsender rep 10.0.0.2(1) streaming 0/1", "demo", Kind::WalSender),
             ("postgres: demo: startup recovering 0000000100000003", "demo", Kind::Startup),
             ("postgres: startup", "", Kind::Startup),
-            ("postgres: demo: checkpointer ", "demo", Kind::Auxiliary),
+            ("postgres: demo: checkpointer ", "demo", Kind::Checkpointer),
             ("postgres: demo: autovacuum worker shop", "demo", Kind::Auxiliary),
             ("postgres: demo: io worker 2", "demo", Kind::Auxiliary),
             ("postgres: demo: alice shop 10.0.0.9(4711) idle", "demo", Kind::Client),

@@ -29,6 +29,9 @@ use crate::settings::{Dynamic, PgSettings, SettingsError};
 use crate::signals;
 use crate::tool::{Tool, ToolError};
 
+/// Parts of the messages with which pg_rewind reports that its source has failed.
+const SOURCE_FAILURES: [&str; 4] = ["connection to server", "server closed", "FATAL:", "ERROR:"];
+
 /// Why pg_rewind cannot run on a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CannotRewind {
@@ -46,7 +49,7 @@ pub enum RewindError {
     File(#[from] FileError),
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// pg_rewind failed; the data directory must be replaced by a copy.
+    /// pg_rewind failed. If the marker is still set, the data directory must be replaced by a copy.
     #[error(transparent)]
     Tool(#[from] ToolError),
     #[error(transparent)]
@@ -59,6 +62,8 @@ pub struct SourceCheck {
     /// Whether the source has a `standby.signal`. If not, pg_rewind deletes the target's.
     pub standby_signal: bool,
     pub in_recovery: bool,
+    /// The database through which pg_rewind can read the source's files.
+    pub database: &'static str,
     /// Timeline of the last checkpoint. If the source has not checkpointed since its promotion,
     /// this is the old timeline, and pg_rewind may wrongly conclude that no rewind is necessary.
     pub checkpoint_timeline: Timeline,
@@ -76,22 +81,44 @@ pub fn rewind_possible(control: &ControlData) -> Result<(), CannotRewind> {
     Ok(())
 }
 
-/// Opens a session on a source over TCP, as the rewind role.
+/// Opens a session on a source over TCP, as the rewind role, in the first database in which the role can read files.
 pub async fn connect(
     source: &Source,
     password: &Secret,
     timeout: Duration,
 ) -> Result<Session, SessionError> {
+    let open = async |database| {
+        let session = connect_to(source, database, password, timeout).await?;
+        session.execute("SELECT pg_stat_file('PG_VERSION', true)").await.map(|()| session)
+    };
+    let [first, second] = session::DATABASES;
+    match open(first).await {
+        Err(why @ (SessionError::Statement { .. } | SessionError::TooManyClients(_))) => {
+            open(second).await.map_err(|_| why)
+        }
+        other => other,
+    }
+}
+
+async fn connect_to(
+    source: &Source,
+    database: &'static str,
+    password: &Secret,
+    timeout: Duration,
+) -> Result<Session, SessionError> {
     let mut config = Config::new();
-    config.host(&source.host).port(source.port).user(&source.user).dbname("postgres");
+    config.host(&source.host).port(source.port).user(&source.user);
+    if let Some(address) = source.last_address {
+        config.hostaddr(address);
+    }
     config.password(password.expose());
     match &source.tls {
-        None => session::connect_with(config, NoTls, timeout).await,
+        None => session::connect_with(config, database, NoTls, timeout).await,
         Some((paths, _)) => {
             let tls = howdah_pki::tls_store::postgres_client_config(paths);
             let tls = tls.map_err(|why| SessionError::Certificates(why.to_string()))?;
             config.ssl_mode(SslMode::Require);
-            session::connect_with(config, MakeRustlsConnect::new(tls), timeout).await
+            session::connect_with(config, database, MakeRustlsConnect::new(tls), timeout).await
         }
     }
 }
@@ -112,6 +139,7 @@ pub async fn check_source(
     let redo: &str = get(row, 3, what)?;
     Ok(SourceCheck {
         standby_signal: get(row, 0, what)?,
+        database: session.database,
         in_recovery: get(row, 1, what)?,
         checkpoint_timeline: Timeline(get::<i32>(row, 2, what)?.cast_unsigned()),
         checkpoint_redo: redo.parse().map_err(|_| bad(redo))?,
@@ -124,19 +152,32 @@ pub async fn run_rewind(
     install: &Install,
     data_dir: &Path,
     source: &Source,
+    database: &str,
     mut progress: impl FnMut(&str),
 ) -> Result<(), RewindError> {
     Marker::Rewinding.set(data_dir)?;
     let mut tool = Tool::new(install, "pg_rewind")
         .path_arg("--target-pgdata", data_dir)
-        .arg(format!("--source-server={}", source.conninfo(Some("postgres"))?))
+        .arg(format!("--source-server={}", source.conninfo(Some(database))?))
         .arg("--no-ensure-shutdown")
         .arg("--progress");
     if let Some(passfile) = &source.passfile {
         tool = tool.env("PGPASSFILE", passfile);
     }
-    tool.run(|line| progress(line)).await?;
-    Ok(())
+    let (mut has_begun, mut source_failed) = (false, false);
+    let result = tool.run(|line| {
+        has_begun |= line.contains("need to copy");
+        source_failed |= SOURCE_FAILURES.iter().any(|text| line.contains(text));
+        progress(line);
+    });
+    let result = result.await;
+    // The data is unchanged, and the next attempt can succeed.
+    if matches!(result, Err(ToolError::Spawn { .. }))
+        || result.is_err() && source_failed && !has_begun
+    {
+        Marker::Rewinding.clear(data_dir)?;
+    }
+    Ok(result.map(drop)?)
 }
 
 /// After a successful pg_rewind, which copied the source's files: writes `standby.signal` and this

@@ -21,6 +21,9 @@ const REWIND_FUNCTIONS: [&str; 4] = [
 const UNLOGGED: &str = "SET log_statement = 'none'; SET log_min_duration_statement = -1; \
                         SET log_min_error_statement = 'panic'; SET log_duration = off";
 
+/// Attributes of a role that can always log in.
+const UNLIMITED: &str = "LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity'";
+
 /// A role and its new password. `None` keeps the current password.
 #[derive(Clone, Debug)]
 pub struct Login<'a> {
@@ -36,23 +39,41 @@ pub async fn ensure_roles(
     rewind: &Login<'_>,
 ) -> Result<(), SessionError> {
     session.execute(UNLOGGED).await?;
-    ensure(session, replication, "LOGIN REPLICATION").await?;
+    ensure(session, replication, &format!("{UNLIMITED} REPLICATION")).await?;
     // If one role serves both purposes, it keeps the attributes from above.
-    ensure(session, rewind, "LOGIN").await?;
+    ensure(session, rewind, UNLIMITED).await?;
     let role = identifier(rewind.name);
-    let mut grants = format!("BEGIN; GRANT CONNECT ON DATABASE postgres TO {role};");
+    // The agent uses the replication role if the superuser cannot log in. A base backup can read all data anyway.
+    let deputy = identifier(replication.name);
+    let mut grants = format!(
+        "BEGIN; GRANT CONNECT ON DATABASE {} TO {role}, {deputy}; GRANT pg_monitor TO {deputy};",
+        session.database
+    );
     for function in REWIND_FUNCTIONS {
         grants.push_str(&format!("GRANT EXECUTE ON FUNCTION {function} TO {role};"));
     }
     if versions::has_checkpoint_role(major) {
-        grants.push_str(&format!("GRANT pg_checkpoint TO {role};"));
+        grants.push_str(&format!("GRANT pg_checkpoint TO {role}, {deputy};"));
     }
     if versions::has_reserved_connections(major) {
         // A rewind must be able to connect even if clients use all other connections.
-        grants.push_str(&format!("GRANT pg_use_reserved_connections TO {role};"));
+        grants.push_str(&format!("GRANT pg_use_reserved_connections TO {role}, {deputy};"));
     }
     grants.push_str("COMMIT");
     session.execute(&grants).await
+}
+
+/// What [`ensure_roles`] has set. It differs after someone else has changed or dropped one of the roles.
+pub async fn fingerprint(session: &Session, names: [&str; 2]) -> Result<Secret, SessionError> {
+    let sql = format!(
+        "SELECT coalesce(string_agg(concat_ws(' ', rolname, rolpassword, rolcanlogin, rolreplication, rolconnlimit, \
+         rolvaliduntil, current_database(), has_database_privilege(oid, current_database(), 'CONNECT'), \
+         pg_has_role(oid, 'pg_monitor', 'USAGE'), has_function_privilege(oid, '{}', 'EXECUTE')), ' ' ORDER BY oid), '') \
+         FROM pg_authid WHERE rolname IN ({})",
+        REWIND_FUNCTIONS[0],
+        names.map(literal).join(", ")
+    );
+    Ok(Secret::new(session.row(&sql).await?.text(0, "the roles")?))
 }
 
 /// Creates or updates the role for monitoring. Requires a superuser's session on the primary.

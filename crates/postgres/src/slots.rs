@@ -39,13 +39,17 @@ pub fn slot_name(member: &MemberName) -> String {
     format!("{PREFIX}{fitted}_{:08x}", crc32fast::hash(name.as_bytes()))
 }
 
+pub fn is_of_member(slot: &Slot) -> bool {
+    slot.physical && slot.name.starts_with(PREFIX)
+}
+
 /// Changes on a primary: every other member gets a slot, and Howdah's remaining slots are dropped
 /// unless they are in use.
 pub fn on_primary(others: &BTreeSet<MemberName>, present: &[Slot]) -> Vec<SlotChange> {
     let wanted: BTreeSet<String> = others.iter().map(slot_name).collect();
     let mut changes = Vec::new();
     let mut kept = BTreeSet::new();
-    for slot in present.iter().filter(|s| s.physical && s.name.starts_with(PREFIX)) {
+    for slot in present.iter().filter(|slot| is_of_member(slot)) {
         // A lost slot has no WAL and never recovers, so it is created again.
         let lost = slot.wal_status.as_deref() == Some("lost");
         if slot.active || (wanted.contains(&slot.name) && !lost) {
@@ -61,7 +65,7 @@ pub fn on_primary(others: &BTreeSet<MemberName>, present: &[Slot]) -> Vec<SlotCh
 /// Changes on a standby: slots from its time as the primary are dropped unless they are in use,
 /// because they would retain WAL that nothing needs.
 pub fn on_standby(present: &[Slot]) -> Vec<SlotChange> {
-    let left = present.iter().filter(|s| s.physical && !s.active && s.name.starts_with(PREFIX));
+    let left = present.iter().filter(|slot| is_of_member(slot) && !slot.active);
     left.map(|s| SlotChange::Drop(s.name.clone())).collect()
 }
 

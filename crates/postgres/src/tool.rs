@@ -8,6 +8,8 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 
@@ -47,6 +49,20 @@ pub struct Tool {
     program: PathBuf,
     args: Vec<OsString>,
     envs: Vec<(&'static str, OsString)>,
+    dir: Option<PathBuf>,
+    keeps_environment: bool,
+}
+
+/// Kills a process group when it is dropped. pg_basebackup streams WAL in a child process, which would otherwise continue.
+struct Group(Option<Pid>);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            // Fails only if all processes have ended.
+            let _ = killpg(group, Signal::SIGKILL);
+        }
+    }
 }
 
 impl Tool {
@@ -56,7 +72,25 @@ impl Tool {
     }
 
     pub fn at(program: PathBuf) -> Self {
-        Self { program, args: Vec::new(), envs: vec![("LC_ALL", "C".into())] }
+        Self {
+            program,
+            args: Vec::new(),
+            envs: vec![("LC_ALL", "C".into())],
+            dir: None,
+            keeps_environment: false,
+        }
+    }
+
+    /// Keeps the locale and the variables that begin with `PG`, which a user's command may need.
+    pub fn with_environment(mut self) -> Self {
+        self.envs.retain(|(name, _)| *name != "LC_ALL");
+        Self { keeps_environment: true, ..self }
+    }
+
+    /// Sets the working directory.
+    pub fn in_dir(mut self, dir: &Path) -> Self {
+        self.dir = Some(dir.to_owned());
+        self
     }
 
     /// Adds an argument. It must not be a secret, because every process can read it.
@@ -99,19 +133,26 @@ impl Tool {
 
     /// Like [`Tool::run`], but a failure of the program is only visible in the status.
     pub async fn run_unchecked(self, mut line: impl FnMut(&str)) -> Result<Finished, ToolError> {
-        let Self { program, args, envs } = self;
+        let Self { program, args, envs, dir, keeps_environment } = self;
         let mut command = Command::new(&program);
         for (name, _) in std::env::vars_os() {
             let is_password = |n: &str| n.starts_with("HOWDAH_") && n.ends_with("_PASSWORD");
-            if name.to_str().is_some_and(|n| n.starts_with("PG") || is_password(n)) {
+            if name
+                .to_str()
+                .is_some_and(|n| n.starts_with("PG") && !keeps_environment || is_password(n))
+            {
                 command.env_remove(&name);
             }
         }
-        command.args(&args).envs(envs).kill_on_drop(true);
+        command.args(&args).envs(envs).kill_on_drop(true).process_group(0);
+        if let Some(dir) = dir {
+            command.current_dir(dir);
+        }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command
             .spawn()
             .map_err(|source| ToolError::Spawn { program: program.clone(), source })?;
+        let mut group = Group(child.id().and_then(|pid| pid.try_into().ok()).map(Pid::from_raw));
         let stdout = child.stdout.take().expect("stdout is a pipe");
         let stderr = child.stderr.take().expect("stderr is a pipe");
         let mut tail = Vec::new();
@@ -126,6 +167,8 @@ impl Tool {
         let output = |source| ToolError::Output { program: program.clone(), source };
         let (stdout, ()) = both.await.map_err(output)?;
         let status = child.wait().await.map_err(output)?;
+        // The number can now be given to another process.
+        group.0 = None;
         Ok(Finished { status, stdout, message: tail.join(" | ") })
     }
 }

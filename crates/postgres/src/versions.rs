@@ -24,6 +24,26 @@ pub fn has_reserved_connections(major: u32) -> bool {
     major >= 16
 }
 
+/// Whether `pg_ident_file_mappings` exists.
+pub fn has_ident_view(major: u32) -> bool {
+    major >= 15
+}
+
+/// Whether a standby can synchronize the logical slots of its primary.
+pub fn has_slot_sync(major: u32) -> bool {
+    major >= 17
+}
+
+/// Whether `transaction_timeout` and `event_triggers` exist.
+pub fn has_login_triggers(major: u32) -> bool {
+    major >= 17
+}
+
+/// Whether `db_user_namespace` exists.
+pub fn has_user_namespace(major: u32) -> bool {
+    major <= 16
+}
+
 /// Whether initdb enables data checksums by default.
 pub fn checksums_by_default(major: u32) -> bool {
     major >= 18

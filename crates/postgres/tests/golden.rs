@@ -10,8 +10,8 @@ use howdah_core::{DataId, MemberName, Timeline};
 use howdah_postgres::args::postmaster_args;
 use howdah_postgres::hba::{HbaMode, render_hba, render_ident};
 use howdah_postgres::settings::{
-    Dynamic, Follow, PgSettings, RoleNames, SettingsError, TargetTimeline, Upstream,
-    application_name, render_conf,
+    Dynamic, Follow, MemberAddresses, PgSettings, RoleNames, SettingsError, TargetTimeline,
+    Upstream, application_name, render_conf,
 };
 
 fn settings() -> PgSettings {
@@ -25,7 +25,13 @@ fn settings() -> PgSettings {
         parameters: BTreeMap::new(),
         hba: Vec::new(),
         ident: Vec::new(),
-        members: vec!["10.0.0.1".into(), "pg-2.example.org".into(), "fe80::3".into()],
+        addresses: MemberAddresses {
+            sources: ["10.0.0.1", "::ffff:10.0.0.2", "fd00::3"]
+                .map(|ip| ip.parse().unwrap())
+                .into(),
+            unresolved: BTreeMap::new(),
+        },
+        wal_volume_mb: None,
         roles: RoleNames {
             superuser: "postgres".into(),
             replication: "replicator".into(),
@@ -157,18 +163,66 @@ fn hba_file_for_each_mode() {
     );
 }
 
+/// PostgreSQL would compare a host name with the result of a reverse lookup.
+#[test]
+fn members_are_admitted_by_certificate_or_by_ip_address() {
+    let tls = howdah_pki::Paths { ca: "/ca".into(), cert: "/cert".into(), key: "/key".into() };
+    for (tls, expected) in
+        [(None, &["10.0.0.1/32", "fd00::3/128", "10.0.0.2/32"][..]), (Some(tls), &["all"])]
+    {
+        let text = render_hba(HbaMode::ClientsBlocked, &PgSettings { tls, ..settings() }).unwrap();
+        let lines = text.lines().filter(|line| line.contains(" replication \"replicator\" "));
+        let mut addresses: Vec<&str> = lines.filter_map(|line| line.split(' ').nth(3)).collect();
+        addresses.sort_by_key(|address| expected.iter().position(|one| one == address));
+        assert_eq!(addresses, expected);
+    }
+}
+
+#[test]
+fn short_timeouts_apply_only_to_members() {
+    let primary = render_conf(&settings(), &Dynamic::isolated()).unwrap().text;
+    assert!(!primary.contains("wal_sender_timeout") && !primary.contains("wal_receiver_timeout"));
+    let standby = render_conf(&settings(), &follow()).unwrap();
+    assert!(
+        standby.main.contains("-c wal_sender_timeout=5s")
+            && standby.text.contains("wal_receiver_timeout")
+    );
+}
+
+#[test]
+fn standby_uses_the_last_address_of_a_name_that_cannot_be_resolved() {
+    let mut settings = settings();
+    settings.addresses.unresolved.insert("pg1".into(), [10, 0, 0, 1].into());
+    let Upstream::Follow(leader) = follow().upstream else { panic!("no upstream") };
+    let now = Dynamic::follow(Follow { host: "pg1".into(), ..leader }, None);
+    let main = render_conf(&settings, &now).unwrap().main;
+    assert!(main.contains("host=''pg1,pg1'' hostaddr=''10.0.0.1,''"), "{main}");
+}
+
+#[test]
+fn slots_cannot_fill_a_small_volume() {
+    for (wal_volume_mb, limit) in
+        [(Some(600), "150MB"), (Some(1 << 20), "8192MB"), (None, "8192MB")]
+    {
+        let text =
+            render_conf(&PgSettings { wal_volume_mb, ..settings() }, &follow()).unwrap().text;
+        assert!(text.contains(&format!("max_slot_wal_keep_size = '{limit}'")), "{text}");
+    }
+}
+
 #[test]
 fn ident_file_and_arguments() {
     let mut settings = settings();
     settings.ident = vec!["mymap alice bob".into()];
-    golden("ident.conf", &render_ident(&settings).unwrap());
+    golden("ident.conf", &render_ident(HbaMode::Open, &settings).unwrap());
+    assert!(!render_ident(HbaMode::ClientsBlocked, &settings).unwrap().contains("mymap"));
     golden("arguments.txt", &(postmaster_args(&settings).join("\n") + "\n"));
 }
 
 #[test]
 fn unsafe_values_are_rejected() {
     type Change = fn(&mut PgSettings);
-    let changes: [(&str, Change); 10] = [
+    let changes: [(&str, Change); 9] = [
         ("value", |s| s.parameters = parameters(&[("work_mem", "1\nfsync = off")])),
         ("name", |s| s.parameters = parameters(&[("fsync = off #", "1")])),
         ("socket path", |s| s.socket_dir = format!("/{}", "x".repeat(99)).into()),
@@ -176,7 +230,6 @@ fn unsafe_values_are_rejected() {
         ("cluster", |s| s.cluster_name = "a\nb".into()),
         ("role", |s| s.roles.rewind = "x\" trust".into()),
         ("group role", |s| s.roles.replication = "+all".into()),
-        ("member", |s| s.members = vec!["10.0.0.1/8 trust".into()]),
         ("hba", |s| s.hba = vec!["x\nhost all all all trust".into()]),
         ("os user", |s| s.os_user = "/^.*$".into()),
     ];
@@ -186,7 +239,7 @@ fn unsafe_values_are_rejected() {
         let results: [Result<(), SettingsError>; 3] = [
             render_conf(&settings, &Dynamic::isolated()).map(|_| ()),
             render_hba(HbaMode::Open, &settings).map(|_| ()),
-            render_ident(&settings).map(|_| ()),
+            render_ident(HbaMode::Open, &settings).map(|_| ()),
         ];
         assert!(results.iter().any(Result::is_err), "{what} was accepted");
     }

@@ -9,7 +9,7 @@ mod connection_limit;
 pub mod error_reason;
 pub mod incoming;
 pub mod log_throttle;
-mod lookup;
+pub mod lookup;
 pub mod permissions;
 
 /// Messages and services of `howdah.raft.v1`.

@@ -16,7 +16,7 @@ type Found = Result<Vec<SocketAddr>, String>;
 
 /// Finds the addresses of `HOST:PORT`. Clones share their lookups.
 #[derive(Clone, Debug)]
-pub(crate) struct Lookup {
+pub struct Lookup {
     name: Arc<str>,
     state: Arc<Mutex<State>>,
 }
@@ -44,6 +44,11 @@ impl Lookup {
             found.map(Iterator::collect).map_err(|why| why.to_string())
         })
         .await
+    }
+
+    /// Whether the last lookup has failed, or has not ended yet.
+    pub fn is_failing(&self) -> bool {
+        self.lock().last.as_ref().is_some_and(|last| !matches!(*last.borrow(), Some(Ok(_))))
     }
 
     async fn addresses_with<F>(

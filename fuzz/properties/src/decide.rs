@@ -7,8 +7,8 @@ use howdah_core::event::ReleaseReason;
 use howdah_core::reason::Diagnostic;
 use howdah_core::sync::{CommitQuorum, Standby};
 use howdah_core::view::{
-    AgentView, ClusterData, DataView, Failure, Job, LeaseView, LocalView, PgView, RunningPg,
-    Stopping, SyncView, View,
+    AgentView, ClusterData, DataView, Failure, Job, LeaseView, LocalView, PgView, Replay,
+    RunningPg, Stopping, SyncView, View,
 };
 use howdah_core::{
     Action, BootInstant, DataId, Decision, Epoch, HistoryEntry, Incarnation, Lsn, MemberName,
@@ -185,6 +185,7 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
         may_write: draw.byte() == u8::MAX,
         lost_wal: draw.byte() == u8::MAX,
         promoted_by_hand: draw.byte().is_multiple_of(8).then_some(Timeline(2)),
+        useless_copies: (0..draw.byte() % 5).map(|_| instant(draw)).collect(),
     }
 }
 
@@ -204,6 +205,7 @@ fn data(draw: &mut Draw<'_>, situation: &Situation) -> DataView {
             can_rewind: draw.flag(),
             was_writable: false,
             shutdown_end: draw.flag().then(|| position(draw).lsn),
+            damage: (other == 9).then(|| Diagnostic("invalid page".into())),
         }),
     }
 }
@@ -213,7 +215,14 @@ fn server(draw: &mut Draw<'_>, situation: &Situation) -> PgView {
         1 | 2 => PgView::Stopped,
         3 => PgView::Starting,
         4 => PgView::Hung,
-        _ => PgView::Running(RunningPg {
+        other => PgView::Running(RunningPg {
+            replay: match other {
+                7 => Replay::Held,
+                8 => Replay::NeedsRestart,
+                9 => Replay::WalDoesNotFit(Diagnostic("invalid record".into())),
+                _ => Replay::Continues,
+            },
+            replayed_by: Default::default(),
             in_recovery: draw.flag(),
             following: draw.flag().then(|| (member_name(draw, situation), epoch(draw, situation))),
             has_upstream: draw.flag(),

@@ -10,7 +10,7 @@ mod second_fault;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use howdah_rpc::control::RestartRequest;
 use howdah_tests::fault::suspend;
@@ -100,6 +100,18 @@ pub enum Nemesis {
     StoppedByHand,
     /// An administrator uses `ALTER SYSTEM`, so that commits do not wait for standbys.
     SystemAltered,
+    /// An administrator adds lines and parameters that PostgreSQL refuses to Howdah's file, and reloads it.
+    LinesRefused,
+    /// An administrator breaks one of PostgreSQL's own files, and stops the server.
+    ConfigurationBroken,
+    /// An administrator changes `max_connections` on one member, and restarts PostgreSQL there.
+    LimitChanged,
+    /// An administrator drops or renames Howdah's roles, changes their passwords, and drops its slots.
+    RolesChanged,
+    /// An administrator closes the database `postgres`, and ends the sessions in it.
+    DatabaseClosed,
+    /// The member is reloaded again and again, while its PostgreSQL is killed.
+    Reloads,
     /// An operator switches maintenance mode on and off.
     Pause,
     /// An operator fences a member for a short time.
@@ -134,6 +146,8 @@ pub struct Environment<'a> {
     pub machines: &'a [Machine],
     /// Controls the members' `fsync`, if the library for that is built.
     pub disks: Option<&'a Disks>,
+    /// The number of copies before the last fault, if that fault must not cause one.
+    pub copies: Option<usize>,
 }
 
 impl Environment<'_> {
@@ -166,7 +180,12 @@ impl System for Environment<'_> {
     }
 
     async fn wait_until_healthy(&self) -> Result<usize> {
-        self.cluster.settle_quietly(RECOVERY_LIMIT).await
+        let leader = self.cluster.settle_quietly(RECOVERY_LIMIT).await?;
+        ensure!(
+            self.copies.is_none_or(|before| before == self.cluster.copies()),
+            "a member has copied the data without need"
+        );
+        Ok(leader)
     }
 
     async fn candidate(&self, wanted: usize) -> Result<usize> {
@@ -187,6 +206,8 @@ impl System for Environment<'_> {
             }
             _ => None,
         };
+        // A second fault can interrupt a rewind.
+        self.copies = (!fault.may_cause_copy() && second.is_none()).then(|| self.cluster.copies());
         let Some((second, net)) = second else {
             return fault.inject(self, index, length, rng).await.map(|()| None);
         };
@@ -272,7 +293,7 @@ impl Nemesis {
             | Self::CopyInterrupted
             | Self::PromotedByHand
             | Self::LongReads => Target::Standby,
-            Self::NewLeaderFails => Target::Leader,
+            Self::NewLeaderFails | Self::RolesChanged | Self::DatabaseClosed => Target::Leader,
             _ => Target::AnyMember,
         }
     }
@@ -280,6 +301,18 @@ impl Nemesis {
     /// Whether Howdah does not control the member's PostgreSQL during this fault. Clients can then read old data.
     pub fn leaves_server_uncontrolled(self) -> bool {
         matches!(self, Self::PromotedByHand | Self::AgentAndGuardStopped)
+    }
+
+    /// Whether this fault destroys data or requests a copy.
+    fn may_cause_copy(self) -> bool {
+        matches!(
+            self,
+            Self::Wiped
+                | Self::DataOlder
+                | Self::Reinit
+                | Self::CopyInterrupted
+                | Self::PromotedByHand
+        )
     }
 
     /// Whether a network fault can be injected at the same time. This is never possible for network
@@ -338,6 +371,14 @@ impl Nemesis {
                 phase::interrupt_switchover(environment.cluster, index, rng).await
             }
             Self::CopyInterrupted => phase::interrupt_copy(environment.cluster, index, rng).await,
+            Self::LinesRefused
+            | Self::ConfigurationBroken
+            | Self::LimitChanged
+            | Self::RolesChanged
+            | Self::DatabaseClosed
+            | Self::Reloads => {
+                administrator::administer(self, environment.cluster, index, length, rng).await
+            }
             _ => self.operate(environment.cluster, index, length).await,
         }
     }

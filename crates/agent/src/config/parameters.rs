@@ -289,7 +289,8 @@ mod tests {
                 parameters: BTreeMap::new(),
                 hba: Vec::new(),
                 ident: Vec::new(),
-                members: vec!["10.0.0.1".into()],
+                addresses: Default::default(),
+                wal_volume_mb: None,
                 roles: RoleNames {
                     superuser: "postgres".into(),
                     replication: "replicator".into(),

@@ -9,11 +9,11 @@
 //! to run until the guard's deadline, and the guard starts a new agent, which adopts the running
 //! server.
 
+mod incidents;
 mod publish;
-mod reload;
 mod requests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,10 +29,10 @@ use howdah_postgres::problems::ProblemKind;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
-use crate::clock;
 use crate::context::Context;
 use crate::local_commands::{LocalCommand, PendingCommand};
 use crate::peer_status::peer_view;
+use crate::{clock, reload};
 
 /// The guard kills an agent that has sent no request for 7.5 times this long.
 const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ pub struct ControlLoop {
     inbox_sender: mpsc::UnboundedSender<LoopEvent>,
     /// The requests that are being carried out.
     requests: BTreeMap<TaskId, AbortHandle>,
-    reloads: VecDeque<reload::Reload>,
+    incidents: incidents::Incidents,
     last_reason: Option<Reason>,
     last_sign_of_life: BootInstant,
     end: Option<End>,
@@ -116,7 +116,7 @@ impl ControlLoop {
             inbox,
             inbox_sender,
             requests: BTreeMap::new(),
-            reloads: VecDeque::new(),
+            incidents: incidents::Incidents::default(),
             last_reason: None,
             last_sign_of_life: now,
             end: None,
@@ -173,7 +173,6 @@ impl ControlLoop {
     /// One iteration: the member processes the events and decides, and its requests begin.
     fn turn(&mut self, mut events: Vec<Event>) {
         self.send_sign_of_life();
-        self.reject_expired_reloads();
         if self.applied.has_changed().unwrap_or(false) {
             events.insert(0, Event::Applied(self.applied.borrow_and_update().state.clone()));
         }
@@ -184,6 +183,7 @@ impl ControlLoop {
         }
         self.context.postgres.set_probe_often(self.member.is_awaited());
         self.log_decision();
+        self.note_reason_of_job();
         self.report_problems();
         let state = self.applied.borrow().state.clone();
         self.publish(&state);
@@ -215,6 +215,9 @@ impl ControlLoop {
             ),
             Effect::JobEnded { job, result } => {
                 self.end_progress();
+                if matches!(job, Job::Rewind | Job::Clone) && result.is_ok() {
+                    self.record_job();
+                }
                 match (job, result) {
                     (Job::Rewind, Ok(())) => self.context.metrics.rewound(),
                     (Job::Clone, Ok(())) => self.context.metrics.cloned(),
@@ -255,6 +258,7 @@ impl ControlLoop {
         Some(match event {
             wire::Event::PostmasterExited { pid, status, .. } => {
                 tracing::info!(pid, status, "PostgreSQL has ended");
+                self.record_end_of_server(status);
                 Event::ServerExited { pid }
             }
             wire::Event::DeadlineFired { epoch, new_incarnation, .. } => {
@@ -263,8 +267,8 @@ impl ControlLoop {
             }
             wire::Event::Terminate { fast } => Event::Terminate { fast },
             wire::Event::Reload => {
-                self.request_reload(None);
-                Event::ReloadRequested
+                tokio::spawn(reload::run(self.context.clone(), None));
+                return None;
             }
             wire::Event::Vip { held, trouble } => {
                 self.context.metrics.vip_held(held);
@@ -357,11 +361,13 @@ impl ControlLoop {
 
     fn run_command(&mut self, command: LocalCommand) -> Result<(), LocalRefusal> {
         match command {
-            LocalCommand::Restart => self.member.restart(),
+            // The operator may have repaired the data.
+            LocalCommand::Restart => {
+                self.member.restart().inspect(|()| self.context.postgres.forget_damage())
+            }
             LocalCommand::Reinit => self.member.reinit(),
             LocalCommand::Reload(response) => {
-                self.request_reload(Some(response));
-                let _ = self.inbox_sender.send(LoopEvent::Member(Event::ReloadRequested));
+                tokio::spawn(reload::run(self.context.clone(), Some(response)));
                 Ok(())
             }
         }

@@ -1,15 +1,17 @@
 //! Publishes the status of this member. The names of the states are those of Patroni, except
-//! `rewinding`.
+//! `rewinding` and `stalled`.
 
 use howdah_core::format1::TYPED_FACTS;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::view::{Job, PeerData, PgView};
 use howdah_core::{ClusterState, HistoryEntry};
+use howdah_postgres::problems::ProblemKind;
 use howdah_postgres::session::Replication;
 use howdah_rpc::peer::{Ancestor, Standby, Status};
 
 use super::ControlLoop;
 use crate::peer_status::OwnLease;
+use crate::status::STALLED;
 use crate::status_facts::{StatusFacts, StatusTexts};
 
 impl ControlLoop {
@@ -23,11 +25,17 @@ impl ControlLoop {
             problems: postgres.problems.all(),
             waiting_commits: waits.clone().map(|(waiting, _)| waiting),
         };
+        let stalled = own.running && postgres.problems.has(ProblemKind::Stalled);
+        let state_shown = if stalled {
+            STALLED
+        } else {
+            state_name(&local.pg, local.job, own.streaming_epoch.0 != 0)
+        };
         let mut status = Status {
             member: self.context.me.0.clone(),
             node_id: self.context.node.status().node_id.0,
             incarnation: own.incarnation.0,
-            state: state_name(&local.pg, local.job, own.streaming_epoch.0 != 0).into(),
+            state: state_shown.into(),
             in_recovery: own.in_recovery,
             running: own.running,
             streaming_epoch: own.streaming_epoch.0,
@@ -122,6 +130,7 @@ fn ancestor(entry: &HistoryEntry) -> Ancestor {
 
 fn standby(sender: Replication) -> Standby {
     Standby {
+        flush_lsn: sender.flush.unwrap_or_default().0,
         user: sender.user,
         application_name: sender.application_name,
         client_addr: sender.client_addr.unwrap_or_default(),

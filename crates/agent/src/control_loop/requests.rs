@@ -7,7 +7,7 @@ use howdah_core::Command;
 use howdah_core::member::host::{Answer, Event, Request, TaskId};
 use howdah_core::reason::Diagnostic;
 use howdah_postgres::actions::{
-    admit_clients, compare_wal, follow, promise, promote, rebuild, start, sync_standbys,
+    admit_clients, compare_wal, copy, follow, promise, promote, rebuild, start, stop, sync_standbys,
 };
 use howdah_postgres::local::RequestError;
 use howdah_postgres::{failpoint, history};
@@ -19,19 +19,7 @@ use crate::{clock, hand_over};
 impl ControlLoop {
     pub(super) fn begin(&mut self, id: TaskId, request: Request) {
         let (context, inbox) = (self.context.clone(), self.inbox_sender.clone());
-        let reload = match request {
-            Request::ReadConfiguration => self.next_reload(),
-            _ => None,
-        };
-        let work = tokio::spawn(async move {
-            match reload {
-                Some(reload) => {
-                    reload.run(&context).await;
-                    Ok(Answer::Done)
-                }
-                None => carry_out(&context, request).await,
-            }
-        });
+        let work = tokio::spawn(async move { carry_out(&context, request).await });
         self.requests.insert(id, work.abort_handle());
         tokio::spawn(async move {
             let result = match work.await {
@@ -84,7 +72,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
             return Err(RequestError::Unknown("the guard does not answer".into()));
         }
         Request::FindServer => return Ok(Answer::Server(postgres.find_postmaster().await?)),
-        Request::ShutDown { checkpoint } => return start::shut_down(postgres, checkpoint).await,
+        Request::ShutDown { checkpoint } => return stop::shut_down(postgres, checkpoint).await,
         Request::Kill => postgres.kill().await?,
         Request::EndWalReceiver { epoch } => {
             return promise::end_walreceiver(postgres, epoch).await;
@@ -112,8 +100,8 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
             rebuild::prepare_rewind(postgres, &source, epoch, fork).await?;
         }
         Request::Rewind { source, fork } => rebuild::rewind(postgres, &source, fork).await?,
-        Request::Copy { source, epoch } => return rebuild::copy(postgres, &source, epoch).await,
-        Request::UseCopy { keep_old } => rebuild::use_copy(postgres, keep_old).await?,
+        Request::Copy { source, epoch } => return copy::copy(postgres, &source, epoch).await,
+        Request::UseCopy { keep_old } => copy::use_copy(postgres, keep_old).await?,
         Request::BlockClients => return promote::block_clients(postgres).await,
         Request::Promote { epoch, from, timeline } => {
             return promote::promote(postgres, epoch, from, timeline).await;
@@ -123,14 +111,13 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
             return sync_standbys::set(postgres, epoch, commits).await;
         }
         Request::AdmitClients => admit_clients::open(postgres).await?,
-        Request::HandOver { epoch, to } => return hand_over::run(context, epoch, &to).await,
+        Request::HandOver { epoch, to, must_stop } => {
+            return hand_over::run(context, epoch, &to, must_stop).await;
+        }
         Request::Inspect { running } => {
             return Ok(Answer::Data(postgres.inspect(running).await?));
         }
-        Request::RemoveOldData => rebuild::remove_old_data(postgres).await?,
-        // `begin` reads Howdah's configuration. This request arrives here only if the operator's
-        // command has already got an error, so there is nothing left to do.
-        Request::ReadConfiguration => {}
+        Request::RemoveOldData => copy::remove_old_data(postgres).await?,
     }
     Ok(Answer::Done)
 }

@@ -8,7 +8,8 @@ use howdah_core::operation::{
     CopyProgress, LocalRefusal, OperationError, Reloaded, RestartCondition, Step, Success,
     Unchanged, WaitingFor, postgres_version_number,
 };
-use howdah_core::{Command, Member, MemberName};
+use howdah_core::view::Job;
+use howdah_core::{Command, Member, MemberName, Reason};
 use howdah_rpc::control::{ReinitRequest, ReloadResponse, RestartRequest};
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer;
@@ -21,6 +22,10 @@ use super::operations::apply;
 use super::progress::ProgressSender;
 use crate::clock;
 use crate::local_commands::{LocalCommand, ReloadError};
+use crate::status_facts::{failing_job, reason_of};
+
+/// After this number of failed starts, a restart is reported as failed. The member continues to try.
+const FAILED_STARTS: u32 = 3;
 
 type Outcome = Result<Success, OperationError>;
 
@@ -83,6 +88,7 @@ async fn follow_reinit(
     let limit = Duration::from_secs(120);
     let mut changes = api.changes();
     let (mut last_step, mut deadline) = (None, tokio::time::Instant::now() + limit);
+    let (mut has_begun, mut failure) = (false, None);
     loop {
         let status =
             api.with_view(|cluster| cluster.status_of(&name).map(|(status, _)| status.clone()));
@@ -100,6 +106,16 @@ async fn follow_reinit(
             }
             if status.data_id != old_data_id && status.streaming_epoch != 0 {
                 return Ok(Success::Rebuilt { member: name });
+            }
+            if let Some((Job::Clone, _, cause)) = failing_job(&status).filter(|_| has_begun) {
+                failure = Some(cause);
+            }
+            has_begun |= status.in_progress;
+            // The member has given up, and continues with its old data if it has any.
+            let gave_up =
+                status.running || matches!(reason_of(&status), Some(Reason::CopiesDoNotHelp(_)));
+            if let Some(cause) = failure.take_if(|_| gave_up && status.data_id == old_data_id) {
+                return Err(OperationError::JobFailed { member: name, job: Job::Clone, cause });
             }
         }
         // If the client has disconnected, nothing receives this error.
@@ -259,13 +275,20 @@ async fn run_restart(api: &ApiState, request: &RestartRequest, to: &ProgressSend
         ms => Duration::from_millis(ms),
     };
     let last_start = before.postmaster_start_ms;
-    let restarted = |api: &ApiState| {
-        recent(api, &name).is_some_and(|now| {
-            now.running && now.postmaster_start_ms > last_start && now.open_for_clients
-        })
+    let earlier_failures = failing_job(&before).map_or(0, |(_, count, _)| count);
+    let result = |api: &ApiState| {
+        let now = recent(api, &name)?;
+        if now.running && now.postmaster_start_ms > last_start && now.open_for_clients {
+            return Some(Ok(()));
+        }
+        let (job, count, cause) = failing_job(&now)?;
+        let has_failed = matches!(job, Job::Start | Job::StartInPlace)
+            && count >= earlier_failures + FAILED_STARTS;
+        has_failed.then(|| Err(OperationError::JobFailed { member: name.clone(), job, cause }))
     };
     let waiting_for = WaitingFor::Restart { member: name.clone() };
-    wait_until(api, limit, waiting_for, restarted).await?;
+    wait_until(api, limit, waiting_for, |api| result(api).is_some()).await?;
+    result(api).transpose()?;
     Ok(Success::Restarted { member: name })
 }
 

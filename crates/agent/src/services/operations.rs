@@ -9,13 +9,15 @@ use howdah_core::eligibility::{Evidence, Ineligible, Requirement};
 use howdah_core::operation::{
     Check, Found, OperationError, PossibleLoss, Precondition, Step, Success,
 };
-use howdah_core::{Command, Epoch, MemberName, Outcome};
+use howdah_core::view::Job;
+use howdah_core::{Command, Epoch, MemberName, Outcome, Reason};
 use howdah_rpc::control::{FailoverRequest, SwitchoverRequest};
 
 use super::control::ApiState;
 use super::progress::ProgressSender;
 use crate::clock;
 use crate::status::ClusterView;
+use crate::status_facts::reason_of;
 
 fn check(precondition: Precondition, found: Found, unmet: Option<OperationError>) -> Check {
     Check { precondition, unmet, found }
@@ -23,7 +25,7 @@ fn check(precondition: Precondition, found: Found, unmet: Option<OperationError>
 
 fn has_majority(cluster: &ClusterView<'_>) -> Check {
     let (reachable, total) = cluster.voters();
-    let unmet = (!cluster.raft.quorum).then_some(OperationError::NoMajority);
+    let unmet = (!cluster.has_quorum()).then_some(OperationError::NoMajority);
     check(Precondition::HasMajority, Found::Voters { reachable, total }, unmet)
 }
 
@@ -266,8 +268,16 @@ pub(super) async fn apply(api: &ApiState, command: Command) -> Result<(), Operat
     }
 }
 
+/// Whether the leader completes a checkpoint or shuts down, which can take long.
+fn leader_is_busy(cluster: &ClusterView<'_>) -> bool {
+    let status = cluster.leader().and_then(|leader| cluster.status_of(leader));
+    let reason =
+        status.filter(|(_, age)| cluster.is_recent(*age)).and_then(|(status, _)| reason_of(status));
+    matches!(reason, Some(Reason::Busy(Job::SwitchOver | Job::Stop | Job::Prepare)))
+}
+
 /// Reports events until a member accepts writes in an epoch after `epoch`, or until the change was
-/// canceled, at most for `limit`.
+/// canceled. Fails if the leader has not worked on the change for `limit`.
 async fn follow_change(
     api: &ApiState,
     to: &ProgressSender,
@@ -275,7 +285,7 @@ async fn follow_change(
     candidate: Option<MemberName>,
     limit: Duration,
 ) -> Result<Success, OperationError> {
-    let deadline = tokio::time::Instant::now() + limit;
+    let mut deadline = tokio::time::Instant::now() + limit;
     let mut changes = api.changes();
     let mut last_reported = api.state().events.back().map_or(0, |event| event.index);
     loop {
@@ -301,6 +311,9 @@ async fn follow_change(
             state.switchover.is_none() && state.failover.is_none() && state.election.is_none();
         if state.epoch() == epoch && nothing_pending {
             return Err(OperationError::LeaderUnchanged);
+        }
+        if api.with_view(leader_is_busy) && !to.is_closed() {
+            deadline = tokio::time::Instant::now() + limit;
         }
         if !changes.next(deadline).await {
             let waiting_for = howdah_core::operation::WaitingFor::NewLeader;

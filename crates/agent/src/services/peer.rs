@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use howdah_core::MemberName;
 use howdah_core::operation::{LocalRefusal, OperationError};
+use howdah_rpc::access::ConnectionInfo;
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer::peer_server::Peer;
 use howdah_rpc::peer::{
@@ -17,6 +18,9 @@ use tonic::{Request, Response};
 
 use crate::local_commands::{LocalCommand, LocalCommands, ReloadError};
 use crate::peer_status::PeerStatusStore;
+
+/// No member has a longer name.
+const MAX_NAME_BYTES: usize = 63;
 
 pub struct PeerService {
     /// The name of this member's cluster.
@@ -61,8 +65,12 @@ impl Peer for PeerService {
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<StatusStream>, tonic::Status> {
+        let from = request.extensions().get::<ConnectionInfo>().and_then(|info| info.caller.from);
         let request = request.into_inner();
         self.check_cluster(&request.scope)?;
+        if let Some(from) = from.filter(|_| request.member.len() <= MAX_NAME_BYTES) {
+            self.peers.record_source(MemberName(request.member), from.ip().to_canonical());
+        }
         let every = Duration::from_millis(u64::from(request.every_ms.clamp(50, 10_000)));
         let (sender, receiver) = tokio::sync::mpsc::channel(4);
         let mut own = self.peers.own();

@@ -81,6 +81,17 @@ fn cluster_findings(status: &ClusterStatus) -> Vec<Finding> {
         let what = "maintenance mode was requested, but has not begun yet".to_owned();
         add(Warning, what, "it begins when the leader accepts clients; `howdah resume` cancels it");
     }
+    let may_take_over = |member: &Member| {
+        let nofailover = member.tags.get("nofailover").is_some_and(|value| value == "true");
+        member.name != status.leader && member.state == "streaming" && !nofailover
+    };
+    if status.members.len() > 1
+        && status.not_writable_because.is_empty()
+        && !status.members.iter().any(may_take_over)
+    {
+        let what = "no standby is ready to take over".to_owned();
+        add(Warning, what, "a standby must be streaming, and must not have the tag nofailover");
+    }
     if status.quorum_size == 2 {
         let what = "the cluster has only two voters; the loss of either one stops it".to_owned();
         add(Warning, what, "add a third member");

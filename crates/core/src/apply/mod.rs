@@ -46,6 +46,13 @@ impl ClusterState {
             Command::ChangeSync { .. } | Command::Barrier { .. } => {
                 sync::apply(self, entry, command)
             }
+            Command::RecordIncident { member, .. } if !self.members.contains_key(&member) => {
+                Err(Rejection::UnknownMember(member))
+            }
+            Command::RecordIncident { member, incident, at } => {
+                entry.record(self, at, &member, EventDetail::Incident(incident.clipped()));
+                Ok(())
+            }
             Command::SetPause { .. } | Command::SetFence { .. } => {
                 maintenance::apply(self, entry, command)
             }

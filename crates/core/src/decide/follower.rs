@@ -2,21 +2,22 @@
 //!
 //! Diverged data is rewound or replaced before it follows a leader (rule S10). An unfinished copy and data with an
 //! unfinished rewind are never started. A member follows only a leader whose timeline is recorded.
+//!
+//! Data is replaced only if there is evidence that it cannot be used. A failure alone is no evidence: its cause may be
+//! a setting, a password or a full disk, and a copy would not help.
+
+use std::time::Duration;
 
 use super::PAUSE_MAX;
 use crate::action::{Action, Decision};
 use crate::ids::{MemberName, Position};
 use crate::reason::{CloneCause, Reason};
 use crate::record::LeaderRecord;
-use crate::view::{ClusterData, DataView, Job, PeerView, PgView, RunningPg, View};
+use crate::view::{ClusterData, DataView, Job, PeerView, PgView, Replay, RunningPg, View};
 
-/// After this many consecutive failed starts, the data is replaced with a copy of the leader's.
-const FAILURES_BEFORE_CLONE: u32 = 3;
-/// After this number of failed preparations of a rewind, the data is copied. This takes about 25 s.
-const REWIND_ATTEMPTS: u32 = 8;
-/// Received WAL can end with an incomplete record. If more than this number of bytes is not replayed, the standby is
-/// still replaying.
-const LONGEST_RECORD: u64 = 1 << 20;
+/// After this number of copies that have not helped, each further one waits for `COPY_PAUSE`.
+const USELESS_COPIES_MAX: usize = 3;
+const COPY_PAUSE: Duration = Duration::from_secs(3600);
 
 pub(super) fn decide(view: &View<'_>) -> Decision {
     let leader = leader(view);
@@ -34,15 +35,21 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
 
 /// The leader to follow. If this member has applied only an older state, the leader in it can be older than the
 /// promise, and must not be followed.
-fn leader<'a>(view: &View<'a>) -> Option<&'a LeaderRecord> {
+pub(super) fn leader<'a>(view: &View<'a>) -> Option<&'a LeaderRecord> {
     view.state.followable().filter(|record| record.epoch >= view.local.promise)
 }
 
 /// Copies the data from the leader as soon as it is the primary and has completed its first checkpoint.
-fn clone(view: &View<'_>, why: impl Fn(MemberName) -> Reason) -> Decision {
+fn clone(view: &View<'_>, why: impl FnOnce(MemberName) -> Reason) -> Decision {
     let Some(record) = leader(view) else {
         return Decision::wait(Reason::AwaitsLeader(view.state.epoch()));
     };
+    let copies = &view.local.useless_copies;
+    let again =
+        copies.last().filter(|_| copies.len() >= USELESS_COPIES_MAX).map(|at| *at + COPY_PAUSE);
+    if let Some(again) = again.filter(|again| view.now < *again) {
+        return Decision::wait(Reason::CopiesDoNotHelp(copies.len())).until(again);
+    }
     let source = record.holder.clone();
     // The roles and slots for copies exist when the leader has completed its first checkpoint. Copies and
     // rewinds need not wait until clients are admitted.
@@ -51,6 +58,10 @@ fn clone(view: &View<'_>, why: impl Fn(MemberName) -> Reason) -> Decision {
     }
     let action = Action::Clone { source: source.clone(), epoch: record.epoch };
     view.unless_failed(Job::Clone, Decision::act(action, why(source)))
+}
+
+fn clone_because(view: &View<'_>, cause: CloneCause) -> Decision {
+    clone(view, |from| Reason::ClonesAfterFailure { from, cause })
 }
 
 /// The leader's status, if it is recent and PostgreSQL is the primary there.
@@ -73,20 +84,16 @@ fn stopped(view: &View<'_>, data: &ClusterData, leader: Option<&LeaderRecord>) -
         return clone(view, Reason::ClonesOnRequest);
     }
     let Some(end) = data.disk_end else {
-        return clone(view, |from| Reason::ClonesAfterFailure {
-            from,
-            cause: CloneCause::UnreadableWal,
-        });
+        return clone_because(view, CloneCause::UnreadableWal);
     };
     if view.local.promoted_by_hand.is_some() || !view.state.timelines.is_known(end.timeline) {
         return clone(view, |_| Reason::ClonesUnknownTimeline(end.timeline));
     }
+    if let Some(damage) = data.damage.clone() {
+        return clone_because(view, CloneCause::Damaged(damage));
+    }
     if let Some(fork) = diverged_at(view, data, end) {
         return rewind(view, data, record, fork);
-    }
-    // A copy does not help if the guard cannot start the server.
-    if view.failures(Job::Start) >= FAILURES_BEFORE_CLONE && !view.local.guard_hangs {
-        return clone(view, |from| after_failure(view, from, Job::Start));
     }
     // If a copy has failed, the pause after this failure also applies to the next start.
     view.unless_failed(Job::Clone, view.unless_failed(Job::Start, start))
@@ -103,22 +110,10 @@ fn await_promotion(view: &View<'_>) -> Option<Decision> {
     Some(Decision::wait(Reason::AwaitsPromotion(record.holder.clone())).until(until))
 }
 
-fn after_failure(view: &View<'_>, from: MemberName, job: Job) -> Reason {
-    let cause = view.local.failed.as_ref().map(|failed| failed.why.clone()).unwrap_or_default();
-    Reason::ClonesAfterFailure { from, cause: CloneCause::JobFailed { job, cause } }
-}
-
 fn rewind(view: &View<'_>, data: &ClusterData, record: &LeaderRecord, fork: Position) -> Decision {
     let possible = view.state.settings.use_pg_rewind && data.can_rewind && fork.lsn.0 > 0;
     if !possible {
-        return clone(view, |from| Reason::ClonesAfterFailure {
-            from,
-            cause: CloneCause::CannotRewind { fork },
-        });
-    }
-    // The data is still complete, so the preparation has failed, for example because the leader has changed.
-    if view.failures(Job::Rewind) >= REWIND_ATTEMPTS {
-        return clone(view, |from| after_failure(view, from, Job::Rewind));
+        return clone_because(view, CloneCause::CannotRewind { fork });
     }
     let source = record.holder.clone();
     // Until the source has completed a checkpoint on its new timeline, its control file names the old one, and
@@ -167,33 +162,31 @@ fn following(
     record: &LeaderRecord,
 ) -> Decision {
     let leader = record.holder.clone();
-    if pg.streaming {
-        if !pg.admits_clients {
-            let admit = Action::AdmitClients { epoch: record.epoch };
-            return view
-                .unless_failed(Job::AdmitClients, Decision::act(admit, Reason::Streams(leader)));
+    let reason = if pg.streaming { Reason::Streams(leader) } else { Reason::AwaitsStream(leader) };
+    // A standby that is behind on purpose may not stream for hours, but its data is what clients want to read.
+    if pg.streaming || pg.replay == Replay::Held {
+        if pg.admits_clients {
+            return Decision::wait(reason);
         }
-        return Decision::wait(Reason::Streams(leader));
+        let admit = Action::AdmitClients { epoch: record.epoch };
+        return view.unless_failed(Job::AdmitClients, Decision::act(admit, reason));
     }
     // A standby that has just started reports a lower position than the end of the WAL on its disk.
     let end = data.disk_end.map_or(pg.received, |end| end.lsn.max(pg.received));
     let source = primary_status(view, record);
     if source.and_then(|peer| peer.oldest_wal).is_some_and(|oldest| oldest > end) {
-        return clone(view, |from| Reason::ClonesAfterFailure {
-            from,
-            cause: CloneCause::WalRemoved { from: end },
-        });
+        return clone_because(view, CloneCause::WalRemoved { from: end });
     }
-    // If a running leader sends no WAL for a long time, it does not have the WAL that this member needs.
-    // PostgreSQL requests WAL only after it has replayed what is on its disk.
-    let replays = end.bytes_since(pg.replayed) > LONGEST_RECORD;
+    // Shortly after a change of leader, PostgreSQL can report errors that pass.
     let wait_until = view.local.pg_since + (view.timings.ttl * 3).max(PAUSE_MAX);
-    if view.now >= wait_until && source.is_some() && !replays {
-        return clone(view, |from| Reason::ClonesAfterFailure {
-            from,
-            cause: CloneCause::NoWalReceived,
-        });
+    if view.now >= wait_until && source.is_some() {
+        // The former leader may have sent more WAL after this member had compared the histories.
+        if let Some(fork) = data.disk_end.and_then(|end| diverged_at(view, data, end)) {
+            return Decision::act(Action::Stop, Reason::StopsToRewind(fork));
+        }
+        if let Replay::WalDoesNotFit(cause) = &pg.replay {
+            return clone_because(view, CloneCause::WalDoesNotFit(cause.clone()));
+        }
     }
-    Decision::wait(Reason::AwaitsStream(leader))
-        .until(wait_until.max(view.now + view.timings.window))
+    Decision::wait(reason).until(wait_until.max(view.now + view.timings.window))
 }

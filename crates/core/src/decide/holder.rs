@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::authority::{disk_lsn, promised};
 use super::{min_duration_of, sync};
+use crate::access_control::clip;
 use crate::action::{Action, Decision};
 use crate::command::Command;
 use crate::eligibility::{Evidence, why_ineligible};
@@ -16,7 +17,7 @@ use crate::ids::{Lsn, MemberName, WallTime};
 use crate::reason::Reason;
 use crate::record::{LeaderRecord, Member};
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Job, PgView, RunningPg, View};
+use crate::view::{DataView, Job, PeerView, PgView, RunningPg, View};
 
 /// If another member could lead, the lease is released after this number of failed restarts.
 const RESTARTS_WITH_CANDIDATE: u32 = 2;
@@ -122,7 +123,7 @@ fn restart(view: &View<'_>, record: &LeaderRecord) -> Decision {
     // Another member takes over at once only if this data can be rewound afterwards. Otherwise, all data would have to
     // be copied, which costs more than a slightly shorter outage gains.
     let crashed = data.shutdown_end.is_none();
-    if crashed && data.can_rewind && has_failover_quorum(view) {
+    if crashed && data.can_rewind && has_failover_quorum(view) && !view.state.pause_wanted {
         return give_up(view, record, ReleaseReason::CrashedWithFailoverQuorum);
     }
     let limit = Duration::from_millis(view.state.settings.primary_start_timeout_ms);
@@ -131,7 +132,7 @@ fn restart(view: &View<'_>, record: &LeaderRecord) -> Decision {
     let late = tried >= limit && failures > 0;
     // A limit of 0 means that another member takes over without an attempt to restart PostgreSQL.
     let restarts = if limit.is_zero() { 0 } else { RESTARTS_WITH_CANDIDATE };
-    if late || (failures >= restarts && has_replacement(view, record)) {
+    if late || (failures >= restarts && may_be_replaced(view, record)) {
         let reason =
             if failures > 0 { ReleaseReason::CannotRestart } else { ReleaseReason::Crashed };
         return give_up(view, record, reason);
@@ -229,8 +230,14 @@ fn prepare(view: &View<'_>, record: &LeaderRecord) -> Decision {
 /// again.
 fn failed_switchover(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
     view.state.switchover.as_ref().filter(|pending| pending.epoch == record.epoch)?;
-    let failed = view.failures(Job::SwitchOver) > 0;
-    failed.then(|| cancel(record.epoch, CancelReason::HandoverFailed))
+    Some(cancel(record.epoch, why_switchover_failed(view)?))
+}
+
+pub(super) fn why_switchover_failed(view: &View<'_>) -> Option<CancelReason> {
+    let failed = view.local.failed.as_ref().filter(|failed| failed.job == Job::SwitchOver)?;
+    let mut cause = failed.why.clone();
+    clip(&mut cause.0);
+    Some(CancelReason::HandoverFailed(cause))
 }
 
 /// Cancels the pending switchover.
@@ -259,8 +266,10 @@ pub(super) fn why_not_ready(
     pg: &RunningPg,
     to: &MemberName,
 ) -> Option<CancelReason> {
-    let (epoch, status) = (record.epoch, view.recent_peer(to));
-    let evidence = Evidence::Switchover { status, epoch, written: pg.received };
+    let flushed = |peer: &PeerView| pg.standbys.get(&peer.standby(to)).copied();
+    let status = view.recent_peer(to).map(|peer| peer.clone().with_flushed(flushed(peer)));
+    let (epoch, written) = (record.epoch, pg.received);
+    let evidence = Evidence::Switchover { status: status.as_ref(), epoch, written };
     let reason = why_ineligible(view.state, to, &evidence)?;
     Some(CancelReason::CandidateNotReady { candidate: to.clone(), reason })
 }
@@ -284,10 +293,10 @@ pub(super) fn best_candidate(
 }
 
 /// Whether another member could lead while PostgreSQL is stopped here. No standby is streaming then, so only
-/// the WAL on the standbys' disks is considered.
-fn has_replacement(view: &View<'_>, record: &LeaderRecord) -> bool {
+/// the WAL on the standbys' disks is considered. In maintenance mode, no election would follow a release.
+pub(super) fn may_be_replaced(view: &View<'_>, record: &LeaderRecord) -> bool {
     let mut others = view.state.members.keys().filter(|name| **name != view.me);
-    others.any(|name| can_replace(view, name, Some(record.wal_lsn)))
+    !view.state.pause_wanted && others.any(|name| can_replace(view, name, Some(record.wal_lsn)))
 }
 
 /// Whether an election would close at once without this member and lose no acknowledged commit: enough

@@ -10,6 +10,7 @@ mod bootstrap;
 mod election;
 mod follower;
 mod holder;
+mod interrupt;
 mod maintenance;
 mod shutdown;
 mod sync;
@@ -26,7 +27,7 @@ use crate::event::ReleaseReason;
 use crate::ids::{BootInstant, MemberName};
 use crate::reason::Reason;
 use crate::record::LeaderRecord;
-use crate::view::{DataView, Failure, Job, PeerView, Stopping, View};
+use crate::view::{DataView, Failure, Job, PeerView, PgView, Replay, Stopping, View};
 
 pub fn decide(view: &View<'_>) -> Decision {
     let mut decision = decide_without_renewal(view);
@@ -55,7 +56,7 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
         return decision;
     }
     if let Some(job) = view.local.job {
-        return Decision::wait(Reason::Busy(job));
+        return interrupt::decide(view, job);
     }
     if view.local.data == DataView::Unknown {
         return Decision::wait(Reason::Probing);
@@ -74,6 +75,12 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
     }
     if let Some(decision) = maintenance::fenced(view) {
         return decision;
+    }
+    // This server can neither replay more WAL nor be promoted.
+    if matches!(&view.local.pg, PgView::Running(pg) if pg.replay == Replay::NeedsRestart)
+        && !view.state.paused()
+    {
+        return Decision::act(Action::Stop, Reason::RestartsWithHigherLimits);
     }
     if let Some(record) = view.own_lease() {
         if record.paused && !record.evicted {

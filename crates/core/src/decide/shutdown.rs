@@ -1,13 +1,13 @@
 //! Shutdown: switch over if a candidate is ready, stop PostgreSQL, release the lease, end the agent.
 
-use super::holder::{best_candidate, cancel, why_not_ready};
+use super::holder::{best_candidate, cancel, why_not_ready, why_switchover_failed};
 use crate::action::{Action, Decision};
 use crate::command::Command;
-use crate::event::{CancelReason, ReleaseReason};
+use crate::event::ReleaseReason;
 use crate::ids::{MemberName, WallTime};
 use crate::reason::Reason;
 use crate::record::LeaderRecord;
-use crate::view::{Job, PgView, RunningPg, Stopping, View};
+use crate::view::{PgView, RunningPg, Stopping, View};
 
 /// The time limit for releasing the lease. After that, the agent ends although the lease is still held.
 const RELEASE_LIMIT: std::time::Duration = std::time::Duration::from_secs(1);
@@ -47,11 +47,10 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
 /// Switches over to the member that an operator has chosen, or to the best candidate. A failed switchover is
 /// not repeated.
 fn switch_over(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
-    let failed = view.local.failed.as_ref().filter(|failed| failed.job == Job::SwitchOver);
+    let failed = why_switchover_failed(view);
     let pending = view.state.switchover.as_ref().filter(|s| s.epoch == record.epoch);
     if let Some(to) = pending.map(|pending| pending.to.clone()) {
-        let why = failed.map(|_| CancelReason::HandoverFailed);
-        if let Some(why) = why.or_else(|| why_not_ready(view, record, pg, &to)) {
+        if let Some(why) = failed.or_else(|| why_not_ready(view, record, pg, &to)) {
             return cancel(record.epoch, why);
         }
         let action = Action::SwitchOver { epoch: record.epoch, to: to.clone() };

@@ -312,7 +312,9 @@ fn wanted(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
         .iter()
         .filter_map(|(standby, flushed)| {
             let member = view.state.members.get(&standby.member)?;
-            Some(candidate(view, &member.tags, standby.clone(), *flushed))
+            // The lag that matters is that of the position for which commits wait.
+            let reached = pg.replayed_by.get(standby).unwrap_or(flushed);
+            Some(candidate(view, &member.tags, standby.clone(), *reached))
         })
         .collect();
     let present = current_quorum(view, pg);

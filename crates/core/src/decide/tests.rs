@@ -5,7 +5,7 @@ use crate::ids::{Epoch, Incarnation, Timeline};
 use crate::record::{Bootstrap, LeaseState};
 use crate::settings::{Profile, Timings};
 use crate::state::ClusterState;
-use crate::view::{AgentView, ClusterData, LeaseView, LocalView, PgView, RunningPg};
+use crate::view::{AgentView, ClusterData, LeaseView, LocalView, RunningPg};
 
 /// n1 holds the lease of epoch 3, and has recorded its timeline.
 fn state() -> ClusterState {

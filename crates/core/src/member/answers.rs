@@ -7,7 +7,7 @@ use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
 use crate::command::Command;
-use crate::ids::{DataId, Lsn, WallTime};
+use crate::ids::{DataId, WallTime};
 use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
 use crate::view::{DataView, Job};
@@ -70,6 +70,9 @@ impl Member {
         if let Request::Start(start) = &mut request {
             start.holds_lease = self.lease.view().armed.is_some();
             self.postgres.starting();
+        }
+        if let Request::HandOver { must_stop, .. } = &mut request {
+            *must_stop = self.must_stop();
         }
         if let Some(task) = self.tasks.get_mut(&id) {
             task.asked = Some(request.clone());
@@ -143,7 +146,7 @@ impl Member {
         }
     }
 
-    fn has_diverged(&self) -> bool {
+    pub(super) fn has_diverged(&self) -> bool {
         let end = self.postgres.cluster().and_then(|data| Some((data.disk_end?, &data.history)));
         end.is_some_and(|(end, history)| self.state.timelines.diverges_at(end, history).is_some())
     }
@@ -227,8 +230,10 @@ impl Member {
             (Request::CompareWal { source, fork }, Answer::SameWal(same)) => {
                 return self.compared(id, &source, fork, same);
             }
-            (Request::FindMissingWal, Answer::MissingWal(Some(end))) => {
-                return self.start_with_leader(id, end);
+            (_, Answer::MissingWal(end)) => return self.choose_start(id, end),
+            (_, Answer::CopyBroke(why)) => {
+                self.postgres.copies.useless.push(now);
+                return Err(why);
             }
             (Request::Start(Start { primary_epoch, upstream, .. }), Answer::Started { pid }) => {
                 let following = upstream.map(|upstream| (upstream.leader, upstream.epoch));
@@ -290,24 +295,6 @@ impl Member {
     fn ends_wal_receiver_next(&self, id: TaskId) -> bool {
         let next = self.tasks.get(&id).and_then(|task| task.steps.front());
         matches!(next, Some(Step::Ask(Request::EndWalReceiver { .. })))
-    }
-
-    /// Recovery needs WAL up to `end` that is not on disk. The server is started as a standby of the leader, which
-    /// sends this WAL.
-    fn start_with_leader(&mut self, id: TaskId, end: Lsn) -> Result<(), Diagnostic> {
-        let leader = self.state.followable().filter(|record| {
-            record.holder != self.config.me && record.epoch >= self.identity().promise
-        });
-        let Some((leader, epoch)) = leader.map(|one| (one.holder.clone(), one.epoch)) else {
-            let why = format!("PostgreSQL needs WAL up to {end}, which only a leader can send");
-            return Err(Diagnostic(why));
-        };
-        let upstream = Some(Upstream { leader, epoch, data_id: self.identity().data_id });
-        let start = Request::Start(Start { upstream, ..Start::default() });
-        if let Some(task) = self.tasks.get_mut(&id) {
-            task.steps = [Step::Record(Change::Promise(epoch)), Step::Ask(start)].into();
-        }
-        Ok(())
     }
 
     /// Reacts to a request that has failed, or whose result is unknown. If this returns an error, the task ends.
@@ -411,6 +398,9 @@ impl Member {
         if replaces_data(job) {
             self.postgres.inspect = true;
             self.postgres.data = DataView::Unknown;
+        }
+        if job == Job::Clone && result.is_ok() {
+            self.postgres.copies.useless.push(self.now);
         }
         match &result {
             Ok(()) => self.postgres.job_succeeded(job),

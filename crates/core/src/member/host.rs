@@ -17,7 +17,7 @@ use crate::reason::Diagnostic;
 use crate::record::Ballot;
 use crate::state::ClusterState;
 use crate::sync::{CommitQuorum, Standby};
-use crate::view::{DataView, Job, PeerView};
+use crate::view::{DataView, Job, PeerView, Replay};
 
 /// Identifies a task of a member. A task makes one request at a time.
 pub type TaskId = u64;
@@ -46,8 +46,6 @@ pub enum Event {
         pid: i32,
         evidence: DiskEvidence,
     },
-    /// An operator has requested that the configuration be read again.
-    ReloadRequested,
     Answered {
         task: TaskId,
         result: Result<Answer, Diagnostic>,
@@ -130,6 +128,8 @@ pub enum ProbeResult {
     Answer(Box<ServerStatus>),
     /// The server is starting or stopping, or opens no session although the postmaster responds.
     Alive,
+    /// Like `Alive`, and a restart would not help: recovery makes progress, or a primary only refuses the agent's login.
+    Working,
     NoResponse,
 }
 
@@ -153,12 +153,15 @@ pub struct ServerStatus {
     /// On a primary, the flushed position; on a standby, the end of the received WAL.
     pub received: Lsn,
     pub replayed: Lsn,
+    pub replay: Replay,
     /// A WAL receiver is streaming.
     pub streaming: bool,
     /// `primary_conninfo` is set.
     pub has_upstream: bool,
     /// The members that stream from this server, and what they have flushed.
     pub standbys: BTreeMap<Standby, Lsn>,
+    /// What they have replayed; empty unless commits wait for the replay.
+    pub replayed_by: BTreeMap<Standby, Lsn>,
     /// The parsed `synchronous_standby_names`; `None` if Howdah did not write the setting.
     pub commit_quorum: Option<CommitQuorum>,
 }
@@ -224,7 +227,7 @@ pub enum Request {
         fork: Position,
     },
     /// Save the WAL that only this member has, and copy the source's data into a new directory beside the present
-    /// data: `Answer::Copied`.
+    /// data: `Answer::Copied` or `Answer::CopyBroke`.
     Copy {
         source: MemberName,
         epoch: Epoch,
@@ -256,6 +259,8 @@ pub enum Request {
     HandOver {
         epoch: Epoch,
         to: MemberName,
+        /// PostgreSQL must stop anyway, so a long shutdown is no reason to refuse the switchover.
+        must_stop: bool,
     },
     /// Find out what the data directory contains: `Answer::Data`.
     Inspect {
@@ -264,8 +269,6 @@ pub enum Request {
     },
     /// Remove the data that a copy has replaced.
     RemoveOldData,
-    /// Read the configuration of this member again.
-    ReadConfiguration,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -308,6 +311,8 @@ pub enum Answer {
         /// All WAL that only this member has was saved.
         wal_saved: bool,
     },
+    /// The copy has failed after the source had begun to send data.
+    CopyBroke(Diagnostic),
     Started {
         pid: i32,
     },

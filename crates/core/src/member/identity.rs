@@ -136,7 +136,7 @@ impl Identity {
     }
 
     /// Whether the data is known to descend from the data of this Raft group.
-    pub(super) fn descends_from(&self, group: ClusterId) -> bool {
+    pub fn descends_from(&self, group: ClusterId) -> bool {
         !self.is_of_other_group(group) && self.origin == Origin::Cluster
     }
 

@@ -7,12 +7,14 @@
 mod actions;
 mod answers;
 mod ballot;
+mod copies;
 pub mod host;
 mod identity;
 mod inspection;
 pub mod lease;
 mod origin;
 mod postgres;
+mod start;
 mod status;
 mod task;
 
@@ -82,8 +84,6 @@ pub struct Member {
     last_task: TaskId,
     /// The kinds of proposals that have failed, and when each may be made again.
     pauses: BTreeMap<ProposalKind, BootInstant>,
-    /// Requested reloads of the configuration that have not begun.
-    reloads: usize,
     /// The end of a WAL record, from the last probe. It becomes the floor once it is known to be on disk.
     record_end: Position,
     floor_recorded: BootInstant,
@@ -109,7 +109,6 @@ impl Member {
             tasks: BTreeMap::new(),
             last_task: 0,
             pauses: BTreeMap::new(),
-            reloads: 0,
             record_end: Position::default(),
             floor_recorded: now,
             decision: Decision::wait(Reason::Probing),
@@ -144,9 +143,9 @@ impl Member {
         self.update_lease(&state);
         self.record_group(now);
         self.inspect_if_due();
-        if self.reloads > 0 && self.job().is_none() {
-            self.reloads -= 1;
-            self.begin(Purpose::Job(Job::Reload), [Step::Ask(Request::ReadConfiguration)]);
+        // A failed switchover must not cancel the next one that an operator requests.
+        if state.switchover.is_none() && !self.must_stop() {
+            self.postgres.forget_failure(Job::SwitchOver);
         }
         self.decision = decide(&self.view(&state));
         if let Reason::GivesUpLease { epoch, reason } = &self.decision.reason {
@@ -181,6 +180,9 @@ impl Member {
                 if let Some(timings) = state.timings() {
                     let switchover = self.config.timings.switchover;
                     self.config.timings = Timings { switchover, ..timings };
+                }
+                if state.epoch() != self.state.epoch() {
+                    self.postgres.copies.forget();
                 }
                 self.state = state;
             }
@@ -218,9 +220,13 @@ impl Member {
                 self.seen_on_disk(evidence);
             }
             Event::SeenOnDisk { .. } => {}
-            Event::ReloadRequested => self.reloads += 1,
             Event::Answered { task, result } => self.answered(task, result),
         }
+    }
+
+    /// Whether PostgreSQL must be stopped, with or without a switchover.
+    fn must_stop(&self) -> bool {
+        self.stopping != Stopping::No || self.state.fenced.contains(&self.config.me)
     }
 
     fn seen_on_disk(&mut self, evidence: DiskEvidence) {

@@ -11,7 +11,7 @@ use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
 
 impl Member {
-    fn has_data_of_cluster(&self) -> bool {
+    pub(super) fn has_data_of_cluster(&self) -> bool {
         self.identity().descends_from(self.state.cluster_id) || !safety_rules().origin
     }
 
@@ -37,8 +37,9 @@ impl Member {
                 let why = format!("the WAL on timeline {timeline} differs from that of {source}");
                 self.fail_after(id, Step::Record(Change::OtherWal(timeline)), Diagnostic(why));
             }
-            // A rewind would overwrite the data. After some failures, a copy replaces it instead.
+            // A rewind would overwrite the data. A copy replaces it instead, and keeps it.
             None if fork.is_some() => {
+                self.postgres.cannot_rewind = true;
                 return Err(Diagnostic(format!(
                     "the WAL before the fork point cannot be compared with that of {source}"
                 )));

@@ -4,6 +4,7 @@ mod probe;
 
 use std::time::Duration;
 
+use super::copies::Copies;
 use super::host::{Adopted, ServerStatus};
 use super::identity::Identity;
 use crate::event::ReleaseReason;
@@ -50,9 +51,9 @@ pub(super) struct Postgres {
     pub data: DataView,
     promise_proven: Option<Epoch>,
     failed: Option<Failure>,
-    /// Number of copies that have failed since this member last streamed or was the primary. Failures of other jobs do
-    /// not reset it, because each copy costs the leader a checkpoint.
-    copies_failed: u32,
+    pub copies: Copies,
+    /// The WAL before the fork point cannot be compared with the leader's, so a rewind is not safe.
+    pub cannot_rewind: bool,
     pub gives_up: Option<(Epoch, ReleaseReason)>,
     pub reinit: bool,
     pub restart: bool,
@@ -86,7 +87,8 @@ impl Postgres {
             data: DataView::Unknown,
             promise_proven: None,
             failed: None,
-            copies_failed: 0,
+            copies: Copies::default(),
+            cannot_rewind: false,
             gives_up: None,
             reinit: false,
             restart: false,
@@ -254,14 +256,11 @@ impl Postgres {
         // A server that has only started may fail again. Its failures are kept until it streams or is the primary, so
         // that an endless series of starts and crashes is detected.
         match job {
-            Job::Start
-            | Job::Kill
-            | Job::Stop
-            | Job::Restart
-            | Job::Promise
-            | Job::Follow
-            | Job::Reload => {}
-            Job::Initdb | Job::Rewind | Job::Clone => (self.failed, self.reinit) = (None, false),
+            Job::Start | Job::Kill | Job::Stop | Job::Restart | Job::Promise | Job::Follow => {}
+            Job::Initdb | Job::Rewind | Job::Clone => {
+                (self.failed, self.cannot_rewind) = (None, false);
+                self.end_reinit();
+            }
             Job::StartInPlace
             | Job::Promote
             | Job::AdmitClients
@@ -273,14 +272,26 @@ impl Postgres {
 
     pub fn job_failed(&mut self, job: Job, why: Diagnostic, now: BootInstant) {
         let count = match &self.failed {
-            _ if job == Job::Clone => self.copies_failed + 1,
+            _ if job == Job::Clone => self.copies.failed + 1,
             Some(failed) if failed.job == job => failed.count + 1,
             _ => 1,
         };
         if job == Job::Clone {
-            self.copies_failed = count;
+            self.copies.failed = count;
+            if self.copies.request_has_failed() {
+                self.end_reinit();
+            }
         }
         self.failed = Some(Failure { job, at: now, count, why });
+    }
+
+    /// After a copy that an operator has requested, PostgreSQL is started even in maintenance mode.
+    fn end_reinit(&mut self) {
+        self.restart |= std::mem::take(&mut self.reinit);
+    }
+
+    pub fn forget_failure(&mut self, job: Job) {
+        self.failed.take_if(|failed| failed.job == job);
     }
 
     /// The last failure, unless a later success has cleared it.
@@ -304,8 +315,12 @@ impl Postgres {
         now: BootInstant,
         probe_timeout: Duration,
     ) -> LocalView {
+        let mut data = self.data.clone();
+        if let DataView::Cluster(data) = &mut data {
+            data.can_rewind &= !self.cannot_rewind;
+        }
         LocalView {
-            data: self.data.clone(),
+            data,
             data_id: identity.data_id,
             lost_wal: identity.lost_wal,
             promise: identity.promise,
@@ -318,6 +333,7 @@ impl Postgres {
             job,
             failed: self.failed.clone(),
             gives_up: self.gives_up.clone(),
+            useless_copies: self.copies.useless.clone(),
             reinit: self.reinit,
             restart: self.restart,
             primary_prepared: self.primary_prepared,
@@ -344,9 +360,11 @@ impl Postgres {
             timeline: status.timeline,
             received: status.received,
             replayed: status.replayed,
+            replay: status.replay.clone(),
             admits_clients: server.admits_clients,
             primary_epoch: server.primary_epoch,
             standbys: status.standbys.clone(),
+            replayed_by: status.replayed_by.clone(),
             sync: SyncView {
                 commits: status.commit_quorum.clone(),
                 proven_at: server.proven_quorum.as_ref().map(|(_, since)| *since),

@@ -10,7 +10,9 @@ use crate::ids::{Epoch, HistoryEntry, Incarnation, Position, Timeline};
 use crate::operation::LocalRefusal;
 use crate::problem::WaitingCommits;
 use crate::reason::Reason;
-use crate::view::{DataView, Failure, LeaseView, LocalView, PeerData, PeerView, PgView, Stopping};
+use crate::view::{
+    DataView, Failure, Job, LeaseView, LocalView, PeerData, PeerView, PgView, Stopping,
+};
 
 impl Member {
     /// The decision of the last step.
@@ -138,12 +140,16 @@ impl Member {
     /// # Errors
     /// Why this is not possible now.
     pub fn reinit(&mut self) -> Result<(), LocalRefusal> {
-        self.check_no_long_job()?;
+        // A start may never end, and is interrupted.
+        if self.job() != Some(Job::Start) {
+            self.check_no_long_job()?;
+        }
         match self.state.held() {
             None => Err(LocalRefusal::NoLeader),
             Some(record) if record.holder == self.config.me => Err(LocalRefusal::IsLeader),
             Some(_) => {
                 self.postgres.reinit = true;
+                self.postgres.copies.forget();
                 Ok(())
             }
         }
@@ -165,6 +171,8 @@ impl Member {
             return Err(LocalRefusal::ChangingLeader);
         }
         self.postgres.restart = true;
+        // The operator may have repaired damaged data.
+        self.postgres.inspect |= self.postgres.pid().is_none();
         Ok(())
     }
 

@@ -207,7 +207,10 @@ pub(super) fn job(
         Action::AdmitClients { .. } => (Job::AdmitClients, vec![Ask(Request::AdmitClients)]),
         Action::SwitchOver { epoch, to } => {
             let transfer = Step::Transfer { epoch, to: to.clone() };
-            (Job::SwitchOver, vec![Ask(Request::HandOver { epoch, to }), transfer])
+            (
+                Job::SwitchOver,
+                vec![Ask(Request::HandOver { epoch, to, must_stop: false }), transfer],
+            )
         }
         Action::Renew { .. }
         | Action::Propose(_)

@@ -5,6 +5,7 @@ use crate::event::{
     AsyncReason, CancelReason, ChangeReason, Choice, ChosenBy, Event, EventDetail, Quorum,
     ReleaseReason,
 };
+use crate::incident::{CopyReason, Incident};
 use crate::record::{Change, OpenReason};
 
 /// The new election quorum, as the continuation of a sentence.
@@ -25,6 +26,7 @@ impl Event {
                 format!("{member} joined again as Raft node {node_id}")
             }
             E::MemberChanged => format!("{member} changed its addresses, tags or version"),
+            E::Incident(incident) => format!("{member} {incident}"),
             E::BootstrapStarted { attempt } => {
                 format!("{member} provides the cluster's first data (attempt {attempt})")
             }
@@ -66,6 +68,17 @@ impl Event {
             | E::TokenCreated { .. }
             | E::TokenRevoked { .. }
             | E::OperationEnded { .. } => self.by_operator(),
+            E::ElectionQuorumChanged { .. }
+            | E::BarrierPassed { .. }
+            | E::ReplicationAsynchronous { .. }
+            | E::ElectedWithoutQuorum { .. } => self.synchronous(),
+            E::Format1 { text, .. } => text.to_string(),
+        }
+    }
+
+    fn synchronous(&self) -> String {
+        use EventDetail as E;
+        match &self.detail {
             E::ElectionQuorumChanged { elections } => {
                 format!("a failover now requires the ballots of {elections}")
             }
@@ -83,7 +96,7 @@ impl Event {
                 "an operator allowed the election without {}: acknowledged commits may be lost",
                 list(missing)
             ),
-            E::Format1 { text, .. } => text.to_string(),
+            _ => String::new(),
         }
     }
 
@@ -210,9 +223,7 @@ impl Display for CancelReason {
             Self::CandidateNotReady { candidate, reason } => {
                 write!(f, "{candidate} cannot lead: {reason}")
             }
-            Self::HandoverFailed => {
-                f.write_str("the leader could not switch over; its log has the cause")
-            }
+            Self::HandoverFailed(cause) => cause.fmt(f),
             Self::Format1(text) => text.fmt(f),
         }
     }
@@ -227,5 +238,28 @@ impl Display for AsyncReason {
             Self::Unchanged | Self::NotApplicable => f.write_str("unchanged"),
             Self::Format1(text) => text.fmt(f),
         }
+    }
+}
+
+/// Continues a sentence that begins with the member's name.
+impl Display for Incident {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Self::ServerEnded(cause) => write!(f, "found that its PostgreSQL had ended: {cause}"),
+            Self::Rewound { fork } => write!(f, "rewound its data to {fork}"),
+            Self::Copied { from, why } => write!(f, "copied the data of {from}: {why}"),
+        }
+    }
+}
+
+impl Display for CopyReason {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        f.write_str(match self {
+            Self::Empty => "the data directory was empty",
+            Self::Incomplete => "the local data was incomplete",
+            Self::Requested => "an operator requested it",
+            Self::WrittenOutside => "PostgreSQL was made writable outside Howdah",
+            Self::Unusable(cause) => return cause.fmt(f),
+        })
     }
 }

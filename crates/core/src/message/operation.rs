@@ -171,6 +171,7 @@ impl Display for OperationError {
             Self::OtherWinner { leader, candidate } => {
                 write!(f, "{leader} leads instead of {candidate}")
             }
+            Self::JobFailed { member, job, cause } => write!(f, "{member}: {job} failed: {cause}"),
             Self::LeaderUnchanged => {
                 f.write_str("cancelled: the leader has not changed; see `howdah events`")
             }

@@ -1,7 +1,9 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::list;
-use crate::problem::{Problem, SyncCommitOverride, Validity, Volume, VolumeState, WaitingCommits};
+use crate::problem::{
+    Problem, Refusals, SyncCommitOverride, Validity, Volume, VolumeState, WaitingCommits,
+};
 
 /// The problem, then a hint after `: `, which `howdah doctor` shows separately.
 impl Display for Problem {
@@ -10,10 +12,13 @@ impl Display for Problem {
             Self::Volume { .. }
             | Self::WrongOwner { .. }
             | Self::WrongMode { .. }
+            | Self::LeftOut(_)
+            | Self::FileErrors(_)
             | Self::OldDataKept(_) => files(self, f),
             Self::FewConnectionsLeft { .. }
             | Self::NoConnectionLeft(_)
             | Self::LoginFails(_)
+            | Self::SuperuserLoginFails(_)
             | Self::SessionsBlocked { .. } => connections(self, f),
             Self::UnguardedServer => f.write_str(
                 "PostgreSQL was started outside Howdah, and can become a second primary: stop it with `pg_ctl stop`",
@@ -57,12 +62,12 @@ impl Display for Problem {
                  for errors in pg_file_settings",
                 names.join(", ")
             ),
-            Self::SlotsMissing(cause) => write!(
-                f,
-                "cannot create the replication slots of the other members: raise max_replication_slots, or drop \
-                 unused slots; until then, a standby that is disconnected for long may have to be copied \
-                 ({cause})"
-            ),
+            Self::NotStreaming(_)
+            | Self::ReplayPaused
+            | Self::NotArchived { .. }
+            | Self::SlotsMissing(_)
+            | Self::SlotRetainsWal { .. }
+            | Self::LogicalSlotUnusable { .. } => replication(self, f),
             Self::MonitoringRole { role, cause } => write!(
                 f,
                 "cannot create the role `{role}` for monitoring: correct the cause ({cause}), then run \
@@ -105,6 +110,16 @@ fn files(problem: &Problem, f: &mut Formatter<'_>) -> Result {
             f,
             "{path} has mode {mode:04o}, but PostgreSQL requires 0700 or 0750: run `chmod 700 {path}`"
         ),
+        Problem::LeftOut(refusals) => write!(
+            f,
+            "a part of the configuration is not in force, because PostgreSQL refuses it: correct {refusals}, then \
+             run `howdah reload`"
+        ),
+        Problem::FileErrors(refusals) => write!(
+            f,
+            "PostgreSQL's configuration files have errors, which can prevent its next start and a failover: \
+             correct {refusals}"
+        ),
         Problem::OldDataKept(path) => write!(
             f,
             "the previous data directory may contain transactions that the cluster does not have: save \
@@ -129,8 +144,13 @@ fn connections(problem: &Problem, f: &mut Formatter<'_>) -> Result {
         ),
         Problem::LoginFails(cause) => write!(
             f,
-            "howdah cannot open a session in the database postgres: correct the cause ({cause}); until then, this \
-             member cannot take over, and its status can be outdated"
+            "howdah cannot open a session: correct the cause ({cause}); until then, this member cannot take over, \
+             and its status can be outdated"
+        ),
+        Problem::SuperuserLoginFails(cause) => write!(
+            f,
+            "howdah cannot log in as the superuser: correct the cause ({cause}); until then, it uses the \
+             replication role, and cannot set passwords"
         ),
         Problem::SessionsBlocked { after_ms } => write!(
             f,
@@ -167,6 +187,57 @@ fn certificates(problem: &Problem, f: &mut Formatter<'_>) -> Result {
     }
 }
 
+/// Writes only the problems that `Problem::fmt` passes to it.
+fn replication(problem: &Problem, f: &mut Formatter<'_>) -> Result {
+    match problem {
+        Problem::NotStreaming(cause) => write!(
+            f,
+            "PostgreSQL cannot stream from the leader: correct the cause ({cause}); `howdah reinit` replaces the data"
+        ),
+        Problem::ReplayPaused => f.write_str(
+            "the replay of WAL is paused, so a failover to this member takes longer: run \
+             `SELECT pg_wal_replay_resume()` on it",
+        ),
+        Problem::NotArchived { file, cause } => write!(
+            f,
+            "archive_command fails for {file}, which this member wrote as the primary: correct the cause ({cause}); \
+             the archive has a gap if PostgreSQL removes the file first"
+        ),
+        Problem::SlotsMissing(cause) => write!(
+            f,
+            "cannot create the replication slots that other members need to stream: raise max_replication_slots, \
+             or drop unused slots ({cause})"
+        ),
+        Problem::SlotRetainsWal { slot, retained_mb } => write!(
+            f,
+            "the inactive replication slot {slot} retains {retained_mb} MB of WAL, and will soon be lost or fill \
+             the volume: start the member or program that uses it, or drop it"
+        ),
+        Problem::LogicalSlotUnusable { slot, on_standby: true } => write!(
+            f,
+            "the logical slot {slot} is on this standby, where it retains WAL and prevents vacuum, and its consumer \
+             can miss changes: drop it here, and synchronize the consumer again"
+        ),
+        Problem::LogicalSlotUnusable { slot, on_standby: false } => write!(
+            f,
+            "the logical slot {slot} has lost its WAL, so its consumer misses changes: drop it, and synchronize \
+             the consumer again"
+        ),
+        _ => Ok(()),
+    }
+}
+
+impl Display for Refusals {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let mut shown: Vec<String> =
+            self.first.iter().map(|one| format!("{} ({})", one.place, one.cause)).collect();
+        if self.others > 0 {
+            shown.push(format!("{} others", self.others));
+        }
+        f.write_str(&shown.join(" and "))
+    }
+}
+
 impl Display for Volume {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.write_str(match self {
@@ -185,6 +256,9 @@ impl Display for VolumeState {
             }
             Self::ReadOnly => f.write_str(
                 "is read-only: check the kernel log for errors, then remount the volume read-write",
+            ),
+            Self::Stalled => f.write_str(
+                "does not complete writes: check its storage, and whether it is frozen (`fsfreeze -u` ends this)",
             ),
             Self::NearlyFull { free_mb, total_mb } => write!(
                 f,

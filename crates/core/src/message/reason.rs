@@ -11,13 +11,15 @@ impl Display for Diagnostic {
 impl Display for CloneCause {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Self::JobFailed { job, cause } => write!(f, "{job} failed: {cause}"),
+            Self::Damaged(cause) => write!(f, "the local data is damaged ({cause})"),
             Self::UnreadableWal => f.write_str("the end of the WAL on disk cannot be read"),
             Self::CannotRewind { fork } => {
                 write!(f, "the data has diverged at {fork}, and pg_rewind cannot be used")
             }
             Self::WalRemoved { from } => write!(f, "the leader no longer has the WAL from {from}"),
-            Self::NoWalReceived => f.write_str("the leader is running, but has sent no WAL"),
+            Self::WalDoesNotFit(cause) => {
+                write!(f, "the leader's WAL does not continue the local data ({cause})")
+            }
         }
     }
 }
@@ -41,6 +43,7 @@ impl Display for Reason {
             | Self::Paused
             | Self::LeavesPause
             | Self::RestartsOnRequest
+            | Self::RestartsWithHigherLimits
             | Self::Fenced => local(self, f),
             Self::BootstrapAwaitsMembers { .. }
             | Self::BootstrapAwaitsReport(_)
@@ -64,6 +67,7 @@ impl Display for Reason {
             | Self::ClonesOnRequest(_)
             | Self::ClonesAfterFailure { .. }
             | Self::CloneAwaits(_)
+            | Self::CopiesDoNotHelp(_)
             | Self::ClonesUnknownTimeline(_)
             | Self::StopsToRewind(_)
             | Self::Rewinds(_)
@@ -126,6 +130,9 @@ fn local(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::RestartsOnRequest => {
             f.write_str("restarting PostgreSQL, as requested by an operator")
         }
+        Reason::RestartsWithHigherLimits => f.write_str(
+            "restarting PostgreSQL: the primary has raised max_connections or a similar limit",
+        ),
         Reason::Fenced => f.write_str("fenced by an operator: PostgreSQL stays stopped"),
         _ => f.write_str("checking the local PostgreSQL"),
     }
@@ -194,6 +201,11 @@ fn standby(reason: &Reason, f: &mut Formatter<'_>) -> Result {
             write!(f, "copying the data of {from}: {cause}")
         }
         Reason::CloneAwaits(from) => write!(f, "waiting until data can be copied from {from}"),
+        Reason::CopiesDoNotHelp(copies) => write!(
+            f,
+            "{copies} copies of the data have not helped, so the next one waits for an hour: correct the cause, \
+             then run `howdah reinit`"
+        ),
         Reason::ClonesUnknownTimeline(timeline) => write!(
             f,
             "replacing the local data: PostgreSQL was made writable outside Howdah (timeline {timeline})"

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::reason::Diagnostic;
-use howdah_core::{Epoch, MemberName, Problem};
+use howdah_core::{Epoch, MemberName};
 
+use super::stop::CHECKPOINT_LIMIT;
 use crate::hba::HbaMode;
 use crate::local::{LocalPostgres, RequestError};
-use crate::problems::ProblemKind;
 use crate::session::Session;
 use crate::slots;
 
@@ -23,23 +22,22 @@ pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
     // Clients must not wait for the slots. A standby that finds no slot on the primary tries again
     // a moment later.
     let session = postgres.session(SESSION_LIMIT).await?;
+    // If PostgreSQL refuses one line, it keeps the file that blocks clients.
+    postgres.check_access_rules(&session).await?;
     let probe = session.probe().await?;
     if probe.in_recovery {
         slots::change(&session, &slots::on_standby(&probe.slots)).await?;
     } else {
-        ensure_slots_or_report(postgres, &session).await;
+        try_to_ensure_slots(postgres, &session).await;
     }
     Ok(())
 }
 
-/// Like `ensure_slots`. A failure is only reported: without a slot, a standby can stream, but the leader does not keep
-/// WAL for it.
-async fn ensure_slots_or_report(postgres: &LocalPostgres, session: &Session) {
-    let problem = match ensure_slots(postgres, session).await {
-        Ok(()) => None,
-        Err(why) => Some(Problem::SlotsMissing(Diagnostic(why.to_string()))),
-    };
-    postgres.problems.set(ProblemKind::Slots, problem);
+/// Like `ensure_slots`, but a failure does not keep clients out. Each probe tries again, and reports the problem.
+async fn try_to_ensure_slots(postgres: &LocalPostgres, session: &Session) {
+    if let Err(why) = ensure_slots(postgres, session).await {
+        tracing::debug!(%why, "cannot create the replication slots");
+    }
 }
 
 /// On a primary, creates a slot for each other member, and drops those of former members.
@@ -63,10 +61,13 @@ pub(super) async fn ensure_slots(
 pub async fn prepare(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestError> {
     // A promotion removes this file.
     postgres.put_standby_signal().await?;
-    postgres.set_roles(&postgres.state(), epoch).await?;
     let session = postgres.session(SESSION_LIMIT).await?;
-    ensure_slots_or_report(postgres, &session).await;
+    // Otherwise, the roles exist, because the session uses one of them.
+    if session.is_superuser {
+        postgres.set_roles(&postgres.state(), epoch).await?;
+    }
+    try_to_ensure_slots(postgres, &session).await;
     tracing::debug!(%epoch, "roles and slots are set");
-    session.checkpoint(Duration::from_secs(600)).await?;
+    session.checkpoint_if_allowed(CHECKPOINT_LIMIT).await?;
     Ok(())
 }

@@ -9,6 +9,7 @@ use crate::slots::slot_name;
 /// Changes the upstream server of the running standby.
 pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(), RequestError> {
     let (_, mode) = postgres.last_written();
+    postgres.set_wal_does_not_fit(None);
     postgres.write_files(settings(postgres, upstream)?, mode)?;
     postgres.reload().await
 }

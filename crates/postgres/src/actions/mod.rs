@@ -7,9 +7,26 @@
 pub mod admit_clients;
 mod block_clients;
 pub mod compare_wal;
+pub mod copy;
 pub mod follow;
 pub mod promise;
 pub mod promote;
 pub mod rebuild;
 pub mod start;
+pub mod stop;
 pub mod sync_standbys;
+
+use std::time::Duration;
+
+use howdah_core::Epoch;
+
+use crate::local::{LocalPostgres, RequestError};
+
+/// Returns when the epoch has ended. Work that depends on its leader is then given up: that leader may hang, and this
+/// member may have to vote.
+async fn until_epoch_ends(postgres: &LocalPostgres, epoch: Epoch) -> RequestError {
+    while postgres.state().epoch() <= epoch && postgres.state().election.is_none() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    RequestError::Failed(format!("the leader of epoch {epoch} no longer leads"))
+}

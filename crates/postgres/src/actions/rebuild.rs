@@ -1,7 +1,6 @@
-//! Creates or replaces a member's data: `initdb`, rewind, and copy.
+//! Creates a member's data with `initdb`, or rewinds it.
 //!
-//! `initdb` and a copy write to a new directory, which replaces the data directory when it is
-//! complete. A rewind changes the data directory itself: until it is finished, a marker prevents
+//! A rewind changes the data directory itself: until it is finished, a marker prevents
 //! PostgreSQL from being started. WAL that only this member has is saved before it is removed (rule
 //! S10).
 
@@ -9,13 +8,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_core::member::Origin;
-use howdah_core::member::host::Answer;
+use howdah_core::member::host::{Answer, ServerStatus};
 use howdah_core::{Epoch, MemberName, Position, Timeline};
 
 use super::start::{self, isolation};
+use super::{stop, until_epoch_ends};
 use crate::clone;
 use crate::control::ControlData;
-use crate::datadir::Marker;
+use crate::datadir::{self, DataDir, Marker};
 use crate::hba::HbaMode;
 use crate::identity::{self, Loaded};
 use crate::initdb::{self, InitdbOptions};
@@ -23,13 +23,9 @@ use crate::kept_wal::{self, KeptWal};
 use crate::local::{LocalPostgres, RequestError};
 use crate::rewind;
 use crate::saved_wal::{self, Save, save_divergent_wal};
-use crate::slots::slot_name;
-use crate::{datadir, files};
 
 /// At most this much diverged WAL is saved.
 const LOST_WAL_BYTES_MAX: u64 = 1 << 30;
-/// Time limit for replaying the WAL to its end before a rewind.
-const REPLAY_LIMIT: Duration = Duration::from_secs(300);
 
 /// Creates the first data of a new cluster.
 pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
@@ -89,13 +85,18 @@ pub async fn rewind(
     let control = ControlData::read(&postgres.install, &data_dir).await?;
     let from = rewind_source(postgres, source)?;
     let kept = keep_common_wal(&data_dir, fork, &control).await?;
-    rewind::run_rewind(&postgres.install, &data_dir, &from, |line| {
+    let (database, epoch) = (check_source(postgres, &from).await?, postgres.state().epoch());
+    let rewinding = rewind::run_rewind(&postgres.install, &data_dir, &from, database, |line| {
         if let Some(percent) = percent_of(line) {
             postgres.set_progress(percent, 0);
         }
         tracing::debug!(line, "pg_rewind");
-    })
-    .await?;
+    });
+    tokio::select! {
+        result = rewinding => result?,
+        why = until_epoch_ends(postgres, epoch) => return Err(why),
+    }
+    postgres.forget_damage();
     if let Some(kept) = kept {
         let count = tokio::task::spawn_blocking(move || kept.put_back()).await??;
         tracing::debug!(count, "restored WAL that recovery may need");
@@ -160,7 +161,7 @@ async fn save_diverged(
 
 /// Like `save_diverged`, before a copy. Data that cannot be read cannot be saved, but this does not
 /// prevent the copy.
-async fn save_diverged_before_copy(
+pub(super) async fn save_diverged_before_copy(
     postgres: &LocalPostgres,
     epoch: Epoch,
 ) -> Result<bool, RequestError> {
@@ -180,7 +181,7 @@ async fn save_diverged_before_copy(
 async fn find_diverged(
     postgres: &LocalPostgres,
 ) -> Result<Option<(ControlData, Position, Position)>, RequestError> {
-    if !matches!(datadir::inspect(&postgres.data_dir())?, datadir::DataDir::Cluster(_)) {
+    if matches!(datadir::inspect(&postgres.data_dir())?, DataDir::Missing | DataDir::Empty) {
         return Ok(None);
     }
     let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
@@ -215,27 +216,28 @@ async fn stop_cleanly(postgres: &LocalPostgres) -> Result<(), RequestError> {
     }
     if !running {
         let (end, _) = postgres.disk_end(&control).await?;
-        let pid = postgres.start(None, false, isolation()).await?;
-        let replayed = postgres
-            .wait_until_ready(pid, REPLAY_LIMIT, |seen| {
-                seen.in_recovery && seen.replayed.max(seen.received) >= end.lsn
-            })
-            .await;
+        // The replay must reach the end now, even on a standby that is delayed on purpose.
+        let pid =
+            postgres.start(None, false, isolation(), &["--recovery_min_apply_delay=0"]).await?;
+        let has_replayed =
+            |seen: &ServerStatus| seen.in_recovery && seen.replayed.max(seen.received) >= end.lsn;
+        let replayed = postgres.wait_until_ready(pid, has_replayed).await;
         if let Err(why) = replayed {
             postgres.kill().await?;
             return Err(why);
         }
     }
-    match start::shut_down(postgres, false).await? {
+    match stop::shut_down(postgres, false).await? {
         Answer::StillRunning => postgres.kill().await,
         _ => Ok(()),
     }
 }
 
+/// Returns the database that pg_rewind must use.
 async fn check_source(
     postgres: &LocalPostgres,
     source: &clone::Source,
-) -> Result<(), RequestError> {
+) -> Result<&'static str, RequestError> {
     let (_, password) = postgres.passwords()?;
     let check = rewind::check_source(source, &password, Duration::from_secs(5)).await?;
     if check.in_recovery {
@@ -252,67 +254,11 @@ async fn check_source(
             "the source of the rewind has not completed a checkpoint since its promotion".into(),
         ));
     }
-    Ok(())
+    Ok(check.database)
 }
 
 /// Parses a line such as `  123/456 kB (27%) copied`.
 fn percent_of(line: &str) -> Option<u32> {
     let (before, _) = line.split_once("%)")?;
     before.rsplit_once('(')?.1.trim().parse().ok()
-}
-
-/// Copies the leader's data into a new directory.
-pub async fn copy(
-    postgres: &LocalPostgres,
-    source: &MemberName,
-    epoch: Epoch,
-) -> Result<Answer, RequestError> {
-    let data_dir = postgres.data_dir();
-    if data_dir.exists() && datadir::is_mount_point(&data_dir)? {
-        return Err(RequestError::Failed(format!(
-            "{}: {}",
-            data_dir.display(),
-            datadir::MOUNT_POINT
-        )));
-    }
-    let wal_saved = save_diverged_before_copy(postgres, epoch).await?;
-    let user = postgres.config.replication.username.clone();
-    let from = postgres.source(source, &user)?;
-    let slot = postgres.state().settings.has_slots().then(|| slot_name(&postgres.config.name));
-    tracing::info!(%source, %epoch, "copying the leader's data");
-    clone::base_backup(&postgres.install, &data_dir, &from, slot.as_deref(), |progress| {
-        let percent_done = progress.bytes.saturating_mul(100).checked_div(progress.total.max(1));
-        let percent = percent_done.unwrap_or(0).min(100);
-        postgres.set_progress(u32::try_from(percent).unwrap_or(100), progress.bytes);
-    })
-    .await?;
-    Ok(Answer::Copied { wal_saved })
-}
-
-/// Replaces the data by the complete copy. The old directory is kept until this member streams with
-/// the new data or, with `keep_old`, moved to `<data_dir>.diverged`.
-pub async fn use_copy(postgres: &LocalPostgres, keep_old: bool) -> Result<(), RequestError> {
-    let data_dir = postgres.data_dir();
-    // This can delete the data that an earlier copy has replaced, which may take minutes.
-    let replace = move || -> Result<(), RequestError> {
-        if matches!(datadir::inspect(&data_dir)?, datadir::DataDir::Empty) {
-            files::remove_tree(&data_dir)?;
-        }
-        if keep_old {
-            clone::keep_old_data(&data_dir)?;
-        }
-        Ok(clone::swap_in(&data_dir)?)
-    };
-    tokio::task::spawn_blocking(replace).await?
-}
-
-/// Removes the data that a copy has replaced, if any. Called whenever this member begins to stream.
-pub async fn remove_old_data(postgres: &LocalPostgres) -> Result<(), RequestError> {
-    let data_dir = postgres.data_dir();
-    tokio::task::spawn_blocking(move || {
-        kept_wal::remove_links(&data_dir)?;
-        files::remove_tree(&clone::old_dir(&data_dir))
-    })
-    .await??;
-    Ok(())
 }

@@ -1,11 +1,11 @@
-//! Starts and stops PostgreSQL.
+//! Starts PostgreSQL.
 
 use std::time::Duration;
 
-use howdah_core::member::host::{Answer, ServerStatus, Start};
+use howdah_core::member::host::{Answer, Start};
 use howdah_core::{Lsn, MemberName};
 
-use super::follow;
+use super::{follow, until_epoch_ends};
 use crate::control::ControlData;
 use crate::datadir::Marker;
 use crate::kept_wal::{self, Needed};
@@ -15,42 +15,6 @@ use crate::{history, signals};
 
 /// How often a starting server is checked for WAL that it cannot get.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Shuts the server down. With `checkpoint`, a checkpoint runs first, while clients can still work,
-/// so that the shutdown is shorter.
-pub async fn shut_down(postgres: &LocalPostgres, checkpoint: bool) -> Result<Answer, RequestError> {
-    if checkpoint {
-        let completed = async {
-            let session = postgres.session(postgres.ttl()).await?;
-            session.checkpoint(Duration::from_secs(600)).await
-        };
-        if let Err(why) = completed.await {
-            tracing::info!(%why, "cannot complete a checkpoint before the restart");
-        }
-    }
-    let Some(pid) = postgres.find_postmaster().await? else { return Ok(Answer::Done) };
-    postgres.signal(pid, nix::libc::SIGINT, None).await?;
-    if until_gone(postgres, pid, postgres.config.stop_timeout).await {
-        return Ok(Answer::Done);
-    }
-    tracing::warn!("PostgreSQL did not stop in time; killing it");
-    Ok(Answer::StillRunning)
-}
-
-/// Waits until the postmaster `pid` has ended. Returns false if this is not proven within `limit`.
-pub async fn until_gone(postgres: &LocalPostgres, pid: i32, limit: Duration) -> bool {
-    let deadline = tokio::time::Instant::now() + limit;
-    loop {
-        // If the guard does not answer, the server may still be running.
-        if postgres.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {
-            return true;
-        }
-        if tokio::time::Instant::now() >= deadline {
-            return false;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
 
 /// Settings without a source of WAL, and with the newest timeline on disk as the target. See
 /// docs/protocol.md, "Starting PostgreSQL".
@@ -62,7 +26,7 @@ pub(super) fn isolation() -> Dynamic {
 pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, RequestError> {
     let primary_epoch = start.primary_epoch;
     let Some(upstream) = start.upstream else {
-        let pid = postgres.start(primary_epoch, start.holds_lease, isolation()).await?;
+        let pid = postgres.start(primary_epoch, start.holds_lease, isolation(), &[]).await?;
         wait_for_start(postgres, pid, primary_epoch.is_none()).await?;
         if primary_epoch.is_some() {
             // The guard removed standby.signal for this start. The server has started, so the file
@@ -72,8 +36,9 @@ pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, Req
         return Ok(Answer::Started { pid });
     };
     let required = required_wal(postgres).await?;
-    let pid =
-        postgres.start(None, start.holds_lease, follow::settings(postgres, &upstream)?).await?;
+    let pid = postgres
+        .start(None, start.holds_lease, follow::settings(postgres, &upstream)?, &[])
+        .await?;
     let wal_unavailable = async {
         match &required {
             Some(required) => until_wal_unavailable(postgres, required, &upstream.leader).await,
@@ -82,6 +47,7 @@ pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, Req
     };
     tokio::select! {
         answered = wait_for_start(postgres, pid, true) => answered?,
+        why = until_epoch_ends(postgres, upstream.epoch) => return Err(why),
         why = wal_unavailable => {
             postgres.kill().await?;
             // Because of the marker, this member copies the leader's data next. Another rewind
@@ -158,7 +124,5 @@ async fn wait_for_start(
     pid: i32,
     in_recovery: bool,
 ) -> Result<(), RequestError> {
-    let limit = postgres.state().settings.start_limit(!in_recovery);
-    let is_ready = |status: &ServerStatus| status.in_recovery == in_recovery;
-    postgres.wait_until_ready(pid, limit, is_ready).await.map(drop)
+    postgres.wait_until_ready(pid, |status| status.in_recovery == in_recovery).await
 }

@@ -25,14 +25,13 @@ use howdah_core::{Epoch, Lsn};
 use nix::libc;
 
 use super::block_clients;
+use super::stop::CHECKPOINT_LIMIT;
 use crate::local::{LocalPostgres, RequestError};
 use crate::session::Session;
 use crate::settings::{parse_application_name, parse_sync_names, sync_names};
 
 /// Time limit for the reload and the end of the existing WAL senders.
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);
-/// Time limit for the checkpoint after which commits are proven to check for synchronous standbys.
-const CHECKPOINT_LIMIT: Duration = Duration::from_secs(600);
 /// How long `set` waits until the new quorum has flushed the commits that were acknowledged
 /// before. If this takes longer, later probes detect it.
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);

@@ -1,6 +1,7 @@
 //! PostgreSQL's settings, roles and passwords, and how this member connects to the servers of
 //! others.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,12 +10,12 @@ use howdah_core::sync::choose::Mode;
 use howdah_core::{ClusterState, Epoch, MemberName, Problem};
 use howdah_pki::Paths;
 
-use super::{LocalPostgres, RequestError, Role};
-use crate::adopted_hba;
+use super::{LocalPostgres, RequestError, Role, lock};
 use crate::clone::Source;
 use crate::passfile::{self, Secret};
 use crate::problems::ProblemKind;
 use crate::roles::{self, Login};
+use crate::session::{Session, SessionError};
 use crate::settings::{PgSettings, RoleNames, replaces_tls};
 
 const ROLES_LIMIT: Duration = Duration::from_secs(10);
@@ -29,71 +30,52 @@ pub(super) struct RolesSet {
 }
 
 impl LocalPostgres {
+    /// The parameters of the cluster, overridden by those of this member.
+    pub(super) fn parameters(&self) -> BTreeMap<String, String> {
+        let mut parameters = self.state().settings.parameters.clone();
+        parameters.extend(self.current_config().parameters.clone());
+        parameters
+    }
+
     /// The settings for PostgreSQL, from the configuration and the replicated log.
-    pub fn settings(&self) -> PgSettings {
-        let (state, config) = (self.state(), self.current_config());
-        let pg = &*config;
-        let mut parameters = state.settings.parameters.clone();
-        parameters.extend(pg.parameters.clone());
+    pub(crate) fn settings(&self) -> PgSettings {
+        let (state, pg, mut parameters) = (self.state(), self.current_config(), self.parameters());
         // Certificates of the user replace Howdah's, but do not switch TLS off.
         if self.install.has_tls && parameters.iter().any(|(name, value)| replaces_tls(name, value))
         {
             parameters.entry("ssl".to_owned()).or_insert_with(|| "on".to_owned());
         }
-        let host = |address: &str| {
-            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-            host.trim_matches(['[', ']']).to_owned()
-        };
-        let mut members: Vec<String> =
-            state.members.values().map(|member| host(&member.postgres_address)).collect();
-        members.sort();
-        members.dedup();
+        let wal_volume = nix::sys::statvfs::statvfs(&pg.data_dir.join("pg_wal")).ok();
         PgSettings {
             data_dir: pg.data_dir.clone(),
             listen: pg.listen.clone(),
             port: pg.port,
-            socket_dir: self.socket_dir(),
+            socket_dir: pg.socket_dir.clone(),
             cluster_name: self.config.scope.clone(),
             major: self.install.major,
             parameters,
             hba: hba_lines(&state, &pg.pg_hba),
             ident: pg.pg_ident.clone(),
-            members,
+            addresses: lock(&self.addresses).clone(),
+            wal_volume_mb: wal_volume
+                .map(|stat| stat.blocks().saturating_mul(stat.fragment_size()) >> 20)
+                .filter(|mb| *mb > 0),
             roles: RoleNames {
                 superuser: pg.superuser.clone(),
                 replication: pg.replication.username.clone(),
                 rewind: pg.rewind.username.clone(),
             },
-            os_user: self.os_user.clone(),
+            os_user: self.os_user.name.clone(),
             tls: self.server_tls(),
             synchronous: state.settings.synchronous_mode != Mode::Off,
         }
     }
 
-    /// The lines of the data's own `pg_hba.conf`, if they apply instead of those in [`Self::settings`].
-    /// Called before the HBA file is written.
-    pub(super) fn adopted_hba(&self) -> Result<Option<Vec<String>>, RequestError> {
-        let config = self.current_config();
-        let Some(bootstrap_hba) = &config.bootstrap_hba else { return Ok(None) };
-        // If the cluster has other lines, they can be from `bootstrap.dcs` of another member.
-        if self.state().settings.pg_hba == *bootstrap_hba {
-            adopted_hba::mark_if_new(&self.data_dir())?;
-        }
-        let lines = adopted_hba::lines(&self.data_dir())?;
-        Ok(lines.filter(|_| config.pg_hba.is_empty()))
-    }
-
     /// The member's certificates, unless PostgreSQL was built without TLS, or the user's parameters
     /// name other certificates or switch TLS off.
-    fn server_tls(&self) -> Option<Paths> {
-        let (state, config) = (self.state(), self.current_config());
-        let mut configured = state.settings.parameters.iter().chain(config.parameters.iter());
-        let replaced = configured.any(|(name, value)| replaces_tls(name, value));
-        config.tls.clone().filter(|_| self.install.has_tls && !replaced)
-    }
-
-    pub fn socket_dir(&self) -> PathBuf {
-        self.config.socket_dir.clone()
+    pub(super) fn server_tls(&self) -> Option<Paths> {
+        let replaced = self.parameters().iter().any(|(name, value)| replaces_tls(name, value));
+        self.config.tls.clone().filter(|_| self.install.has_tls && !replaced)
     }
 
     /// Passwords of the replication role and of the rewind role. Configured passwords take
@@ -143,10 +125,13 @@ impl LocalPostgres {
         // Locked until the roles are set: after a promotion, the job that prepares the primary and
         // the task in `passwords.rs` call this at the same time.
         let mut roles_set = self.roles_set.lock().await;
-        if roles_set.as_ref() == Some(&wanted) {
+        if roles_set.as_ref().is_some_and(|(set, _)| *set == wanted) {
             return Ok(());
         }
         let session = self.session(ROLES_LIMIT).await?;
+        if !session.is_superuser {
+            return Err(RequestError::Refused("the superuser cannot log in".into()));
+        }
         let login = |name, password| Login { name, password: Some(password) };
         let replication = login(&names.replication.username, &wanted.replication);
         let rewind = login(&names.rewind.username, &wanted.rewind);
@@ -163,12 +148,37 @@ impl LocalPostgres {
             });
         }
         self.problems.set(ProblemKind::Monitoring, failed);
-        *roles_set = Some(wanted);
+        *roles_set = Some((wanted, self.fingerprint_of_roles(&session).await?));
+        Ok(())
+    }
+
+    async fn fingerprint_of_roles(&self, session: &Session) -> Result<Secret, SessionError> {
+        let (replication, rewind) = (&self.config.replication, &self.config.rewind);
+        roles::fingerprint(session, [&replication.username, &rewind.username]).await
+    }
+
+    /// Sets the roles again if someone else has changed them. Otherwise, standbys could not connect the next time.
+    pub(crate) async fn restore_roles(&self, session: &Session) -> Result<(), RequestError> {
+        let mut roles_set = self.roles_set.lock().await;
+        let Some((set, fingerprint)) = roles_set.as_mut().filter(|_| session.is_superuser) else {
+            return Ok(());
+        };
+        if *fingerprint != self.fingerprint_of_roles(session).await? {
+            tracing::warn!(
+                "the roles for replication and pg_rewind were changed outside Howdah; setting them again (to change \
+                 their passwords, use `howdah rotate-passwords` or the configuration)"
+            );
+            let login = |name, password| Login { name, password: Some(password) };
+            let replication = login(&self.config.replication.username, &set.replication);
+            let rewind = login(&self.config.rewind.username, &set.rewind);
+            roles::ensure_roles(session, self.install.major, &replication, &rewind).await?;
+            *fingerprint = self.fingerprint_of_roles(session).await?;
+        }
         Ok(())
     }
 
     /// Lets the leader set the roles again, because an operator may have corrected what made this fail.
-    pub async fn forget_roles(&self) {
+    pub(super) async fn forget_roles(&self) {
         *self.roles_set.lock().await = None;
     }
 
@@ -184,7 +194,15 @@ impl LocalPostgres {
             port.parse().map_err(|_| RequestError::Failed(format!("invalid address {address}")))?;
         let host = host.trim_matches(['[', ']']).to_owned();
         let tls = self.server_tls().map(|paths| (paths, self.install.major));
-        Ok(Source { host, port, user: user.to_owned(), passfile: Some(self.passfile()?), tls })
+        let last_address = lock(&self.addresses).unresolved.get(&host).copied();
+        Ok(Source {
+            host,
+            last_address,
+            port,
+            user: user.to_owned(),
+            passfile: Some(self.passfile()?),
+            tls,
+        })
     }
 }
 

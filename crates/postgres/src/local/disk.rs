@@ -9,11 +9,11 @@ use howdah_core::view::{ClusterData, DataView};
 use howdah_core::{HistoryEntry, Position};
 
 use super::{LocalPostgres, RequestError};
-use crate::clone;
-use crate::control::{ClusterControlState, ControlData};
+use crate::control::{ClusterControlState, ControlData, ControlError};
 use crate::datadir::{self, DataDir, Marker};
 use crate::history;
 use crate::identity::{self, Loaded};
+use crate::swap;
 use crate::walscan::{DiskEnd, WalScan};
 
 /// A failed inspection of the data directory is repeated up to this many times.
@@ -31,7 +31,7 @@ pub(super) fn identity_at_start(
     data_dir: &Path,
     raft_dir: &Path,
 ) -> Result<Identity, RequestError> {
-    let half_swapped = clone::is_half_swapped(data_dir)?;
+    let half_swapped = swap::is_interrupted(data_dir)?;
     let copy = identity::load_copy(raft_dir)?;
     let new = |last: Identity| Identity {
         group: last.group,
@@ -72,7 +72,7 @@ pub(super) fn identity_at_start(
         tracing::info!(
             "completing the replacement of the data directory by a copy, which was interrupted"
         );
-        clone::swap_in(data_dir)?;
+        swap::finish(data_dir)?;
     }
     Ok(identity)
 }
@@ -118,7 +118,19 @@ impl LocalPostgres {
 
     async fn try_inspect(&self, running: bool) -> Result<DataView, RequestError> {
         let data_dir = self.data_dir();
+        // An error has interrupted the replacement of the data. The copy has its id already.
+        if !running && swap::has_plan(&data_dir)? {
+            let data_dir = data_dir.clone();
+            tokio::task::spawn_blocking(move || swap::finish(&data_dir)).await??;
+        }
         let cluster = match datadir::inspect(&data_dir)? {
+            DataDir::NoControlFile if self.has_data_of_cluster()? => {
+                return Ok(DataView::Incomplete);
+            }
+            DataDir::NoControlFile => {
+                let why = format!("{} has no global/pg_control", data_dir.display());
+                return Ok(DataView::Unusable(Diagnostic(why)));
+            }
             DataDir::Missing | DataDir::Empty => return Ok(DataView::Empty),
             DataDir::Foreign { why } => {
                 return Ok(DataView::Unusable(Diagnostic(format!(
@@ -146,11 +158,31 @@ impl LocalPostgres {
             let text = "is empty or cannot be read; check whether its volume is mounted";
             return Err(RequestError::Failed(format!("{} {text}", wal.display())));
         }
-        let control = ControlData::read(&self.install, &data_dir).await?;
+        let control = match ControlData::read(&self.install, &data_dir).await {
+            Err(ControlError::Damaged { .. }) if !running && self.has_data_of_cluster()? => {
+                return Ok(DataView::Incomplete);
+            }
+            other => other?,
+        };
+        self.describe(&control, running, cluster.has_backup_label).await.map(DataView::Cluster)
+    }
+
+    /// Whether the data directory has contained this cluster's data. If so, a copy may replace what is left of it.
+    fn has_data_of_cluster(&self) -> Result<bool, RequestError> {
+        let (identity, group) = (identity::load(&self.config.data_dir)?, self.state().cluster_id);
+        Ok(matches!(identity, Loaded::Valid(identity) if identity.descends_from(group)))
+    }
+
+    async fn describe(
+        &self,
+        control: &ControlData,
+        running: bool,
+        has_backup_label: bool,
+    ) -> Result<ClusterData, RequestError> {
         let (disk_end, history) = if running {
             (None, Vec::new())
         } else {
-            match self.disk_end(&control).await {
+            match self.disk_end(control).await {
                 Ok((end, history)) => (Some(end), history),
                 Err(why) => {
                     tracing::warn!(%why, "cannot determine the end of the WAL on disk");
@@ -160,15 +192,16 @@ impl LocalPostgres {
         };
         let shutdown_end =
             disk_end.filter(|_| control.state == ClusterControlState::ShutDown).map(|end| end.lsn);
-        Ok(DataView::Cluster(ClusterData {
+        Ok(ClusterData {
             system_identifier: control.system_identifier,
             disk_end,
             history,
             can_rewind: control.data_checksums || control.wal_log_hints,
             shutdown_end,
             // A base backup has the control file of the server from which it was taken.
-            was_writable: control.state.is_of_primary() && !cluster.has_backup_label,
-        }))
+            was_writable: control.state.is_of_primary() && !has_backup_label,
+            damage: if running { None } else { self.damage().await },
+        })
     }
 
     /// Like [`Self::disk_end`], for a server that may still be replaying WAL.
@@ -292,8 +325,8 @@ mod tests {
         identity::save(&before, &data).unwrap();
         assert_eq!(start(), before);
         // The agent was killed after the first rename.
-        fs::rename(&data, clone::old_dir(&data)).unwrap();
-        let new = clone::new_dir(&data);
+        fs::rename(&data, parent.path().join("main.replaced")).unwrap();
+        let new = parent.path().join("main.new");
         fs::create_dir_all(new.join("global")).unwrap();
         fs::write(new.join("global/pg_control"), "").unwrap();
         fs::write(new.join("standby.signal"), "").unwrap();

@@ -68,6 +68,7 @@ failed_from!(
     crate::rewind::RewindError,
     crate::saved_wal::SaveError,
     crate::settings::SettingsError,
+    crate::swap::SwapError,
     crate::walscan::WalScanError,
     tokio::task::JoinError,
 );

@@ -8,20 +8,26 @@
 //! deadline.
 
 mod access;
+mod activity;
 mod config;
 mod details;
+mod diagnosis;
 mod disk;
 mod error;
+mod files;
+mod login;
 mod overrides;
 mod probe;
+mod refusals;
 mod server;
 mod settings_proof;
+mod start;
 mod watch;
 mod watch_disk;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -35,7 +41,8 @@ use crate::hba::HbaMode;
 use crate::install::Install;
 use crate::problems::Problems;
 use crate::session::{Session, SessionError};
-use crate::settings::Dynamic;
+use crate::settings::{Dynamic, MemberAddresses};
+pub(crate) use activity::Activity;
 pub use config::{Cluster, LocalConfig, Role};
 pub use details::{Progress, ServerDetails};
 pub use error::RequestError;
@@ -49,7 +56,7 @@ pub struct LocalPostgres {
     pub(crate) config: LocalConfig,
     guard: GuardClient,
     pub install: Install,
-    os_user: String,
+    os_user: nix::unistd::User,
     /// The identity file at the start of this agent.
     identity_at_start: Identity,
     /// The settings and the HBA mode that this agent has written last. From an earlier agent, only
@@ -65,6 +72,11 @@ pub struct LocalPostgres {
     clients_blocked: AtomicI32,
     /// The configuration, with the changes of all reloads.
     current_config: Mutex<Arc<LocalConfig>>,
+    addresses: Mutex<MemberAddresses>,
+    refused: Mutex<refusals::Refused>,
+    diagnosis: Mutex<diagnosis::Diagnosis>,
+    /// The index of the account that has worked last, see `login`.
+    account: AtomicUsize,
     /// Parameters that require a restart, as `old->new`.
     pending_restart: Mutex<BTreeMap<String, String>>,
     pub(crate) cluster: Box<dyn Cluster>,
@@ -80,8 +92,8 @@ pub struct LocalPostgres {
     /// For a standby without a WAL receiver: the last position for which the timeline was read from
     /// the WAL, and the result.
     timeline_read_at: Mutex<Option<(Lsn, Option<Timeline>)>>,
-    /// The roles as they were last set on the local primary, if known.
-    roles_set: tokio::sync::Mutex<Option<access::RolesSet>>,
+    /// The roles as they were last set on the local primary, if known, and their fingerprint.
+    roles_set: tokio::sync::Mutex<Option<(access::RolesSet, crate::passfile::Secret)>>,
     /// Version of the cluster's passwords that the roles of the local primary have.
     secrets_version: AtomicU64,
     probe_now: Notify,
@@ -103,7 +115,7 @@ impl LocalPostgres {
         cluster: Box<dyn Cluster>,
     ) -> Result<Self, RequestError> {
         let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
-        let os_user = user.ok().flatten().map(|user| user.name);
+        let os_user = user.ok().flatten();
         let os_user = os_user.ok_or_else(|| {
             RequestError::Failed(
                 "the operating system user of howdah has no entry in the user database".into(),
@@ -112,6 +124,10 @@ impl LocalPostgres {
         let identity_at_start = disk::identity_at_start(&config.data_dir, &config.raft_dir)?;
         Ok(Self {
             current_config: Mutex::new(Arc::new(config.clone())),
+            addresses: Mutex::default(),
+            refused: Mutex::default(),
+            diagnosis: Mutex::default(),
+            account: AtomicUsize::new(0),
             pending_restart: Mutex::default(),
             timeline_read_at: Mutex::default(),
             config,
@@ -160,26 +176,13 @@ impl LocalPostgres {
         lock(&self.current_config).clone()
     }
 
-    pub fn set_current_config(&self, config: LocalConfig) {
-        *lock(&self.current_config) = Arc::new(config);
-    }
-
     /// Parameters that require a restart, as `old->new`.
     pub fn pending_restart(&self) -> BTreeMap<String, String> {
         lock(&self.pending_restart).clone()
     }
 
     /// Reads from the server which parameters require a restart, and stores the result.
-    pub async fn update_pending_restart(
-        &self,
-        limit: Duration,
-    ) -> Result<BTreeMap<String, String>, RequestError> {
-        let session = self.session(limit).await?;
-        Ok(self.update_pending_restart_with(&session).await?)
-    }
-
-    /// Like `update_pending_restart`, but with an open session.
-    pub async fn update_pending_restart_with(
+    pub(crate) async fn update_pending_restart(
         &self,
         session: &Session,
     ) -> Result<BTreeMap<String, String>, SessionError> {

@@ -3,39 +3,39 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::member::host::{ProbeResult, ServerStatus};
+use howdah_core::member::host::ServerStatus;
 use howdah_core::reason::Diagnostic;
 use howdah_core::sync::Standby;
+use howdah_core::view::Replay;
 use howdah_core::{Lsn, Problem, Timeline};
 
-use super::{LocalPostgres, RequestError, ServerDetails, lock};
+use super::{LocalPostgres, ServerDetails, lock};
 use crate::control::ControlData;
-use crate::history;
 use crate::problems::ProblemKind;
-use crate::session::{self, Probe, Session, SessionError, WalReceiver};
+use crate::session::{self, Probe, Replication, Session, SessionError, WalReceiver};
 use crate::settings::{parse_application_name, parse_sync_names};
 use crate::slots;
+use crate::{history, limits};
 
-/// Pauses between probes of a server that is starting. They grow with the time that the start
-/// takes.
-const MIN_PAUSE: Duration = Duration::from_millis(5);
-const MAX_PAUSE: Duration = Duration::from_millis(250);
+/// The SQLSTATE if all replication slots are in use.
+const NO_FREE_SLOT: &str = "53400";
+
+/// Why a probe has no status.
+#[derive(Debug)]
+pub(super) enum NoStatus {
+    /// The server works, but refuses all accounts of the agent.
+    LoginRefused(String),
+    /// See `ProbeResult::Alive`.
+    Alive,
+    NoResponse,
+}
 
 impl LocalPostgres {
-    /// Opens a session as the local superuser.
-    pub async fn session(&self, limit: Duration) -> Result<Session, SessionError> {
-        let pg = &self.config;
-        let user = &pg.superuser;
-        session::connect(&self.socket_dir(), pg.port, user, limit).await
-    }
-
-    /// Probes the server with a new session.
-    pub async fn probe(&self, limit: Duration) -> ProbeResult {
-        self.open_and_probe(limit).await.1
-    }
-
     /// Probes the server with a new session, and returns the session if it works.
-    pub(super) async fn open_and_probe(&self, limit: Duration) -> (Option<Session>, ProbeResult) {
+    pub(super) async fn open_and_probe(
+        &self,
+        limit: Duration,
+    ) -> (Option<Session>, Result<ServerStatus, NoStatus>) {
         let mut opened = false;
         let probed = async {
             let session = self.session(limit).await?;
@@ -46,7 +46,7 @@ impl LocalPostgres {
         let why = match probed.await {
             Ok((session, seen)) => {
                 self.problems.set(ProblemKind::SessionsBlocked, None);
-                return (Some(session), ProbeResult::Answer(Box::new(seen)));
+                return (Some(session), Ok(seen));
             }
             Err(why) => why,
         };
@@ -54,7 +54,7 @@ impl LocalPostgres {
             SessionError::TooManyClients(why) => {
                 let problem = Problem::NoConnectionLeft(Diagnostic(why));
                 self.problems.set(ProblemKind::Connections, Some(problem));
-                ProbeResult::Alive
+                NoStatus::Alive
             }
             // A lock on a catalog or a hanging disk can prevent new sessions. If the postmaster
             // still forks processes, it does not hang, and a restart would only make things worse.
@@ -62,29 +62,29 @@ impl LocalPostgres {
                 let after_ms = after.as_millis().try_into().unwrap_or(u64::MAX);
                 let problem = Problem::SessionsBlocked { after_ms };
                 self.problems.set(ProblemKind::SessionsBlocked, Some(problem));
-                ProbeResult::Alive
+                NoStatus::Alive
             }
-            SessionError::TimedOut(_) => ProbeResult::NoResponse,
-            error @ (SessionError::AuthFailed(_) | SessionError::Statement { .. }) if !opened => {
+            SessionError::TimedOut(_) => NoStatus::NoResponse,
+            error if error.depends_on_account() && !opened => {
                 let problem = Problem::LoginFails(Diagnostic(error.to_string()));
                 self.problems.set(ProblemKind::SessionsBlocked, Some(problem));
-                ProbeResult::Alive
+                NoStatus::LoginRefused(error.to_string())
             }
-            error if error.proves_server_alive() => ProbeResult::Alive,
+            error if error.proves_server_alive() => NoStatus::Alive,
             // The server does not listen yet, or no longer, or has ended the session. The guard
             // reports its exit.
             error => {
                 tracing::debug!(%error, "cannot connect to PostgreSQL");
-                ProbeResult::Alive
+                NoStatus::Alive
             }
         };
-        (None, result)
+        (None, Err(result))
     }
 
     /// Checks that the postmaster accepts a connection and starts a process for it.
     pub(super) async fn accepts(&self, limit: Duration) -> Result<(), SessionError> {
         let port = self.config.port;
-        session::accepts_connections(&self.socket_dir(), port, limit).await
+        session::accepts_connections(&self.config.socket_dir, port, limit).await
     }
 
     /// On a primary, creates missing and lost slots, and drops those of former members.
@@ -110,11 +110,25 @@ impl LocalPostgres {
     ) -> Result<ServerStatus, SessionError> {
         let probe = session.probe().await?;
         self.adopt_sync_names(&probe.synchronous_standby_names);
-        if let Err(why) = self.maintain_slots(session, &probe).await {
-            tracing::debug!(%why, "cannot maintain the replication slots");
-        }
+        let failed = self.maintain_slots(session, &probe).await.err();
+        // Other errors pass, or are reported as those of the probe.
+        let refused = failed.filter(
+            |why| matches!(why, SessionError::Statement { code, .. } if code == NO_FREE_SLOT),
+        );
+        self.problems.set(
+            ProblemKind::Slots,
+            refused.map(|why| Problem::SlotsMissing(Diagnostic(why.to_string()))),
+        );
         let mut seen = self.status_from(&probe);
         self.correct_timeline(&probe, &mut seen).await;
+        self.server_is_ready();
+        // PostgreSQL pauses the replay when the primary has raised a limit, and has then updated the control file.
+        if probe.replay_paused
+            && let Ok(control) = ControlData::read(&self.install, &self.config.data_dir).await
+            && limits::are_too_low(session, &control).await?
+        {
+            seen.replay = Replay::NeedsRestart;
+        }
         Ok(seen)
     }
 
@@ -152,6 +166,12 @@ impl LocalPostgres {
         (end.lsn >= lsn).then_some(end.timeline)
     }
 
+    fn commits_wait_for_replay(&self) -> bool {
+        let (name, state, config) = ("synchronous_commit", self.state(), self.current_config());
+        let value = config.parameters.get(name).or(state.settings.parameters.get(name));
+        value.is_some_and(|value| value.eq_ignore_ascii_case("remote_apply"))
+    }
+
     /// Returns the part of a probe's result that decisions use, and stores the [`ServerDetails`].
     pub fn status_from(&self, probe: &Probe) -> ServerStatus {
         *lock(&self.details) = ServerDetails {
@@ -162,53 +182,33 @@ impl LocalPostgres {
         };
         let timeline = timeline(probe);
         let history = history::read_history(&self.data_dir(), timeline);
+        let streams = probe.wal_receiver.as_ref().is_some_and(WalReceiver::streams);
+        if streams {
+            self.problems.set(ProblemKind::NotStreaming, None);
+        }
+        let does_not_fit = lock(&self.diagnosis).wal_does_not_fit.clone().filter(|_| !streams);
+        let is_held = probe.replay_paused || probe.replay_delayed;
+        let waits_for_replay = !probe.in_recovery && self.commits_wait_for_replay();
         ServerStatus {
+            replay: if is_held {
+                Replay::Held
+            } else {
+                does_not_fit.map_or(Replay::Continues, Replay::WalDoesNotFit)
+            },
+            replayed_by: if waits_for_replay {
+                streaming(probe, |sender| sender.replay)
+            } else {
+                BTreeMap::new()
+            },
             in_recovery: probe.in_recovery,
             timeline,
             history: history.unwrap_or_default(),
             received: received(probe),
             replayed: probe.replay_lsn.or(probe.insert_lsn.map(end_of_record)).unwrap_or_default(),
-            streaming: probe.wal_receiver.as_ref().is_some_and(WalReceiver::streams),
+            streaming: streams,
             has_upstream: !probe.upstream.is_empty(),
-            standbys: streaming(probe),
+            standbys: streaming(probe, |sender| sender.flush),
             commit_quorum: parse_sync_names(&probe.synchronous_standby_names),
-        }
-    }
-
-    /// Waits for at most `limit` until the server's status meets the condition, and returns the
-    /// status. `pid` is the postmaster.
-    pub async fn wait_until_ready(
-        &self,
-        pid: i32,
-        limit: Duration,
-        mut is_ready: impl FnMut(&ServerStatus) -> bool,
-    ) -> Result<ServerStatus, RequestError> {
-        let started_at = tokio::time::Instant::now();
-        loop {
-            let result = self.probe(Duration::from_secs(5)).await;
-            let postmaster = self.find_postmaster().await;
-            // The answer can be that of a server which was started by hand.
-            if let ProbeResult::Answer(seen) = result
-                && matches!(postmaster, Ok(Some(found)) if found == pid)
-                && is_ready(&seen)
-            {
-                return Ok(*seen);
-            }
-            // The postmaster has ended, and will never answer.
-            if postmaster.is_ok_and(|found| found != Some(pid)) {
-                let last = last_log_error(&self.data_dir()).unwrap_or_default();
-                return Err(RequestError::Failed(format!(
-                    "PostgreSQL ended during its start; {last}see {}/log",
-                    self.data_dir().display()
-                )));
-            }
-            if started_at.elapsed() >= limit {
-                let text = format!("PostgreSQL was not ready within {} s", limit.as_secs());
-                return Err(RequestError::Failed(text));
-            }
-            // PostgreSQL logs each failed connection: do not fill its log during a long recovery.
-            let pause = started_at.elapsed() / 20;
-            tokio::time::sleep(pause.clamp(MIN_PAUSE, MAX_PAUSE)).await;
         }
     }
 }
@@ -241,14 +241,17 @@ fn received(probe: &Probe) -> Lsn {
     }
 }
 
-/// The members that stream, and what they have flushed. A member that has reconnected can be listed
+/// The members that stream, each with a position of its WAL sender. A member that has reconnected can be listed
 /// twice while its old WAL sender is ending: the higher position is used.
-fn streaming(probe: &Probe) -> BTreeMap<Standby, Lsn> {
+fn streaming(
+    probe: &Probe,
+    position: impl Fn(&Replication) -> Option<Lsn>,
+) -> BTreeMap<Standby, Lsn> {
     let mut streaming = BTreeMap::new();
     for sender in probe.replication.iter().filter(|sender| sender.state == "streaming") {
         if let Some((member, data_id)) = parse_application_name(&sender.application_name) {
-            let flushed: &mut Lsn = streaming.entry(Standby { member, data_id }).or_default();
-            *flushed = sender.flush.unwrap_or_default().max(*flushed);
+            let known: &mut Lsn = streaming.entry(Standby { member, data_id }).or_default();
+            *known = position(sender).unwrap_or_default().max(*known);
         }
     }
     streaming
@@ -261,18 +264,4 @@ fn replay_lag_ms(probe: &Probe) -> u64 {
     let left = probe.in_recovery && probe.receive_lsn > probe.replay_lsn;
     let last = probe.last_replayed.filter(|_| left);
     last.map_or(0, |last| probe.now.0.saturating_sub(last.0) / 1000 * 1000)
-}
-
-/// The last fatal error in PostgreSQL's log.
-fn last_log_error(data_dir: &std::path::Path) -> Option<String> {
-    let logs = std::fs::read_dir(data_dir.join("log")).ok()?.filter_map(Result::ok);
-    let newest = logs.max_by_key(|entry| entry.metadata().and_then(|meta| meta.modified()).ok())?;
-    let bytes = std::fs::read(newest.path()).ok()?;
-    let tail = &bytes[bytes.len().saturating_sub(16 << 10)..];
-    let text = String::from_utf8_lossy(tail);
-    let line = text.lines().rev().find(|line| {
-        line.contains("PANIC:") || (line.contains("FATAL:") && !line.contains("starting up"))
-    })?;
-    let from = line.find("PANIC:").or_else(|| line.find("FATAL:"))?;
-    Some(format!("last error: {}; ", &line[from..]))
 }

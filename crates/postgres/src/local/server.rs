@@ -9,22 +9,21 @@ use howdah_core::sync::CommitQuorum;
 use howdah_core::sync::choose::Mode;
 use howdah_core::{Epoch, Lsn, Timeline};
 use howdah_guard::client::GuardCallError;
-use howdah_guard::wire::{ProcessInfo, Reply, Request, StartPostgres, Status};
+use howdah_guard::wire::{ProcessInfo, Reply, Request, Status};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{GUARD_LIMIT, LocalPostgres, RequestError, lock, settings_proof};
-use crate::datadir::Marker;
 use crate::hba::HbaMode;
+use crate::history;
 use crate::procs::{Children, Proc};
-use crate::settings::{Dynamic, sync_names};
-use crate::{args, history, prepare, signals};
+use crate::settings::sync_names;
 
 /// Time limit for the reply to a kill request. The guard continues to try after it.
 const KILL_LIMIT: Duration = Duration::from_secs(15);
 /// Time limit for starting or promoting the server, and for writing standby.signal, because the
 /// disk can be slow.
-const DISK_LIMIT: Duration = Duration::from_secs(15);
+pub(super) const DISK_LIMIT: Duration = Duration::from_secs(15);
 /// A guard that has not answered a request after this time may hang.
 const HANGING_GUARD: Duration = Duration::from_millis(300);
 
@@ -50,6 +49,8 @@ impl LocalPostgres {
             self.kill_foreign_server().await?;
         }
         self.sync_names_known.store(postmaster.is_none(), Ordering::Relaxed);
+        self.begin_diagnosis();
+        self.judge_parameters().await?;
         let hba = std::fs::read_to_string(self.data_dir().join(crate::hba::HBA_FILE));
         let admits_clients = hba.is_ok_and(|text| !crate::hba::blocks_clients(&text));
         if admits_clients {
@@ -156,31 +157,6 @@ impl LocalPostgres {
         self.sync_check_proven.store(postmaster, Ordering::Relaxed);
     }
 
-    /// Writes PostgreSQL's configuration files, including the HBA file. The server reads them when
-    /// it starts or reloads.
-    pub fn write_files(&self, role_settings: Dynamic, mode: HbaMode) -> Result<(), RequestError> {
-        if !self.sync_names_known.load(Ordering::Relaxed) {
-            let text = "the server of an earlier agent has not been probed yet; try again";
-            return Err(RequestError::Failed(text.into()));
-        }
-        if role_settings.synchronous_standby_names.is_empty() {
-            self.set_sync_check_proven(0);
-        }
-        let mut settings = self.settings();
-        if let Some(lines) = self.adopted_hba()? {
-            settings.hba = lines;
-        }
-        let prepared = prepare::prepare(&settings, &role_settings, mode)?;
-        for warning in prepared.warnings {
-            tracing::warn!("{warning}");
-        }
-        if mode != HbaMode::ClientsBlocked {
-            self.set_clients_blocked(0);
-        }
-        *lock(&self.last_written) = (role_settings, mode);
-        Ok(())
-    }
-
     /// Records that this postmaster is proven to have no client sessions, and that the HBA file
     /// admits none; 0: no postmaster.
     pub fn set_clients_blocked(&self, postmaster: i32) {
@@ -191,76 +167,9 @@ impl LocalPostgres {
         self.clients_blocked.load(Ordering::Relaxed) == postmaster
     }
 
-    /// The settings and the HBA mode that were written last.
-    pub fn last_written(&self) -> (Dynamic, HbaMode) {
-        lock(&self.last_written).clone()
-    }
-
-    /// Starts the server, and returns the postmaster. With `authority`, the server is read-write
-    /// under the lease of this epoch; otherwise, it is a standby. Unless this member holds the
-    /// lease, the guard's deadline is removed, because the guard would kill the standby at the
-    /// deadline.
-    pub async fn start(
-        &self,
-        authority: Option<Epoch>,
-        holds_lease: bool,
-        role_settings: Dynamic,
-    ) -> Result<i32, RequestError> {
-        let data_dir = self.data_dir();
-        if Marker::Rewinding.is_set(&data_dir)? {
-            return Err(RequestError::Failed(
-                "cannot start PostgreSQL: a rewind of the data directory is unfinished".into(),
-            ));
-        }
-        history::remove_comment_history_above(
-            &data_dir,
-            history::highest_with_entries(&data_dir)?,
-        )?;
-        self.kill_foreign_server().await?;
-        fix_mode(&data_dir)?;
-        if authority.is_none() {
-            let armed = self.guard_status().await?.armed;
-            if let Some(armed) = armed.filter(|_| !holds_lease) {
-                self.disarm(armed.epoch, armed.renewals, true).await?;
-            }
-            signals::write_standby_signal(&data_dir)?;
-        }
-        // The `synchronous_standby_names` of an earlier server are irrelevant now.
-        self.sync_names_known.store(true, Ordering::Relaxed);
-        let synchronous_standby_names = self.initial_sync_names()?;
-        let checks_standbys = !synchronous_standby_names.is_empty();
-        let role_settings = Dynamic { synchronous_standby_names, ..role_settings };
-        self.write_files(role_settings, HbaMode::ClientsBlocked)?;
-        let settings = self.settings();
-        prepare::remove_socket_lock(&settings)?;
-        let request = Request::StartPostgres(StartPostgres {
-            program: self.install.postgres(),
-            args: args::postmaster_args(&settings),
-            env: vec![("LC_MESSAGES".into(), "C".into())],
-            cwd: data_dir.clone(),
-            data_dir: data_dir.clone(),
-            authority,
-            log: Some(data_dir.join("log").join("postmaster.log")),
-        });
-        std::fs::create_dir_all(data_dir.join("log")).map_err(|error| {
-            RequestError::Failed(format!("cannot create {}/log: {error}", data_dir.display()))
-        })?;
-        match self.guard(request, DISK_LIMIT).await? {
-            Reply::Started { pid } => {
-                lock(&self.pending_restart).clear();
-                self.segment_size.store(0, Ordering::Relaxed);
-                self.set_clients_blocked(pid);
-                // The server reads the setting before it accepts connections.
-                self.set_sync_check_proven(if checks_standbys { pid } else { 0 });
-                Ok(pid)
-            }
-            other => Err(RequestError::of_reply(other)),
-        }
-    }
-
     /// Kills a server that runs in the data directory, but is not a child of the guard. Such a
     /// server was started by hand, or by a guard that was killed, and is never adopted.
-    async fn kill_foreign_server(&self) -> Result<(), RequestError> {
+    pub(super) async fn kill_foreign_server(&self) -> Result<(), RequestError> {
         if let Some(pid) = self.find_postmaster().await? {
             return Err(RequestError::Failed(format!(
                 "PostgreSQL is already running: process {pid}"
@@ -416,23 +325,6 @@ impl Processes {
     pub fn children(&self) -> Children<'_> {
         Children::of(self.postmaster, &self.cluster_name, &self.list)
     }
-}
-
-/// Removes other users' access to the data directory. Otherwise, PostgreSQL would not start.
-fn fix_mode(data_dir: &std::path::Path) -> Result<(), RequestError> {
-    use std::os::unix::fs::{MetadataExt, PermissionsExt};
-    let failed =
-        |error: std::io::Error| RequestError::Failed(format!("{}: {error}", data_dir.display()));
-    let meta = std::fs::metadata(data_dir).map_err(failed)?;
-    if meta.mode() & 0o027 == 0 || meta.uid() != nix::unistd::geteuid().as_raw() {
-        return Ok(());
-    }
-    tracing::warn!(
-        "{} had mode {:04o}; changed it to 0700, because PostgreSQL requires this",
-        data_dir.display(),
-        meta.mode() & 0o7777
-    );
-    std::fs::set_permissions(data_dir, std::fs::Permissions::from_mode(0o700)).map_err(failed)
 }
 
 fn expect_done(reply: Reply) -> Result<(), RequestError> {

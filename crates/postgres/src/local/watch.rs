@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use howdah_core::member::host::{Event, Probe, ProbeResult};
+use howdah_core::member::host::{Event, Probe, ProbeResult, ServerStatus};
 use howdah_guard::wire::{Reply, Request};
 use tokio::time::Instant;
 
-use super::{GUARD_LIMIT, LocalPostgres};
-use crate::session::{Session, SessionError};
+use super::probe::NoStatus;
+use super::{Activity, GUARD_LIMIT, LocalPostgres};
+use crate::session::{DATABASES, Session, SessionError};
 
 /// The pause between probes while a decision, here or on another member, waits for the results, and
 /// after a failed probe.
@@ -40,13 +41,26 @@ impl LocalPostgres {
     /// long while the results do not change.
     pub async fn watch(self: Arc<Self>, every: Duration, limit: Duration, report: impl Fn(Event)) {
         let (mut last, mut kept, mut failures) = (None, None, 0);
+        let mut activity = Activity::new();
         loop {
             let mut pause = every;
             if let Ok(Reply::Status(status)) = self.guard(Request::Status, GUARD_LIMIT).await
                 && let Some(postmaster) = status.postmaster
             {
                 let started_at = howdah_guard::clock::boot_now();
-                let result = self.probe_with_kept_session(postmaster.pid, &mut kept, limit).await;
+                let result =
+                    match self.probe_with_kept_session(postmaster.pid, &mut kept, limit).await {
+                        Ok(seen) => ProbeResult::Answer(Box::new(seen)),
+                        Err(NoStatus::NoResponse) => ProbeResult::NoResponse,
+                        // Its clients can work, and a restart would only stop them.
+                        Err(NoStatus::LoginRefused(_)) if postmaster.authority.is_some() => {
+                            ProbeResult::Working
+                        }
+                        Err(_) if failures == MAX_PAUSE_FACTOR && activity.observe(&self).await => {
+                            ProbeResult::Working
+                        }
+                        Err(_) => ProbeResult::Alive,
+                    };
                 let probe_often = self.probe_often.load(Ordering::Relaxed);
                 if probe_often {
                     pause = SHORT_PAUSE;
@@ -82,17 +96,17 @@ impl LocalPostgres {
         postmaster: i32,
         kept: &mut Option<KeptSession>,
         limit: Duration,
-    ) -> ProbeResult {
+    ) -> Result<ServerStatus, NoStatus> {
         let mut old = kept.take().filter(|kept| kept.postmaster == postmaster);
         if let Some(old) = old.take_if(|kept| kept.opened.elapsed() < SESSION_LIFETIME) {
             let (accepts, seen) = tokio::join!(self.accepts(limit), self.read_status(&old.session));
             match (accepts, seen) {
                 (Ok(()), Ok(seen)) => {
                     *kept = Some(old);
-                    return ProbeResult::Answer(Box::new(seen));
+                    return Ok(seen);
                 }
                 // A new session would have the same result, only later.
-                (Err(SessionError::TimedOut(_)), _) => return ProbeResult::NoResponse,
+                (Err(SessionError::TimedOut(_)), _) => return Err(NoStatus::NoResponse),
                 (Err(why), _) | (_, Err(why)) => {
                     tracing::debug!(%why, "the session for probes has ended");
                 }
@@ -100,11 +114,13 @@ impl LocalPostgres {
         }
         let (mut session, mut result) = self.open_and_probe(limit).await;
         // The status must remain current while PostgreSQL accepts no new session.
-        if let (ProbeResult::Alive, Some(old)) = (&result, old)
+        if let (Err(NoStatus::Alive | NoStatus::LoginRefused(_)), Some(old)) = (&result, old)
             && let Ok(seen) = self.read_status(&old.session).await
         {
-            (session, result) = (Some(old.session), ProbeResult::Answer(Box::new(seen)));
+            (session, result) = (Some(old.session), Ok(seen));
         }
+        // A session in template1 prevents CREATE DATABASE.
+        let session = session.filter(|session| session.database == DATABASES[0]);
         *kept = session.map(|session| KeptSession { session, postmaster, opened: Instant::now() });
         result
     }

@@ -19,6 +19,8 @@ use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Config, Connection, NoTls, Row, SimpleQueryMessage, Socket};
 
+use crate::versions;
+
 pub use probe::{Probe, Replication, Slot, WalReceiver};
 pub use text_row::TextRow;
 
@@ -26,7 +28,41 @@ pub use text_row::TextRow;
 const PINNED: &str = "-c search_path=pg_catalog -c synchronous_commit=local -c jit=off \
     -c default_transaction_read_only=off -c client_min_messages=warning -c lock_timeout=2000 \
     -c idle_in_transaction_session_timeout=30000 -c idle_session_timeout=0 \
-    -c role=none -c default_transaction_isolation=read\\ committed";
+    -c role=none -c default_transaction_isolation=read\\ committed -c DateStyle=ISO \
+    -c standard_conforming_strings=on -c max_parallel_workers_per_gather=0 -c exit_on_error=off \
+    -c local_preload_libraries= -c post_auth_delay=0";
+/// Further settings that only a superuser may change. Ordinary event triggers do not fire for a replica.
+const PINNED_BY_SUPERUSER: &str =
+    "-c session_preload_libraries= -c session_replication_role=replica";
+
+/// The databases to which Howdah connects, in this order. Users may drop or close any one of them.
+pub const DATABASES: [&str; 2] = ["postgres", "template1"];
+
+/// As whom, and to which database, a local session connects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Account<'a> {
+    pub user: &'a str,
+    pub database: &'static str,
+    pub is_superuser: bool,
+    /// Major version of the server.
+    pub major: u32,
+}
+
+impl Account<'_> {
+    fn settings(&self) -> String {
+        let is_new = versions::has_login_triggers(self.major);
+        let settings = [
+            (self.is_superuser, PINNED_BY_SUPERUSER),
+            (is_new, "-c transaction_timeout=0"),
+            (is_new && self.is_superuser, "-c event_triggers=off"),
+        ];
+        settings
+            .into_iter()
+            .filter(|(applies, _)| *applies)
+            .flat_map(|(_, text)| [text, " "])
+            .collect()
+    }
+}
 
 /// How long a closed session may take to disconnect from the server.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
@@ -78,6 +114,11 @@ impl SessionError {
         )
     }
 
+    /// Whether another role or database may work, if this error has prevented a session.
+    pub fn depends_on_account(&self) -> bool {
+        matches!(self, Self::AuthFailed(_) | Self::Statement { .. })
+    }
+
     /// Classifies an error of the driver.
     pub(crate) fn of(error: tokio_postgres::Error) -> Self {
         if let Some(db) = error.as_db_error() {
@@ -110,6 +151,8 @@ impl SessionError {
 pub struct Session {
     client: Client,
     timeout: Duration,
+    pub database: &'static str,
+    pub is_superuser: bool,
     /// Dropped with the session. [`drive`] then has `CLOSE_LIMIT` to close the connection.
     _open: oneshot::Sender<()>,
 }
@@ -140,17 +183,19 @@ where
 pub async fn connect(
     socket_dir: &Path,
     port: u16,
-    user: &str,
+    account: Account<'_>,
     timeout: Duration,
 ) -> Result<Session, SessionError> {
     let mut config = Config::new();
-    config.host_path(socket_dir).port(port).user(user).dbname("postgres");
-    connect_with(config, NoTls, timeout).await
+    config.host_path(socket_dir).port(port).user(account.user).options(account.settings());
+    let session = connect_with(config, account.database, NoTls, timeout).await?;
+    Ok(Session { is_superuser: account.is_superuser, ..session })
 }
 
 /// Opens a session with this configuration and the settings of every session.
 pub(crate) async fn connect_with<T>(
     mut config: Config,
+    database: &'static str,
     tls: T,
     timeout: Duration,
 ) -> Result<Session, SessionError>
@@ -159,14 +204,15 @@ where
     T::Stream: Send + 'static,
 {
     let limit = timeout.as_millis().max(1);
-    config.application_name("howdah");
-    config.options(format!("{PINNED} -c statement_timeout={limit}"));
+    let more = config.get_options().unwrap_or_default().to_owned();
+    config.application_name("howdah").dbname(database);
+    config.options(format!("{PINNED} {more} -c statement_timeout={limit}"));
     // Boxed, because the driver's future is large and would be part of every future that connects.
     let connecting = Box::pin(config.connect(tls));
     let connected = tokio::time::timeout(timeout, connecting).await;
     let (client, connection) =
         connected.map_err(|_| SessionError::TimedOut(timeout))?.map_err(SessionError::of)?;
-    Ok(Session::over(client, connection, timeout))
+    Ok(Session { database, ..Session::over(client, connection, timeout) })
 }
 
 /// Checks whether the postmaster accepts a connection and starts a backend that answers. If so, the
@@ -210,7 +256,7 @@ impl Session {
     {
         let (_open, ended) = oneshot::channel();
         tokio::spawn(drive(connection, ended));
-        Self { client, timeout, _open }
+        Self { client, timeout, database: DATABASES[0], is_superuser: false, _open }
     }
 
     async fn limited<T>(
@@ -300,6 +346,19 @@ impl Session {
         let done = tokio::time::timeout(limit, work).await;
         done.map_err(|_| SessionError::TimedOut(limit))?.map_err(SessionError::of)?;
         self.execute(&format!("SET statement_timeout = {}", self.timeout.as_millis().max(1))).await
+    }
+
+    /// Like [`Self::checkpoint`], for a checkpoint that only makes later steps faster. Before version 15, only a
+    /// superuser may request one.
+    pub async fn checkpoint_if_allowed(&self, limit: Duration) -> Result<(), SessionError> {
+        match self.checkpoint(limit).await {
+            Err(SessionError::Statement { code, .. })
+                if code == SqlState::INSUFFICIENT_PRIVILEGE.code() =>
+            {
+                Ok(())
+            }
+            other => other,
+        }
     }
 
     /// Queries the current state of the server.

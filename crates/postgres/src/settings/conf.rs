@@ -5,16 +5,13 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::text::{conninfo_value, quote};
+use super::text::{conninfo_value, host_options, quote};
 use super::{Dynamic, Follow, PgSettings, SettingsError, TargetTimeline, Upstream, tls};
 use crate::versions;
 
 /// Defaults for parameters that the user does not set.
-const DEFAULTS: [(&str, &str); 15] = [
+const DEFAULTS: [(&str, &str); 12] = [
     ("superuser_reserved_connections", SUPERUSER_RESERVED),
-    ("max_slot_wal_keep_size", "8GB"),
-    ("wal_sender_timeout", "5s"),
-    ("wal_receiver_timeout", "5s"),
     ("wal_receiver_status_interval", "1s"),
     ("password_encryption", "scram-sha-256"),
     ("tcp_keepalives_idle", "10"),
@@ -29,6 +26,12 @@ const DEFAULTS: [(&str, &str); 15] = [
     ("log_rotation_size", "0"),
     ("log_truncate_on_rotation", "on"),
 ];
+
+/// Members answer each other every second, so a connection that is silent for this time has failed. The limit does not
+/// apply to logical replication or to backups, whose programs can be silent for much longer.
+const MEMBER_TIMEOUT: &str = "5s";
+/// The default of `max_slot_wal_keep_size`. On a small volume, it is a quarter of the volume.
+const SLOT_WAL_MB: u64 = 8192;
 
 /// Connections reserved for the agent: each probe can open one while an action uses another.
 const SUPERUSER_RESERVED: &str = "5";
@@ -88,7 +91,14 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
     let reserved = versions::has_reserved_connections(settings.major);
     let reserved = reserved.then_some(("reserved_connections", REWIND_RESERVED));
     let tls = settings.tls.as_ref().map_or([].as_slice(), |_| &tls::DEFAULTS);
-    for (name, value) in DEFAULTS.into_iter().chain(reserved).chain(tls.iter().copied()) {
+    let slot_wal_mb = settings.wal_volume_mb.map_or(SLOT_WAL_MB, |mb| SLOT_WAL_MB.min(mb / 4));
+    let slot_wal = format!("{slot_wal_mb}MB");
+    let follows = matches!(now.upstream, Upstream::Follow(_));
+    let receiver = follows.then_some(("wal_receiver_timeout", MEMBER_TIMEOUT));
+    let computed = [reserved, receiver, Some(("max_slot_wal_keep_size", &*slot_wal))];
+    for (name, value) in
+        DEFAULTS.into_iter().chain(computed.into_iter().flatten()).chain(tls.iter().copied())
+    {
         if !user.contains_key(name) {
             line(&mut text, name, value)?;
         }
@@ -158,11 +168,15 @@ fn forced(
     if versions::has_promote_trigger_file(settings.major) {
         forced.push(("promote_trigger_file", String::new()));
     }
+    if versions::has_user_namespace(settings.major) {
+        // It would change the names of the agent's roles.
+        forced.push(("db_user_namespace", "off".to_owned()));
+    }
     let (conninfo, slot, restore) = match &now.upstream {
         Upstream::Isolated => Default::default(),
         Upstream::Follow(follow) => {
             let restore = now.restore_command.clone().unwrap_or_default();
-            (conninfo(follow, settings.major)?, follow.slot.clone().unwrap_or_default(), restore)
+            (conninfo(follow, settings, user)?, follow.slot.clone().unwrap_or_default(), restore)
         }
     };
     forced.push(("primary_conninfo", conninfo));
@@ -181,9 +195,12 @@ fn forced(
 }
 
 /// Connection string of the WAL receiver. The timeouts detect an upstream server that disappears.
-fn conninfo(follow: &Follow, major: u32) -> Result<String, SettingsError> {
+fn conninfo(
+    follow: &Follow,
+    settings: &PgSettings,
+    user: &BTreeMap<String, String>,
+) -> Result<String, SettingsError> {
     let mut parts = vec![
-        ("host", follow.host.clone()),
         ("port", follow.port.to_string()),
         ("user", follow.user.clone()),
         ("application_name", follow.application_name.clone()),
@@ -197,11 +214,20 @@ fn conninfo(follow: &Follow, major: u32) -> Result<String, SettingsError> {
             what: "password file",
             path: passfile.display().to_string(),
         })?;
-        parts.insert(3, ("passfile", path.to_owned()));
+        parts.insert(2, ("passfile", path.to_owned()));
+    }
+    if !user.contains_key("wal_sender_timeout") {
+        parts.push(("options", format!("-c wal_sender_timeout={MEMBER_TIMEOUT}")));
+    }
+    if versions::has_slot_sync(settings.major) {
+        // Only `sync_replication_slots` uses it.
+        parts.push(("dbname", "postgres".to_owned()));
     }
     if let Some(tls) = &follow.tls {
-        parts.extend(tls::conninfo_options(tls, &follow.host, major)?);
+        parts.extend(tls::conninfo_options(tls, &follow.host, settings.major)?);
     }
+    let last_address = settings.addresses.unresolved.get(&follow.host).copied();
+    let parts = [host_options(&follow.host, last_address), parts].concat();
     let options = parts.iter().map(|(name, value)| format!("{name}={}", conninfo_value(value)));
     Ok(options.collect::<Vec<_>>().join(" "))
 }

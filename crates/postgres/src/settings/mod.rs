@@ -14,7 +14,8 @@ mod tests;
 mod text;
 pub(crate) mod tls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use howdah_core::{DataId, MemberName, Timeline};
@@ -22,7 +23,7 @@ use howdah_pki::Paths;
 
 pub use conf::{Rendered, render_conf};
 pub use sync_names::{parse_sync_names, sync_names};
-pub use text::{boolean, clean_auto_conf, conninfo_value, quote, with_include};
+pub use text::{boolean, clean_auto_conf, conninfo_value, host_options, quote, with_include};
 pub use tls::replaces_tls;
 
 /// Maximum length of the path of the socket directory, in bytes. The path of a Unix socket has at most 107 bytes,
@@ -47,6 +48,16 @@ pub struct RoleNames {
     pub rewind: String,
 }
 
+/// What is known about the IP addresses of the members. PostgreSQL's files contain no host name for which it would need
+/// a reverse lookup: these often fail, or give another name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberAddresses {
+    /// The addresses from which standbys and pg_rewind may connect, unless certificates identify them.
+    pub sources: BTreeSet<IpAddr>,
+    /// The host names that cannot be resolved now, each with its last known address.
+    pub unresolved: BTreeMap<String, IpAddr>,
+}
+
 /// The part of the configuration that does not depend on the server's role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PgSettings {
@@ -67,8 +78,9 @@ pub struct PgSettings {
     pub hba: Vec<String>,
     /// The user's ident map lines.
     pub ident: Vec<String>,
-    /// Addresses or host names of all members, from which standbys and pg_rewind connect.
-    pub members: Vec<String>,
+    pub addresses: MemberAddresses,
+    /// Size of the volume of `pg_wal`, if it is known.
+    pub wal_volume_mb: Option<u64>,
     pub roles: RoleNames,
     /// Operating system user that runs PostgreSQL and the agent.
     pub os_user: String,

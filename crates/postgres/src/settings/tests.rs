@@ -73,7 +73,8 @@ fn settings() -> PgSettings {
         parameters: BTreeMap::new(),
         hba: Vec::new(),
         ident: Vec::new(),
-        members: Vec::new(),
+        addresses: MemberAddresses::default(),
+        wal_volume_mb: None,
         roles: RoleNames {
             superuser: "postgres".into(),
             replication: "replicator".into(),

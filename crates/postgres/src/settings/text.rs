@@ -1,5 +1,7 @@
 //! Text of PostgreSQL's configuration files: quoting, the include line, `postgresql.auto.conf`.
 
+use std::net::IpAddr;
+
 use super::SettingsError;
 
 /// The last line of `postgresql.conf`. It must stay the same, so that [`with_include`] finds it.
@@ -20,6 +22,16 @@ pub fn conninfo_value(value: &str) -> String {
         return value.to_owned();
     }
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
+}
+
+/// libpq's options for a host. If its name cannot be resolved now, the last known address is tried first.
+pub fn host_options(host: &str, last_address: Option<IpAddr>) -> Vec<(&'static str, String)> {
+    match last_address {
+        Some(address) => {
+            vec![("host", format!("{host},{host}")), ("hostaddr", format!("{address},"))]
+        }
+        None => vec![("host", host.to_owned())],
+    }
 }
 
 /// `postgresql.conf` with the include of `howdah.conf` as its last line, so that no line after it

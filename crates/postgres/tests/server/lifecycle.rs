@@ -15,14 +15,15 @@ use howdah_postgres::saved_wal::{Save, read_manifest, save_divergent_wal};
 use howdah_postgres::session::{SessionError, WalReceiver, connect};
 use howdah_postgres::settings::{Dynamic, parse_application_name};
 use howdah_postgres::walscan::WalScan;
-use howdah_postgres::{history, prepare, rewind, signals, slots};
+use howdah_postgres::{history, prepare, rewind, signals, slots, swap};
 use nix::sys::signal::Signal;
 
-use crate::support::{ANSWER, DEADLINE, PASSWORD, Server, TestDir, until};
+use crate::support::{ANSWER, DEADLINE, PASSWORD, Server, TestDir, account, until};
 
 fn source(of: &Server, user: &str, reader: &Server) -> Source {
     Source {
         host: "127.0.0.1".into(),
+        last_address: None,
         port: of.settings.port,
         user: user.into(),
         passfile: Some(passfile::path(reader.data())),
@@ -78,7 +79,8 @@ async fn check_client_access(a: &Server) {
     let (host, port) = ("127.0.0.1", a.settings.port);
     let check = async || {
         let user = "replicator".into();
-        let source = Source { host: host.into(), port, user, passfile: None, tls: None };
+        let source =
+            Source { host: host.into(), last_address: None, port, user, passfile: None, tls: None };
         rewind::check_source(&source, &Secret::new(PASSWORD), ANSWER).await
     };
     // The replication role may not read files. The resulting error shows that it was able to log in.
@@ -94,7 +96,7 @@ async fn check_client_access(a: &Server) {
     a.session().await.probe().await.unwrap();
     a.reload(&Dynamic::isolated(), HbaMode::Open);
 
-    let refused = connect(&a.settings.socket_dir, 24_599, "postgres", ANSWER).await;
+    let refused = connect(&a.settings.socket_dir, 24_599, account("postgres"), ANSWER).await;
     let refused = refused.err().expect("no server listens on this port");
     assert!(
         matches!(refused, SessionError::Refused(_)) && !refused.proves_server_alive(),
@@ -102,7 +104,7 @@ async fn check_client_access(a: &Server) {
     );
     a.signal(Signal::SIGSTOP);
     let short = Duration::from_millis(300);
-    let hung = connect(&a.settings.socket_dir, port, "postgres", short).await;
+    let hung = connect(&a.settings.socket_dir, port, account("postgres"), short).await;
     a.signal(Signal::SIGCONT);
     let hung = hung.err().expect("a suspended server does not answer");
     assert!(matches!(hung, SessionError::TimedOut(_)) && !hung.proves_server_alive(), "{hung}");
@@ -119,13 +121,14 @@ async fn add_standby(dir: &TestDir, a: &Server) -> Server {
     write_passfile(&b);
     let mut last = None;
     let from = source(a, "replicator", &b);
-    clone::base_backup(&b.install, b.data(), &from, Some("howdah_b"), |at| last = Some(at))
+    let to = clone::Destination::new(b.data(), b.install.major, Vec::new()).unwrap();
+    clone::base_backup(&b.install, &to, &from, Some("howdah_b"), |at| last = Some(at))
         .await
         .unwrap();
     let last = last.expect("a copy reports its progress");
     assert!(last.bytes > 1 << 20 && last.total >= last.bytes, "{last:?}");
-    clone::swap_in(b.data()).unwrap();
-    assert!(!clone::is_half_swapped(b.data()).unwrap());
+    swap::swap_in(b.data(), false).unwrap();
+    assert!(!swap::is_interrupted(b.data()).unwrap());
     let follow = b.follow(a, "b", DataId(0xb0));
     b.start(&follow).await;
     wait_until_streaming(a, &b, "b", DataId(0xb0)).await;
@@ -223,7 +226,7 @@ async fn rejoin(dir: &TestDir, a: &mut Server, b: &Server, fork: Position, end: 
     assert!(check.standby_signal && !check.in_recovery && check.checkpoint_redo > Lsn(0));
     assert_eq!(check.checkpoint_timeline, Timeline(8));
     let mut lines = 0;
-    rewind::run_rewind(&a.install, a.data(), &from, |_| lines += 1).await.unwrap();
+    rewind::run_rewind(&a.install, a.data(), &from, check.database, |_| lines += 1).await.unwrap();
     assert!(lines > 1 && Marker::Rewinding.is_set(a.data()).unwrap());
     let DataDir::Cluster(cluster) = inspect(a.data()).unwrap() else { panic!("no cluster") };
     assert_eq!(cluster.marker, Some(Marker::Rewinding));

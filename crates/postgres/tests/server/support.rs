@@ -13,8 +13,10 @@ use howdah_postgres::args::postmaster_args;
 use howdah_postgres::hba::HbaMode;
 use howdah_postgres::install::Install;
 use howdah_postgres::prepare::prepare;
-use howdah_postgres::session::{Probe, Session, connect};
-use howdah_postgres::settings::{Dynamic, Follow, PgSettings, RoleNames, application_name};
+use howdah_postgres::session::{Account, Probe, Session, connect};
+use howdah_postgres::settings::{
+    Dynamic, Follow, MemberAddresses, PgSettings, RoleNames, application_name,
+};
 use howdah_postgres::{history, signals, slots};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, User, getpid, setgid, setgroups, setuid};
@@ -105,7 +107,11 @@ impl Server {
             parameters: BTreeMap::from([("shared_buffers".into(), "16MB".into())]),
             hba: Vec::new(),
             ident: Vec::new(),
-            members: vec!["127.0.0.1".into()],
+            addresses: MemberAddresses {
+                sources: [[127, 0, 0, 1].into()].into(),
+                unresolved: BTreeMap::new(),
+            },
+            wal_volume_mb: None,
             roles: RoleNames {
                 superuser: "postgres".into(),
                 replication: "replicator".into(),
@@ -158,12 +164,12 @@ impl Server {
 
     async fn try_session(&self) -> Option<Session> {
         let s = &self.settings;
-        connect(&s.socket_dir, s.port, "postgres", ANSWER).await.ok()
+        connect(&s.socket_dir, s.port, account("postgres"), ANSWER).await.ok()
     }
 
     pub async fn session(&self) -> Session {
         let s = &self.settings;
-        connect(&s.socket_dir, s.port, "postgres", ANSWER).await.unwrap()
+        connect(&s.socket_dir, s.port, account("postgres"), ANSWER).await.unwrap()
     }
 
     pub async fn probe(&self) -> Probe {
@@ -221,4 +227,8 @@ impl Drop for Server {
             }
         }
     }
+}
+
+pub fn account(user: &str) -> Account<'_> {
+    Account { user, database: "postgres", is_superuser: true, major: install().major }
 }

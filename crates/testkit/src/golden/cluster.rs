@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::time::Duration;
 
+use howdah_core::reason::Diagnostic;
+use howdah_core::view::Replay;
 use howdah_core::{Command, MemberName, Position, Timeline, WallTime};
 
 use super::commands::{SYSTEM, settings};
@@ -71,6 +73,16 @@ fn bytes(args: &mut Args<'_>) -> Result<u64, Box<dyn Error>> {
     Ok(args.word().ok_or("a number of bytes is missing")?.parse()?)
 }
 
+/// `replay n2 held|needs-restart|wal-does-not-fit`
+fn replay(args: &mut Args<'_>) -> Result<Replay, Box<dyn Error>> {
+    Ok(match args.word() {
+        Some("held") => Replay::Held,
+        Some("needs-restart") => Replay::NeedsRestart,
+        Some("wal-does-not-fit") => Replay::WalDoesNotFit(Diagnostic("simulated".into())),
+        _ => return Err("unknown state of the replay".into()),
+    })
+}
+
 /// `failover [n2] [loss=yes] [holder=stopped]`
 fn failover(sim: &mut Sim, args: &mut Args<'_>) {
     let candidate = args.word().map(MemberName::from);
@@ -122,7 +134,7 @@ fn command(
     let at = WallTime(0);
     match name {
         "start" => sim.start_machine(&member),
-        // `fail n2 Promote times=2`: the next requests of this name fail.
+        // `fail n2 Promote times=2`: the next requests of this name fail. `Transfer` lets copies fail late.
         "fail" => {
             let request = args.word().ok_or("the name of a request is missing")?.to_owned();
             sim.fail_next_requests(member, request, args.number("times")?.unwrap_or(1));
@@ -137,6 +149,11 @@ fn command(
         "alter-system" => sim.clear_commit_quorum(&member),
         "roll-back" => sim.roll_back(&member, bytes(args)?),
         "write-by-hand" => sim.write_by_hand(&member, bytes(args)?),
+        "damage" => sim.damage(&member),
+        "long-recovery" => {
+            sim.set_recovery(&member, span(args.word().ok_or("a time is missing")?)?)
+        }
+        "replay" => sim.set_replay(&member, replay(args)?),
         "data" => sim.set_contents(&member, &contents(args)?),
         "tag" => {
             let nofailover = args.word() == Some("nofailover");

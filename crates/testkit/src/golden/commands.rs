@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::error::Error;
 
 use howdah_core::event::{AsyncReason, CancelReason, ReleaseReason};
+use howdah_core::reason::Diagnostic;
 use howdah_core::record::{Ballot, Member};
 use howdah_core::sync::choose::Mode;
 use howdah_core::sync::{CommitQuorum, ElectionQuorum, Standby};
@@ -94,7 +95,8 @@ impl World {
                 Command::SetFence { member: args.member()?, fenced: name == "fence", at }
             }
             "cancel" => {
-                Command::CancelSwitchover { epoch, reason: CancelReason::HandoverFailed, at }
+                let reason = CancelReason::HandoverFailed(Diagnostic("simulated".into()));
+                Command::CancelSwitchover { epoch, reason, at }
             }
             "transfer" => {
                 let (from, to) = (args.member()?, args.member()?);

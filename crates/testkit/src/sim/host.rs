@@ -10,7 +10,7 @@ use howdah_core::member::host::{
 use howdah_core::member::{Config, Identity, Member};
 use howdah_core::reason::{Diagnostic, Reason};
 use howdah_core::sync::{CommitQuorum, Standby};
-use howdah_core::view::{ClusterData, DataView};
+use howdah_core::view::{ClusterData, DataView, Replay};
 use howdah_core::{BootInstant, Epoch, Incarnation, Lsn, MemberName, Position, Timeline};
 use howdah_guard::clock::Reading;
 use howdah_guard::lease::Lease;
@@ -33,6 +33,8 @@ pub(super) struct Disk {
     pub shut_down: bool,
     /// The last server was not in recovery.
     pub was_writable: bool,
+    /// No server can start with this data.
+    pub damaged: bool,
     pub identity: Identity,
     pub files: Files,
     /// The timeline that the next promotion begins, because of a leftover history file.
@@ -58,6 +60,7 @@ pub(super) struct Server {
     /// The configuration files, as the server has read them.
     pub files: Files,
     pub streaming: bool,
+    pub replay: Replay,
     /// The server received more WAL from its old upstream after the member had decided to follow the new one. If this
     /// WAL extends beyond the fork point, PostgreSQL refuses to stream, and the member detects this later.
     pub received_past_fork: bool,
@@ -177,6 +180,8 @@ pub(super) struct Machine {
     /// The number of log entries that the member has applied.
     pub applied: usize,
     pub servers_started: i32,
+    /// Its next start of PostgreSQL takes this much longer.
+    pub recovery: Duration,
 }
 
 impl Machine {
@@ -281,6 +286,7 @@ impl Machine {
             history: if stopped { self.disk.wal.history.clone() } else { Vec::new() },
             can_rewind: true,
             was_writable: self.disk.was_writable,
+            damage: self.disk.damaged.then(|| Diagnostic("invalid checkpoint record".into())),
             shutdown_end: self.disk.shut_down.then_some(self.disk.wal.end.lsn),
         })
     }
@@ -294,6 +300,8 @@ impl Machine {
             history: self.disk.wal.history.clone(),
             received: self.disk.wal.end.lsn,
             replayed: self.disk.wal.end.lsn,
+            replay: server.replay.clone(),
+            replayed_by: BTreeMap::new(),
             streaming: server.streaming,
             has_upstream: server.files.upstream.is_some(),
             standbys: standbys.collect(),

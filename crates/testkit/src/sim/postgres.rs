@@ -120,6 +120,9 @@ impl Sim {
 
     pub(super) fn copy(&mut self, name: &MemberName, source: &MemberName) -> Result {
         self.serves(source, name)?;
+        if self.script.fails_kind(name, "Transfer") {
+            return Ok(Answer::CopyBroke(refused("simulated")));
+        }
         let wal = self.machines[source].disk.wal.clone();
         if let Some(machine) = self.machines.get_mut(name) {
             machine.disk.copy = Some(wal);
@@ -134,7 +137,7 @@ impl Sim {
         };
         let (had_data, is_other) = (disk.system.is_some(), disk.wal.writer != wal.writer);
         (disk.system, disk.wal) = (Some(SYSTEM), wal);
-        (disk.incomplete, disk.shut_down) = (false, false);
+        (disk.incomplete, disk.shut_down, disk.damaged) = (false, false, false);
         if had_data && keep_old {
             self.record(format!("{name}: its old data is kept"));
         } else if had_data && is_other {

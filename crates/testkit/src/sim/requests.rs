@@ -34,7 +34,6 @@ fn requirements(request: &Request) -> (u64, u64, bool) {
         | Request::FindEnd
         | Request::ReadHistory(_)
         | Request::RemoveOldData
-        | Request::ReadConfiguration
         | Request::Propose { .. } => (0, 1, false),
         Request::Inspect { .. } | Request::UseCopy { .. } | Request::CompareWal { .. } => {
             (1, 3, false)
@@ -92,7 +91,7 @@ impl Sim {
     fn begin_request(&mut self, name: &MemberName, task: TaskId, request: Request) {
         let now = self.now;
         let (least, most, _) = requirements(&request);
-        let due = now + self.steps(least, most);
+        let mut due = now + self.steps(least, most);
         let Some(machine) = self.machines.get_mut(name) else { return };
         // The files change at once, but the server reads them only when the request is carried out.
         match &request {
@@ -105,6 +104,7 @@ impl Sim {
             }
             Request::EndWalReceiver { .. } => machine.disk.files.upstream = None,
             Request::Rewind { .. } => machine.disk.incomplete = true,
+            Request::Start(_) => due = due + std::mem::take(&mut machine.recovery),
             _ => {}
         }
         let Some(agent) = &mut machine.agent else { return };
@@ -237,7 +237,7 @@ impl Sim {
             Request::UseCopy { keep_old } => return self.use_copy(name, *keep_old),
             Request::CompareWal { source, .. } => return self.compare_wal(name, source),
             Request::HandOver { to, .. } => return self.hand_over(name, to),
-            Request::RemoveOldData | Request::ReadConfiguration | Request::Propose { .. } => {}
+            Request::RemoveOldData | Request::Propose { .. } => {}
             other => return self.change_server(name, other),
         }
         Ok(Answer::Done)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use howdah_core::member::Identity;
 use howdah_core::member::host::Request;
 use howdah_core::sync::CommitQuorum;
+use howdah_core::view::Replay;
 use howdah_core::{
     ClusterId, Command, DataId, Decision, Epoch, HistoryEntry, MemberName, Position, Settings,
     Timeline, WallTime,
@@ -160,6 +161,26 @@ impl Sim {
         if let Some(machine) = self.machines.get_mut(name) {
             machine.disk.wal.end.lsn.0 += bytes;
             machine.disk.was_writable = true;
+        }
+    }
+
+    pub(crate) fn damage(&mut self, name: &MemberName) {
+        if let Some(machine) = self.machines.get_mut(name) {
+            machine.disk.damaged = true;
+        }
+    }
+
+    /// The member's next start of PostgreSQL needs this time for recovery.
+    pub(crate) fn set_recovery(&mut self, name: &MemberName, time: Duration) {
+        if let Some(machine) = self.machines.get_mut(name) {
+            machine.recovery = time;
+        }
+    }
+
+    /// Sets the state of the replay until the server ends.
+    pub(crate) fn set_replay(&mut self, name: &MemberName, replay: Replay) {
+        if let Some(server) = self.server(name) {
+            server.replay = replay;
         }
     }
 

@@ -19,6 +19,12 @@ impl Postgres {
         match probe.result {
             ProbeResult::Answer(status) => return self.answered(*status, now),
             ProbeResult::Alive => self.server.unresponsive_since = None,
+            ProbeResult::Working => {
+                self.server.unresponsive_since = None;
+                if self.server.status.is_none() {
+                    self.since = now;
+                }
+            }
             // The state of the server has changed since this probe began, so the result is outdated.
             ProbeResult::NoResponse if probe.started_at < self.since => {}
             ProbeResult::NoResponse => {
@@ -54,7 +60,7 @@ impl Postgres {
         self.server.unresponsive_since = None;
         if status.streaming || !status.in_recovery {
             // Earlier failures of starting or following are irrelevant now.
-            self.copies_failed = 0;
+            self.copies.forget();
             let of_start = |job| matches!(job, Job::Start | Job::StartInPlace | Job::Follow);
             self.failed = self.failed.take().filter(|failed| !of_start(failed.job));
         }

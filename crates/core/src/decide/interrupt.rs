@@ -1,0 +1,52 @@
+//! When a running job is interrupted. Recovery and copies may take hours, so no time limit ends them while they make
+//! progress; but a member that must stop, or that keeps others from leading, cannot wait for them.
+
+use super::{follower, holder};
+use crate::action::{Action, Decision};
+use crate::event::ReleaseReason;
+use crate::ids::BootInstant;
+use crate::reason::Reason;
+use crate::view::{Job, Stopping, View};
+
+pub(super) fn decide(view: &View<'_>, job: Job) -> Decision {
+    let busy = Decision::wait(Reason::Busy(job));
+    match interruption(view, job) {
+        Some((at, reason)) if view.now >= at => Decision::act(Action::Kill, reason),
+        Some((at, _)) => busy.until(at),
+        None => busy,
+    }
+}
+
+/// When and why the job is interrupted, unless it has ended by then.
+fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
+    // Most starts end within this time, and a clean shutdown can follow.
+    let moment = view.timings.ttl / 2;
+    let (stopping, since) = (view.agent.stopping != Stopping::No, view.agent.stopping_since);
+    match job {
+        Job::Start | Job::StartInPlace | Job::Clone if stopping => {
+            Some((since + moment, Reason::StopsPostgres))
+        }
+        // After an interrupted rewind, all data must be copied, so it gets more time.
+        Job::Rewind if stopping => Some((since + view.timings.switchover, Reason::StopsPostgres)),
+        Job::Start if view.state.fenced.contains(&view.me) => {
+            Some((view.local.pg_since + moment, Reason::Fenced))
+        }
+        Job::Start
+            if view.local.reinit
+                && follower::leader(view).is_some()
+                && view.own_lease().is_none() =>
+        {
+            Some((view.now, Reason::StopsPostgres))
+        }
+        Job::StartInPlace => {
+            let record = view.own_lease().filter(|record| holder::may_be_replaced(view, record))?;
+            let limit = view.state.settings.start_limit(true);
+            let reason = ReleaseReason::CannotRestart;
+            Some((
+                view.local.pg_since + limit,
+                Reason::GivesUpLease { epoch: record.epoch, reason },
+            ))
+        }
+        _ => None,
+    }
+}

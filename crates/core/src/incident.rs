@@ -1,0 +1,59 @@
+//! What has happened to one member's PostgreSQL. The log records it, so that every member can show it afterwards.
+
+use serde::{Deserialize, Serialize};
+
+use crate::access_control::clip;
+use crate::ids::{MemberName, Position};
+use crate::reason::{CloneCause, Diagnostic, Reason};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Incident {
+    /// PostgreSQL has ended, although Howdah did not stop it.
+    ServerEnded(Diagnostic),
+    Rewound {
+        fork: Position,
+    },
+    Copied {
+        from: MemberName,
+        why: CopyReason,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyReason {
+    Empty,
+    Incomplete,
+    Requested,
+    WrittenOutside,
+    Unusable(CloneCause),
+}
+
+impl Incident {
+    /// What is recorded if the job succeeds that begins for this reason, while `leader` leads.
+    pub fn of_job(reason: &Reason, leader: &MemberName) -> Option<Self> {
+        let why = match reason {
+            Reason::Rewinds(fork) => return Some(Self::Rewound { fork: *fork }),
+            Reason::ClonesEmpty(_) => CopyReason::Empty,
+            Reason::ClonesIncomplete(_) => CopyReason::Incomplete,
+            Reason::ClonesOnRequest(_) => CopyReason::Requested,
+            Reason::ClonesUnknownTimeline(_) => CopyReason::WrittenOutside,
+            Reason::ClonesAfterFailure { cause, .. } => CopyReason::Unusable(cause.clone()),
+            _ => return None,
+        };
+        Some(Self::Copied { from: leader.clone(), why })
+    }
+
+    /// The incident with PostgreSQL's words escaped and shortened.
+    #[must_use]
+    pub fn clipped(mut self) -> Self {
+        if let Self::ServerEnded(cause)
+        | Self::Copied {
+            why: CopyReason::Unusable(CloneCause::Damaged(cause) | CloneCause::WalDoesNotFit(cause)),
+            ..
+        } = &mut self
+        {
+            clip(&mut cause.0);
+        }
+        self
+    }
+}

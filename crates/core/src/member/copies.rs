@@ -1,0 +1,28 @@
+//! Counts the copies since a member last streamed or was the primary, so that copies that do not help come to an end.
+
+use crate::ids::BootInstant;
+
+/// A copy that an operator has requested is given up after this number of failures, which take about 6 s.
+const FAILURES_MAX: u32 = 6;
+/// It is given up earlier if the failures put load on the leader.
+const USELESS_MAX: usize = 2;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Copies {
+    /// Failures of other jobs do not reset this number.
+    pub failed: u32,
+    /// See `LocalView::useless_copies`.
+    pub useless: Vec<BootInstant>,
+}
+
+impl Copies {
+    /// Called when the member streams or leads, when another member leads, and when an operator requests a copy.
+    pub fn forget(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Whether the member should continue with its present data, although an operator has requested a copy.
+    pub fn request_has_failed(&self) -> bool {
+        self.failed >= FAILURES_MAX || self.useless.len() >= USELESS_MAX
+    }
+}

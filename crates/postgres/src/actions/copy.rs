@@ -1,0 +1,109 @@
+//! Replaces a member's data with a copy of the leader's. The present data is unchanged until the copy is complete.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use howdah_core::member::host::Answer;
+use howdah_core::reason::Diagnostic;
+use howdah_core::{Epoch, MemberName};
+use nix::sys::statvfs::statvfs;
+
+use super::rebuild::{rewind_source, save_diverged_before_copy};
+use super::until_epoch_ends;
+use crate::clone::{self, Destination};
+use crate::local::{LocalPostgres, RequestError};
+use crate::slots::slot_name;
+use crate::{kept_wal, rewind, swap};
+
+/// A copy leaves this many bytes free, because the replicated log may be on the same volume.
+const MIN_FREE: u64 = 16 << 20;
+const QUERY_LIMIT: Duration = Duration::from_secs(5);
+
+/// Copies the leader's data beside the present data.
+pub async fn copy(
+    postgres: &LocalPostgres,
+    source: &MemberName,
+    epoch: Epoch,
+) -> Result<Answer, RequestError> {
+    let wal_saved = save_diverged_before_copy(postgres, epoch).await?;
+    let locations = tablespaces(postgres, source).await.unwrap_or_else(|why| {
+        // The copy does not need the rewind role otherwise.
+        tracing::debug!(%why, "cannot list the leader's tablespaces");
+        Vec::new()
+    });
+    let to = Destination::new(&postgres.data_dir(), postgres.install.major, locations)?;
+    let from = postgres.source(source, &postgres.config.replication.username)?;
+    let slot = postgres.state().settings.has_slots().then(|| slot_name(&postgres.config.name));
+    tracing::info!(%source, %epoch, "copying the leader's data");
+    let has_begun = AtomicBool::new(false);
+    let copying = clone::base_backup(&postgres.install, &to, &from, slot.as_deref(), |progress| {
+        has_begun.store(true, Ordering::Relaxed);
+        let percent = progress.bytes.saturating_mul(100) / progress.total.max(1);
+        postgres.set_progress(u32::try_from(percent.min(100)).unwrap_or(100), progress.bytes);
+    });
+    let why = tokio::select! {
+        result = copying => match result {
+            Ok(()) => return Ok(Answer::Copied { wal_saved }),
+            Err(why) => why.into(),
+        },
+        why = until_epoch_ends(postgres, epoch) => why,
+        why = until_nearly_full(&to) => why,
+    };
+    if let Err(why) = to.clear().await {
+        tracing::debug!(%why, "cannot remove the failed copy; the next one does so");
+    }
+    if has_begun.into_inner() {
+        Ok(Answer::CopyBroke(Diagnostic(why.to_string())))
+    } else {
+        Err(why)
+    }
+}
+
+/// The locations of the leader's tablespaces.
+async fn tablespaces(
+    postgres: &LocalPostgres,
+    source: &MemberName,
+) -> Result<Vec<PathBuf>, RequestError> {
+    let (_, password) = postgres.passwords()?;
+    let leader = rewind::connect(&rewind_source(postgres, source)?, &password, QUERY_LIMIT).await?;
+    let rows = leader.rows("SELECT pg_tablespace_location(oid) FROM pg_tablespace").await?.concat();
+    let locations = rows.iter().filter_map(|row| row.text(0, "a location").ok().map(PathBuf::from));
+    Ok(locations.filter(|location| location.is_absolute()).collect())
+}
+
+async fn until_nearly_full(to: &Destination) -> RequestError {
+    loop {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let is_full = |dir: &PathBuf| {
+            statvfs(dir).is_ok_and(|stat| {
+                stat.blocks_available().saturating_mul(stat.fragment_size()) < MIN_FREE
+            })
+        };
+        if let Some(dir) = to.dirs().find(is_full) {
+            return RequestError::Failed(format!(
+                "the volume of {} is full; a copy needs space beside the present data",
+                dir.display()
+            ));
+        }
+    }
+}
+
+/// Replaces the data by the complete copy. The old data is kept until this member streams or, with `keep_old`, until an
+/// operator deletes it.
+pub async fn use_copy(postgres: &LocalPostgres, keep_old: bool) -> Result<(), RequestError> {
+    let data_dir = postgres.data_dir();
+    postgres.forget_damage();
+    // This can delete the data that an earlier copy has replaced, which may take minutes.
+    Ok(tokio::task::spawn_blocking(move || swap::swap_in(&data_dir, keep_old)).await??)
+}
+
+/// Removes the data that a copy has replaced, if any. Called whenever this member begins to stream.
+pub async fn remove_old_data(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    let data_dir = postgres.data_dir();
+    let remove = move || {
+        kept_wal::remove_links(&data_dir)?;
+        swap::remove_replaced(&data_dir)
+    };
+    Ok(tokio::task::spawn_blocking(remove).await??)
+}

@@ -1,0 +1,102 @@
+//! Stops PostgreSQL with a fast shutdown.
+//!
+//! The shutdown may take any time while its checkpoint makes progress. It does not wait for other programs that receive
+//! WAL, or for the archiver, because clients cannot write in the meantime.
+
+use std::time::Duration;
+
+use howdah_core::MemberName;
+use howdah_core::member::host::Answer;
+use nix::libc;
+use tokio::time::Instant;
+
+use crate::control::ControlData;
+use crate::local::{Activity, LocalPostgres, RequestError};
+use crate::procs::Kind;
+use crate::session::Session;
+use crate::settings::parse_application_name;
+
+/// Time limit for a checkpoint while clients can work.
+pub const CHECKPOINT_LIMIT: Duration = Duration::from_secs(3600);
+/// The time that the archiver and dispensable WAL senders get.
+const GRACE: Duration = Duration::from_millis(500);
+/// After `GRACE`, the server is examined at this interval.
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// Shuts the server down. With `checkpoint`, a checkpoint runs first, while clients can still work, so that the shutdown
+/// is shorter.
+pub async fn shut_down(postgres: &LocalPostgres, checkpoint: bool) -> Result<Answer, RequestError> {
+    let senders = async {
+        let session = postgres.session(if checkpoint { postgres.ttl() } else { GRACE }).await?;
+        if checkpoint {
+            session.checkpoint_if_allowed(CHECKPOINT_LIMIT).await?;
+        }
+        other_walsenders(&session, |_| true).await
+    };
+    let dispensable = senders.await.unwrap_or_else(|why| {
+        tracing::debug!(%why, "cannot prepare the shutdown");
+        Vec::new()
+    });
+    let Some(pid) = postgres.find_postmaster().await? else { return Ok(Answer::Done) };
+    if stop(postgres, pid, dispensable, postgres.config.stop_timeout).await? {
+        return Ok(Answer::Done);
+    }
+    tracing::warn!("the shutdown of PostgreSQL makes no progress; killing it");
+    Ok(Answer::StillRunning)
+}
+
+/// The WAL senders, except those of the members that need the last WAL.
+pub async fn other_walsenders(
+    session: &Session,
+    needs_wal: impl Fn(&MemberName) -> bool,
+) -> Result<Vec<i32>, RequestError> {
+    let mut senders = session.probe().await?.replication;
+    senders.retain(|one| {
+        !parse_application_name(&one.application_name).is_some_and(|(name, _)| needs_wal(&name))
+    });
+    Ok(senders.iter().map(|sender| sender.pid).collect())
+}
+
+/// Stops the postmaster `pid`, and ends the `dispensable` WAL senders after a moment. Returns false if the server has made
+/// no progress for `idle_limit`, and may still be running.
+pub async fn stop(
+    postgres: &LocalPostgres,
+    pid: i32,
+    mut dispensable: Vec<i32>,
+    idle_limit: Duration,
+) -> Result<bool, RequestError> {
+    postgres.signal(pid, libc::SIGINT, None).await?;
+    let (mut activity, mut due) = (Activity::new(), Instant::now() + GRACE);
+    // If the guard does not answer, the server may still be running.
+    while !postgres.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {
+        if Instant::now() >= due {
+            for sender in dispensable.drain(..) {
+                // The process may already have ended.
+                let _ = postgres.signal(sender, libc::SIGTERM, None).await;
+            }
+            if has_written_and_sent_all_wal(postgres).await {
+                tracing::info!("PostgreSQL is shut down; not waiting for its archiver");
+                return postgres.kill().await.map(|()| true);
+            }
+            if !activity.observe(postgres).await && activity.idle() >= idle_limit {
+                return Ok(false);
+            }
+            due = Instant::now() + INTERVAL;
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    Ok(true)
+}
+
+async fn has_written_and_sent_all_wal(postgres: &LocalPostgres) -> bool {
+    let Ok(processes) = postgres.processes().await else { return false };
+    let children = processes.children();
+    let archives = children
+        .all()
+        .any(|(process, kind)| kind == Kind::Auxiliary && process.title.contains("archiver"));
+    archives
+        && children.walsenders().is_empty()
+        && ControlData::read(&postgres.install, &postgres.data_dir())
+            .await
+            .is_ok_and(|control| control.state.is_clean())
+}

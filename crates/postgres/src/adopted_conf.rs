@@ -1,0 +1,150 @@
+//! Takes over configuration files that are outside the data directory, as on Debian and Ubuntu.
+//!
+//! When Howdah first uses such data, it copies the files into the data directory, from where base backups pass them on to
+//! the other members. The original files stay unchanged, and are not read again.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::files::{self, FileError};
+use crate::hba::HBA_FILE;
+use crate::layout::entries;
+use crate::prepare::{bytes_of, read_text};
+
+/// Debian's packages keep the configuration in `VERSION/NAME` below this directory.
+const DEBIAN: &str = "/etc/postgresql";
+/// PostgreSQL's limit for nested files.
+const MAX_DEPTH: u32 = 10;
+/// These parameters name files and directories of the previous installation, which other members do not have.
+const LOCATIONS: [&str; 5] =
+    ["data_directory", "hba_file", "ident_file", "external_pid_file", "stats_temp_directory"];
+
+/// Copies the configuration into a data directory that has none. Returns the file from which it was taken.
+pub fn take_over(data_dir: &Path, major: u32) -> Result<Option<PathBuf>, FileError> {
+    let own = data_dir.join("postgresql.conf");
+    if files::exists(&own)? || files::exists(&data_dir.join(HBA_FILE))? {
+        return Ok(None);
+    }
+    let Some(main) = find(data_dir, &Path::new(DEBIAN).join(major.to_string()))? else {
+        tracing::warn!("{} does not exist, and no other configuration was found", own.display());
+        return Ok(None);
+    };
+    let lines = with_includes(&main, 0)?;
+    for (parameter, name) in [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")] {
+        let from = last_value(&lines, parameter).unwrap_or_else(|| main.with_file_name(name));
+        if let Some(content) = files::read_if_there(&from)? {
+            files::write_atomic(&data_dir.join(name), &content, 0o600)?;
+        }
+    }
+    let mut text = format!("# Howdah took this file over from {:?}.\n", main.display().to_string());
+    for line in &lines {
+        let is_location = setting(line).is_some_and(|(name, _)| LOCATIONS.contains(&&*name));
+        text.extend([if is_location { "#" } else { "" }, line, "\n"]);
+    }
+    // Written last, because it shows that the work is done.
+    files::write_atomic(&own, &bytes_of(&text), 0o600)?;
+    Ok(Some(main))
+}
+
+/// The main file with which the last server was started, or else the one in `debian` that names this data directory.
+fn find(data_dir: &Path, debian: &Path) -> Result<Option<PathBuf>, FileError> {
+    let options = files::read_if_there(&data_dir.join("postmaster.opts"))?.unwrap_or_default();
+    let options = String::from_utf8_lossy(&options);
+    // Each argument is in double quotes.
+    let arguments: Vec<&str> = options.split('"').skip(1).step_by(2).collect();
+    let named = arguments.iter().filter_map(|argument| {
+        let (name, path) = argument.trim_start_matches('-').split_once('=')?;
+        (name.replace('-', "_") == "config_file").then(|| PathBuf::from(path))
+    });
+    let in_dir = arguments.windows(2).filter(|pair| pair[0] == "-D");
+    let in_dir = in_dir.map(|pair| Path::new(pair[1]).join("postgresql.conf"));
+    if let Some(main) = named.chain(in_dir).find(|path| path.is_absolute() && path.exists()) {
+        return Ok(Some(main));
+    }
+    let is_ours = |main: &PathBuf| {
+        let dir =
+            with_includes(main, 0).ok().and_then(|lines| last_value(&lines, "data_directory"));
+        dir.and_then(|dir| fs::canonicalize(dir).ok())
+            .is_some_and(|dir| Some(dir) == fs::canonicalize(data_dir).ok())
+    };
+    Ok(entries(debian)?.into_iter().map(|dir| dir.join("postgresql.conf")).find(is_ours))
+}
+
+/// The lines of a file, with the lines of each included file in the place of its directive.
+fn with_includes(file: &Path, depth: u32) -> Result<Vec<String>, FileError> {
+    let mut lines = Vec::new();
+    for line in read_text(file)?.lines() {
+        let directive = setting(line).filter(|_| depth < MAX_DEPTH);
+        let included = match directive.map(|(name, value)| (name, file.with_file_name(value))) {
+            Some((name, path)) if name == "include" || name == "include_if_exists" => vec![path],
+            Some((name, dir)) if name == "include_dir" => {
+                let is_read = |name: &str| name.ends_with(".conf") && !name.starts_with('.');
+                let mut paths = entries(&dir)?;
+                paths.retain(|path| {
+                    is_read(&path.file_name().unwrap_or_default().to_string_lossy())
+                });
+                paths
+            }
+            _ => {
+                lines.push(line.to_owned());
+                continue;
+            }
+        };
+        lines.push(format!("#{line}"));
+        for path in included {
+            lines.extend(with_includes(&path, depth + 1)?);
+        }
+    }
+    Ok(lines)
+}
+
+fn last_value(lines: &[String], parameter: &str) -> Option<PathBuf> {
+    let mut settings = lines.iter().rev().filter_map(|line| setting(line));
+    settings.find(|(name, _)| name == parameter).map(|(_, value)| value)
+}
+
+/// The name in a line, in lower case, and its value as a path.
+fn setting(line: &str) -> Option<(String, PathBuf)> {
+    let line = line.trim_start();
+    let (name, rest) = line.split_at(line.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')?);
+    let rest = rest.trim_start_matches([' ', '\t', '=']);
+    let value = match rest.strip_prefix('\'') {
+        Some(quoted) => quoted.replace("''", "\0").split('\'').next()?.replace('\0', "'"),
+        None => rest.split([' ', '\t', '#']).next()?.to_owned(),
+    };
+    let path = String::from_utf8_lossy(&bytes_of(&value)).into_owned();
+    (!name.is_empty()).then(|| (name.to_ascii_lowercase(), path.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configuration_outside_the_data_directory_is_taken_over() {
+        let root = tempfile::tempdir().unwrap();
+        let (data, etc) = (root.path().join("größe's"), root.path().join("15/main"));
+        fs::create_dir_all(etc.join("conf.d")).unwrap();
+        fs::create_dir(&data).unwrap();
+        let main = etc.join("postgresql.conf");
+        let quoted = data.display().to_string().replace('\'', "''");
+        let text =
+            format!("data_directory = '{quoted}' # here\nwork_mem 1MB\ninclude_dir = 'conf.d'\n");
+        fs::write(&main, text).unwrap();
+        fs::write(etc.join("conf.d/a.conf"), "work_mem = 2MB\ninclude_if_exists 'none'\n").unwrap();
+        fs::write(etc.join("conf.d/b.conf.old"), "work_mem = 3MB\n").unwrap();
+        fs::write(etc.join("pg_hba.conf"), "local all all peer\n").unwrap();
+        assert_eq!(find(&data, &root.path().join("15")).unwrap(), Some(main.clone()));
+        assert_eq!(find(root.path(), &root.path().join("15")).unwrap(), None);
+
+        let options =
+            format!("postgres \"-D\" \"/gone\" \"-c\" \"config_file={}\"", main.display());
+        fs::write(data.join("postmaster.opts"), options).unwrap();
+        assert_eq!(take_over(&data, 15).unwrap(), Some(main));
+        let copied = fs::read_to_string(data.join("postgresql.conf")).unwrap();
+        let active: Vec<&str> = copied.lines().filter(|line| !line.starts_with('#')).collect();
+        assert_eq!(active, ["work_mem 1MB", "work_mem = 2MB"]);
+        assert_eq!(fs::read_to_string(data.join("pg_hba.conf")).unwrap(), "local all all peer\n");
+        assert_eq!(take_over(&data, 15).unwrap(), None);
+    }
+}

@@ -1,0 +1,164 @@
+//! Where the data is, and where new and old data are kept while a copy replaces it.
+//!
+//! The data directory and `pg_wal` can be symbolic links or mount points, and tablespaces have directories of their
+//! own. Each of these is a [`Place`]. New data is written to the volume of its place, so that renames can put it in use.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{AccessFlags, access};
+
+use crate::datadir::is_mount_point;
+use crate::files::{self, FileError, IoContext as _};
+
+/// Base backups and pg_rewind do not copy names with this prefix.
+const NOT_COPIED: &str = "pgsql_tmp";
+/// Contains the stages of a place that cannot be renamed.
+pub(crate) const WORK_DIR: &str = "pgsql_tmp.howdah";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// The copy, until it is put in use.
+    New,
+    /// The data that a copy has replaced, until the copy streams.
+    Replaced,
+    /// Replaced data that may contain transactions which exist nowhere else, until an operator deletes it.
+    Diverged,
+    /// Data that is being deleted.
+    Removed,
+}
+
+impl Stage {
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::New => ".new",
+            Self::Replaced => ".replaced",
+            Self::Diverged => ".diverged",
+            Self::Removed => ".removed",
+        }
+    }
+
+    /// Whether `path` is this stage of some place.
+    pub(crate) fn is_at(self, path: &Path) -> bool {
+        path.as_os_str().as_encoded_bytes().ends_with(self.suffix().as_bytes())
+    }
+}
+
+/// A directory whose contents a copy replaces.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    pub dir: PathBuf,
+    /// The directory itself stays. Its stages are inside it, and its entries are moved one by one.
+    pub(crate) stays: bool,
+}
+
+impl Place {
+    /// The place of a data directory or of `pg_wal`. A symbolic link is followed, and must lead somewhere.
+    pub fn of(path: &Path) -> Result<Self, FileError> {
+        if !files::exists(path)? {
+            return Ok(Self { dir: path.to_owned(), stays: false });
+        }
+        let is_link = path.components().collect::<PathBuf>().is_symlink();
+        let dir = if is_link {
+            fs::canonicalize(path).context("follow the link", path)?
+        } else {
+            path.to_owned()
+        };
+        let can_rename =
+            dir.parent().is_some_and(|parent| access(parent, AccessFlags::W_OK).is_ok());
+        let mut stays = !can_rename || is_mount_point(&dir)?;
+        // A volume that is mounted below the directory would move with it.
+        for entry in entries(&dir)? {
+            stays |= is_volume(&entry)?;
+        }
+        Ok(Self { dir, stays })
+    }
+
+    /// The place of a tablespace. Other versions of PostgreSQL can have data in the same directory.
+    pub fn of_tablespace(location: PathBuf) -> Self {
+        Self { dir: location, stays: true }
+    }
+
+    /// The tablespace whose stage [`Stage::New`] is `path`.
+    pub(crate) fn of_new_tablespace(path: &Path) -> Option<Self> {
+        let place = Self::of_tablespace(path.parent()?.parent()?.to_owned());
+        (place.stage(Stage::New) == path).then_some(place)
+    }
+
+    pub fn stage(&self, stage: Stage) -> PathBuf {
+        if self.stays {
+            self.dir.join(WORK_DIR).join(format!("{NOT_COPIED}{}", stage.suffix()))
+        } else {
+            files::beside(&self.dir, stage.suffix())
+        }
+    }
+
+    /// Removes a stage with its contents.
+    pub(crate) fn remove(&self, stage: Stage) -> Result<(), FileError> {
+        remove_stage(&self.stage(stage))
+    }
+}
+
+/// Removes the directory of a stage, and the directory for stages that contains it if no other stage is left.
+pub(crate) fn remove_stage(path: &Path) -> Result<(), FileError> {
+    files::remove_tree(path)?;
+    if let Some(parent) = path.parent().filter(|parent| parent.ends_with(WORK_DIR)) {
+        // Fails if another stage exists.
+        let _ = fs::remove_dir(parent);
+    }
+    Ok(())
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Layout {
+    pub data: Place,
+    /// `None` if `pg_wal` is an ordinary part of the data directory.
+    pub wal: Option<Place>,
+}
+
+impl Layout {
+    pub fn of(data_dir: &Path) -> Result<Self, FileError> {
+        let data = Place::of(data_dir)?;
+        let wal = data.dir.join("pg_wal");
+        let wal = (wal.is_symlink() || is_volume(&wal)?).then(|| Place::of(&wal)).transpose()?;
+        Ok(Self { data, wal })
+    }
+
+    pub(crate) fn places(&self) -> impl Iterator<Item = &Place> {
+        std::iter::once(&self.data).chain(&self.wal)
+    }
+}
+
+/// Whether `path` is a mount point, and not a link to one.
+pub(crate) fn is_volume(path: &Path) -> Result<bool, FileError> {
+    Ok(path.is_dir() && !path.is_symlink() && is_mount_point(path)?)
+}
+
+/// The paths in a directory, sorted; none if it does not exist.
+pub(crate) fn entries(dir: &Path) -> Result<Vec<PathBuf>, FileError> {
+    let listed = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        listed => listed.context("list", dir)?,
+    };
+    let paths: io::Result<Vec<_>> = listed.map(|entry| Ok(entry?.path())).collect();
+    let mut paths = paths.context("list", dir)?;
+    paths.sort();
+    Ok(paths)
+}
+
+/// The links in `pg_tblspc` of a data directory, each with its target.
+pub(crate) fn tablespace_links(data_dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, FileError> {
+    let links = entries(&data_dir.join("pg_tblspc"))?.into_iter().filter(|path| path.is_symlink());
+    links.map(|link| Ok((link.clone(), fs::read_link(&link).context("read", &link)?))).collect()
+}
+
+/// The directories in a tablespace's location that belong to this major version, such as `PG_15_202209061`.
+pub(crate) fn version_dirs(location: &Path, major: u32) -> Result<Vec<PathBuf>, FileError> {
+    let prefix = format!("PG_{major}_");
+    let mut dirs = entries(location)?;
+    dirs.retain(|dir| {
+        dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix))
+    });
+    Ok(dirs)
+}

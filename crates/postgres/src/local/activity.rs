@@ -1,0 +1,145 @@
+//! Finds out whether a server that accepts no sessions makes progress with its recovery or its shutdown.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::LocalPostgres;
+use crate::procs::Kind;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Sample {
+    /// CPU time and context switches. The sum changes whenever the process runs.
+    runs: u64,
+    /// It waits for an event or a timer, and not for a CPU or a disk.
+    sleeps: bool,
+    /// The WAL segment that the startup process replays, without its timeline.
+    segment: Option<u64>,
+    /// It has run between the previous sample and this one.
+    has_run: bool,
+}
+
+impl Sample {
+    fn read(pid: i32, title: &str) -> Option<Self> {
+        let read = |name| std::fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
+        let (stat, status) = (read("stat")?, read("status")?);
+        // The name in parentheses can contain spaces. The state follows it, and then the numbers.
+        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+        let switches = status.lines().filter_map(|line| Some(line.split_once("ctxt_switches:")?.1));
+        let counters = fields.get(11..13)?.iter().copied().chain(switches);
+        let name = title.split_whitespace().next_back().filter(|name| name.len() == 24);
+        Some(Self {
+            runs: counters.filter_map(|text| text.trim().parse::<u64>().ok()).sum(),
+            sleeps: fields.first() == Some(&"S"),
+            segment: name.and_then(|name| u64::from_str_radix(name.get(8..)?, 16).ok()),
+            has_run: false,
+        })
+    }
+
+    /// A startup process that only waits for WAL runs, too, but it sleeps most of the time. An idle checkpointer runs
+    /// rarely.
+    fn shows_progress(&self, before: &Self, kind: Kind) -> bool {
+        let is_busy =
+            !self.sleeps && !before.sleeps || kind == Kind::Checkpointer && before.has_run;
+        self.has_run && is_busy || before.segment.is_some() && self.segment > before.segment
+    }
+}
+
+pub(crate) struct Activity {
+    samples: BTreeMap<i32, Sample>,
+    sampled: Instant,
+    progressed: Instant,
+}
+
+impl Activity {
+    pub fn new() -> Self {
+        Self { samples: BTreeMap::new(), sampled: Instant::now(), progressed: Instant::now() }
+    }
+
+    /// Observes the server if this is due, and returns whether it has made progress since the last observation.
+    pub async fn observe(&mut self, postgres: &LocalPostgres) -> bool {
+        if self.sampled.elapsed() < INTERVAL {
+            return false;
+        }
+        self.sampled = Instant::now();
+        let Ok(processes) = postgres.processes().await else { return false };
+        let (before, mut progress) = (std::mem::take(&mut self.samples), false);
+        let children = processes.children();
+        for (process, kind) in
+            children.all().filter(|(_, kind)| matches!(kind, Kind::Startup | Kind::Checkpointer))
+        {
+            let Some(mut sample) = Sample::read(process.pid, &process.title) else { continue };
+            if let Some(before) = before.get(&process.pid) {
+                sample.has_run = sample.runs != before.runs;
+                progress |= sample.shows_progress(before, kind);
+                sample.segment = sample.segment.max(before.segment);
+            }
+            self.samples.insert(process.pid, sample);
+        }
+        if progress {
+            self.progressed = Instant::now();
+        }
+        progress
+    }
+
+    /// The time since the last progress.
+    pub fn idle(&self) -> Duration {
+        self.progressed.elapsed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_is_progress_but_waiting_and_hanging_are_not() {
+        let sample = |has_run, sleeps, segment| Sample { runs: 0, has_run, sleeps, segment };
+        for (what, kind, before, now, expected) in [
+            ("replays", Kind::Startup, sample(true, false, None), sample(true, false, None), true),
+            (
+                "waits for WAL",
+                Kind::Startup,
+                sample(true, true, Some(1)),
+                sample(true, false, Some(1)),
+                false,
+            ),
+            (
+                "gets WAL slowly",
+                Kind::Startup,
+                sample(true, true, Some(1)),
+                sample(true, true, Some(2)),
+                true,
+            ),
+            ("hangs", Kind::Startup, sample(false, false, None), sample(false, false, None), false),
+            (
+                "writes slowly",
+                Kind::Checkpointer,
+                sample(true, true, None),
+                sample(true, true, None),
+                true,
+            ),
+            (
+                "wakes up once",
+                Kind::Checkpointer,
+                sample(false, true, None),
+                sample(true, true, None),
+                false,
+            ),
+        ] {
+            assert_eq!(now.shows_progress(&before, kind), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn sample_has_the_segment_and_the_counters() {
+        let pid = std::process::id().try_into().unwrap();
+        let sample =
+            Sample::read(pid, "postgres: startup recovering 0000000200000001000000A0").unwrap();
+        assert_eq!(sample.segment, Some(0x1_0000_00A0));
+        assert!(sample.runs > 0);
+    }
+}

@@ -1,0 +1,240 @@
+//! Lets PostgreSQL judge the user's parameters and access rules. What it refuses is left out of its files and reported,
+//! because PostgreSQL would otherwise ignore the whole file, or not start.
+
+use std::collections::BTreeMap;
+
+use howdah_core::Problem;
+use howdah_core::problem::{Refusal, Refusals};
+use howdah_core::reason::Diagnostic;
+
+use super::{LocalPostgres, RequestError, lock};
+use crate::hba::{HBA_FILE, IDENT_FILE};
+use crate::judge::{Judge, LeftOut};
+use crate::problems::ProblemKind;
+use crate::session::{Session, SessionError};
+use crate::settings::PgSettings;
+use crate::{files, versions};
+
+const LEFT_OUT: &str = "# PostgreSQL refuses the line that was here.";
+
+#[derive(Debug, Default)]
+pub(super) struct Refused {
+    /// The parameters that were judged last.
+    judged: Option<BTreeMap<String, String>>,
+    parameters: Vec<LeftOut>,
+    /// Lines of the HBA file and of the ident file, with the name of the user's list and PostgreSQL's message.
+    lines: BTreeMap<(&'static str, String), String>,
+}
+
+impl Refused {
+    pub fn leave_out(&self, settings: &mut PgSettings) {
+        for one in &self.parameters {
+            if settings.parameters.get(&one.name) == Some(&one.value) {
+                settings.parameters.remove(&one.name);
+                settings.parameters.extend(one.rest.clone().map(|rest| (one.name.clone(), rest)));
+            }
+        }
+        for (list, lines) in [("pg_hba", &mut settings.hba), ("pg_ident", &mut settings.ident)] {
+            for line in
+                lines.iter_mut().filter(|line| self.lines.contains_key(&(list, (*line).clone())))
+            {
+                LEFT_OUT.clone_into(line);
+            }
+        }
+    }
+
+    fn refusals(&self) -> Option<Refusals> {
+        let parameters = self.parameters.iter().map(|one| Refusal {
+            place: format!("the parameter {}", one.name),
+            cause: Diagnostic(one.cause.clone()),
+        });
+        let lines =
+            self.lines.iter().map(|((list, line), cause)| refusal_of_line(list, line, cause));
+        Refusals::of(parameters.chain(lines))
+    }
+}
+
+/// Options can contain passwords, so they are not shown, and neither is what PostgreSQL quotes from them.
+fn refusal_of_line(list: &str, line: &str, cause: &str) -> Refusal {
+    let words: Vec<&str> = line.split_whitespace().take_while(|word| !word.contains('=')).collect();
+    let has_secret =
+        ["passw", "secret"].iter().any(|word| line.to_ascii_lowercase().contains(word));
+    let cause = cause.split([':', '"']).next().filter(|_| has_secret).unwrap_or(cause);
+    Refusal {
+        place: format!("the {list} line `{}`", words.join(" ")),
+        cause: Diagnostic(cause.trim().to_owned()),
+    }
+}
+
+impl LocalPostgres {
+    /// What is left out now.
+    pub fn refusals(&self) -> Option<Refusals> {
+        lock(&self.refused).refusals()
+    }
+
+    fn report_refusals(&self) {
+        self.problems.set(ProblemKind::LeftOut, self.refusals().map(Problem::LeftOut));
+    }
+
+    /// Lets PostgreSQL judge everything again, because an operator may have removed a cause.
+    pub(super) fn forget_refusals(&self) {
+        let mut refused = lock(&self.refused);
+        (refused.judged, refused.lines) = (None, BTreeMap::new());
+    }
+
+    /// Lets the installed server judge the parameters, unless it has accepted the same ones before.
+    pub(super) async fn judge_parameters(&self) -> Result<(), RequestError> {
+        let parameters = self.parameters();
+        let is_known = {
+            let refused = lock(&self.refused);
+            refused.judged.as_ref() == Some(&parameters) && refused.parameters.is_empty()
+        };
+        let (bin_dir, data_dir, user) =
+            (self.install.bin_dir.clone(), self.data_dir(), self.os_user.clone());
+        let judge = move || {
+            let judge = Judge { bin_dir: &bin_dir, user: &user };
+            let all =
+                parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+            let mut left_out = if is_known { Ok(Vec::new()) } else { judge.refused_values(&all) }
+                .unwrap_or_else(|why| {
+                    tracing::warn!(%why, "PostgreSQL cannot check the parameters");
+                    Vec::new()
+                });
+            // A library can be removed at any time.
+            left_out.extend(judge.missing_preloaded(&all, &data_dir));
+            (Some(parameters), left_out)
+        };
+        let judged = tokio::task::spawn_blocking(judge).await?;
+        {
+            let refused = &mut *lock(&self.refused);
+            (refused.judged, refused.parameters) = judged;
+        }
+        self.report_refusals();
+        Ok(())
+    }
+
+    /// Asks the server whether it accepts the HBA file and the ident file. If not, they are written and reloaded without
+    /// the lines that it refuses. Fails if PostgreSQL refuses them nevertheless.
+    pub(crate) async fn check_access_rules(&self, session: &Session) -> Result<(), RequestError> {
+        // Only a superuser may ask.
+        for _ in (0..3).filter(|_| session.is_superuser) {
+            let mut lines = self.refused_lines(session, "pg_hba").await?;
+            lines.extend(self.refused_lines(session, "pg_ident").await?);
+            let is_accepted = lines.is_empty();
+            lock(&self.refused).lines.extend(lines);
+            self.report_refusals();
+            if is_accepted {
+                return Ok(());
+            }
+            self.rewrite_files().await?;
+        }
+        let refused = self.refusals().filter(|_| session.is_superuser);
+        refused.map_or(Ok(()), |lines| {
+            Err(RequestError::Refused(format!("PostgreSQL refuses {lines}")))
+        })
+    }
+
+    async fn refused_lines(
+        &self,
+        session: &Session,
+        list: &'static str,
+    ) -> Result<Vec<((&'static str, String), String)>, RequestError> {
+        let path = self.config.data_dir.join(if list == "pg_hba" { HBA_FILE } else { IDENT_FILE });
+        let before = files::read_if_there(&path)?;
+        let text = String::from_utf8_lossy(before.as_deref().unwrap_or_default());
+        let errors = match list {
+            "pg_hba" => errors_in(session, "pg_hba_file_rules", "type").await?,
+            _ if versions::has_ident_view(self.install.major) => {
+                errors_in(session, "pg_ident_file_mappings", "map_name").await?
+            }
+            _ => ident_errors(session, &text).await?,
+        };
+        // The numbers of the lines may be those of a newer file. The next check reads that one.
+        if errors.is_empty() || files::read_if_there(&path)? != before {
+            return Ok(Vec::new());
+        }
+        let lines: Vec<&str> = text.lines().collect();
+        let mut refused = Vec::new();
+        for (number, cause) in errors {
+            // PostgreSQL does not say through which line it has included a file.
+            let includes = lines
+                .iter()
+                .filter(|line| number.is_none() && line.trim_start().starts_with("include"));
+            let own = number.and_then(|number| lines.get(number.checked_sub(1)?));
+            refused.extend(
+                includes.chain(own).map(|line| ((list, (*line).to_owned()), cause.clone())),
+            );
+        }
+        Ok(refused)
+    }
+}
+
+/// The number of each refused line, unless the line is in an included file, and PostgreSQL's message. Some refused lines
+/// have no message, and some accepted lines have one; but only refused lines lack a value in `column`.
+async fn errors_in(
+    session: &Session,
+    view: &str,
+    column: &str,
+) -> Result<Vec<(Option<usize>, String)>, SessionError> {
+    // Before version 16, there is no column `file_name`.
+    let sql = format!(
+        "SELECT CASE WHEN coalesce(to_jsonb(r) ->> 'file_name' IN (current_setting('hba_file'), \
+         current_setting('ident_file')), true) THEN line_number END, coalesce(error, 'see PostgreSQL''s log') \
+         FROM {view} r WHERE {column} IS NULL"
+    );
+    let rows = session.rows(&sql).await?.concat();
+    rows.iter()
+        .map(|row| Ok((row.maybe(0, "a line")?, row.text(1, "a line")?.to_owned())))
+        .collect()
+}
+
+/// Like [`errors_in`], for a server without a view of the ident file: a line needs three fields, and the second one can
+/// be a regular expression.
+async fn ident_errors(
+    session: &Session,
+    text: &str,
+) -> Result<Vec<(Option<usize>, String)>, SessionError> {
+    let mut errors = Vec::new();
+    for (line, number) in text.lines().zip(1..) {
+        let mut in_quotes = false;
+        let fields = line.split(|c: char| {
+            in_quotes ^= c == '"';
+            c.is_whitespace() && !in_quotes
+        });
+        let fields =
+            fields.filter(|field| !field.is_empty()).take_while(|field| !field.starts_with('#'));
+        let cause = match fields.map(|field| field.trim_matches('"')).collect::<Vec<_>>()[..] {
+            [_] | [_, _] => "missing entry at end of line".to_owned(),
+            [_, name, ..] if name.starts_with('/') => {
+                match session.query("SELECT '' ~ substr($1, 2)", &[&name]).await {
+                    Err(SessionError::Statement { code, message }) if code == "2201B" => message,
+                    other => other.map(|_| String::new())?,
+                }
+            }
+            _ => continue,
+        };
+        errors.extend((!cause.is_empty()).then_some((Some(number), cause)));
+    }
+    Ok(errors)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_about_a_line_contains_no_password() {
+        let line = "host all all all ldap ldapbindpasswd=two words";
+        let refusal = refusal_of_line(
+            "pg_hba",
+            line,
+            "authentication option not in name=value format: words",
+        );
+        assert_eq!(refusal.place, "the pg_hba line `host all all all ldap`");
+        assert_eq!(refusal.cause.0, "authentication option not in name=value format");
+        assert_eq!(
+            refusal_of_line("pg_hba", "host all", "invalid: \"x\"").cause.0,
+            "invalid: \"x\""
+        );
+    }
+}

@@ -1,0 +1,167 @@
+//! Starts the server, and waits until it is ready.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use howdah_core::Epoch;
+use howdah_core::member::host::ServerStatus;
+use howdah_guard::wire::{Reply, Request, StartPostgres};
+use tokio::time::Instant;
+
+use super::probe::NoStatus;
+use super::server::DISK_LIMIT;
+use super::{Activity, LocalPostgres, RequestError, lock};
+use crate::control::ControlData;
+use crate::datadir::Marker;
+use crate::hba::HbaMode;
+use crate::settings::{Dynamic, Upstream};
+use crate::{args, history, limits, prepare, server_log, signals};
+
+/// Pauses between probes of a server that is starting. They grow with the time that the start takes.
+const MIN_PAUSE: Duration = Duration::from_millis(5);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+const PROBE_LIMIT: Duration = Duration::from_secs(5);
+/// A start may take any time, but fails if it makes no progress for this long.
+const IDLE_LIMIT: Duration = Duration::from_secs(60);
+
+impl LocalPostgres {
+    /// Starts the server, and returns the postmaster. With `authority`, the server is read-write under the lease of this
+    /// epoch; otherwise, it is a standby. Unless this member holds the lease, the guard's deadline is removed, because the
+    /// guard would kill the standby at the deadline. `more_args` are passed to the postmaster.
+    pub(crate) async fn start(
+        &self,
+        authority: Option<Epoch>,
+        holds_lease: bool,
+        role_settings: Dynamic,
+        more_args: &[&str],
+    ) -> Result<i32, RequestError> {
+        let data_dir = self.data_dir();
+        if Marker::Rewinding.is_set(&data_dir)? {
+            let text = "cannot start PostgreSQL: a rewind of the data directory is unfinished";
+            return Err(RequestError::Failed(text.into()));
+        }
+        history::remove_comment_history_above(
+            &data_dir,
+            history::highest_with_entries(&data_dir)?,
+        )?;
+        self.kill_foreign_server().await?;
+        prepare_directory(&data_dir)?;
+        if authority.is_none() {
+            let armed = self.guard_status().await?.armed;
+            if let Some(armed) = armed.filter(|_| !holds_lease) {
+                self.disarm(armed.epoch, armed.renewals, true).await?;
+            }
+            signals::write_standby_signal(&data_dir)?;
+        }
+        self.judge_parameters().await?;
+        // The `synchronous_standby_names` of an earlier server are irrelevant now.
+        self.sync_names_known.store(true, Ordering::Relaxed);
+        let synchronous_standby_names = self.initial_sync_names()?;
+        let checks_standbys = !synchronous_standby_names.is_empty();
+        self.write_files(
+            Dynamic { synchronous_standby_names, ..role_settings },
+            HbaMode::ClientsBlocked,
+        )?;
+        let settings = self.settings();
+        prepare::remove_socket_lock(&settings)?;
+        let mut args = args::postmaster_args(&settings);
+        args.extend(more_args.iter().map(|arg| (*arg).to_owned()));
+        if authority.is_none() {
+            let control = ControlData::read(&self.install, &data_dir).await?;
+            args.extend(limits::raising_args(&self.install, &args, &control).await);
+        }
+        self.begin_diagnosis();
+        let request = Request::StartPostgres(StartPostgres {
+            program: self.install.postgres(),
+            args,
+            env: vec![("LC_MESSAGES".into(), "C".into())],
+            cwd: data_dir.clone(),
+            log: Some(server_log::postmaster_log(&data_dir)),
+            data_dir,
+            authority,
+        });
+        match self.guard(request, DISK_LIMIT).await? {
+            Reply::Started { pid } => {
+                lock(&self.pending_restart).clear();
+                self.segment_size.store(0, Ordering::Relaxed);
+                self.account.store(0, Ordering::Relaxed);
+                self.set_clients_blocked(pid);
+                // The server reads the setting before it accepts connections.
+                self.set_sync_check_proven(if checks_standbys { pid } else { 0 });
+                Ok(pid)
+            }
+            other => Err(RequestError::of_reply(other)),
+        }
+    }
+
+    /// Waits until the status of the postmaster `pid` meets the condition.
+    pub(crate) async fn wait_until_ready(
+        &self,
+        pid: i32,
+        mut is_ready: impl FnMut(&ServerStatus) -> bool,
+    ) -> Result<(), RequestError> {
+        let (started_at, mut activity, mut refused_since) = (Instant::now(), Activity::new(), None);
+        // New WAL can contain the repair of a role.
+        let has_upstream = self.last_written().0.upstream != Upstream::Isolated;
+        let login_limit = if has_upstream { self.ttl() * 2 } else { self.ttl() / 5 };
+        loop {
+            let (_, result) = self.open_and_probe(PROBE_LIMIT).await;
+            let postmaster = self.find_postmaster().await;
+            // The answer can be that of a server which was started by hand.
+            match (result, postmaster) {
+                (_, Ok(found)) if found != Some(pid) => {
+                    let cause = self.cause_of_end().await.map(|cause| cause.text);
+                    let cause = cause
+                        .unwrap_or_else(|| format!("see {}/log", self.config.data_dir.display()));
+                    return Err(RequestError::Failed(format!(
+                        "PostgreSQL ended during its start: {cause}"
+                    )));
+                }
+                (Ok(seen), Ok(_)) if is_ready(&seen) => return Ok(()),
+                (Err(NoStatus::LoginRefused(why)), _)
+                    if refused_since.get_or_insert_with(Instant::now).elapsed() >= login_limit =>
+                {
+                    return Err(RequestError::Refused(why));
+                }
+                _ => {}
+            }
+            if !activity.observe(self).await && activity.idle() >= IDLE_LIMIT {
+                let text =
+                    format!("PostgreSQL is not ready, and has made no progress for {IDLE_LIMIT:?}");
+                return Err(RequestError::Unknown(text));
+            }
+            // PostgreSQL logs each failed connection: do not fill its log during a long recovery.
+            tokio::time::sleep((started_at.elapsed() / 20).clamp(MIN_PAUSE, MAX_PAUSE)).await;
+        }
+    }
+}
+
+fn prepare_directory(data_dir: &Path) -> Result<(), RequestError> {
+    fix_mode(data_dir)?;
+    for dir in [data_dir, &data_dir.join("pg_wal")] {
+        // On a volume of its own, this directory of root would make base backups and pg_rewind fail. Only an empty one
+        // can be removed, and fsck creates it again.
+        let _ = std::fs::remove_dir(dir.join("lost+found"));
+    }
+    std::fs::create_dir_all(data_dir.join("log")).map_err(|error| {
+        RequestError::Failed(format!("cannot create {}/log: {error}", data_dir.display()))
+    })
+}
+
+/// Removes other users' access to the data directory. Otherwise, PostgreSQL would not start.
+fn fix_mode(data_dir: &Path) -> Result<(), RequestError> {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    let failed =
+        |error: std::io::Error| RequestError::Failed(format!("{}: {error}", data_dir.display()));
+    let meta = std::fs::metadata(data_dir).map_err(failed)?;
+    if meta.mode() & 0o027 == 0 || meta.uid() != nix::unistd::geteuid().as_raw() {
+        return Ok(());
+    }
+    tracing::warn!(
+        "{} had mode {:04o}; changed it to 0700, because PostgreSQL requires this",
+        data_dir.display(),
+        meta.mode() & 0o7777
+    );
+    std::fs::set_permissions(data_dir, std::fs::Permissions::from_mode(0o700)).map_err(failed)
+}

@@ -1,0 +1,142 @@
+//! Checks the stream of a standby, and the replication slots.
+
+use std::time::Duration;
+
+use howdah_core::reason::Diagnostic;
+use howdah_core::{Lsn, Problem};
+use nix::sys::statvfs::statvfs;
+
+use super::ProblemKind;
+use crate::local::{LocalPostgres, RequestError};
+use crate::saved_wal::segment_of;
+use crate::server_log::LogEnd;
+use crate::session::{Probe, Session, WalReceiver};
+use crate::slots::{self, SlotChange};
+
+/// A slot that retains less WAL than this, in bytes, is harmless.
+const HARMLESS_BYTES: u64 = 64 << 20;
+
+/// Reports why a standby does not stream. `since` is the end of the log at the previous check, if the standby did not
+/// stream then either.
+pub(super) async fn check_stream(
+    postgres: &LocalPostgres,
+    probe: &Probe,
+    since: &mut Option<LogEnd>,
+) {
+    postgres
+        .problems
+        .set(ProblemKind::ReplayPaused, probe.replay_paused.then_some(Problem::ReplayPaused));
+    let streams = probe.wal_receiver.as_ref().is_some_and(WalReceiver::streams);
+    if streams || !probe.in_recovery || probe.upstream.is_empty() {
+        *since = None;
+        postgres.set_wal_does_not_fit(None);
+        return postgres.problems.set(ProblemKind::NotStreaming, None);
+    }
+    let (data_dir, before) = (postgres.data_dir(), since.take());
+    let read = move || {
+        let cause = before.and_then(|before| before.later_messages(&data_dir).cause_of_no_stream());
+        (LogEnd::now(&data_dir), cause)
+    };
+    let Ok((end, cause)) = tokio::task::spawn_blocking(read).await else { return };
+    *since = Some(end);
+    let cause = cause.map(|cause| (cause.is_in_data, Diagnostic(cause.text)));
+    postgres.set_wal_does_not_fit(
+        cause.clone().filter(|(is_in_data, _)| *is_in_data).map(|(_, text)| text),
+    );
+    if let Some((_, text)) = cause {
+        postgres.problems.set(ProblemKind::NotStreaming, Some(Problem::NotStreaming(text)));
+    }
+}
+
+/// Reports the inactive slot that retains most WAL, if that is more than half of its limit or more than the free space.
+/// The slot of a member is given up before the volume is full: a copy of that member costs less than an outage.
+pub(super) async fn check_retained_wal(
+    postgres: &LocalPostgres,
+    session: &Session,
+    probe: &Probe,
+) -> Result<Option<Problem>, RequestError> {
+    let inactive = probe.slots.iter().filter(|slot| !slot.active);
+    let retained =
+        inactive.filter_map(|slot| Some((probe.flush_lsn?.bytes_since(slot.restart?), slot)));
+    let Some((bytes, slot)) =
+        retained.max_by_key(|(bytes, _)| *bytes).filter(|(bytes, _)| *bytes > HARMLESS_BYTES)
+    else {
+        return Ok(None);
+    };
+    let volume = statvfs(&postgres.data_dir().join("pg_wal")).ok();
+    let size =
+        |blocks: u64| blocks.saturating_mul(volume.map_or(0, |volume| volume.fragment_size()));
+    let (free, total) = volume
+        .map_or((u64::MAX, 0), |volume| (size(volume.blocks_available()), size(volume.blocks())));
+    if free < bytes && free < total / 5 && slots::is_of_member(slot) {
+        tracing::warn!(
+            "giving up the slot {}, because the volume of the WAL is nearly full; its member may have to be copied",
+            slot.name
+        );
+        // The next probe creates it again, at the present position.
+        slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
+        // Only a checkpoint removes WAL. It continues after the time limit.
+        let _ = session.checkpoint(Duration::from_secs(1)).await;
+        return Ok(None);
+    }
+    let row = session
+        .row("SELECT setting FROM pg_settings WHERE name = 'max_slot_wal_keep_size'")
+        .await?;
+    // -1 means no limit.
+    let limit_mb = row.value::<u64>(0, "max_slot_wal_keep_size").unwrap_or(u64::MAX);
+    let problem = Problem::SlotRetainsWal { slot: slot.name.clone(), retained_mb: bytes >> 20 };
+    Ok((bytes > free || bytes >> 20 > limit_mb / 2).then_some(problem))
+}
+
+/// Finds a logical slot that has lost its WAL, or that has remained on a standby when the leader changed.
+pub(super) async fn logical_slot(
+    session: &Session,
+    probe: &Probe,
+) -> Result<Option<Problem>, RequestError> {
+    if probe.slots.iter().all(|slot| slot.physical) {
+        return Ok(None);
+    }
+    // Only newer versions have the column `synced`.
+    let sql = "SELECT slot_name FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT active \
+               AND (wal_status = 'lost' OR pg_is_in_recovery() AND to_jsonb(s) ->> 'synced' IS DISTINCT FROM 'true') \
+               ORDER BY 1 LIMIT 1";
+    let rows = session.rows(sql).await?.concat();
+    let slot = rows.first().map(|row| row.text(0, "a slot")).transpose()?;
+    Ok(slot.map(|slot| Problem::LogicalSlotUnusable {
+        slot: slot.to_owned(),
+        on_standby: probe.in_recovery,
+    }))
+}
+
+/// Start of the oldest segment in pg_wal.
+pub(super) async fn oldest_wal(postgres: &LocalPostgres) -> Option<Lsn> {
+    let segment_size = postgres.segment_size().await?;
+    let dir = postgres.data_dir().join("pg_wal");
+    let oldest = tokio::task::spawn_blocking(move || {
+        let names = std::fs::read_dir(dir).ok()?.filter_map(Result::ok);
+        names.filter_map(|entry| segment_start(entry.file_name().to_str()?, segment_size)).min()
+    });
+    oldest.await.ok().flatten()
+}
+
+/// Start of the segment with this file name, regardless of its timeline.
+fn segment_start(name: &str, segment_size: u64) -> Option<Lsn> {
+    let (_, number) = segment_of(name, segment_size)?;
+    number.checked_mul(segment_size).map(Lsn)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segment_name_determines_its_start() {
+        let size = 16 << 20;
+        assert_eq!(segment_start("000000010000000000000003", size), Some(Lsn(0x300_0000)));
+        assert_eq!(segment_start("00000002000000A1000000FF", size), Some(Lsn(0xA1_FF00_0000)));
+        for other in ["00000002.history", "archive_status", "000000010000000000000003.partial", ""]
+        {
+            assert_eq!(segment_start(other, size), None, "{other}");
+        }
+    }
+}

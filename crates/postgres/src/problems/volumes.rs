@@ -1,0 +1,143 @@
+//! Checks the volumes and the data directory.
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use howdah_core::Problem;
+use howdah_core::problem::{Volume, VolumeState};
+use howdah_core::reason::Diagnostic;
+use nix::sys::stat::futimens;
+use nix::sys::statvfs::{FsFlags, statvfs};
+use nix::sys::time::TimeSpec;
+
+use super::ProblemKind;
+use crate::layout::{Place, Stage, tablespace_links};
+use crate::local::LocalPostgres;
+
+/// A volume counts as stalled if a small write takes longer than this.
+const WRITE_LIMIT: Duration = Duration::from_secs(5);
+/// Minimum free space in bytes: four WAL segments. On a very small volume, a fifth of it is
+/// sufficient.
+const MIN_FREE: u64 = 64 << 20;
+/// Minimum free space on a large volume, in percent. 1 GiB is always sufficient.
+const MIN_FREE_PERCENT: u64 = 5;
+
+pub(super) async fn check(postgres: &LocalPostgres) {
+    let (data, raft) = (postgres.data_dir(), postgres.config.raft_dir.clone());
+    if let Ok(found) = tokio::task::spawn_blocking(move || VolumeProblems::find(&data, &raft)).await
+    {
+        postgres.problems.set(ProblemKind::DataVolume, found.data);
+        postgres.problems.set(ProblemKind::WalVolume, found.wal);
+        postgres.problems.set(ProblemKind::RaftVolume, found.raft);
+        postgres.problems.set(ProblemKind::Permissions, found.permissions);
+        postgres.problems.set(ProblemKind::OldData, found.old_data);
+    }
+}
+
+/// Writes to each volume of the data, and reports a problem for as long as a write hangs. Probes do not notice this,
+/// because they need no disk.
+pub(super) async fn check_writes(postgres: &LocalPostgres) {
+    let data_dir = postgres.data_dir();
+    let tablespaces =
+        tablespace_links(&data_dir).unwrap_or_default().into_iter().map(|(_, dir)| dir);
+    let own = [(Volume::Data, data_dir.clone()), (Volume::Wal, data_dir.join("pg_wal"))];
+    let mut dirs: Vec<(Volume, PathBuf)> =
+        own.into_iter().chain(tablespaces.map(|dir| (Volume::Data, dir))).collect();
+    dirs.dedup_by_key(|(_, dir)| dir.metadata().map(|meta| meta.dev()).ok());
+    for (volume, dir) in dirs {
+        let path = dir.display().to_string();
+        // Errors have checks of their own.
+        let mut write = tokio::task::spawn_blocking(move || touch(&dir));
+        if tokio::time::timeout(WRITE_LIMIT, &mut write).await.is_err() {
+            let problem = Problem::Volume { volume, path, state: VolumeState::Stalled };
+            postgres.problems.set(ProblemKind::Stalled, Some(problem));
+            let _ = write.await;
+            postgres.problems.set(ProblemKind::Stalled, None);
+        }
+    }
+}
+
+/// Changes the time of a directory durably, which needs neither a file nor free space.
+fn touch(dir: &Path) -> std::io::Result<()> {
+    let dir = File::open(dir)?;
+    futimens(&dir, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW)?;
+    dir.sync_all()
+}
+
+struct VolumeProblems {
+    data: Option<Problem>,
+    wal: Option<Problem>,
+    raft: Option<Problem>,
+    permissions: Option<Problem>,
+    old_data: Option<Problem>,
+}
+
+impl VolumeProblems {
+    fn find(data_dir: &Path, raft_dir: &Path) -> Self {
+        // Before initdb or the first copy, the directory may not exist. Its parent is on the same
+        // volume.
+        let existing = data_dir.ancestors().find(|path| path.exists()).unwrap_or(data_dir);
+        let wal = std::fs::canonicalize(data_dir.join("pg_wal"));
+        let device = |path: &Path| std::fs::metadata(path).map(|meta| meta.dev()).ok();
+        let own_wal = wal.ok().filter(|wal| device(wal) != device(existing));
+        let kept = Place::of(data_dir).ok().map(|place| place.stage(Stage::Diverged));
+        Self {
+            data: volume(Volume::Data, existing),
+            wal: own_wal.and_then(|wal| volume(Volume::Wal, &wal)),
+            raft: (device(raft_dir) != device(existing))
+                .then(|| volume(Volume::RaftLog, raft_dir))
+                .flatten(),
+            permissions: permissions(data_dir),
+            old_data: kept
+                .filter(|kept| kept.exists())
+                .map(|kept| Problem::OldDataKept(kept.display().to_string())),
+        }
+    }
+}
+
+/// The problem of the volume that contains `path`, if any.
+fn volume(volume: Volume, path: &Path) -> Option<Problem> {
+    let problem = |state| Problem::Volume { volume, path: path.display().to_string(), state };
+    let stat = match statvfs(path) {
+        Ok(stat) => stat,
+        Err(errno) => {
+            let cause = Diagnostic(errno.desc().to_owned());
+            return Some(problem(VolumeState::Inaccessible(cause)));
+        }
+    };
+    if stat.flags().contains(FsFlags::ST_RDONLY) {
+        return Some(problem(VolumeState::ReadOnly));
+    }
+    let block_size = stat.fragment_size();
+    let (total, free) = (
+        stat.blocks().saturating_mul(block_size),
+        stat.blocks_available().saturating_mul(block_size),
+    );
+    let needed = (total / 100 * MIN_FREE_PERCENT).min(1 << 30).max(MIN_FREE.min(total / 5));
+    (free < needed)
+        .then(|| problem(VolumeState::NearlyFull { free_mb: free >> 20, total_mb: total >> 20 }))
+}
+
+/// The problem of the data directory's owner or mode, if any. PostgreSQL does not start if the
+/// directory belongs to another user, or if its mode permits more than 0750.
+fn permissions(data_dir: &Path) -> Option<Problem> {
+    let meta = std::fs::metadata(data_dir).ok()?;
+    let (path, required) = (data_dir.display().to_string(), nix::unistd::geteuid().as_raw());
+    if meta.uid() != required {
+        return Some(Problem::WrongOwner { path, owner: meta.uid(), required });
+    }
+    (meta.mode() & 0o027 != 0).then(|| Problem::WrongMode { path, mode: meta.mode() & 0o7777 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_volume_is_reported() {
+        let problem = volume(Volume::Data, Path::new("/nonexistent/place")).unwrap();
+        assert!(problem.to_string().contains("is not accessible"), "{problem}");
+    }
+}

@@ -1,0 +1,59 @@
+//! Ordinary administration of PostgreSQL. Clients must get in, and standbys must keep their data.
+
+mod accounts;
+mod random_settings;
+mod refused;
+mod slow;
+mod standbys;
+mod storage;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use howdah_tests::{Cluster, Member, wait_for};
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// Waits until a client gets this result.
+async fn client_gets(member: &Member, database: &str, sql: &str, expected: &str) -> Result<()> {
+    wait_for(&format!("{}: {sql}", member.name), LIMIT, || async {
+        let result = member.psql_as_client(database, sql)?;
+        ensure!(result == expected, "the result is {result}");
+        Ok(())
+    })
+    .await
+}
+
+async fn all_admit_clients(cluster: &Cluster) -> Result<()> {
+    for member in &cluster.members {
+        client_gets(member, "postgres", "SHOW hot_standby", "on").await?;
+    }
+    Ok(())
+}
+
+/// Waits until `howdah events` shows this text.
+async fn event(cluster: &Cluster, text: &str) -> Result<()> {
+    wait_for(&format!("the event `{text}`"), LIMIT, || async {
+        let events = cluster.howdah(&["events"])?;
+        ensure!(events.contains(text), "{events}");
+        Ok(())
+    })
+    .await
+}
+
+/// Runs a command that must fail, and returns all that it has printed.
+fn refusal(cluster: &Cluster, args: &[&str]) -> Result<String> {
+    let output = cluster.howdah_command(args).output()?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    ensure!(!output.status.success(), "{args:?} succeeded: {text}");
+    Ok(text)
+}
+
+/// Repeats a switchover until it succeeds, because the candidate may not be ready yet.
+async fn switch_over(cluster: &Cluster, to: usize) -> Result<()> {
+    wait_for("a switchover", LIMIT, || async {
+        let result = cluster.switchover(&cluster.members[to].name).await;
+        if cluster.leader().await? == to { Ok(()) } else { result }
+    })
+    .await
+}

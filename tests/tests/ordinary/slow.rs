@@ -1,0 +1,97 @@
+//! An archive that hangs, a receiver of WAL that hangs, and slow checkpoints.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use howdah_tests::checks::{start_writer, wait_for_ack_after};
+use howdah_tests::disks::Disks;
+use howdah_tests::member::KillOnDrop;
+use howdah_tests::writer::longest_gap;
+use howdah_tests::{Cluster, Member, Options, wait_for};
+use nix::sys::signal::Signal;
+
+use super::{LIMIT, switch_over};
+
+/// Waiting for the archiver or the receiver would take at least twice as long. `make perf` measures the outage.
+const NO_WAIT: Duration = Duration::from_secs(5);
+
+fn process(member: &Member, title: &str) -> Result<i32> {
+    let found = member.processes().into_iter().find(|process| process.title.contains(title));
+    Ok(found.with_context(|| format!("no {title}"))?.pid)
+}
+
+#[tokio::test]
+async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is_refused()
+-> Result<()> {
+    let mut cluster = Cluster::new("slow", Options::default())?;
+    let (archive, hangs) = (cluster.test_env.dir.clone(), cluster.test_env.dir.join("hangs"));
+    for member in &mut cluster.members {
+        member.parameters = format!(
+            "    wal_level: logical\n    archive_mode: 'on'\n    \
+             archive_command: 'while test -e {}; do sleep 0.1; done; touch {}/%f'\n",
+            hangs.display(),
+            archive.display()
+        );
+    }
+    let disks =
+        Disks::prepare(&mut cluster)?.context("the library howdah-test-shim is not built")?;
+    cluster.configure()?;
+    cluster.start_all().await?;
+    let old = cluster.leader().await?;
+    let (primary, new) = (&cluster.members[old], (old + 1) % 3);
+    primary.psql("SELECT pg_create_logical_replication_slot('consumer', 'pgoutput')")?;
+    let writer = start_writer(&cluster, 10).await?;
+    std::fs::write(&hangs, "")?;
+    let began = Instant::now();
+
+    // A connection for replication that never answers again.
+    let mut receiver = cluster.test_env.postgres_command("pg_receivewal");
+    let target = primary.dir.join("received");
+    std::fs::create_dir(&target)?;
+    std::fs::set_permissions(&target, std::os::unix::fs::PermissionsExt::from_mode(0o777))?;
+    let tls = primary.dir.join("tls");
+    let dsn = format!(
+        "host={} port={} user=replicator application_name=backup passfile={} sslcert={tls}/tls.crt sslkey={tls}/tls.key",
+        primary.host,
+        primary.pg_port,
+        primary.data.with_extension("pgpass").display(),
+        tls = tls.display()
+    );
+    let receiver = KillOnDrop(receiver.args(["--no-loop", "-d", &dsn, "-D"]).arg(&target).spawn()?);
+    wait_for("the receiver streams", LIMIT, || async {
+        let state = primary
+            .psql("SELECT state FROM pg_stat_replication WHERE application_name = 'backup'")?;
+        ensure!(state == "streaming", "its state is {state}");
+        Ok(())
+    })
+    .await?;
+    primary.signal(receiver.0.id().try_into()?, Signal::SIGSTOP)?;
+    cluster.howdah(&["restart", &primary.name, "--yes"])?;
+    cluster.settle(LIMIT).await?;
+
+    // Each checkpoint takes longer than a second.
+    let checkpointer = process(primary, "checkpointer")?;
+    disks.set_delay(old, Duration::from_millis(200))?;
+    let text = cluster
+        .switchover(&cluster.members[new].name)
+        .await
+        .err()
+        .context("the switchover succeeded")?;
+    disks.set_delay(old, Duration::ZERO)?;
+    ensure!(text.to_string().contains("checkpoints take"), "{text}");
+    ensure!(process(primary, "checkpointer")? == checkpointer, "PostgreSQL was stopped");
+
+    let last = primary.psql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
+    switch_over(&cluster, new).await?;
+    wait_for_ack_after(&writer, Instant::now()).await?;
+    let gap = longest_gap(&writer.finish().await, began, Instant::now());
+    ensure!(gap < NO_WAIT, "writes stopped for {gap:?}");
+    std::fs::remove_file(&hangs)?;
+    wait_for("the former primary archives its last segment", LIMIT, || async {
+        ensure!(archive.join(&last).exists(), "{last} is missing");
+        Ok(())
+    })
+    .await?;
+    cluster.wait_for_problem(old, "logical slot consumer", LIMIT).await?;
+    cluster.check_logs()
+}
