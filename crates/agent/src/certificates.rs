@@ -17,7 +17,7 @@ use howdah_core::Problem;
 use howdah_core::problem::Validity;
 use howdah_core::reason::Diagnostic;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
-use howdah_pki::{Identity, Renewal, Role, TlsStore};
+use howdah_pki::{Identity, Renewal, Role, TlsStore, check};
 use howdah_postgres::problems::ProblemKind;
 
 use crate::config::Config;
@@ -53,11 +53,21 @@ pub fn renew_at_start(config: &Config) {
 /// Runs until the agent ends.
 pub async fn run(tls_store: TlsStore, context: Arc<Context>) {
     let renewal = context.config.renewal();
-    let mut keeper =
-        CertificateKeeper { tls_store, context, renewal, load_failed: false, last_attempt: None };
+    let mut keeper = CertificateKeeper {
+        tls_store,
+        context,
+        renewal,
+        load_failed: false,
+        unreadable: None,
+        last_attempt: None,
+    };
     loop {
         let problem = match keeper.reload().await {
-            Ok(()) => keeper.maintain().await,
+            Ok(()) => {
+                let expiry = keeper.maintain().await;
+                let unreadable = keeper.unreadable.clone().map(Diagnostic);
+                unreadable.map(Problem::CertificatesNotLoaded).or(expiry)
+            }
             Err(why) => Some(Problem::CertificatesNotLoaded(Diagnostic(why))),
         };
         keeper.context.postgres.problems.set(ProblemKind::Certificates, problem);
@@ -71,6 +81,8 @@ struct CertificateKeeper {
     renewal: Option<Renewal>,
     /// The files could not be loaded at the last check.
     load_failed: bool,
+    /// Why PostgreSQL cannot read the files, although Howdah has loaded them.
+    unreadable: Option<String>,
     last_attempt: Option<RenewalAttempt>,
 }
 
@@ -98,6 +110,7 @@ impl CertificateKeeper {
         let (read, files) = read.map_err(|why| why.to_string())?;
         // A changed file may have removed the reason for a failed renewal.
         self.last_attempt = self.last_attempt.take().filter(|attempt| attempt.files == files);
+        let is_new = matches!(read, Ok(true));
         match read {
             Ok(true) => {
                 let loaded = self.tls_store.current();
@@ -118,7 +131,27 @@ impl CertificateKeeper {
             }
             Err(why) => return Err(why.to_string()),
         }
+        if is_new || self.unreadable.is_some() {
+            self.unreadable = self.check_for_others(is_new).await.err();
+        }
         Ok(())
+    }
+
+    /// Checks whether the other members and PostgreSQL accept the files. A running PostgreSQL keeps
+    /// its old certificates, so a fault would otherwise be noticed only when it does not start.
+    async fn check_for_others(&self, is_new: bool) -> Result<(), String> {
+        let (tls_store, of_postgres) =
+            (self.tls_store.clone(), self.context.postgres.settings().tls);
+        let checked = tokio::task::spawn_blocking(move || {
+            // Only a warning: an operator may be replacing the files one after the other.
+            if is_new && let Err(why) = check::own_chain(&tls_store) {
+                tracing::warn!("{why}");
+            }
+            let mut files =
+                of_postgres.iter().flat_map(|paths| [&paths.ca, &paths.cert, &paths.key]);
+            files.try_for_each(|file| check::pem_format(file)).map_err(|why| why.to_string())
+        });
+        checked.await.map_err(|why| why.to_string())?
     }
 
     /// Renews this member's certificate if necessary. Returns a problem that needs an operator.

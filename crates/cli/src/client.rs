@@ -70,7 +70,7 @@ impl BearerToken {
         if file.to_str().and_then(token::scope).is_some() {
             return Err(usage("this is a token; write the path of a file that contains it".into()));
         }
-        let text = files::read_key(file).map_err(|why| usage(why.to_string()))?;
+        let text = files::read_secret(file).map_err(|why| usage(why.to_string()))?;
         let value = format!("Bearer {}", text.trim()).parse::<MetadataValue<Ascii>>();
         let mut value =
             value.map_err(|_| usage(format!("{} does not contain a token", file.display())))?;
@@ -336,6 +336,20 @@ mod tests {
         let text = failure.to_string();
         assert!(text.contains(&address) && text.contains("refused"), "{text}");
         assert!(text.contains("no-port"), "{text}");
+    }
+
+    #[test]
+    fn token_files_can_have_a_byte_order_mark() {
+        let (file, token) =
+            (tempfile::NamedTempFile::new().unwrap(), token::generate("main").unwrap());
+        let text = format!("\u{feff}{token}\r\n");
+        let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [text.into_bytes(), utf16] {
+            std::fs::write(file.path(), bytes).unwrap();
+            let (BearerToken(header), scope) = BearerToken::read(file.path()).unwrap();
+            assert_eq!(header.unwrap(), format!("Bearer {token}").as_str());
+            assert_eq!(scope.as_deref(), Some("main"));
+        }
     }
 
     #[test]

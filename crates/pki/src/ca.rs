@@ -12,14 +12,13 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 
 use crate::certificate_info::{CertificateInfo, wall_clock};
 use crate::files::{self, FileError};
 pub use crate::files::{CA_CERT, CA_KEY};
 use crate::identity::{Identity, IdentityError, Role};
-use crate::key_pair;
 use crate::tls_store::Paths;
+use crate::{key_pair, pem};
 
 /// Beginning of a CA's common name; the cluster's name follows.
 const SUBJECT: &str = "howdah CA of ";
@@ -29,8 +28,6 @@ pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 pub const LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Certificates are backdated by this much, because the members' clocks can differ.
 pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
-const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-const PEM_END: &str = "-----END CERTIFICATE-----";
 
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
@@ -113,27 +110,10 @@ impl CertificateAuthority {
             why: why.to_string(),
         };
         let text = files::read(certs)?;
-        // The parser's error is not shown, because it could contain a part of the key.
-        let key = KeyPair::from_pem(&files::read_key(key_file)?).map_err(|_| {
-            let why = "the file contains no valid private key".to_owned();
-            CaError::Unusable { path: key_file.to_owned(), why }
-        })?;
-        let (mut found, mut empty) = (None, true);
-        for part in text.split_inclusive(PEM_END) {
-            let Some(block) = part.find(PEM_BEGIN).map(|at| &part[at..]) else { continue };
-            empty = false;
-            let der = CertificateDer::from_pem_slice(block.as_bytes())
-                .map_err(|why| unusable(&files::describe_pem_error(&why)))?;
-            if belongs_to_key(&der, &key) {
-                found = Some((der, format!("{block}\n")));
-                break;
-            }
-        }
-        if empty {
-            return Err(unusable(&"the file contains no certificate"));
-        }
-        let (der, cert) =
-            found.ok_or_else(|| unusable(&format!("{} is not its key", key_file.display())))?;
+        let key = ca_key(key_file)?;
+        let all = pem::certificates(&text).map_err(|why| unusable(&why))?;
+        let der = all.into_iter().find(|der| belongs_to_key(der, &key));
+        let der = der.ok_or_else(|| unusable(&format!("{} is not its key", key_file.display())))?;
         let info = CertificateInfo::parse(&der).map_err(|why| unusable(&why))?;
         if !info.is_ca {
             return Err(unusable(&"the certificate is not a CA certificate"));
@@ -141,13 +121,12 @@ impl CertificateAuthority {
         if info.remaining(wall_clock()).is_zero() {
             return Err(unusable(&"the certificate has expired"));
         }
-        Ok(Self { issuer: Issuer::from_ca_cert_der(&der, key)?, cert })
+        Ok(Self { issuer: Issuer::from_ca_cert_der(&der, key)?, cert: pem::encode(&der) })
     }
 
     /// The cluster for which [`CertificateAuthority::create`] created this CA; `None` for other CAs.
     pub fn scope(&self) -> Option<String> {
-        let der = CertificateDer::from_pem_slice(self.cert.as_bytes()).ok()?;
-        let info = CertificateInfo::parse(&der).ok()?;
+        let info = CertificateInfo::parse(pem::certificates(&self.cert).ok()?.first()?).ok()?;
         info.subject.strip_prefix(&format!("CN={SUBJECT}")).map(str::to_owned)
     }
 
@@ -193,17 +172,38 @@ impl CertificateAuthority {
             }
         }
         // This CA is added before the certificate is replaced, because peers may already present
-        // certificates that it issued. Other CAs remain in the file: an administrator may have
-        // added the next one in advance.
-        let mut trusted = files::read(&paths.ca).unwrap_or_default();
-        if !trusted.contains(self.cert.trim_end()) {
-            if !trusted.is_empty() && !trusted.ends_with('\n') {
-                trusted.push('\n');
-            }
-            files::write(&paths.ca, &format!("{trusted}{}", self.cert), 0o644)?;
-        }
+        // certificates that it issued.
+        self.add_to(&paths.ca)?;
         Ok(key_pair::write(paths, &issued)?)
     }
+
+    /// Adds this CA to a file of trusted CAs. Other CAs remain in the file: an administrator may
+    /// have added the next one in advance.
+    fn add_to(&self, path: &Path) -> Result<(), FileError> {
+        let mut bytes = Vec::new();
+        if path.exists() {
+            let trusted = pem::certificates(&files::read(path)?).unwrap_or_default();
+            if trusted.iter().any(|der| pem::encode(der) == self.cert) {
+                return Ok(());
+            }
+            bytes = files::read_bytes(path)?;
+        }
+        if bytes.last().is_some_and(|last| *last != b'\n') {
+            bytes.push(b'\n');
+        }
+        bytes.extend(self.cert.bytes());
+        files::write_bytes(path, &bytes, 0o644)
+    }
+}
+
+fn ca_key(path: &Path) -> Result<KeyPair, CaError> {
+    let unusable = |why: String| CaError::Unusable { path: path.to_owned(), why };
+    let key = pem::private_key(&files::read_key(path)?).map_err(|why| unusable(why.to_string()))?;
+    KeyPair::try_from(&key).map_err(|_| {
+        let why = "the format or type of the key is not supported; use ECDSA with P-256 or P-384, Ed25519 \
+                   or RSA, in the format that `openssl pkey -in FILE` prints";
+        unusable(why.to_owned())
+    })
 }
 
 fn params(name: &str, lifetime: Duration) -> CertificateParams {
@@ -245,6 +245,8 @@ fn belongs_to_key(cert: &CertificateDer<'_>, key: &KeyPair) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rustls::pki_types::pem::PemObject;
+
     use super::*;
 
     #[test]

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::files::{self, FileError};
 use crate::identity::{Identity, IdentityError};
+use crate::pem;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateInfo {
@@ -44,16 +44,10 @@ pub enum CertificateInfoError {
 /// If the file cannot be read, or if it contains no certificate or an invalid one.
 pub fn in_file(path: &Path) -> Result<Vec<CertificateInfo>, CertificateInfoError> {
     let content = |why: String| CertificateInfoError::Content { path: path.to_owned(), why };
-    let text = files::read(path)?;
-    let mut certificates = Vec::new();
-    for der in CertificateDer::pem_slice_iter(text.as_bytes()) {
-        let der = der.map_err(|why| content(files::describe_pem_error(&why).to_owned()))?;
-        certificates.push(CertificateInfo::parse(&der).map_err(|why| content(why.to_string()))?);
-    }
-    if certificates.is_empty() {
-        return Err(content("the file contains no certificate".to_owned()));
-    }
-    Ok(certificates)
+    let all = pem::certificates(&files::read(path)?).map_err(|why| content(why.to_string()))?;
+    all.iter()
+        .map(|der| CertificateInfo::parse(der).map_err(|why| content(why.to_string())))
+        .collect()
 }
 
 /// The wall-clock time, which determines the validity of certificates. It has no influence on who becomes the leader.

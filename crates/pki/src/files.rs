@@ -3,11 +3,12 @@
 //! Files are replaced atomically. Other users can never read a key file, not even while it is written.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use rustls::pki_types::pem;
+use crate::pem;
+use crate::text::{self, EncodingError};
 
 /// The trusted CAs; in a CA's directory, the CA's certificate.
 pub const CA_CERT: &str = "ca.crt";
@@ -23,6 +24,12 @@ pub enum FileError {
     Exposed { path: PathBuf, mode: u32 },
     #[error("{} is larger than {MAX_SIZE} bytes; it does not contain certificates or keys", path.display())]
     TooLarge { path: PathBuf },
+    #[error("{} is a binary file, not a PEM file; convert DER with `openssl x509 -inform der` or `openssl pkey -inform der`, and PKCS #12 with `openssl pkcs12 -nodes`", path.display())]
+    Binary { path: PathBuf },
+    #[error("{} is in UTF-16, which PostgreSQL cannot read; convert it with `iconv -f UTF-16 -t UTF-8`", path.display())]
+    Utf16 { path: PathBuf },
+    #[error("{}: {source}; save the file as UTF-8", path.display())]
+    Encoding { path: PathBuf, source: EncodingError },
 }
 
 /// Maximum size of a file, in bytes.
@@ -33,41 +40,60 @@ pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> 
     move |source| FileError::Io { doing, path, source }
 }
 
-/// Reads a file with certificates.
-///
-/// # Errors
-/// If the file cannot be read or is too large.
-pub fn read(path: &Path) -> Result<String, FileError> {
-    let size = fs::metadata(path).map_err(io("read", path))?.len();
-    if size > MAX_SIZE {
+pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>, FileError> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(MAX_SIZE + 1).read_to_end(&mut bytes));
+    if read.map_err(io("read", path))? as u64 > MAX_SIZE {
         return Err(FileError::TooLarge { path: path.to_owned() });
     }
-    fs::read_to_string(path).map_err(io("read", path))
+    Ok(bytes)
 }
 
-/// Describes an error of the PEM reader, whose own text can contain parts of a private key.
-pub(crate) fn describe_pem_error(error: &pem::Error) -> &'static str {
-    match error {
-        pem::Error::MissingSectionEnd { .. } => "an END line is missing; the file may be truncated",
-        pem::Error::IllegalSectionStart { .. } => {
-            "a BEGIN line is invalid; the file may have lost its line breaks"
-        }
-        pem::Error::Base64Decode(_) => "the text between BEGIN and END is not valid base64",
-        pem::Error::NoItemsFound => "nothing of the expected type was found",
-        _ => "the file cannot be read as PEM",
-    }
-}
-
-/// Reads a private key or another secret. The file's group may have read permission (0640), other users none.
+/// Reads a PEM file. Text outside the BEGIN and END lines has no meaning, so it can be in any code page.
 ///
 /// # Errors
-/// If the file cannot be read, or if its mode permits too much.
-pub fn read_key(path: &Path) -> Result<String, FileError> {
-    let mode = fs::metadata(path).map_err(io("read", path))?.mode() & 0o7777;
-    if !is_private(mode) {
-        return Err(FileError::Exposed { path: path.to_owned(), mode });
+/// If the file cannot be read, is too large, or is in UTF-16 or a binary format.
+pub fn read(path: &Path) -> Result<String, FileError> {
+    /// DER and PKCS #12 begin with the tag of a sequence.
+    const SEQUENCE: u8 = 0x30;
+    let bytes = read_bytes(path)?;
+    if text::is_utf16(&bytes) {
+        return Err(FileError::Utf16 { path: path.to_owned() });
     }
-    read(path)
+    let text = String::from_utf8_lossy(&bytes).into_owned();
+    let is_binary = text.contains(|c: char| c.is_control() && !c.is_whitespace());
+    if bytes.first() == Some(&SEQUENCE) && is_binary && !text.contains("-----BEGIN") {
+        return Err(FileError::Binary { path: path.to_owned() });
+    }
+    Ok(text)
+}
+
+/// Reads a PEM file with a private key. The file's group may have read permission (0640), other users none.
+///
+/// # Errors
+/// As for [`read`], and if the mode of the file permits too much.
+pub fn read_key(path: &Path) -> Result<String, FileError> {
+    let text = read(path)?;
+    // If the file is a certificate, the fault is not its mode.
+    if pem::has_key(&text) || !pem::has_certificate(&text) {
+        check_private(path)?;
+    }
+    Ok(text)
+}
+
+/// Reads a secret in a text file, such as a token. The mode is checked as for a key.
+///
+/// # Errors
+/// If the file cannot be read or decoded, or if its mode permits too much.
+pub fn read_secret(path: &Path) -> Result<String, FileError> {
+    check_private(path)?;
+    text::decode(&read_bytes(path)?)
+        .map_err(|source| FileError::Encoding { path: path.to_owned(), source })
+}
+
+fn check_private(path: &Path) -> Result<(), FileError> {
+    let mode = fs::metadata(path).map_err(io("read", path))?.mode() & 0o7777;
+    if is_private(mode) { Ok(()) } else { Err(FileError::Exposed { path: path.to_owned(), mode }) }
 }
 
 /// Whether only the owner can write the file, and only the owner and the group can read it.
@@ -94,8 +120,12 @@ pub fn make_dir(path: &Path) -> Result<(), FileError> {
 /// If the file cannot be written; the old file remains. Also if the directory cannot be synced; the new
 /// file is then already in place.
 pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {
+    write_bytes(path, text.as_bytes(), mode)
+}
+
+pub(crate) fn write_bytes(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
     let new = path.with_extension(format!("new.{}", std::process::id()));
-    let written = write_synced(&new, text, mode).and_then(|_| fs::rename(&new, path));
+    let written = write_synced(&new, bytes, mode).and_then(|_| fs::rename(&new, path));
     written.map_err(|why| {
         let _ = fs::remove_file(&new);
         io("write", path)(why)
@@ -111,12 +141,12 @@ pub(crate) fn sync_parent(path: &Path) -> Result<(), FileError> {
 }
 
 /// Removes the file, and writes and syncs a new one. The file is incomplete until this function returns.
-pub(crate) fn write_synced(path: &Path, text: &str, mode: u32) -> io::Result<File> {
+pub(crate) fn write_synced(path: &Path, bytes: &[u8], mode: u32) -> io::Result<File> {
     let _ = fs::remove_file(path);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
     // The umask may have removed bits.
     file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.write_all(text.as_bytes())?;
+    file.write_all(bytes)?;
     file.sync_all()?;
     Ok(file)
 }
@@ -137,27 +167,5 @@ mod tests {
             assert_eq!(read_key(&key).is_ok(), accepted, "{mode:o}");
         }
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "temporary files remain");
-    }
-
-    #[test]
-    fn messages_about_a_damaged_key_do_not_contain_it() {
-        use rustls::pki_types::PrivateKeyDer;
-        use rustls::pki_types::pem::PemObject;
-        let lines =
-            ["-----BEGIN PRIVATE KEY-----", "c2VjcmV0c2VjcmV0", "-----END PRIVATE KEY-----"];
-        let damaged = [
-            lines.concat(),
-            lines.join(" "),
-            lines.join("\\n"),
-            lines[..2].join("\n"),
-            lines.join("\n").replace("c2V", "(2V"),
-            lines[1].to_owned(),
-        ];
-        for text in damaged {
-            let Err(error) = PrivateKeyDer::from_pem_slice(text.as_bytes()) else { continue };
-            let message = describe_pem_error(&error);
-            // The reader's own message contains the bytes as numbers.
-            assert!(!message.contains("2V") && !message.contains("45, 45"), "{message}");
-        }
     }
 }

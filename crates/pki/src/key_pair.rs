@@ -11,12 +11,11 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use crate::ca::Issued;
 use crate::files::{self, FileError};
+use crate::pem;
 use crate::tls_store::Paths;
 
 /// The steps of a replacement. A power failure can occur between any two of them.
@@ -79,7 +78,7 @@ fn run_step(step: Step, paths: &Paths, new: &Issued) -> Result<(), FileError> {
 fn write_next(path: &Path, text: &str, secret: bool) -> Result<(), FileError> {
     let new = next(path);
     let written = || -> io::Result<()> {
-        let file = files::write_synced(&new, text, 0o600)?;
+        let file = files::write_synced(&new, text.as_bytes(), 0o600)?;
         let old = fs::metadata(path).ok();
         let old = old.filter(|old| fchown(&file, Some(old.uid()), Some(old.gid())).is_ok());
         let mode = match old {
@@ -118,11 +117,11 @@ pub(crate) fn read(paths: &Paths) -> Result<(String, String), FileError> {
 }
 
 fn match_each_other(cert: &str, key: &str) -> bool {
-    let chain = CertificateDer::pem_slice_iter(cert.as_bytes()).collect::<Result<Vec<_>, _>>();
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
-    let (Ok(chain), Ok(key)) = (chain, key) else { return false };
+    let (Ok(chain), Ok(key)) = (pem::certificates(cert), pem::private_key(key)) else {
+        return false;
+    };
     let provider = rustls::crypto::ring::default_provider();
-    !chain.is_empty() && CertifiedKey::from_der(chain, key, &provider).is_ok()
+    CertifiedKey::from_der(chain, key, &provider).is_ok()
 }
 
 #[cfg(test)]

@@ -6,10 +6,13 @@
 
 pub mod ca;
 pub mod certificate_info;
+pub mod check;
 pub mod files;
 pub mod identity;
 mod key_pair;
+mod pem;
 pub mod renewal;
+pub mod text;
 pub mod tls_store;
 pub mod token;
 mod token_client;

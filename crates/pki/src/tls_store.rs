@@ -10,17 +10,17 @@ use std::time::{Instant, SystemTime};
 
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::certificate_info::{CertificateInfo, wall_clock};
 use crate::files::{self, CA_CERT, CERT, FileError, KEY};
 use crate::identity::{Identity, IdentityError};
-use crate::key_pair;
 use crate::verify::{ClientVerifier, ServerVerifier, identity};
+use crate::{key_pair, pem};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Paths {
@@ -74,7 +74,8 @@ pub struct Loaded {
     pub cert: CertificateInfo,
     /// The CA that expires first.
     pub ca: CertificateInfo,
-    client_verifier: Arc<dyn ClientCertVerifier>,
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    pub(crate) client_verifier: Arc<dyn ClientCertVerifier>,
     /// Content of the files without the key, to detect changes.
     text: String,
 }
@@ -188,18 +189,10 @@ impl TlsStore {
 /// # Errors
 /// If a file is missing or invalid.
 pub fn postgres_client_config(paths: &Paths) -> Result<ClientConfig, TlsStoreError> {
-    let content = |path: &PathBuf, why: &dyn std::fmt::Display| TlsStoreError::Content {
-        path: path.clone(),
-        why: why.to_string(),
-    };
-    let mut roots = RootCertStore::empty();
-    for der in certificates(&paths.ca, &files::read(&paths.ca)?)? {
-        roots.add(der).map_err(|why| content(&paths.ca, &why))?;
-    }
+    let roots = trusted_cas(&paths.ca)?;
     let (cert_text, key_text) = key_pair::read(paths)?;
     let chain = certificates(&paths.cert, &cert_text)?;
-    let key = PrivateKeyDer::from_pem_slice(key_text.as_bytes());
-    let key = key.map_err(|why| content(&paths.key, &files::describe_pem_error(&why)))?;
+    let key = private_key(paths, &key_text, &chain)?;
     ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|why| content(&paths.key, &why))?
@@ -219,10 +212,6 @@ pub(crate) const H2: &[u8] = b"h2";
 const HTTP: &[u8] = b"http/1.1";
 
 fn load(paths: &Paths) -> Result<Loaded, TlsStoreError> {
-    let content = |path: &PathBuf, why: &dyn std::fmt::Display| TlsStoreError::Content {
-        path: path.clone(),
-        why: why.to_string(),
-    };
     let ca_text = files::read(&paths.ca)?;
     let (cert_text, key_text) = key_pair::read(paths)?;
     let mut roots = RootCertStore::empty();
@@ -235,20 +224,12 @@ fn load(paths: &Paths) -> Result<Loaded, TlsStoreError> {
         roots.add(der).map_err(|why| content(&paths.ca, &why))?;
         ca = ca.filter(|known| known.not_after <= info.not_after).or(Some(info));
     }
-    let ca = ca.ok_or_else(|| content(&paths.ca, &"the file contains no certificate"))?;
+    let ca = ca.ok_or_else(|| content(&paths.ca, &pem::PemError::NoCertificate))?;
     let chain = certificates(&paths.cert, &cert_text)?;
-    let own =
-        chain.first().ok_or_else(|| content(&paths.cert, &"the file contains no certificate"))?;
-    let cert = CertificateInfo::parse(own).map_err(|why| content(&paths.cert, &why))?;
-    let no_identity = |why| TlsStoreError::NoIdentity { path: paths.cert.clone(), why };
-    let identity = cert.identity.clone().map_err(no_identity)?;
-    let key = PrivateKeyDer::from_pem_slice(key_text.as_bytes());
-    let key = key.map_err(|why| {
-        let why = files::describe_pem_error(&why);
-        content(&paths.key, &format!("the file contains no valid private key: {why}"))
-    })?;
-    let configs = configs(roots, &identity.scope, &chain, &key)
-        .map_err(|why| content(&paths.key, &format!("not the key of the certificate: {why}")))?;
+    let (cert, identity) = own_certificate(&paths.cert, &chain)?;
+    let key = private_key(paths, &key_text, &chain)?;
+    let configs =
+        configs(roots, &identity.scope, &chain, &key).map_err(|why| content(&paths.cert, &why))?;
     let [server, server_with_tokens, rest] = configs.servers;
     let (client, client_verifier) = (configs.client, configs.client_verifier);
     // The key must match the certificate, so it need not be compared as well.
@@ -261,19 +242,75 @@ fn load(paths: &Paths) -> Result<Loaded, TlsStoreError> {
         identity,
         cert,
         ca,
+        chain,
         client_verifier,
         text,
     })
 }
 
-pub(crate) fn certificates(
+pub(crate) fn content(path: &Path, why: &dyn std::fmt::Display) -> TlsStoreError {
+    TlsStoreError::Content { path: path.to_owned(), why: why.to_string() }
+}
+
+fn certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>, TlsStoreError> {
+    pem::certificates(text).map_err(|why| content(path, &why))
+}
+
+pub(crate) fn trusted_cas(path: &Path) -> Result<RootCertStore, TlsStoreError> {
+    let mut roots = RootCertStore::empty();
+    for der in certificates(path, &files::read(path)?)? {
+        roots.add(der).map_err(|why| content(path, &why))?;
+    }
+    Ok(roots)
+}
+
+/// Returns the first certificate of the chain, which must have an identity.
+fn own_certificate(
     path: &Path,
+    chain: &[CertificateDer<'_>],
+) -> Result<(CertificateInfo, Identity), TlsStoreError> {
+    let (own, rest) =
+        chain.split_first().ok_or_else(|| content(path, &pem::PemError::NoCertificate))?;
+    let cert = CertificateInfo::parse(own).map_err(|why| content(path, &why))?;
+    match cert.identity.clone() {
+        Ok(identity) => Ok((cert, identity)),
+        Err(_) if rest.iter().any(|later| identity(later).is_ok()) => {
+            let why = "the certificates are in the wrong order; your own must be the first, followed \
+                       by the intermediate CAs";
+            Err(content(path, &why))
+        }
+        Err(_) if cert.is_ca => {
+            let why = "this is the certificate of a CA; use a certificate that the CA has issued";
+            Err(content(path, &why))
+        }
+        Err(why) => Err(TlsStoreError::NoIdentity { path: path.to_owned(), why }),
+    }
+}
+
+/// Returns the key, if it has a supported type and belongs to the first certificate of the chain.
+fn private_key(
+    paths: &Paths,
     text: &str,
-) -> Result<Vec<CertificateDer<'static>>, TlsStoreError> {
-    CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|why| {
-        let why = files::describe_pem_error(&why);
-        TlsStoreError::Content { path: path.to_owned(), why: format!("invalid PEM: {why}") }
-    })
+    chain: &[CertificateDer<'static>],
+) -> Result<PrivateKeyDer<'static>, TlsStoreError> {
+    let key = pem::private_key(text).map_err(|why| content(&paths.key, &why))?;
+    let provider = rustls::crypto::ring::default_provider();
+    let signer = provider.key_provider.load_private_key(key.clone_key()).map_err(|_| {
+        let why = "the type or size of the key is not supported; use ECDSA with P-256 or P-384, Ed25519, \
+                   or RSA with 2048 to 4096 bits";
+        content(&paths.key, &why)
+    })?;
+    match CertifiedKey::new(chain.to_vec(), signer).keys_match() {
+        Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch)) => {
+            let cert = paths.cert.display();
+            let why = format!(
+                "not the key of the certificate in {cert}; use the key for which it was issued"
+            );
+            Err(content(&paths.key, &why))
+        }
+        // Other errors concern the certificate, and are reported when it is used.
+        _ => Ok(key),
+    }
 }
 
 struct Configs {

@@ -3,11 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use rustls::ClientConfig;
 use rustls::client::Resumption;
-use rustls::{ClientConfig, RootCertStore};
 
-use crate::files;
-use crate::tls_store::{H2, TlsStoreError, certificates};
+use crate::tls_store::{H2, TlsStoreError, content, trusted_cas};
 use crate::verify::ServerVerifier;
 
 /// Accepts only members of one cluster, with certificates from the given CAs.
@@ -21,23 +20,13 @@ impl TokenClientTls {
     /// # Errors
     /// If the file is missing or invalid.
     pub fn load(ca: &Path, scope: &str) -> Result<Self, TlsStoreError> {
-        let content = |why: &dyn std::fmt::Display| TlsStoreError::Content {
-            path: ca.to_owned(),
-            why: why.to_string(),
-        };
-        let mut roots = RootCertStore::empty();
-        for der in certificates(ca, &files::read(ca)?)? {
-            roots.add(der).map_err(|why| content(&why))?;
-        }
-        if roots.is_empty() {
-            return Err(content(&"the file contains no certificate"));
-        }
+        let roots = trusted_cas(ca)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let (roots, scope) = (Arc::new(roots), scope.to_owned());
         let verifier = ServerVerifier { roots, scope, provider: provider.clone() };
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(|why| content(&why))?
+            .map_err(|why| content(ca, &why))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_no_client_auth();

@@ -281,8 +281,8 @@ fn errors_describe_the_invalid_file() {
         (Paths { ca: file("half", "-----BEGIN CERTIFICATE-----\nMII"), ..valid.clone() }, "half"),
         (Paths { ca: valid.cert.clone(), ..valid.clone() }, "is not a CA certificate"),
         (Paths { cert: file("text", "hello"), ..valid.clone() }, "contains no certificate"),
-        (Paths { key: file("nokey", "hello"), ..valid.clone() }, "no valid private key"),
-        (Paths { cert: at("ours/ca.crt"), ..valid.clone() }, "URIs of the form"),
+        (Paths { key: file("nokey", "hello"), ..valid.clone() }, "contains no private key"),
+        (Paths { cert: at("ours/ca.crt"), ..valid.clone() }, "certificate of a CA"),
     ];
     for (paths, why) in cases {
         assert!(error(&paths).contains(why), "{}", error(&paths));
