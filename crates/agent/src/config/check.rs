@@ -1,17 +1,20 @@
 //! Checks this machine for `howdah config check`: the programs and their versions, the parameters of this PostgreSQL
 //! version, the certificates, and the owners and modes of directories and files. Changes nothing.
 
+mod certificates;
+
 use std::fs::Metadata;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use howdah_pki::TlsStoreError;
 use howdah_postgres::datadir;
 use nix::unistd::{Uid, User};
 
-use super::{Config, Finding, Place, parameters};
+pub(super) use certificates::rejected_by_others;
+
+use super::{Config, Finding, parameters};
 
 /// Supported major versions of PostgreSQL.
 const VERSIONS: std::ops::RangeInclusive<u32> = 14..=18;
@@ -42,50 +45,7 @@ struct Checker<'a> {
 
 impl Checker<'_> {
     fn add(&mut self, key: &str, what: String, remedy: String) {
-        let file = self.config.file.clone();
-        self.findings.push(Finding {
-            file,
-            place: Place::Whole,
-            key: key.to_owned(),
-            what,
-            remedy,
-        });
-    }
-
-    /// Checks that the certificates belong to this member, and that the agent can read them.
-    fn certificates(&mut self, user: Option<&User>) {
-        let renewal = self.config.renewal();
-        match self.config.access() {
-            // The agent renews an expired certificate before it uses the certificate.
-            Err(TlsStoreError::Expired { .. }) if renewal.is_some() => {}
-            Err(why) => {
-                let remedy = "create them with `howdah pki issue member`";
-                self.add("tls", why.to_string(), remedy.to_owned());
-            }
-            Ok(_) => {}
-        }
-        if let Some(renewal) = &renewal {
-            if let Err(why) = renewal.authority() {
-                let remedy =
-                    "use the private key of a CA in tls.ca, or remove tls.ca_key and renew by hand";
-                self.add("tls.ca_key", why.to_string(), remedy.to_owned());
-            }
-            // A renewal creates new files in the directories of the certificate and its key.
-            let (cert, key) = (&renewal.paths.cert, &renewal.paths.key);
-            self.writable_parent("tls.ca_key", cert, user);
-            if key.parent() != cert.parent() {
-                self.writable_parent("tls.ca_key", key, user);
-            }
-        }
-        let files = self.config.tls.iter().flat_map(|paths| [&paths.ca, &paths.cert, &paths.key]);
-        let files = files.chain(&self.config.ca_key).cloned();
-        for file in files.collect::<Vec<_>>() {
-            if let Some(user) = user
-                && file.exists()
-            {
-                self.readable(&file, user);
-            }
-        }
+        self.findings.push(self.config.finding(key, what, remedy));
     }
 
     fn programs(&mut self) {

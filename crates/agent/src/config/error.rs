@@ -17,6 +17,9 @@ pub struct Finding {
     pub key: String,
     pub what: String,
     pub remedy: String,
+    /// Whether `howdah config check` fails. This is also true for some warnings: a configuration that an earlier
+    /// version has accepted must not prevent the start.
+    pub fails_check: bool,
 }
 
 /// A finding that does not prevent the start.

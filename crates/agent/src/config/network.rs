@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAdd
 use std::time::Duration;
 
 use super::addresses::host_port;
-use super::{Config, Finding, Place, Warning};
+use super::{Config, Finding, Warning};
 
 /// Time limit for a connection to another member.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -38,17 +38,15 @@ struct Network<'a> {
 }
 
 impl Network<'_> {
-    fn finding(&self, key: &str, what: String, remedy: String) -> Finding {
-        let file = self.config.file.clone();
-        Finding { file, place: Place::Whole, key: key.to_owned(), what, remedy }
-    }
-
     fn error(&mut self, key: &str, what: String, remedy: String) {
-        self.errors.push(self.finding(key, what, remedy));
+        self.errors.push(self.config.finding(key, what, remedy));
     }
 
     fn warn(&mut self, key: &str, what: String, remedy: &str) {
-        self.warnings.push(self.finding(key, what, remedy.to_owned()));
+        self.warnings.push(Finding {
+            fails_check: false,
+            ..self.config.finding(key, what, remedy.to_owned())
+        });
     }
 
     fn postgresql(&mut self) {

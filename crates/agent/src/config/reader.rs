@@ -4,11 +4,15 @@
 //! requests are the known keys; [`Section::finish`] reports all others, with the most similar known key. Messages never
 //! contain the value of a secret key ([`super::keys::is_secret`]).
 
+mod similar;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+pub(super) use similar::nearest;
 
 use super::error::Finding;
 use super::keys;
@@ -54,6 +58,7 @@ impl Report {
             key: one_line(&without_password(key.to_owned(), None)),
             what: one_line(&what),
             remedy: one_line(remedy),
+            fails_check: true,
         }
     }
 
@@ -74,6 +79,19 @@ impl Report {
 
     /// Reports a warning.
     pub(super) fn warn(&self, place: &Place, key: &str, what: impl Into<String>, remedy: &str) {
+        let finding = self.finding(place, key, what.into(), remedy);
+        self.warnings.borrow_mut().push(Finding { fails_check: false, ..finding });
+    }
+
+    /// Reports a mistake that version 0.1.0 has accepted. It is an error for `howdah config check`, and otherwise a
+    /// warning.
+    pub(super) fn fail_check(
+        &self,
+        place: &Place,
+        key: &str,
+        what: impl Into<String>,
+        remedy: &str,
+    ) {
         self.warnings.borrow_mut().push(self.finding(place, key, what.into(), remedy));
     }
 }
@@ -175,6 +193,13 @@ impl<'a> Section<'a> {
     pub(super) fn warn(&self, key: &str, what: impl Into<String>, remedy: &str) {
         if !self.broken {
             self.report.warn(&self.place(key), &self.path(key), what, remedy);
+        }
+    }
+
+    /// Reports a mistake about a key; see [`Report::fail_check`].
+    pub(super) fn fail_check(&self, key: &str, what: impl Into<String>, remedy: &str) {
+        if !self.broken {
+            self.report.fail_check(&self.place(key), &self.path(key), what, remedy);
         }
     }
 
@@ -382,33 +407,6 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// Returns the most similar known key, if it is similar enough.
-pub(super) fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
-    let scored = known.iter().map(|candidate| (distance(key, candidate), *candidate));
-    let (score, best) = scored.min_by_key(|(score, _)| *score)?;
-    (score <= key.len().max(best.len()) / 3 + 1 && score < key.len()).then_some(best)
-}
-
-/// The Damerau-Levenshtein distance of two strings in bytes. An exchange of neighbors counts as one edit.
-fn distance(a: &str, b: &str) -> usize {
-    let (a, b) = (a.as_bytes(), b.as_bytes());
-    let mut before_last: Vec<usize> = Vec::new();
-    let mut last: Vec<usize> = (0..=b.len()).collect();
-    for i in 1..=a.len() {
-        let mut row = vec![i; b.len() + 1];
-        for j in 1..=b.len() {
-            let substituted = last[j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            row[j] = substituted.min(last[j] + 1).min(row[j - 1] + 1);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                row[j] = row[j].min(before_last[j - 2] + 1);
-            }
-        }
-        before_last = last;
-        last = row;
-    }
-    last[b.len()]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -424,17 +422,5 @@ mod tests {
         assert_eq!(shown("a password:hunter2"), "a password:(not shown)");
         let key = "a.password:hun`ter2".to_owned();
         assert_eq!(without_password(key, None), "a.password:(not shown)");
-    }
-
-    #[test]
-    fn only_similar_keys_are_suggested() {
-        let known = ["listen", "connect_address", "data_dir", "bin_dir"];
-        assert_eq!(nearest("lsiten", &known), Some("listen"));
-        assert_eq!(nearest("datadir", &known), Some("data_dir"));
-        assert_eq!(nearest("connect_adress", &known), Some("connect_address"));
-        assert_eq!(nearest("watchdog", &known), None);
-        assert_eq!(nearest("x", &known), None);
-        assert_eq!(distance("ab", "ba"), 1);
-        assert_eq!(distance("", "abc"), 3);
     }
 }

@@ -10,7 +10,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::error::ConfigError;
+use super::env;
+use super::error::{ConfigError, Finding};
+use super::reader::Report;
 use super::value::{self, Node, Place, Value};
 
 /// Maximum size in bytes. Some files, such as devices, never end.
@@ -77,6 +79,17 @@ impl Sources {
             root.merge(node);
         }
         Ok(root)
+    }
+
+    /// Adds the position of its key to each finding that has no position.
+    pub fn locate(&self, findings: &mut [Finding]) {
+        let Ok(mut root) = self.tree() else { return };
+        env::apply(&mut root, self, &Report::new(self.named.clone(), BTreeMap::new()));
+        for finding in findings.iter_mut().filter(|finding| finding.place == Place::Whole) {
+            if let Some(node) = root.find(&finding.key) {
+                finding.place = node.place.clone();
+            }
+        }
     }
 
     /// Returns the mode of each file.

@@ -80,6 +80,18 @@ impl Node {
         entries.iter().find(|entry| entry.key == *first)?.node.at(rest)
     }
 
+    /// Returns the node of a key such as `postgresql.parameters.auto_explain.log_format`. The name of a parameter can
+    /// contain a dot and capital letters.
+    pub(super) fn find(&self, key: &str) -> Option<&Node> {
+        let Value::Map(entries) = &self.value else { return None };
+        entries.iter().find_map(|entry| {
+            match key.strip_prefix(&entry.key.to_ascii_lowercase())? {
+                "" => Some(&entry.node),
+                rest => entry.node.find(rest.strip_prefix('.')?),
+            }
+        })
+    }
+
     /// Sets the value at a path, and creates missing sections.
     pub(super) fn set(&mut self, path: &[String], text: &str, place: &Place) {
         let Some((first, rest)) = path.split_first() else {

@@ -3,7 +3,9 @@
 
 pub mod explain;
 
-use howdah_agent::config::{Config, ConfigError, Finding, Place, Warning};
+use std::path::Path;
+
+use howdah_agent::config::{Config, ConfigError, Finding, Place, Sources};
 use serde::Serialize;
 
 use super::agent::config_file;
@@ -125,18 +127,13 @@ fn position(place: &Place) -> (Option<String>, Option<u64>, Option<u64>, Option<
 
 pub(super) fn check(global: &Global, args: &CheckArgs) -> Result<u8, Failure> {
     let file = args.file.clone().unwrap_or_else(|| config_file(global));
-    let views = |findings: &[Finding]| findings.iter().map(FindingView::from_finding).collect();
-    let (errors, warnings): (Vec<FindingView>, Vec<FindingView>) = match Config::load(&file) {
-        Ok((config, mut warnings)) => {
-            let errors = if args.only_static {
-                Vec::new()
-            } else {
-                check_machine(&config, args.running, &mut warnings)
+    let (errors, warnings) = match findings(&file, args) {
+        Ok(findings) => {
+            let views = |fails_check: bool| {
+                let selected = findings.iter().filter(|finding| finding.fails_check == fails_check);
+                selected.map(FindingView::from_finding).collect::<Vec<_>>()
             };
-            (views(&errors), views(&warnings))
-        }
-        Err(ConfigError::Invalid { findings, warnings, .. }) => {
-            (views(&findings), views(&warnings))
+            (views(true), views(false))
         }
         Err(error) => (vec![FindingView::from_error(&error)], Vec::new()),
     };
@@ -151,13 +148,23 @@ pub(super) fn check(global: &Global, args: &CheckArgs) -> Result<u8, Failure> {
     Ok(if verdict.fine { DONE } else { USAGE })
 }
 
-/// Checks whether this machine fits the configuration. Returns the errors, and adds warnings to `warnings`.
-fn check_machine(config: &Config, running: bool, warnings: &mut Vec<Warning>) -> Vec<Finding> {
-    let mut errors = config.check();
-    let (network_errors, network_warnings) = config.check_network(running);
-    errors.extend(network_errors);
-    warnings.extend(network_warnings);
-    errors
+/// Returns the errors and warnings. Fails if the files cannot be read as YAML.
+fn findings(file: &Path, args: &CheckArgs) -> Result<Vec<Finding>, ConfigError> {
+    let sources = Sources::read(file)?;
+    let (config, mut findings) = match Config::from_sources(&sources) {
+        Ok(read) => read,
+        Err(ConfigError::Invalid { findings, warnings, .. }) => {
+            return Ok([findings, warnings].concat());
+        }
+        Err(error) => return Err(error),
+    };
+    if !args.only_static {
+        let (errors, warnings) = config.check_network(args.running);
+        let mut of_machine = [config.check(), errors, warnings].concat();
+        sources.locate(&mut of_machine);
+        findings.extend(of_machine);
+    }
+    Ok(findings)
 }
 
 fn for_people(verdict: &Verdict) -> String {

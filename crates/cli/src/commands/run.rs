@@ -10,9 +10,10 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use howdah_agent::config::Config;
+use howdah_agent::config::{Config, Warning};
 use howdah_guard::{AgentCommand, CgroupMode, GuardOptions};
 use howdah_pki::TlsStoreError;
+use howdah_rpc::access::Access;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Uid, User};
 
@@ -30,10 +31,7 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
     let usage = |error: &dyn std::fmt::Display| Failure::Usage(error.to_string());
     let (config, warnings) = Config::load(&file).map_err(|error| usage(&error))?;
     let file = std::path::absolute(&file).map_err(Failure::io(file.display()))?;
-    for warning in warnings {
-        // If stderr is closed, the warning is lost.
-        let _ = writeln!(std::io::stderr(), "howdah: warning: {warning}");
-    }
+    warn(&warnings);
     // With invalid certificates, the agent would fail at every start, so report them now.
     match (config.access(), config.renewal()) {
         // The agent renews an expired certificate, so check only that the CA's key is usable. This process does not
@@ -41,6 +39,7 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
         (Err(TlsStoreError::Expired { .. }), Some(renewal)) => {
             renewal.authority().map_err(|why| usage(&format!("tls.ca_key: {why}")))?;
         }
+        (Ok(Access::Tls(store)), _) => warn(&config.check_certificates(&store)),
         (access, _) => drop(access.map_err(|why| usage(&format!("tls: {why}")))?),
     }
     let options = GuardOptions {
@@ -60,6 +59,13 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
     let code = howdah_guard::run(options, agent)
         .map_err(|error| Failure::Error(format!("cannot run the guard: {error}")))?;
     Ok(u8::try_from(code).unwrap_or(INTERNAL))
+}
+
+fn warn(warnings: &[Warning]) {
+    for warning in warnings {
+        // If stderr is closed, the warning is lost.
+        let _ = writeln!(std::io::stderr(), "howdah: warning: {warning}");
+    }
 }
 
 fn agent_args(file: OsString, log_format: Option<LogFormat>) -> Vec<OsString> {
