@@ -8,6 +8,8 @@
 
 #[path = "config/corpus.rs"]
 mod corpus;
+#[path = "config/inputs.rs"]
+mod inputs;
 #[path = "config/page.rs"]
 mod page;
 #[path = "config/properties.rs"]

@@ -14,7 +14,7 @@ use nix::unistd::{Uid, User};
 
 pub(super) use certificates::rejected_by_others;
 
-use super::{Config, Finding, parameters};
+use super::{Config, Finding, parameters, paths};
 
 /// Supported major versions of PostgreSQL.
 const VERSIONS: std::ops::RangeInclusive<u32> = 14..=18;
@@ -181,6 +181,16 @@ impl Checker<'_> {
 
     fn raft_dir(&mut self, user: Option<&User>) {
         let dir = self.config.raft.data_dir.clone();
+        let data = &self.config.postgresql.data_dir;
+        // Without links, this was reported when the configuration was read.
+        if paths::nested(&paths::resolved(&dir), &paths::resolved(data))
+            && !paths::nested(&paths::normalized(&dir), &paths::normalized(data))
+        {
+            let what = "through a symbolic link, this directory and postgresql.data_dir contain each other";
+            let remedy =
+                "use separate directories, because a copy replaces the whole data directory";
+            self.add("raft.data_dir", what.to_owned(), remedy.to_owned());
+        }
         if !dir.exists() {
             self.writable_parent("raft.data_dir", &dir, user);
         }

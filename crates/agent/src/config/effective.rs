@@ -1,6 +1,7 @@
 //! Returns the effective value of each key, for `howdah config explain`. The replicated log is not considered. A test
 //! checks that no key is missing.
 
+use super::addresses::bracketed;
 use super::keys::{Key, is_secret};
 use super::secret::{shown_parameter, without_secrets};
 use super::{Config, Role, pgbouncer, proxy, tls, units, vip};
@@ -67,7 +68,10 @@ fn postgresql(config: &Config, path: &str, key: &str) -> Option<String> {
             .map(|value| shown_parameter(name, value));
     }
     Some(match key {
-        "listen" => format!("{}:{}", pg.listen_hosts.join(","), pg.port),
+        "listen" => {
+            let hosts: Vec<String> = pg.listen_hosts.iter().map(|host| bracketed(host)).collect();
+            format!("{}:{}", hosts.join(","), pg.port)
+        }
         "connect_address" => pg.connect_address.to_string(),
         "data_dir" => pg.data_dir.display().to_string(),
         "bin_dir" => pg.bin_dir.display().to_string(),

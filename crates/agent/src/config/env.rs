@@ -34,7 +34,10 @@ pub(super) fn apply(root: &mut Node, sources: &Sources, report: &Report) {
         }
         let place = Place::Env(name.clone());
         match keys::variable_target(name) {
-            VariableTarget::Key(path) => root.set(&path, value, &place),
+            VariableTarget::Key(path) => {
+                warn_about_remains(&path, value, &place, report);
+                root.set(&path, value, &place);
+            }
             VariableTarget::Unknown => {
                 let known = keys::variables();
                 let bare = |name: &str| name.strip_prefix(PREFIX).unwrap_or(name).to_owned();
@@ -47,6 +50,25 @@ pub(super) fn apply(root: &mut Node, sources: &Sources, report: &Report) {
                 report.error(&place, "", "unknown variable", &remedy);
             }
         }
+    }
+}
+
+/// Warns about characters that belong to the syntax of a file with variables, but have become part of the value.
+fn warn_about_remains(path: &[String], value: &str, place: &Place, report: &Report) {
+    let is_enclosed = |quote: char| {
+        let inner = value.trim_end().strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote));
+        inner.is_some_and(|inner| !inner.contains(quote))
+    };
+    let key = path.join(".");
+    if is_enclosed('"') || is_enclosed('\'') {
+        let remedy =
+            "remove them unless this is intended; `docker --env-file` does not remove quotes";
+        report.warn(place, &key, "the quotes are part of the value", remedy);
+    }
+    // The readers of the other keys ignore this character, or report it.
+    if value.ends_with('\r') && (key.starts_with("tags.") || key == "user") {
+        let remedy = "save the file that sets the variable with LF instead of CRLF";
+        report.warn(place, &key, "the value ends with a carriage return", remedy);
     }
 }
 

@@ -3,7 +3,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::reader::one_line;
+use howdah_pki::text::EncodingError;
+
+use super::reader::{is_invisible, one_line};
 use super::value::Place;
 
 /// An error or a warning about a configuration.
@@ -97,8 +99,16 @@ impl ConfigError {
         }
     }
 
-    pub(super) fn syntax(file: &Path, error: &serde_saphyr::Error) -> Self {
+    pub(super) fn encoding(file: &Path, EncodingError { line, column }: EncodingError) -> Self {
+        ConfigError::Syntax { file: file.to_owned(), line, column, message: NOT_UTF8.to_owned() }
+    }
+
+    pub(super) fn syntax(file: &Path, text: &str, error: &serde_saphyr::Error) -> Self {
         let (line, column) = error.location().map_or((0, 0), |at| (at.line(), at.column()));
+        if let Some((line, column, found)) = false_space(text, line) {
+            let message = format!("{NOT_A_SPACE} U+{:04X}", u32::from(found));
+            return ConfigError::Syntax { file: file.to_owned(), line, column, message };
+        }
         // Only the parser's message, without the excerpt of the file that the parser appends to it.
         let text = error.without_snippet().to_string();
         let first = text.lines().next().unwrap_or("cannot be parsed");
@@ -110,6 +120,21 @@ impl ConfigError {
         let (line, column) = (line.max(1), column.max(1));
         ConfigError::Syntax { file: file.to_owned(), line, column, message }
     }
+}
+
+const NOT_UTF8: &str = "this character is not valid UTF-8";
+const NOT_A_SPACE: &str = "YAML needs an ordinary space here, but this is the character";
+
+/// Finds the last character up to `last_line` that looks like a space, in a place where YAML needs one. The parser
+/// reads it as text, and notices the error only in a later line. Returns the line, the column and the character.
+fn false_space(text: &str, last_line: u64) -> Option<(u64, u64, char)> {
+    let in_line = |(number, line): (u64, &str)| {
+        let (at, found) = line.char_indices().find(|(_, c)| is_invisible(*c) || *c == '#')?;
+        let before = &line[..at];
+        let needs_space = matches!(before.trim_start(), "" | "-") || before.ends_with(':');
+        (found != '#' && needs_space).then(|| (number, before.chars().count() as u64 + 1, found))
+    };
+    (1..=last_line).zip(text.lines()).filter_map(in_line).last()
 }
 
 /// Replaces messages about the parser's limits and options by messages about the file.
@@ -126,7 +151,11 @@ fn explained(message: &str) -> String {
 }
 
 fn remedy(message: &str) -> &'static str {
-    if message.starts_with("duplicate") {
+    if message == NOT_UTF8 {
+        "save the file as UTF-8, or convert it, for example with `iconv -f WINDOWS-1252 -t UTF-8`"
+    } else if message.starts_with(NOT_A_SPACE) {
+        "replace it by a space; text from web pages often contains such characters"
+    } else if message.starts_with("duplicate") {
         "remove one of them"
     } else if message.starts_with("a second document") {
         "write a single document; to use several files, specify their directory"

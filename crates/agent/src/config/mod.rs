@@ -19,6 +19,7 @@ mod hba;
 pub mod keys;
 mod network;
 mod parameters;
+mod paths;
 mod patroni_keys;
 mod pgbouncer;
 mod postgresql;
@@ -38,6 +39,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use addresses::{HostList, is_host};
 pub use error::{ConfigError, Finding, Warning};
 pub use explain::{Explanation, Layer};
 use howdah_core::{MemberName, Profile, Settings, Timings};
@@ -147,11 +149,7 @@ impl HostPort {
 
 impl std::fmt::Display for HostPort {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{}:{}", self.host, self.port)
-        }
+        write!(f, "{}:{}", addresses::bracketed(&self.host), self.port)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::addresses::host_port;
+use super::addresses::{check_host, host_port};
 use super::postgresql::read_role;
 use super::reader::Section;
 use super::{Role, units};
@@ -25,7 +25,10 @@ pub(super) fn read(top: &Section<'_>) -> PgbouncerConfig {
     let mut config = PgbouncerConfig { addresses: Vec::new(), role, pause_timeout };
     let Some(section) = top.section("pgbouncer") else { return config };
     for (address, place) in section.list("addresses").unwrap_or_default() {
-        if parse_address(&address).is_some() {
+        if let Some((host, _)) = parse_address(&address) {
+            if !host.starts_with('/') {
+                check_host(&section, &place, "addresses", &host);
+            }
             config.addresses.push(address);
         } else {
             let path = section.path("addresses");

@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 
 use howdah_postgres::settings::max_socket_dir;
 
-use super::addresses::{host_port, parse_connect_address};
+use super::addresses::{self, HostList, host_port, parse_connect_address};
 use super::reader::Section;
-use super::sections::directory;
 use super::{
-    Authentication, HostPort, PostgresqlConfig, RaftConfig, Role, Secret, hba, parameters,
+    Authentication, HostPort, PostgresqlConfig, RaftConfig, Role, Secret, hba, parameters, paths,
 };
 
 const PORT: u16 = 5432;
@@ -20,7 +19,8 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
         top.error("postgresql", "is missing", "add `postgresql:` with data_dir");
         return placeholder();
     };
-    let data_dir = directory(&section, "data_dir", "write the path of PostgreSQL's data directory");
+    let data_dir =
+        paths::required(&section, "data_dir", "write the path of PostgreSQL's data directory");
     let (listen_hosts, port) = parse_listen_address(&section);
     // PostgreSQL's socket is in `<data_dir>.sock`.
     let (length, limit) = (data_dir.as_os_str().len(), max_socket_dir(port) - ".sock".len());
@@ -31,17 +31,7 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
     }
     let connect_address = connect_address(&section, raft, port);
     let bin_dir = match section.text("bin_dir") {
-        Some(text) => {
-            let path = PathBuf::from(text);
-            if path.is_relative() {
-                section.error(
-                    "bin_dir",
-                    format!("`{}` is a relative path", path.display()),
-                    "write an absolute path",
-                );
-            }
-            path
-        }
+        Some(text) => paths::absolute(&section, "bin_dir", text),
         None => find_bin_dir().unwrap_or_else(|| {
             let what = "cannot find PostgreSQL on this machine";
             section.error(
@@ -94,22 +84,20 @@ fn placeholder() -> PostgresqlConfig {
 /// Reads `HOST,HOST:PORT`, as in Patroni. The port is optional.
 fn parse_listen_address(section: &Section<'_>) -> (Vec<String>, u16) {
     let text = section.text("listen").unwrap_or_else(|| format!("127.0.0.1:{PORT}"));
-    let invalid = || {
+    let Some(HostList { hosts, port }) = HostList::parse(&text) else {
+        let remedy = "write HOST:PORT or HOST,HOST:PORT; `*` means all addresses";
         let what = format!("invalid listen address `{text}`");
-        section.error("listen", what, "write HOST:PORT or HOST,HOST:PORT; `*` means all addresses");
-        (Vec::new(), PORT)
+        section.error("listen", what, addresses::remedy(&text, remedy));
+        return (Vec::new(), PORT);
     };
-    let (hosts, port) = match text.rsplit_once(':') {
-        Some((hosts, port)) => (hosts, port.trim().parse().ok().filter(|port| *port != 0)),
-        None => (text.as_str(), Some(PORT)),
-    };
-    let Some(port) = port else { return invalid() };
-    let without_brackets =
-        |host: &str| host.trim().trim_start_matches('[').trim_end_matches(']').to_owned();
-    let hosts: Vec<String> = hosts.split(',').map(without_brackets).collect();
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':' | '*');
-    if hosts.iter().any(|host| host.is_empty() || !host.chars().all(plain)) {
-        return invalid();
+    let port = port.unwrap_or(PORT);
+    for host in &hosts {
+        addresses::check_host(section, &section.place("listen"), "listen", host);
+    }
+    let last = text.rsplit(',').next().unwrap_or_default().trim();
+    if addresses::is_ambiguous(last) {
+        let what = format!("the end of `{last}` is read as port {port}");
+        section.warn("listen", what, "write the IPv6 address in brackets");
     }
     (hosts, port)
 }
@@ -118,7 +106,11 @@ fn connect_address(section: &Section<'_>, raft: &RaftConfig, port: u16) -> HostP
     let host = host_port(&raft.self_addr).map(|own| own.host).unwrap_or_default();
     let default = HostPort { host, port };
     let Some(text) = section.text("connect_address") else { return default };
-    let with_port = if text.contains(':') { text } else { format!("{text}:{port}") };
+    let with_port = match addresses::split_port(&text) {
+        (_, Some(_)) => text.clone(),
+        (host, None) if host.starts_with('[') => format!("{host}:{port}"),
+        (host, None) => HostPort { host: host.to_owned(), port }.to_string(),
+    };
     let parsed = parse_connect_address(section, "connect_address", &with_port);
     if let Some(at) = &parsed
         && at.port != port
@@ -148,6 +140,14 @@ fn authentication(section: &Section<'_>) -> Authentication {
             .and_then(|auth| auth.section("monitoring"))
             .map(|section| read_role(section, "monitoring")),
     };
+    if roles.superuser.username.contains(['\'', '$', '\\'])
+        && let Some(auth) = &auth
+    {
+        let (place, key) =
+            (auth.place_of("superuser", "username"), auth.path("superuser.username"));
+        let what = "initdb does not accept a name that contains ', $ or \\";
+        section.report.fail_check(&place, &key, what, "choose another name");
+    }
     if let Some(monitoring) = &roles.monitoring {
         let others = [&roles.superuser, &roles.replication, &roles.rewind];
         if others.iter().any(|other| other.username == monitoring.username) {
@@ -202,12 +202,15 @@ pub(super) fn read_role(section: Section<'_>, default_name: &str) -> Role {
         (None, Some(path)) => read_password_file(&section, Path::new(&path)),
         (None, None) => None,
     };
-    if password.as_deref().is_some_and(|text| text.is_empty() || text.contains(['\0', '\n', '\r']))
-    {
+    if password.as_deref().is_some_and(|text| !is_password(text)) {
         section.error("password", "is empty or contains a line break", "choose another password");
     }
     section.finish();
     Role { username, password: password.map(Secret::new) }
+}
+
+fn is_password(text: &str) -> bool {
+    !text.is_empty() && !text.contains(['\0', '\n', '\r'])
 }
 
 fn read_password_file(section: &Section<'_>, path: &Path) -> Option<String> {
@@ -221,7 +224,7 @@ fn read_password_file(section: &Section<'_>, path: &Path) -> Option<String> {
         true => Ok((meta, read_limited(path)?)),
         false => Err(std::io::Error::other("not a regular file")),
     });
-    let (meta, text) = match read {
+    let (meta, bytes) = match read {
         Ok(read) => read,
         Err(error) => {
             let what = format!("{} cannot be read ({error})", path.display());
@@ -237,20 +240,28 @@ fn read_password_file(section: &Section<'_>, path: &Path) -> Option<String> {
         let what = format!("all users can access {}", path.display());
         section.error("password_file", what, &format!("run `chmod 600 {}`", path.display()));
     }
-    Some(text.trim_end_matches(['\n', '\r']).to_owned())
+    let text = howdah_pki::text::decode(&bytes);
+    let (what, remedy) = match text.as_deref().map(|text| text.trim_end_matches(['\n', '\r'])) {
+        Ok(password) if is_password(password) => return Some(password.to_owned()),
+        Ok("") => ("is empty", "write the password into it"),
+        Ok(_) => ("contains more than one line of text", "write only the password into it"),
+        Err(_) => ("is not valid UTF-8", "save it as UTF-8"),
+    };
+    section.error("password_file", format!("{} {what}", path.display()), remedy);
+    None
 }
 
 /// Maximum size of a password file, in bytes.
 const MAX_PASSWORD: u64 = 64 << 10;
 
-fn read_limited(path: &Path) -> std::io::Result<String> {
-    let mut text = String::new();
-    std::fs::File::open(path)?.take(MAX_PASSWORD + 1).read_to_string(&mut text)?;
-    if text.len() as u64 > MAX_PASSWORD {
+fn read_limited(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(MAX_PASSWORD + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_PASSWORD {
         let why = format!("larger than {MAX_PASSWORD} bytes");
         return Err(std::io::Error::other(why));
     }
-    Ok(text)
+    Ok(bytes)
 }
 
 /// Finds the newest PostgreSQL in the directories of Debian and Red Hat, or else in PATH.

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::access_control::plain;
 pub(super) use similar::nearest;
 
 use super::error::Finding;
@@ -380,11 +381,17 @@ impl<'a> Section<'a> {
     }
 }
 
-/// Escapes line breaks and other control characters, which could disguise a message.
+/// Whether a character is displayed as a space or not at all, but is not white space for YAML and PostgreSQL.
+pub(super) fn is_invisible(c: char) -> bool {
+    (c.is_whitespace() && !c.is_ascii())
+        || matches!(c, '\u{ad}' | '\u{200b}' | '\u{2060}' | '\u{feff}')
+}
+
+/// Escapes control characters, which could disguise a message, and invisible ones, which can be the cause of an error.
 pub(super) fn one_line(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() { out.extend(c.escape_default()) } else { out.push(c) }
+    for c in plain(text).chars() {
+        if is_invisible(c) { out.extend(c.escape_default()) } else { out.push(c) }
     }
     out
 }

@@ -1,18 +1,18 @@
 //! Reads the top level and the sections `log`, `raft` and `tags`.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use howdah_core::{MemberName, Profile};
 
-use super::addresses::{bind_for, host_port, parse_connect_address, parse_listen_address};
+use super::addresses::{self, bind_for, host_port, parse_connect_address, parse_listen_address};
 use super::reader::{Report, Section, boolean, nearest};
 use super::value::{Node, Value};
 use super::{
     BootstrapConfig, Config, LogConfig, LogLevel, PostgresqlConfig, ProxyConfig, RaftConfig,
-    RestConfig, Tags, bootstrap, patroni_keys, pgbouncer, postgresql, proxy, rest, tls, vip,
+    RestConfig, Tags, bootstrap, paths, patroni_keys, pgbouncer, postgresql, proxy, rest, tls, vip,
 };
 
 /// Reads the whole configuration. The result must not be used if `report` contains errors.
@@ -35,15 +35,7 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
     let tags = tags(&top);
     let (stop_timeout, handover_timeout) = timeouts(&top, &bootstrap);
     let user = top.text("user").unwrap_or_else(|| "postgres".to_owned());
-    if nested(&raft.data_dir, &postgresql.data_dir) {
-        let what = "this directory and postgresql.data_dir must not contain each other";
-        report.error(
-            &top.place("raft"),
-            "raft.data_dir",
-            what,
-            "use separate directories, because a copy replaces the whole data directory",
-        );
-    }
+    check_directories(&top, &raft.data_dir, &postgresql.data_dir);
     if !postgresql.pg_hba.is_empty() && !bootstrap.settings.pg_hba.is_empty() {
         let what = "replaces the cluster's list on this member";
         let remedy = "write all lines that this member needs into one of the lists";
@@ -90,10 +82,17 @@ fn timeouts(top: &Section<'_>, bootstrap: &BootstrapConfig) -> (Duration, Durati
     (stop, handover)
 }
 
-/// Whether one of the directories contains the other, or both are the same.
-fn nested(a: &Path, b: &Path) -> bool {
-    let empty = Path::new("");
-    a != empty && b != empty && (a.starts_with(b) || b.starts_with(a))
+fn check_directories(top: &Section<'_>, raft: &Path, data: &Path) {
+    if !paths::nested(&paths::normalized(raft), &paths::normalized(data)) {
+        return;
+    }
+    let what = "this directory and postgresql.data_dir must not contain each other";
+    let remedy = "use separate directories, because a copy replaces the whole data directory";
+    let (place, key) = (top.place("raft"), "raft.data_dir");
+    match paths::nested(raft, data) {
+        true => top.report.error(&place, key, what, remedy),
+        false => top.report.fail_check(&place, key, what, remedy),
+    }
 }
 
 /// Reports ports that are used twice on the same address.
@@ -104,11 +103,7 @@ fn check_ports(
     proxy: &ProxyConfig,
     pg: &PostgresqlConfig,
 ) {
-    let postgres_ips = pg.listen_hosts.iter().filter_map(|host| match host.as_str() {
-        "*" => Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
-        "localhost" => Some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
-        host => host.parse().ok(),
-    });
+    let postgres_ips = pg.listen_hosts.iter().filter_map(|host| addresses::listen_ip(host));
     let mut ports = vec![("raft", "bind_addr", raft.bind_addr), ("restapi", "listen", rest.listen)];
     let listeners = proxy.listen.iter();
     ports.extend(listeners.map(|(kind, address)| ("proxy", kind.name(), *address)));
@@ -215,7 +210,7 @@ fn raft(top: &Section<'_>) -> RaftConfig {
             partner_addrs: Vec::new(),
         };
     };
-    let data_dir = directory(&section, "data_dir", "write a directory for the Raft log");
+    let data_dir = paths::required(&section, "data_dir", "write a directory for the Raft log");
     let self_addr = section
         .required("self_addr", "write HOST:PORT at which the other members connect to this one");
     let own = parse_connect_address(&section, "self_addr", &self_addr);
@@ -236,13 +231,16 @@ fn partners(section: &Section<'_>, self_addr: &str) -> Vec<String> {
     for (address, place) in section.list("partner_addrs").unwrap_or_default() {
         let path = section.path("partner_addrs");
         let report = section.report;
-        if host_port(&address).is_none() {
-            let what = format!("invalid address `{address}`");
-            report.error(&place, &path, what, "write HOST:PORT, for example 10.0.0.2:7432");
-        } else if address == self_addr {
+        let Some(parsed) = host_port(&address) else {
+            let remedy = addresses::remedy(&address, "write HOST:PORT, for example 10.0.0.2:7432");
+            report.error(&place, &path, format!("invalid address `{address}`"), remedy);
+            continue;
+        };
+        addresses::check_host(section, &place, "partner_addrs", &parsed.host);
+        if addresses::is_same(&address, self_addr) {
             let what = format!("`{address}` is this member itself");
             report.warn(&place, &path, what, "list only the other members");
-        } else if partners.contains(&address) {
+        } else if partners.iter().any(|known| addresses::is_same(known, &address)) {
             report.warn(
                 &place,
                 &path,
@@ -343,29 +341,4 @@ fn all_tags(section: &Section<'_>) -> BTreeMap<String, String> {
         }
     }
     all
-}
-
-/// Reads a required absolute path.
-pub(super) fn directory(section: &Section<'_>, key: &'static str, remedy: &str) -> PathBuf {
-    let path = PathBuf::from(section.required(key, remedy));
-    if path.is_relative() && path != Path::new("") {
-        section.error(
-            key,
-            format!("`{}` is a relative path", path.display()),
-            "write an absolute path",
-        );
-    }
-    path
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nested_directories_are_detected_in_both_directions() {
-        assert!(nested(Path::new("/a/b"), Path::new("/a")));
-        assert!(nested(Path::new("/a"), Path::new("/a/b")));
-        assert!(!nested(Path::new("/ab"), Path::new("/a")));
-    }
 }

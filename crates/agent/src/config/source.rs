@@ -75,7 +75,7 @@ impl Sources {
         for file in &self.files {
             let path: Arc<Path> = Arc::from(file.path.as_path());
             let node = value::parse(&path, &file.text)
-                .map_err(|error| ConfigError::syntax(&path, &error))?;
+                .map_err(|error| ConfigError::syntax(&path, &file.text, &error))?;
             root.merge(node);
         }
         Ok(root)
@@ -123,10 +123,11 @@ fn read_file(path: PathBuf) -> Result<SourceFile, ConfigError> {
     let failed = |source: std::io::Error| ConfigError::read(&path, source);
     let file = std::fs::File::open(&path).map_err(failed)?;
     let mode = file.metadata().map_err(failed)?.permissions().mode();
-    let mut text = String::new();
-    file.take(MAX_SIZE + 1).read_to_string(&mut text).map_err(failed)?;
-    if text.len() as u64 > MAX_SIZE {
+    let mut bytes = Vec::new();
+    file.take(MAX_SIZE + 1).read_to_end(&mut bytes).map_err(failed)?;
+    if bytes.len() as u64 > MAX_SIZE {
         return Err(ConfigError::Large { file: path, limit: MAX_SIZE });
     }
+    let text = howdah_pki::text::decode(&bytes).map_err(|at| ConfigError::encoding(&path, at))?;
     Ok(SourceFile { path, text, mode })
 }

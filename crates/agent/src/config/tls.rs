@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use howdah_pki::Paths;
 
-use super::Config;
 use super::reader::Section;
+use super::{Config, paths};
 
 /// Returns the paths of the certificates, and of the CA's key if this member renews its certificate. `tls` can only be
 /// omitted with `insecure: true`.
@@ -36,14 +36,16 @@ pub(super) fn read(top: &Section<'_>, insecure: bool) -> (Option<Paths>, Option<
 }
 
 fn file(section: &Section<'_>, key: &'static str, text: String) -> Option<PathBuf> {
-    let path = PathBuf::from(text);
-    if path.as_os_str().is_empty() {
+    if text.contains("-----BEGIN") {
+        // It can be a private key.
+        section.error(key, "is the content of a file, not its path", "write an absolute path");
         return None;
     }
-    if !path.is_absolute() {
+    if !text.is_empty() && !text.starts_with('/') {
         section.error(key, "is a relative path", "write an absolute path");
+        return None;
     }
-    Some(path)
+    (!text.is_empty()).then(|| paths::absolute(section, key, text))
 }
 
 /// Returns the effective value of a key.

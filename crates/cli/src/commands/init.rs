@@ -163,8 +163,7 @@ fn host_of(text: &str) -> Result<String, Failure> {
         return Ok(address.to_string());
     }
     check_host(text).map_err(usage)?;
-    // No top-level domain consists of digits, so this is a mistyped IP address.
-    if text.rsplit('.').next().is_some_and(|last| last.chars().all(|c| c.is_ascii_digit())) {
+    if !howdah_agent::config::is_host(text) {
         return Err(usage(format!("invalid host `{text}`; write a DNS name or an IP address")));
     }
     Ok(text.to_ascii_lowercase())

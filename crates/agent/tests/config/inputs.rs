@@ -1,0 +1,199 @@
+//! Files and values as people write and save them. Each gives the same result as a clean one, or a message with the
+//! cause.
+
+use std::os::unix::fs::PermissionsExt;
+
+use howdah_agent::config::{Config, Sources};
+
+use super::{add_file, fixtures, messages, with_password_file};
+
+fn base() -> String {
+    std::fs::read_to_string(fixtures().join("invalid/base.yml")).unwrap()
+}
+
+fn sources(yaml: &str) -> Sources {
+    let mut sources = Sources::default();
+    add_file(&mut sources, "base.yml", &base());
+    add_file(&mut sources, "t.yml", yaml);
+    sources
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Outcome {
+    Fine,
+    Warning(&'static str),
+    /// An error for `config check`, but the member starts.
+    FailsCheck(&'static str),
+    Error(&'static str),
+}
+
+use Outcome::{Error, FailsCheck, Fine, Warning};
+
+/// Reads the base configuration with this addition, and checks the messages.
+#[track_caller]
+fn expect(yaml: &str, expected: Outcome) -> Option<Config> {
+    expect_of(&sources(yaml), expected)
+}
+
+#[track_caller]
+fn expect_of(sources: &Sources, expected: Outcome) -> Option<Config> {
+    let result = Config::from_sources(sources);
+    let shown = messages(&result);
+    let fails_check = result.as_ref().ok().map(|(_, all)| all.iter().any(|one| one.fails_check));
+    let as_expected = match expected {
+        Fine => shown.is_empty(),
+        Warning(part) => fails_check == Some(false) && shown.contains(part),
+        FailsCheck(part) => fails_check == Some(true) && shown.contains(part),
+        Error(part) => fails_check.is_none() && shown.contains(part),
+    };
+    let input = (&sources.files[1].text, &sources.variables);
+    assert!(as_expected && !shown.contains("hunter"), "{input:?}: expected {expected:?}: {shown}");
+    result.ok().map(|(config, _)| config)
+}
+
+#[test]
+fn the_end_of_an_ipv6_address_is_not_a_port() {
+    for (listen, hosts, port, outcome) in [
+        ("::1", "::1", 5432, Fine),
+        ("::", "::", 5432, Fine),
+        ("fd00::5432", "fd00::5432", 5432, Fine),
+        ("2001:db8::5:10", "2001:db8::5:10", 5432, Fine),
+        ("[::1]", "::1", 5432, Fine),
+        ("[::1]:6000", "::1", 6000, Fine),
+        (":::6000", "::", 6000, Fine),
+        ("127.0.0.1, ::1", "127.0.0.1,::1", 5432, Fine),
+        ("::1,127.0.0.1", "::1,127.0.0.1", 5432, Fine),
+        ("::1,127.0.0.1:6000", "::1,127.0.0.1", 6000, Fine),
+        ("[::1]:6000,127.0.0.1:6000", "::1,127.0.0.1", 6000, Fine),
+        ("fd00::1:6000", "fd00::1", 6000, Warning("is read as port 6000")),
+        ("a:1,b:6000", "a:1,b", 6000, FailsCheck("`a:1` is neither")),
+        ("6000", "6000", 5432, FailsCheck("`6000` is neither")),
+    ] {
+        let pg =
+            expect(&format!("postgresql: {{listen: '{listen}'}}"), outcome).unwrap().postgresql;
+        assert_eq!((pg.listen_hosts.join(",").as_str(), pg.port), (hosts, port), "{listen}");
+    }
+    for address in ["::1", "[::1]", "[::1]:5432"] {
+        let config =
+            expect(&format!("postgresql: {{connect_address: '{address}'}}"), Fine).unwrap();
+        assert_eq!(config.postgresql.connect_address.to_string(), "[::1]:5432");
+    }
+    for yaml in [
+        "postgresql: {connect_address: 'fd00::1:5432'}",
+        "raft: {self_addr: 'fd00::1:7432'}",
+        "raft: {partner_addrs: ['fd00::2:7432']}",
+        "proxy: {read_write: ':::5000'}",
+    ] {
+        expect(yaml, Error("in brackets"));
+    }
+}
+
+#[test]
+fn hosts_are_checked_and_compared_without_case() {
+    let config = expect("raft: {self_addr: 'LOCALHOST:7432'}", Fine).unwrap();
+    assert_eq!(config.raft.bind_addr.to_string(), "127.0.0.1:7432");
+    for (yaml, outcome) in [
+        ("raft: {partner_addrs: ['DB2:1', 'db2:1', 'db3:1']}", Warning("listed twice")),
+        ("raft: {partner_addrs: ['[fd00::2]:1', '[FD00:0::2]:1', 'c:1']}", Warning("listed twice")),
+        ("raft: {self_addr: 'A:7432', partner_addrs: ['a:7432', 'b:1', 'c:1']}", Warning("itself")),
+        ("raft: {self_addr: '10.0.0.256:7432'}", FailsCheck("`10.0.0.256` is neither")),
+        ("raft: {partner_addrs: ['10.0.2:1', 'b:1']}", FailsCheck("`10.0.2` is neither")),
+        ("postgresql: {connect_address: '[fd00:::1]:5432'}", FailsCheck("is neither")),
+        ("pgbouncer: {addresses: ['10.0.0.256:6432']}", FailsCheck("is neither")),
+        ("postgresql: {connect_address: db1.example.org.}", Fine),
+    ] {
+        expect(yaml, outcome);
+    }
+}
+
+#[test]
+fn remains_of_environment_files_are_reported() {
+    for (name, value, outcome) in [
+        ("HOWDAH_POSTGRESQL_DATA_DIR", "/srv/data\r", FailsCheck("`/srv/data\\r` contains")),
+        ("HOWDAH_RAFT_DATA_DIR", "/srv/raft ", FailsCheck("ends with white space")),
+        ("HOWDAH_POSTGRESQL_BIN_DIR", "/pg/bin\r", FailsCheck("control character")),
+        ("HOWDAH_TLS_KEY", "/t/tls.key\r", FailsCheck("control character")),
+        ("HOWDAH_TLS_KEY", "-----BEGIN PRIVATE KEY----- hunter2", Error("not its path")),
+        ("HOWDAH_TAGS_ZONE", "a\r", Warning("carriage return")),
+        ("HOWDAH_TAGS_ZONE", "'a'", Warning("the quotes are part of the value")),
+        ("HOWDAH_REWIND_PASSWORD", "\"hunter2\"", Warning("the quotes are part of the value")),
+        ("HOWDAH_POSTGRESQL_PARAMETERS_SEARCH_PATH", "\"$user\", \"a b\"", Fine),
+        ("HOWDAH_INSECURE", "false\r", Fine),
+    ] {
+        let mut sources = sources("");
+        sources.variables.insert(name.to_owned(), value.to_owned());
+        expect_of(&sources, outcome);
+    }
+}
+
+#[test]
+fn directories_are_compared_without_dots() {
+    for (data, outcome) in [
+        ("/a/raft/../data", Fine),
+        ("/a/x/../raft/data", FailsCheck("must not contain each other")),
+        ("/a/./raft/data", Error("must not contain each other")),
+    ] {
+        expect(&format!("raft: {{data_dir: /a/raft}}\npostgresql: {{data_dir: {data}}}"), outcome);
+    }
+}
+
+#[test]
+fn names_of_the_superuser_that_initdb_rejects_fail_the_check() {
+    for name in ["o''x", "a$b", "a\\b"] {
+        let yaml = format!("postgresql: {{authentication: {{superuser: {{username: '{name}'}}}}}}");
+        expect(&yaml, FailsCheck("initdb does not accept"));
+    }
+}
+
+#[test]
+fn no_break_spaces_are_reported_where_they_are() {
+    for (yaml, expected) in [
+        ("log:\n  level:\u{a0}info\n  type: json\n", "t.yml:2:9: YAML needs an ordinary space"),
+        ("# a:\u{a0}b\nlog: [\n", "unclosed bracket"),
+        ("log:\n\u{a0}\u{a0}level: info\n", "\\u{a0}\\u{a0}level: unknown key"),
+    ] {
+        expect(yaml, Error(expected));
+    }
+}
+
+fn utf16(text: &str) -> Vec<u8> {
+    format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
+#[test]
+fn configurations_in_other_encodings_are_read_or_reported_with_the_line() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let load = |bytes: &[u8]| {
+        std::fs::write(file.path(), bytes).unwrap();
+        Config::load(file.path()).map(|(config, _)| config.tags.all).map_err(|why| why.to_string())
+    };
+    let text = base() + "tags: {shop: Bäckerei, floor: 1e1}\n";
+    let clean = load(text.as_bytes()).unwrap();
+    assert_eq!(load(&utf16(&text)).unwrap(), clean);
+    assert_eq!(load(format!("\u{feff}{text}").as_bytes()).unwrap(), clean);
+    let why = load(b"scope: demo\n# B\xe4ckerei\n").unwrap_err();
+    assert!(why.contains(":2:4: this character is not valid UTF-8; save the file as"), "{why}");
+}
+
+#[test]
+fn password_files_are_decoded_and_errors_name_them() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::set_permissions(file.path(), PermissionsExt::from_mode(0o600)).unwrap();
+    let read = |bytes: &[u8]| {
+        std::fs::write(file.path(), bytes).unwrap();
+        let config = with_password_file(file.path()).map_err(|why| why.to_string())?;
+        Ok::<_, String>(config.postgresql.authentication.replication.password.unwrap())
+    };
+    for bytes in [&utf16("hunter2\r\n")[..], b"\xef\xbb\xbfhunter2\r\n"] {
+        assert_eq!(read(bytes).unwrap().reveal(), "hunter2");
+    }
+    for (bytes, cause) in [
+        (&b"\n"[..], "is empty"),
+        (b"hunter2\nhunter3\n", "contains more than one line"),
+        (b"hunter\xe4", "is not valid UTF-8"),
+    ] {
+        let why = read(bytes).unwrap_err();
+        let expected = format!("password_file: {} {cause}", file.path().display());
+        assert!(why.contains(&expected) && !why.contains("hunter"), "{why}");
+    }
+}
