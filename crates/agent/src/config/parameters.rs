@@ -119,10 +119,37 @@ fn read_one(section: &Section<'_>, entry: &Entry) -> Option<(String, String)> {
     if name == "wal_keep_segments" {
         return convert_wal_keep_segments(section, place, &path, &value);
     }
-    match check_value(&name, &value) {
-        Ok(()) => Some((name, value)),
-        Err((what, remedy)) => error(what, &remedy),
+    let value = checked_value(section, entry, &name, value)?;
+    Some((name, value))
+}
+
+/// Checks the value of a parameter, and returns the value to use.
+fn checked_value(
+    section: &Section<'_>,
+    entry: &Entry,
+    name: &str,
+    value: String,
+) -> Option<String> {
+    let (report, place, path) = (section.report, &entry.node.place, section.path(&entry.key));
+    let row = table::TABLE.get(name).and_then(|rows| rows.last());
+    if let Err((what, remedy)) = check_value(name, &value) {
+        // Version 0.1.0 has ignored leading zeros.
+        let decimal = row.and_then(|row| check::as_decimal(&value, row));
+        if decimal.is_some_and(|decimal| check_value(name, &decimal).is_ok()) {
+            report.fail_check(place, &path, what, "a leading zero means octal, so remove it");
+            return Some(value);
+        }
+        report.error(place, &path, what, &remedy);
+        return None;
     }
+    let Some(row) = row else { return Some(value) };
+    if let Some((what, remedy)) = check::surprise(&value, row) {
+        report.warn(place, &path, what, &remedy);
+    }
+    // Howdah itself reads some counts, such as max_wal_senders, and expects decimal digits.
+    let is_count = row.kind == table::Kind::Integer && row.unit.is_empty() && !check::is_mode(row);
+    let count = check::number(&value, row).filter(|_| is_count);
+    Some(count.map_or(value, |count| (count as i64).to_string()))
 }
 
 /// Returns an error if no supported version accepts the value, or if a cluster cannot work with it.

@@ -197,3 +197,30 @@ fn password_files_are_decoded_and_errors_name_them() {
         assert!(why.contains(&expected) && !why.contains("hunter"), "{why}");
     }
 }
+
+#[test]
+fn numbers_are_read_as_postgresql_reads_them() {
+    for (name, value, used, outcome) in [
+        ("log_file_mode", "0640", "0640", Fine),
+        ("unix_socket_permissions", "'0770'", "0770", Fine),
+        ("log_file_mode", "511", "511", Warning("means mode 0777")),
+        ("log_file_mode", "640", "", Error("with a leading zero, such as 0640")),
+        ("log_file_mode", "01777", "", Error("is not a file mode")),
+        ("max_connections", "0100", "64", Warning("is an octal number, and means 64")),
+        ("work_mem", "010000", "010000", Warning("means 4096 kB")),
+        ("work_mem", "0100.5", "0100.5", Fine),
+        ("work_mem", "01MB", "01MB", Fine),
+        ("work_mem", "064", "064", FailsCheck("means 52 kB")),
+        ("max_connections", "090", "090", FailsCheck("a leading zero means octal")),
+        ("lock_timeout", "0", "0", Fine),
+        ("lock_timeout", "0s", "0s", Fine),
+        ("random_page_cost", "010", "010", Fine),
+        ("max_wal_senders", "1e2", "100", Fine),
+        ("max_replication_slots", "0x20", "32", Fine),
+        ("extra_float_digits", "'-0x2'", "-2", Fine),
+    ] {
+        let config = expect(&format!("postgresql: {{parameters: {{{name}: {value}}}}}"), outcome);
+        let found = config.map(|config| config.postgresql.parameters[name].clone());
+        assert_eq!(found.unwrap_or_default(), used, "{name}: {value}");
+    }
+}

@@ -72,6 +72,10 @@ fn check_range(value: &str, row: &Row) -> Result<(), Mistake> {
     if (row.min..=row.max).contains(&number) {
         return Ok(());
     }
+    if is_mode(row) {
+        let what = format!("`{value}` is not a file mode");
+        return Err((what, "write an octal number with a leading zero, such as 0640".to_owned()));
+    }
     let (min, max) = (shown(row.min, row.unit), shown(row.max, row.unit));
     let range = if number < row.min && row.max >= 2_147_483_647.0 {
         format!("at least {min}")
@@ -107,8 +111,12 @@ fn check_unlisted_rules(name: &str, number: f64) -> Result<(), Mistake> {
 /// Converts the value to the parameter's unit, and rounds it for integers.
 pub(super) fn number(value: &str, row: &Row) -> Option<f64> {
     let value = value.trim();
-    let (number, unit) = match hexadecimal(value) {
-        Some(parsed) => parsed,
+    let (number, unit) = match radix(value, row) {
+        Some((radix, digits)) => {
+            let end = digits.find(|c: char| !c.is_digit(radix)).unwrap_or(digits.len());
+            let number = i64::from_str_radix(&digits[..end], radix).ok()? as f64;
+            (if value.starts_with('-') { -number } else { number }, digits[end..].trim())
+        }
         None => units::split(value)?,
     };
     let number = match unit {
@@ -118,12 +126,43 @@ pub(super) fn number(value: &str, row: &Row) -> Option<f64> {
     Some(if row.kind == Kind::Integer { number.round_ties_even() } else { number })
 }
 
-/// Parses `0x1F` with an optional unit, which PostgreSQL accepts, too.
-fn hexadecimal(value: &str) -> Option<(f64, &str)> {
-    let digits = value.strip_prefix("0x").or_else(|| value.strip_prefix("0X"))?;
-    let end = digits.find(|c: char| !c.is_ascii_hexdigit()).unwrap_or(digits.len());
-    let number = i64::from_str_radix(&digits[..end], 16).ok()?;
-    Some((number as f64, digits[end..].trim()))
+/// Returns the radix of a number that is not decimal, and the text from its first digit on. PostgreSQL reads integers
+/// with `strtol`, for which a leading zero means octal, and again as decimal numbers if a fraction or an exponent
+/// follows.
+fn radix<'v>(value: &'v str, row: &Row) -> Option<(u32, &'v str)> {
+    let digits = value.strip_prefix(['+', '-']).unwrap_or(value);
+    if let Some(digits) = digits.strip_prefix("0x").or_else(|| digits.strip_prefix("0X")) {
+        return Some((16, digits));
+    }
+    let is_whole = !digits.trim_start_matches(|c: char| c.is_digit(8)).starts_with(['.', 'e', 'E']);
+    (row.kind == Kind::Integer && digits.starts_with('0') && is_whole).then_some((8, digits))
+}
+
+/// The parameters that are file modes have the range 0000 to 0777.
+pub(super) fn is_mode(row: &Row) -> bool {
+    row.kind == Kind::Integer && row.unit.is_empty() && row.max == f64::from(0o777)
+}
+
+/// Returns the value without its leading zeros, if PostgreSQL reads it as an octal number of several digits.
+pub(super) fn as_decimal(value: &str, row: &Row) -> Option<String> {
+    let value = value.trim();
+    let (8, digits) = radix(value, row)? else { return None };
+    let (sign, rest) = (&value[..value.len() - digits.len()], digits.trim_start_matches('0'));
+    rest.starts_with(|c: char| c.is_ascii_digit()).then(|| format!("{sign}{rest}"))
+}
+
+/// Returns a warning if a valid number probably does not mean what the user thinks.
+pub(super) fn surprise(value: &str, row: &Row) -> Option<Mistake> {
+    let meant = number(value, row)?;
+    if is_mode(row) {
+        let mode = format!("{:04o}", meant as u32);
+        let what = format!("`{value}` is a decimal number, and means mode {mode}");
+        let remedy = "write the mode with a leading zero".to_owned();
+        return (!value.trim().starts_with('0')).then_some((what, remedy));
+    }
+    let what = format!("`{value}` is an octal number, and means {}", shown(meant, row.unit));
+    let differs = number(&as_decimal(value, row)?, row) != Some(meant);
+    differs.then(|| (what, "write it without a leading zero".to_owned()))
 }
 
 /// Returns how many `base` units are in one `unit`. As in PostgreSQL, the case matters.
