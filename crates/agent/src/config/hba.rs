@@ -1,10 +1,14 @@
-//! Checks lines in the format of pg_hba.conf and pg_ident.conf. PostgreSQL does not start with an invalid HBA line. If
-//! a line of the ident file is invalid, it ignores the whole file, and the agent cannot log in.
+//! Checks lines in the format of pg_hba.conf and pg_ident.conf. PostgreSQL rejects the whole file if one line is
+//! invalid.
 //!
 //! Only one mistake is corrected, with a warning: a host name with the mask `/32` or `/128`, which Patroni's users
 //! write but PostgreSQL rejects.
 
-use std::net::IpAddr;
+mod address;
+mod method;
+mod tokens;
+
+use tokens::{fields, joined};
 
 use super::reader::{Section, nearest};
 use super::secret::without_secrets;
@@ -13,226 +17,121 @@ use super::value::Place;
 const TYPES: &[&str] = &["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
 /// Lines that include other files, which are possible since PostgreSQL 16. The included files are not checked.
 const INCLUDES: &[&str] = &["include", "include_if_exists", "include_dir"];
-const METHODS: &[&str] = &[
-    "trust",
-    "reject",
-    "scram-sha-256",
-    "md5",
-    "password",
-    "gss",
-    "sspi",
-    "ident",
-    "peer",
-    "ldap",
-    "radius",
-    "cert",
-    "pam",
-    "bsd",
-    "oauth",
-];
 const EXAMPLE: &str = "write for example `host all all 10.0.0.0/8 scram-sha-256`";
 /// The map for the agent's own login.
 const OWN_MAP: &str = "howdah";
 
-/// The error and the remedy.
-type Mistake = (String, String);
+#[derive(Debug, PartialEq, Eq)]
+struct Mistake {
+    what: String,
+    remedy: String,
+    /// False if version 0.1.0 has accepted such lines. Then only `howdah config check` fails.
+    prevents_start: bool,
+}
+
+fn error<T>(what: impl Into<String>, remedy: impl Into<String>) -> Result<T, Mistake> {
+    Err(Mistake { what: what.into(), remedy: remedy.into(), prevents_start: true })
+}
+
+/// For a line that PostgreSQL refuses, but with which Howdah starts.
+fn refused<T>(what: impl Into<String>, remedy: impl Into<String>) -> Result<T, Mistake> {
+    Err(Mistake { what: what.into(), remedy: remedy.into(), prevents_start: false })
+}
 
 /// Reads lines for pg_hba.conf.
 pub(super) fn lines(section: &Section<'_>, key: &'static str) -> Vec<String> {
-    checked(section, key, |place, line| {
-        let (line, corrected) = hba_line(line)?;
-        if let Some(host) = corrected {
-            let what = format!("`{host}`: a host name cannot have a mask; the mask is ignored");
-            section.report.warn(place, &section.path(key), what, "remove the mask");
-        }
-        Ok(line)
-    })
+    let correct = |(line, place): (String, Place)| {
+        let Some((address, name)) = masked_host(&line) else { return line };
+        let what = format!("`{address}`: a host name cannot have a mask; the mask is ignored");
+        section.report.warn(&place, &section.path(key), what, "remove the mask");
+        line.replacen(&address, &name, 1)
+    };
+    checked(section, key, hba_line).into_iter().map(correct).collect()
 }
 
 /// Reads lines for pg_ident.conf.
 pub(super) fn ident_lines(section: &Section<'_>, key: &'static str) -> Vec<String> {
-    checked(section, key, |_, line| ident_line(line).map(|()| line.to_owned()))
+    checked(section, key, ident_line).into_iter().map(|(line, _)| line).collect()
 }
 
-fn checked(
-    section: &Section<'_>,
-    key: &'static str,
-    check: impl Fn(&Place, &str) -> Result<String, Mistake>,
-) -> Vec<String> {
+type Check = fn(&str) -> Result<(), Mistake>;
+
+fn checked(section: &Section<'_>, key: &'static str, check: Check) -> Vec<(String, Place)> {
     let mut lines = Vec::new();
     for (line, place) in section.lines(key).unwrap_or_default() {
-        match check(&place, line.trim()) {
-            Ok(line) => lines.push(line),
-            Err((what, remedy)) => {
-                // A message quotes one part of the line, which can contain a password.
-                let what = match what.rsplit_once('`') {
-                    Some((start, end)) => format!("{}`{end}", without_secrets(start)),
-                    None => what,
-                };
+        let line = line.trim();
+        if let Err(Mistake { what, remedy, prevents_start }) = with_spacing(line, check) {
+            // A message quotes one part of the line, which can contain a password.
+            let what = match what.rsplit_once('`') {
+                Some((start, end)) => format!("{}`{end}", without_secrets(start)),
+                None => what,
+            };
+            if prevents_start {
                 section.report.error(&place, &section.path(key), what, &remedy);
+                continue;
             }
+            section.report.fail_check(&place, &section.path(key), what, &remedy);
         }
+        lines.push((line.to_owned(), place));
     }
     lines
 }
 
-fn mistake<T>(what: impl Into<String>, remedy: impl Into<String>) -> Result<T, Mistake> {
-    Err((what.into(), remedy.into()))
+/// Checks a line. If only its spaces are wrong, the mistake says so, because they are hard to see.
+fn with_spacing(line: &str, check: Check) -> Result<(), Mistake> {
+    let Err(mistake) = check(line) else { return Ok(()) };
+    match check(&tokens::tidied(line)) {
+        Ok(()) => refused(
+            "PostgreSQL does not accept a space before a comma, or a no-break space between fields",
+            "separate fields by ordinary spaces, and write a list as `a,b`",
+        ),
+        Err(tidied) if mistake.prevents_start && !tidied.prevents_start => Err(tidied),
+        Err(_) => Err(mistake),
+    }
 }
 
-/// Splits a line into fields. Quotes and comma-separated lists are preserved.
-fn fields(line: &str) -> Result<Vec<&str>, Mistake> {
-    if line.ends_with('\\') {
-        return mistake("a line must not end with a backslash", "write the whole line as one item");
-    }
-    if line.contains(['\n', '\r', '\0']) {
-        return mistake(
-            "a line must not contain a line break",
-            "write each line as a separate item of the list",
-        );
-    }
-    let mut fields = Vec::new();
-    let (mut start, mut quoted) = (None, false);
-    for (at, c) in line.char_indices() {
-        match c {
-            '#' if !quoted => {
-                fields.extend(start.take().map(|from| &line[from..at]));
-                return Ok(fields);
-            }
-            '"' => {
-                quoted = !quoted;
-                start.get_or_insert(at);
-            }
-            c if c.is_whitespace() && !quoted => {
-                // White space beside a comma does not end a field.
-                let in_list = line[..at].trim_end().ends_with(',')
-                    || line[at..].trim_start().starts_with(',');
-                if !in_list {
-                    fields.extend(start.take().map(|from| &line[from..at]));
-                }
-            }
-            _ => {
-                start.get_or_insert(at);
-            }
-        }
-    }
-    if quoted {
-        return mistake(format!("unterminated quote in `{line}`"), "add the closing quote");
-    }
-    fields.extend(start.map(|from| &line[from..]));
-    Ok(fields)
-}
-
-/// Checks a line for pg_hba.conf. Returns the line, and the original address if the line had to be corrected.
-fn hba_line(line: &str) -> Result<(String, Option<String>), Mistake> {
+fn hba_line(line: &str) -> Result<(), Mistake> {
     let fields = fields(line)?;
-    let Some(kind) = fields.first() else { return Ok((line.to_owned(), None)) };
-    if INCLUDES.contains(kind) {
-        return Ok((line.to_owned(), None));
+    let Some(kind) = fields.first().map(|kind| joined(kind)) else { return Ok(()) };
+    if INCLUDES.contains(&kind.as_str()) {
+        return match fields.len() {
+            2 => Ok(()),
+            _ => refused(
+                format!("`{kind}` requires one path"),
+                "put a path with spaces in double quotes",
+            ),
+        };
     }
-    if !TYPES.contains(kind) {
-        let remedy = match nearest(kind, TYPES) {
+    if !TYPES.contains(&kind.as_str()) {
+        let remedy = match nearest(&kind, TYPES) {
             Some(known) => format!("did you mean `{known}`?"),
             None => format!("write one of {}", TYPES.join(", ")),
         };
-        return mistake(format!("invalid connection type `{kind}`"), remedy);
+        return error(format!("invalid connection type `{kind}`"), remedy);
     }
-    if *kind == "local" {
-        let Some(method) = fields.get(3) else {
-            return mistake(
+    let rest = match (kind.as_str(), fields.get(3..).unwrap_or_default()) {
+        ("local", []) => {
+            return error(
                 format!("`{line}` is incomplete"),
                 "write for example `local all all peer`",
             );
-        };
-        return check_method(method, &fields[4..]).map(|()| (line.to_owned(), None));
-    }
-    let Some(address) = fields.get(3) else {
-        return mistake(format!("`{line}` is incomplete"), EXAMPLE);
-    };
-    let corrected = host_with_mask(address);
-    // The mask of an IP address without `/` is a separate field.
-    let has_mask_field = !address.contains('/') && address.parse::<IpAddr>().is_ok();
-    match (has_mask_field, fields.get(4)) {
-        (true, None) => return mistake(format!("the address `{address}` has no mask"), EXAMPLE),
-        (true, Some(mask)) if mask.parse::<IpAddr>().is_err() => {
-            let max_bits = if address.contains(':') { 128 } else { 32 };
-            let what = format!("the address `{address}` has no mask");
-            return mistake(what, format!("write `{address}/{max_bits}` for a single address"));
         }
-        _ => {}
-    }
-    if corrected.is_none() {
-        check_address(address)?;
-    }
-    let rest = if has_mask_field { &fields[5..] } else { &fields[4..] };
+        ("local", rest) => rest,
+        (_, []) => return error(format!("`{line}` is incomplete"), EXAMPLE),
+        (_, [address, rest @ ..]) => address::check(address, rest)?,
+    };
     let Some((method, options)) = rest.split_first() else {
-        return mistake(format!("`{line}` has no authentication method"), EXAMPLE);
+        return error(format!("`{line}` has no authentication method"), EXAMPLE);
     };
-    check_method(method, options)?;
-    match corrected {
-        Some(name) => {
-            let line = line.replacen(address, name, 1);
-            Ok((line, Some((*address).to_owned())))
-        }
-        None => Ok((line.to_owned(), None)),
-    }
+    method::check(&kind, &joined(method), options)
 }
 
-/// Returns `name` for `name/32` or `name/128`.
-fn host_with_mask(address: &str) -> Option<&str> {
-    let (name, bits) = address.split_once('/')?;
-    let is_name = name.chars().any(|c| c.is_ascii_alphabetic()) && !name.contains(':');
-    (is_name && matches!(bits, "32" | "128") && is_host_name(name)).then_some(name)
-}
-
-fn is_host_name(name: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    !name.is_empty() && name.chars().all(plain)
-}
-
-/// Checks the address field: a keyword, a host name, or an IP address with or without a mask.
-fn check_address(address: &str) -> Result<(), Mistake> {
-    let bare = address.trim_matches('"');
-    if ["all", "samehost", "samenet"].contains(&bare) {
-        return Ok(());
-    }
-    let Some((ip, bits)) = bare.split_once('/') else {
-        let is_numeric = bare.chars().all(|c| c.is_ascii_digit() || c == '.');
-        if bare.parse::<IpAddr>().is_ok() || (is_host_name(bare) && !is_numeric) {
-            return Ok(());
-        }
-        return mistake(format!("invalid address `{address}`"), EXAMPLE);
-    };
-    let Ok(parsed) = ip.parse::<IpAddr>() else {
-        return mistake(format!("invalid network `{address}`"), EXAMPLE);
-    };
-    let max_bits = if parsed.is_ipv4() { 32 } else { 128 };
-    if bits.parse::<u8>().is_ok_and(|bits| bits <= max_bits) {
-        return Ok(());
-    }
-    mistake(format!("the mask in `{address}` is not between 0 and {max_bits}"), EXAMPLE)
-}
-
-/// Checks the authentication method and its options.
-fn check_method(method: &str, options: &[&str]) -> Result<(), Mistake> {
-    if !METHODS.contains(&method) {
-        let remedy = match nearest(method, METHODS) {
-            Some(known) => format!("did you mean `{known}`?"),
-            None => {
-                "write scram-sha-256, peer, cert, reject or another method of PostgreSQL".to_owned()
-            }
-        };
-        return mistake(format!("invalid authentication method `{method}`"), remedy);
-    }
-    match options.iter().position(|option| !option.contains('=')) {
-        Some(at) => {
-            // It can be the end of a password that contains a space.
-            let shown = without_secrets(&options[..=at].join(" "));
-            let shown = if shown.ends_with(options[at]) { options[at] } else { &shown };
-            mistake(format!("invalid option `{shown}`"), "write NAME=VALUE, or remove the option")
-        }
-        None => Ok(()),
-    }
+/// Returns the address of a line if it is a host name with a mask, and the name.
+fn masked_host(line: &str) -> Option<(String, String)> {
+    let fields = fields(line).ok().filter(|_| !line.starts_with("local"))?;
+    let address = joined(fields.get(3)?);
+    let name = address::host_with_mask(&address)?.to_owned();
+    Some((address, name))
 }
 
 fn ident_line(line: &str) -> Result<(), Mistake> {
@@ -240,63 +139,18 @@ fn ident_line(line: &str) -> Result<(), Mistake> {
     let fields = fields(line)?;
     match fields.as_slice() {
         [] => Ok(()),
-        [kind, _] if INCLUDES.contains(kind) => Ok(()),
-        [map, _, _] if map.trim_matches('"') == OWN_MAP => {
-            mistake(format!("the map `{OWN_MAP}` is reserved for howdah"), "choose another name")
+        [kind, _] if INCLUDES.contains(&joined(kind).as_str()) => Ok(()),
+        [map, _, _] if joined(map) == OWN_MAP => {
+            error(format!("the map `{OWN_MAP}` is reserved for howdah"), "choose another name")
+        }
+        [_, _, _] if fields.iter().any(|field| field.len() > 1) => {
+            let remedy = "write one line for each name, or put the field in double quotes";
+            refused(format!("`{line}` contains a list"), remedy)
         }
         [_, _, _] => Ok(()),
-        _ => mistake(format!("`{line}` has {} fields instead of three", fields.len()), FORM),
+        _ => error(format!("`{line}` has {} fields instead of three", fields.len()), FORM),
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn valid_lines_are_accepted() {
-        for line in [
-            "local all all peer",
-            "local all postgres peer map=ops",
-            "host all all 10.0.0.0/8 scram-sha-256",
-            "host all all 10.0.0.0 255.0.0.0 md5",
-            "host all all ::1/128 trust",
-            "hostssl \"my db\",other +group,\"a b\" samenet cert clientcert=verify-full # who",
-            "host all all .example.org scram-sha-256",
-            "host a, b all all reject",
-            "include_dir more.d",
-            "# nothing",
-        ] {
-            assert_eq!(hba_line(line), Ok((line.to_owned(), None)), "{line}");
-        }
-    }
-
-    #[test]
-    fn mask_of_a_host_name_is_removed() {
-        let (line, corrected) = hba_line("host replication rep shop-1/32 md5").unwrap();
-        assert_eq!(line, "host replication rep shop-1 md5");
-        assert_eq!(corrected.as_deref(), Some("shop-1/32"));
-    }
-
-    #[test]
-    fn invalid_lines_are_rejected() {
-        for line in [
-            "host all all",
-            "hots all all all md5",
-            "host all all 10.0.0.0/33 md5",
-            "host all all 10.0.0.0 md5",
-            "host all all 10.0.0 md5",
-            "host all all shop-1/24 md5",
-            "host all all all sha256",
-            "host all all all md5 yes",
-            "local all \"all peer",
-            "local all all peer\\",
-        ] {
-            assert!(hba_line(line).is_err(), "{line}");
-        }
-        for line in ["map user", "howdah root postgres", "a b c d"] {
-            assert!(ident_line(line).is_err(), "{line}");
-        }
-        assert!(ident_line("ops /^(.*)@example\\.org$ \\1").is_ok());
-    }
-}
+mod tests;

@@ -224,3 +224,11 @@ fn numbers_are_read_as_postgresql_reads_them() {
         assert_eq!(found.unwrap_or_default(), used, "{name}: {value}");
     }
 }
+
+#[test]
+fn a_refused_hba_line_is_reported_with_its_position() {
+    let yaml = "postgresql:\n  pg_hba:\n    - local all all peer\n    - host all all all cert\n";
+    let config =
+        expect(yaml, FailsCheck("t.yml:4:7: postgresql.pg_hba: the method `cert`")).unwrap();
+    assert_eq!(config.postgresql.pg_hba.len(), 2);
+}
