@@ -1,6 +1,9 @@
 //! Runs `howdah config` with valid and invalid configurations, and `howdah run` with invalid ones. Checks the exit
 //! codes and messages, and that no file is created or changed.
 
+#[path = "config_command/postgres.rs"]
+mod postgres;
+
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
@@ -295,34 +298,6 @@ fn unsuitable_directories_are_reported() {
         let (code, output) = machine.run(&["config", "check", "howdah.yml"]);
         assert_eq!(code, 64, "{output}");
         assert!(output.contains("postgres cannot write to"), "{output}");
-    }
-}
-
-#[test]
-fn certificates_that_other_members_or_postgresql_reject_are_reported() {
-    let machine = Machine::new();
-    for words in [
-        "pki init --scope demo",
-        "pki init --scope other --dir other",
-        "pki issue member n1 --host 127.0.0.1 --out .",
-    ] {
-        assert_eq!(machine.run(&words.split(' ').collect::<Vec<_>>()).0, 0, "{words}");
-    }
-    std::os::unix::fs::chown(machine.path("tls.key"), Some(machine.user.uid.as_raw()), None)
-        .unwrap();
-    let root = machine.root.path().display();
-    let tls = format!("tls: {{ca: {root}/ca.crt, cert: {root}/tls.crt, key: {root}/tls.key}}\n");
-    machine.write("howdah.yml", &(machine.yaml() + &tls));
-    let [own, other] = ["pki", "other"]
-        .map(|dir| std::fs::read_to_string(machine.path(dir).join("ca.crt")).unwrap());
-    for (trusted, code, expected) in [
-        (format!("\u{feff}{own}{other}"), 0, "fine"),
-        (other.clone(), 64, "does not lead to a CA in"),
-        (format!("{}{own}", other.trim_end()), 64, "joins END and BEGIN"),
-    ] {
-        machine.write("ca.crt", &trusted);
-        let (found, output) = machine.run(&["config", "check", "howdah.yml"]);
-        assert!(found == code && output.contains(expected), "{expected}: {output}");
     }
 }
 

@@ -2,19 +2,18 @@
 //! version, the certificates, and the owners and modes of directories and files. Changes nothing.
 
 mod certificates;
+mod postgres;
 
 use std::fs::Metadata;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
 
 use howdah_postgres::datadir;
 use nix::unistd::{Uid, User};
 
 pub(super) use certificates::rejected_by_others;
 
-use super::{Config, Finding, parameters, paths};
+use super::{Config, Finding, parameters, paths, server};
 
 /// Supported major versions of PostgreSQL.
 const VERSIONS: std::ops::RangeInclusive<u32> = 14..=18;
@@ -27,6 +26,9 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
     let user = checker.user();
     let major = checker.versions(user.as_ref());
     checker.parameters(major);
+    if let (Some(user), Some(major)) = (&user, major) {
+        checker.postgres(user, major);
+    }
     checker.data_dir(user.as_ref(), major);
     checker.raft_dir(user.as_ref());
     checker.certificates(user.as_ref());
@@ -129,8 +131,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Returns the major version if all programs have the same, and it is supported. Runs the programs as the user that
-    /// PostgreSQL runs as, because root must not run programs that another user may have replaced.
+    /// Returns the major version if all programs have the same, and it is supported.
     fn versions(&mut self, user: Option<&User>) -> Option<u32> {
         let user = user?;
         const KEY: &str = "postgresql.bin_dir";
@@ -287,12 +288,7 @@ fn can_enter(dir: &Path, user: &User) -> bool {
 
 /// Returns the major version that `--version` prints.
 fn major_of(program: &Path, user: &User) -> Result<u32, String> {
-    let mut command = Command::new(program);
-    command.arg("--version");
-    if Uid::effective().is_root() {
-        command.uid(user.uid.as_raw()).gid(user.gid.as_raw()).current_dir("/");
-    }
-    let output = command.output();
+    let output = server::command(program, user).arg("--version").output();
     let output = output.map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let version =

@@ -152,5 +152,34 @@ fn ident_line(line: &str) -> Result<(), Mistake> {
     }
 }
 
+/// What a line for pg_hba.conf or pg_ident.conf needs on the member's machine.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Needs {
+    /// A keyword, and the first version of PostgreSQL that has it.
+    pub(super) version: Option<(String, u32)>,
+    /// Files or directories that must exist.
+    pub(super) files: Vec<String>,
+}
+
+pub(super) fn needs(line: &str) -> Needs {
+    let fields = fields(line).unwrap_or_default();
+    let words: Vec<String> = fields.iter().map(|field| joined(field)).collect();
+    if let [kind, path] = words.as_slice()
+        && INCLUDES.contains(&kind.as_str())
+    {
+        let files = (kind != "include_if_exists").then(|| path.clone());
+        return Needs { version: Some((kind.clone(), 16)), files: files.into_iter().collect() };
+    }
+    let unquoted = fields.iter().flatten().filter(|token| !token.quoted);
+    let files =
+        unquoted.filter_map(|token| token.text.strip_prefix('@').filter(|file| !file.is_empty()));
+    // The method is the last field that is not an option.
+    let method = words.iter().skip(3).rfind(|word| !word.contains('='));
+    Needs {
+        version: method.filter(|method| *method == "oauth").map(|method| (method.clone(), 18)),
+        files: files.map(str::to_owned).collect(),
+    }
+}
+
 #[cfg(test)]
 mod tests;

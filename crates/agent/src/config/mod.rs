@@ -28,6 +28,7 @@ mod reader;
 mod rest;
 mod secret;
 mod sections;
+mod server;
 mod source;
 mod tls;
 mod units;
@@ -248,7 +249,7 @@ impl Config {
             named: file.to_owned(),
             files: vec![SourceFile { path: file.to_owned(), text: text.to_owned(), mode }],
             variables: variables.clone(),
-            unreadable: Vec::new(),
+            ..Sources::default()
         })
     }
 
@@ -263,10 +264,22 @@ impl Config {
     /// Like [`Config::from_sources`], but also returns the merged tree, in which [`Config::explain`] finds the position
     /// of a value.
     fn read(sources: &Sources) -> Result<(Config, Vec<Warning>, value::Node), ConfigError> {
-        let mut root = sources.tree()?;
-        let report = reader::Report::new(sources.named.clone(), sources.modes());
-        env::apply(&mut root, sources, &report);
-        let mut config = sections::read(&sources.named, &root, &report);
+        let read_with = |server_parameters| {
+            let mut root = sources.tree()?;
+            let mut report = reader::Report::new(sources.named.clone(), sources.modes());
+            report.server_parameters = server_parameters;
+            env::apply(&mut root, sources, &report);
+            let config = sections::read(&sources.named, &root, &report);
+            Ok::<_, ConfigError>((config, report, root))
+        };
+        let (mut config, mut report, mut root) = read_with(None)?;
+        // Minor releases and forks of PostgreSQL add parameters. Only now is it known where the server is.
+        if sources.ask_postgres
+            && report.has_unknown_parameter.get()
+            && let Some(names) = server::parameter_names(&config.postgresql.bin_dir, &config.user)
+        {
+            (config, report, root) = read_with(Some(names))?;
+        }
         config.files = sources.files.iter().map(|file| file.path.clone()).collect();
         let mut findings = report.errors.into_inner();
         let mut warnings = report.warnings.into_inner();

@@ -6,7 +6,7 @@
 
 mod similar;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +29,10 @@ pub(super) struct Report {
     pub(super) warnings: RefCell<Vec<Finding>>,
     /// The paths of all keys that the readers have requested.
     pub(super) asked: RefCell<BTreeSet<String>>,
+    /// The parameters of the installed PostgreSQL, if it was asked.
+    pub(super) server_parameters: Option<BTreeSet<String>>,
+    /// Whether the configuration contains a parameter that only the installed PostgreSQL can know.
+    pub(super) has_unknown_parameter: Cell<bool>,
 }
 
 impl Report {
@@ -39,6 +43,8 @@ impl Report {
             errors: RefCell::default(),
             warnings: RefCell::default(),
             asked: RefCell::default(),
+            server_parameters: None,
+            has_unknown_parameter: Cell::default(),
         }
     }
 

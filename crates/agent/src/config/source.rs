@@ -37,6 +37,8 @@ pub struct Sources {
     pub variables: BTreeMap<String, String>,
     /// The names of `HOWDAH_*` variables that are not valid UTF-8.
     pub unreadable: Vec<String>,
+    /// Whether the installed `postgres` may be run, to ask it about parameters that Howdah does not know.
+    pub ask_postgres: bool,
 }
 
 impl Sources {
@@ -45,7 +47,8 @@ impl Sources {
     /// # Errors
     /// If something cannot be read.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let mut sources = Sources { named: path.to_owned(), ..Sources::default() };
+        let mut sources =
+            Sources { named: path.to_owned(), ask_postgres: true, ..Sources::default() };
         for file in files(path)? {
             sources.files.push(read_file(file)?);
         }

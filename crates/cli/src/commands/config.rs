@@ -150,7 +150,7 @@ pub(super) fn check(global: &Global, args: &CheckArgs) -> Result<u8, Failure> {
 
 /// Returns the errors and warnings. Fails if the files cannot be read as YAML.
 fn findings(file: &Path, args: &CheckArgs) -> Result<Vec<Finding>, ConfigError> {
-    let sources = Sources::read(file)?;
+    let sources = Sources { ask_postgres: !args.only_static, ..Sources::read(file)? };
     let (config, mut findings) = match Config::from_sources(&sources) {
         Ok(read) => read,
         Err(ConfigError::Invalid { findings, warnings, .. }) => {
