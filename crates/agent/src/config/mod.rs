@@ -30,6 +30,7 @@ mod secret;
 mod sections;
 mod server;
 mod source;
+mod tags;
 mod tls;
 mod units;
 mod value;
@@ -216,10 +217,11 @@ pub struct Tags {
     pub clonefrom: bool,
     /// The member is never a synchronous standby.
     pub nosync: bool,
-    /// Members with a higher value become synchronous standbys first. The default is 1; 0 means `nosync`.
+    /// Members with a higher value become synchronous standbys first. The default is 1; 0 means `nosync`,
+    /// unless that is set.
     pub sync_priority: u32,
     /// Among equal candidates, the one with the highest value becomes the leader. The default is 1; 0 means
-    /// `nofailover`.
+    /// `nofailover`, unless that is set.
     pub failover_priority: i32,
     /// All tags as strings, including those that howdah does not evaluate.
     pub all: BTreeMap<String, String>,

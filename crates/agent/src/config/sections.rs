@@ -1,6 +1,5 @@
-//! Reads the top level and the sections `log`, `raft` and `tags`.
+//! Reads the top level and the sections `log` and `raft`.
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,11 +7,11 @@ use std::time::Duration;
 use howdah_core::{MemberName, Profile};
 
 use super::addresses::{self, bind_for, host_port, parse_connect_address, parse_listen_address};
-use super::reader::{Report, Section, boolean, nearest};
-use super::value::{Node, Value};
+use super::reader::{Report, Section};
+use super::value::Node;
 use super::{
     BootstrapConfig, Config, LogConfig, LogLevel, PostgresqlConfig, ProxyConfig, RaftConfig,
-    RestConfig, Tags, bootstrap, paths, patroni_keys, pgbouncer, postgresql, proxy, rest, tls, vip,
+    RestConfig, bootstrap, paths, pgbouncer, postgresql, proxy, rest, tags, tls, vip,
 };
 
 /// Reads the whole configuration. The result must not be used if `report` contains errors.
@@ -32,7 +31,7 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
     let postgresql = postgresql::read(&top, &raft);
     let vip = vip::read(&top, &raft, &postgresql);
     let bootstrap = bootstrap::read(&top, profile);
-    let tags = tags(&top);
+    let tags = tags::read(&top);
     let (stop_timeout, handover_timeout) = timeouts(&top, &bootstrap);
     let user = top.text("user").unwrap_or_else(|| "postgres".to_owned());
     check_directories(&top, &raft.data_dir, &postgresql.data_dir);
@@ -267,78 +266,4 @@ fn partners(section: &Section<'_>, self_addr: &str) -> Vec<String> {
         _ => {}
     }
     partners
-}
-
-/// Maximum size of a member's tags, as JSON. They must fit into one command of the replicated log, with its addresses.
-const MAX_TAGS_BYTES: usize = howdah_consensus::MAX_COMMAND_BYTES - 2048;
-
-fn tags(top: &Section<'_>) -> Tags {
-    let mut tags = Tags { failover_priority: 1, sync_priority: 1, ..Tags::default() };
-    let Some(section) = top.section("tags") else { return tags };
-    tags.nofailover = section.boolean("nofailover").unwrap_or(false);
-    tags.noloadbalance = section.boolean("noloadbalance").unwrap_or(false);
-    tags.clonefrom = section.boolean("clonefrom").unwrap_or(false);
-    tags.nosync = section.boolean("nosync").unwrap_or(false);
-    if let Some(priority) = section.integer("failover_priority") {
-        match i32::try_from(priority) {
-            Ok(priority @ 0..) => tags.failover_priority = priority,
-            _ => {
-                let what = format!("{priority} is out of range");
-                section.error("failover_priority", what, "write 0 to 2147483647; 0 means never");
-            }
-        }
-    }
-    if let Some(priority) = section.integer("sync_priority") {
-        match u32::try_from(priority) {
-            Ok(priority) => tags.sync_priority = priority,
-            Err(_) => {
-                let what = format!("{priority} is out of range");
-                section.error("sync_priority", what, "write 0 to 4294967295; 0 means never");
-            }
-        }
-    }
-    tags.nofailover |= tags.failover_priority == 0;
-    tags.all = all_tags(&section);
-    let size = serde_json::to_string(&tags.all).map_or(0, |text| text.len());
-    if size > MAX_TAGS_BYTES {
-        let what = format!("has {size} bytes, but the limit is {MAX_TAGS_BYTES}");
-        top.error("tags", what, "remove or shorten some tags");
-    }
-    tags
-}
-
-/// Returns all tags as strings. Checks the user's own tags, and reports Patroni's tags that have no effect here.
-fn all_tags(section: &Section<'_>) -> BTreeMap<String, String> {
-    let mut all = BTreeMap::new();
-    section.report.asked.borrow_mut().insert(section.path("NAME"));
-    for entry in section.entries() {
-        let (key, path) = (entry.key.as_str(), section.path(&entry.key));
-        if let Some(advice) = patroni_keys::advice(&path) {
-            section.report.advise(entry, &path, &advice);
-        } else if let Some(known) = nearest(key, &super::KNOWN_TAGS).filter(|known| *known != key)
-            && boolean(&entry.node.text().unwrap_or_default()).is_some()
-        {
-            // Any name is allowed, so this is only a warning.
-            let remedy = format!(
-                "did you mean `{known}`? If this is a tag of your own, a less similar name avoids this warning"
-            );
-            section.report.warn(&entry.place, &path, "this tag has no effect", &remedy);
-        }
-        match &entry.node.value {
-            Value::Bool(value) => {
-                all.insert(entry.key.clone(), value.to_string());
-            }
-            Value::Text(text) => {
-                all.insert(entry.key.clone(), text.clone());
-            }
-            Value::Null => {}
-            Value::List(_) | Value::Map(_) => {
-                if !super::KNOWN_TAGS.contains(&key) {
-                    let what = format!("expected a single value, found {}", entry.node.kind());
-                    section.report.error(&entry.node.place, &path, what, "write a single value");
-                }
-            }
-        }
-    }
-    all
 }

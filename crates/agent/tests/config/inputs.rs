@@ -232,3 +232,23 @@ fn a_refused_hba_line_is_reported_with_its_position() {
         expect(yaml, FailsCheck("t.yml:4:7: postgresql.pg_hba: the method `cert`")).unwrap();
     assert_eq!(config.postgresql.pg_hba.len(), 2);
 }
+
+#[test]
+fn nofailover_and_nosync_take_precedence_over_priorities() {
+    // Whether the member may lead, and whether it may be a synchronous standby.
+    for (tags, expected, outcome) in [
+        ("failover_priority: 0, sync_priority: 0", (false, false), Fine),
+        ("nofailover: true, failover_priority: 0, nosync: false", (false, true), Fine),
+        ("nofailover: false, failover_priority: 0", (true, true), Warning("contradicts")),
+        ("nofailover: true, failover_priority: 2", (false, true), Warning("contradicts")),
+        ("nosync: false, sync_priority: 0", (true, true), Warning("contradicts")),
+        ("nosync: true, sync_priority: 2", (true, false), Warning("contradicts")),
+    ] {
+        let found = expect(&format!("tags: {{{tags}}}"), outcome).unwrap().tags;
+        assert_eq!(
+            (!found.nofailover, !found.nosync && found.sync_priority > 0),
+            expected,
+            "{tags}"
+        );
+    }
+}

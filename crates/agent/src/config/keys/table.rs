@@ -117,7 +117,7 @@ pub const KEYS: &[Key] = &[
     key("tags.noloadbalance", "boolean", "`false`", Reload, "The read-only port does not lead to this member."),
     key("tags.clonefrom", "boolean", "`false`", Reload, "No effect, because members copy only the leader's data."),
     key("tags.nosync", "boolean", "`false`", Reload, "This member never becomes a synchronous standby."),
-    key("tags.sync_priority", "whole number", "`1`", Reload, "With `synchronous_mode: on`, standbys with higher values are chosen first. 0 means `nosync`."),
-    key("tags.failover_priority", "whole number", "`1`", Reload, "Among equal candidates, the one with the highest value becomes the leader. 0 means `nofailover`."),
+    key("tags.sync_priority", "whole number", "`1`", Reload, "With `synchronous_mode: on`, standbys with higher values are chosen first. 0 means `nosync`, unless that tag is `false`."),
+    key("tags.failover_priority", "whole number", "`1`", Reload, "Among equal candidates, the one with the highest value becomes the leader. 0 means `nofailover`, unless that tag is `false`."),
     key("tags.NAME", "text, number or boolean", "none", Reload, "Any other tag. The commands show it, and REST requests can select members by it."),
 ];
