@@ -401,7 +401,8 @@ pub struct CheckArgs {
     /// Check the configuration only, not this machine
     #[arg(long = "static", conflicts_with = "running")]
     pub only_static: bool,
-    /// Howdah is running on this machine: do not check whether its ports are free
+    /// Howdah is running on this machine: do not check whether its ports are free, and compare `bootstrap` with the
+    /// cluster's settings
     #[arg(long)]
     pub running: bool,
 }

@@ -1,9 +1,10 @@
 //! The section `bootstrap`: settings for a new cluster.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::sync::choose::Mode;
-use howdah_core::{Profile, Settings, Timings};
+use howdah_core::{ClusterState, Profile, Settings, Timings};
 
 use super::reader::{Section, boolean};
 use super::value::{Node, Place, Value};
@@ -17,8 +18,9 @@ pub(super) fn read(top: &Section<'_>, profile: Profile) -> BootstrapConfig {
     let mut settings = Settings { ttl_ms, profile, ..Settings::default() };
     let mut initdb = vec!["--encoding=UTF8".to_owned(), "--data-checksums".to_owned()];
     let Some(section) = top.section("bootstrap") else {
-        return BootstrapConfig { settings, initdb, has_dcs_hba: false };
+        return BootstrapConfig { settings, initdb, has_dcs_hba: false, has_dcs: false };
     };
+    let has_dcs = section.take("dcs").is_some();
     if let Some(dcs) = section.section("dcs") {
         read_settings(dcs, &mut settings);
     }
@@ -39,7 +41,47 @@ pub(super) fn read(top: &Section<'_>, profile: Profile) -> BootstrapConfig {
         section.error("dcs", what, "write long lists below `postgresql.pg_hba` on each member");
     }
     section.finish();
-    BootstrapConfig { settings, initdb, has_dcs_hba }
+    BootstrapConfig { settings, initdb, has_dcs_hba, has_dcs }
+}
+
+impl BootstrapConfig {
+    /// Whether the configuration contains cluster-wide settings.
+    pub fn has_settings(&self) -> bool {
+        self.has_dcs || !self.settings.pg_hba.is_empty()
+    }
+
+    /// Returns the keys whose values have no effect, because the existing cluster has other ones. `cluster` is the
+    /// document of `GET /config`.
+    pub fn ignored_keys(&self, cluster: &serde_json::Value) -> Vec<String> {
+        const HBA: &str = "bootstrap.dcs.postgresql.pg_hba";
+        let state = ClusterState { settings: self.settings.clone(), ..ClusterState::default() };
+        let mut keys = Vec::new();
+        differences("bootstrap.dcs", &crate::cluster_config::to_json(&state), cluster, &mut keys);
+        // Maintenance mode is in the document, but is not a setting.
+        keys.retain(|key| key != "bootstrap.dcs.pause");
+        keys.retain(|key| self.has_dcs || (key == HBA && self.has_settings()));
+        let is_short_key = !self.has_dcs_hba && !self.settings.pg_hba.is_empty();
+        let written = |key: String| {
+            if key == HBA && is_short_key { "bootstrap.pg_hba".to_owned() } else { key }
+        };
+        keys.into_iter().map(written).collect()
+    }
+}
+
+/// Adds the paths of all values that differ, or that only one of the documents has.
+fn differences(
+    path: &str,
+    one: &serde_json::Value,
+    other: &serde_json::Value,
+    paths: &mut Vec<String>,
+) {
+    if let (Some(ours), Some(theirs)) = (one.as_object(), other.as_object()) {
+        for key in ours.keys().chain(theirs.keys()).collect::<BTreeSet<_>>() {
+            differences(&format!("{path}.{key}"), &one[key], &other[key], paths);
+        }
+    } else if one != other {
+        paths.push(path.to_owned());
+    }
 }
 
 fn read_settings(dcs: Section<'_>, settings: &mut Settings) {

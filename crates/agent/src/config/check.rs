@@ -8,19 +8,72 @@ use std::fs::Metadata;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use howdah_pki::{Paths, TlsStore};
 use howdah_postgres::datadir;
 use nix::unistd::{Uid, User};
 
-pub(super) use certificates::rejected_by_others;
-
-use super::{Config, Finding, parameters, paths, server};
+use super::{Config, Finding, Place, Warning, network, parameters, paths, replaces_tls, server};
 
 /// Supported major versions of PostgreSQL.
 const VERSIONS: std::ops::RangeInclusive<u32> = 14..=18;
 
 const PROGRAMS: &[&str] = &["postgres", "initdb", "pg_basebackup", "pg_rewind", "pg_controldata"];
 
-pub(super) fn check(config: &Config) -> Vec<Finding> {
+impl Config {
+    /// Checks this machine: programs, parameters, directories, certificates, owners and modes.
+    pub fn check(&self) -> Vec<Finding> {
+        machine(self)
+    }
+
+    /// Checks whether the other members and PostgreSQL accept the certificates that [`Config::access`] has loaded.
+    pub fn check_certificates(&self, store: &TlsStore) -> Vec<Finding> {
+        certificates::rejected_by_others(self, store)
+    }
+
+    /// Returns a warning for each setting in `bootstrap` that differs from the existing cluster's. `cluster` is the
+    /// document of `GET /config`, or the reason why it is unknown.
+    pub fn check_cluster(&self, cluster: Result<&serde_json::Value, String>) -> Vec<Warning> {
+        let warning = |key: &str, what: String, remedy: &str| Finding {
+            fails_check: false,
+            ..self.finding(key, what, remedy.to_owned())
+        };
+        let cluster = match cluster {
+            Ok(cluster) => cluster,
+            Err(why) => {
+                let what = format!("cannot be compared with the cluster's settings ({why})");
+                return vec![warning("bootstrap", what, "check again when a member is running")];
+            }
+        };
+        let what = "has no effect, because the cluster keeps the value with which it was created";
+        let remedy = "`howdah show-config` shows that value; to change it, recreate the Raft group (docs/recovery.md)";
+        self.bootstrap
+            .ignored_keys(cluster)
+            .iter()
+            .map(|key| warning(key, what.to_owned(), remedy))
+            .collect()
+    }
+
+    /// An error of `howdah config check`, without a position.
+    pub(super) fn finding(&self, key: &str, what: String, remedy: String) -> Finding {
+        let (file, key) = (self.file.clone(), key.to_owned());
+        Finding { file, place: Place::Whole, key, what, remedy, fails_check: true }
+    }
+
+    /// The member's certificates, unless parameters configure PostgreSQL's TLS differently.
+    fn postgres_tls(&self) -> Option<&Paths> {
+        let mut all = self.bootstrap.settings.parameters.iter().chain(&self.postgresql.parameters);
+        let replaced = all.any(|(name, value)| replaces_tls(name, value));
+        self.tls.as_ref().filter(|_| !replaced)
+    }
+
+    /// Checks this member's ports and the addresses of all members. Listens on each port for a moment, unless the
+    /// member is `running` and uses them itself.
+    pub fn check_network(&self, running: bool) -> (Vec<Finding>, Vec<Warning>) {
+        network::check(self, running)
+    }
+}
+
+fn machine(config: &Config) -> Vec<Finding> {
     let mut checker = Checker { config, findings: Vec::new() };
     checker.programs();
     let user = checker.user();

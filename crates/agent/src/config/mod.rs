@@ -201,6 +201,8 @@ pub struct BootstrapConfig {
     pub initdb: Vec<String>,
     /// The HBA lines in `settings` are from `bootstrap.dcs`, so they also apply to existing data.
     pub has_dcs_hba: bool,
+    /// The section `bootstrap.dcs` exists. A member that joins a cluster does not need it.
+    pub has_dcs: bool,
 }
 
 /// Tags with a field of their own in [`Tags`].
@@ -303,35 +305,6 @@ impl Config {
     pub fn explain(sources: &Sources, key: &str) -> Result<Option<Explanation>, ConfigError> {
         let (config, _, root) = Self::read(sources)?;
         Ok(explain::explain(&config, &root, key))
-    }
-
-    /// Checks this machine: programs, parameters, directories, certificates, owners and modes.
-    pub fn check(&self) -> Vec<Finding> {
-        check::check(self)
-    }
-
-    /// Checks whether the other members and PostgreSQL accept the certificates that [`Config::access`] has loaded.
-    pub fn check_certificates(&self, store: &TlsStore) -> Vec<Finding> {
-        check::rejected_by_others(self, store)
-    }
-
-    /// An error of `howdah config check`, without a position.
-    fn finding(&self, key: &str, what: String, remedy: String) -> Finding {
-        let (file, key) = (self.file.clone(), key.to_owned());
-        Finding { file, place: Place::Whole, key, what, remedy, fails_check: true }
-    }
-
-    /// The member's certificates, unless parameters configure PostgreSQL's TLS differently.
-    fn postgres_tls(&self) -> Option<&Paths> {
-        let mut all = self.bootstrap.settings.parameters.iter().chain(&self.postgresql.parameters);
-        let replaced = all.any(|(name, value)| replaces_tls(name, value));
-        self.tls.as_ref().filter(|_| !replaced)
-    }
-
-    /// Checks this member's ports and the addresses of all members. Listens on each port for a moment, unless the
-    /// member is `running` and uses them itself.
-    pub fn check_network(&self, running: bool) -> (Vec<Finding>, Vec<Warning>) {
-        network::check(self, running)
     }
 
     /// The time limits that follow from this configuration. In an existing cluster, those of its settings apply, except

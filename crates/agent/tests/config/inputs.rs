@@ -252,3 +252,28 @@ fn nofailover_and_nosync_take_precedence_over_priorities() {
         );
     }
 }
+
+#[test]
+fn bootstrap_settings_that_differ_from_the_cluster_are_reported() {
+    let cluster = serde_json::json!({
+        "ttl": 5, "maximum_lag_on_failover": 1_048_576, "primary_start_timeout": 300,
+        "synchronous_mode": "on", "synchronous_mode_strict": false, "synchronous_node_count": 1,
+        "postgresql": { "use_pg_rewind": true, "use_slots": true, "parameters": {} },
+        "pause": true,
+    });
+    let cases: [(&str, &[&str]); 6] = [
+        ("", &[]),
+        ("bootstrap: {dcs: {synchronous_mode: true, ttl: 5000ms}}", &[]),
+        ("bootstrap: {dcs: {synchronous_mode: quorum}}", &["bootstrap.dcs.synchronous_mode"]),
+        ("bootstrap: {dcs: {ttl: 6}}", &["bootstrap.dcs.synchronous_mode", "bootstrap.dcs.ttl"]),
+        (
+            "bootstrap: {dcs: {synchronous_mode: on, postgresql: {parameters: {a.b: c}}}}",
+            &["bootstrap.dcs.postgresql.parameters.a.b"],
+        ),
+        ("bootstrap: {pg_hba: [local all all peer]}", &["bootstrap.pg_hba"]),
+    ];
+    for (yaml, keys) in cases {
+        let warnings = expect(yaml, Fine).unwrap().check_cluster(Ok(&cluster));
+        assert_eq!(warnings.iter().map(|warning| &warning.key).collect::<Vec<_>>(), keys, "{yaml}");
+    }
+}

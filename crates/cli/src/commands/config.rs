@@ -6,10 +6,12 @@ pub mod explain;
 use std::path::Path;
 
 use howdah_agent::config::{Config, ConfigError, Finding, Place, Sources};
+use howdah_rpc::control::GetConfigRequest;
 use serde::Serialize;
 
 use super::agent::config_file;
 use crate::args::{CheckArgs, Global};
+use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure, USAGE};
 use crate::output;
 
@@ -125,9 +127,9 @@ fn position(place: &Place) -> (Option<String>, Option<u64>, Option<u64>, Option<
     }
 }
 
-pub(super) fn check(global: &Global, args: &CheckArgs) -> Result<u8, Failure> {
+pub(super) async fn check(global: &Global, args: &CheckArgs) -> Result<u8, Failure> {
     let file = args.file.clone().unwrap_or_else(|| config_file(global));
-    let (errors, warnings) = match findings(&file, args) {
+    let (errors, warnings) = match findings(global, &file, args).await {
         Ok(findings) => {
             let views = |fails_check: bool| {
                 let selected = findings.iter().filter(|finding| finding.fails_check == fails_check);
@@ -149,7 +151,11 @@ pub(super) fn check(global: &Global, args: &CheckArgs) -> Result<u8, Failure> {
 }
 
 /// Returns the errors and warnings. Fails if the files cannot be read as YAML.
-fn findings(file: &Path, args: &CheckArgs) -> Result<Vec<Finding>, ConfigError> {
+async fn findings(
+    global: &Global,
+    file: &Path,
+    args: &CheckArgs,
+) -> Result<Vec<Finding>, ConfigError> {
     let sources = Sources { ask_postgres: !args.only_static, ..Sources::read(file)? };
     let (config, mut findings) = match Config::from_sources(&sources) {
         Ok(read) => read,
@@ -161,10 +167,28 @@ fn findings(file: &Path, args: &CheckArgs) -> Result<Vec<Finding>, ConfigError> 
     if !args.only_static {
         let (errors, warnings) = config.check_network(args.running);
         let mut of_machine = [config.check(), errors, warnings].concat();
+        if args.running && config.bootstrap.has_settings() {
+            let global = Global { config: Some(file.to_owned()), ..global.clone() };
+            match async { cluster_settings(&client::endpoints(&global)?).await }.await {
+                Ok(cluster) => of_machine.extend(config.check_cluster(Ok(&cluster))),
+                Err(why) => of_machine.extend(config.check_cluster(Err(why.to_string()))),
+            }
+        }
         sources.locate(&mut of_machine);
         findings.extend(of_machine);
     }
     Ok(findings)
+}
+
+/// Asks a member for the cluster-wide settings in the replicated log.
+async fn cluster_settings(endpoints: &Endpoints) -> Result<serde_json::Value, Failure> {
+    let Reached { mut client, status } = client::reach(endpoints).await?;
+    if status.members.is_empty() {
+        return Err(Failure::Refused("the cluster has no members yet".to_owned()));
+    }
+    let json = client.get_config(GetConfigRequest {}).await?.into_inner().json;
+    serde_json::from_str(&json)
+        .map_err(|error| Failure::Error(format!("the member's answer is not valid JSON: {error}")))
 }
 
 fn for_people(verdict: &Verdict) -> String {

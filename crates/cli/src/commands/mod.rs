@@ -51,7 +51,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Switchover(args) => block_on(switchover::run(&global, &args)),
         Command::Failover(args) => block_on(failover::run(&global, &args)),
         Command::Reinit(args) => block_on(reinit::run(&global, &args)),
-        Command::Config(ConfigCommand::Check(args)) => config::check(&global, &args),
+        Command::Config(ConfigCommand::Check(args)) => block_on(config::check(&global, &args)),
         Command::Config(ConfigCommand::Explain { key }) => block_on(config::explain(&global, &key)),
         Command::Restart(args) => block_on(restart::run(&global, &args)),
         Command::Reload(args) => block_on(reload::run(&global, &args)),

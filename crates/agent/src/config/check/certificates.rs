@@ -10,7 +10,7 @@ use crate::config::reader::one_line;
 use crate::config::{Config, Finding};
 
 /// Returns the faults for which other members or PostgreSQL reject certificates that this member has loaded.
-pub(in crate::config) fn rejected_by_others(config: &Config, store: &TlsStore) -> Vec<Finding> {
+pub(super) fn rejected_by_others(config: &Config, store: &TlsStore) -> Vec<Finding> {
     let mut faults: Vec<TlsStoreError> = check::own_chain(store).err().into_iter().collect();
     if let Some(paths) = config.postgres_tls() {
         let files = [&paths.ca, &paths.cert, &paths.key];

@@ -5,11 +5,10 @@
 //! replicated log (only for PostgreSQL parameters), default. If no member answers, the command shows the local values.
 
 use howdah_agent::config::{Config, Explanation, Layer, Place, Sources, keys};
-use howdah_rpc::control::GetConfigRequest;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::position;
+use super::{cluster_settings, position};
 use crate::args::Global;
 use crate::client::{self, Endpoints};
 use crate::commands::agent::config_file;
@@ -115,12 +114,7 @@ async fn value_in_log(
 }
 
 async fn request_value(endpoints: &Endpoints, name: &str) -> Result<Option<String>, Failure> {
-    let mut client = client::reach(endpoints).await?.client;
-    let json = client.get_config(GetConfigRequest {}).await?.into_inner().json;
-    let config: Value = serde_json::from_str(&json).map_err(|error| {
-        Failure::Error(format!("the member's answer is not valid JSON: {error}"))
-    })?;
-    Ok(value_at(&config, name))
+    Ok(value_at(&cluster_settings(endpoints).await?, name))
 }
 
 /// Finds a key in the cluster-wide configuration. The name of a PostgreSQL parameter can contain a dot.
