@@ -265,6 +265,15 @@ async fn reload_applies_parameters_and_reports_pending_restarts() -> Result<()> 
         cluster.members[leader].psql("SHOW max_prepared_transactions")? == "3",
         "the restart did not apply the parameter"
     );
+    // The cluster keeps the settings with which it was created.
+    cluster.options.dcs = ", synchronous_mode: quorum".to_owned();
+    cluster.configure()?;
+    let text = expect(&cluster, 0, &["reload"])?;
+    let ignored = |line: &&str| line.contains("ignored") && line.ends_with("dcs.synchronous_mode");
+    ensure!(text.lines().filter(ignored).count() == 3, "{text}");
+    let file = cluster.members[leader].dir.join("howdah.yml").display().to_string();
+    let text = expect(&cluster, 0, &["config", "check", "--running", &file])?;
+    ensure!(text.contains("bootstrap.dcs.synchronous_mode: has no effect"), "{text}");
     // A file with an error changes nothing, and the message names the error.
     cluster.members[leader].parameters = "    work_mem: 9MB\n    wrok_mem: [1]\n".to_owned();
     cluster.configure()?;

@@ -3,8 +3,8 @@
 //! Tags, PostgreSQL parameters, the lines for pg_hba.conf and pg_ident.conf, the passwords for
 //! replication and rewinding, and the role for monitoring take effect immediately, except
 //! parameters for which PostgreSQL must be restarted. Changes in `bootstrap` have no effect on an
-//! existing cluster, and are not reported. Other changes are reported, and take effect when howdah
-//! is restarted. If the file contains an error, nothing changes.
+//! existing cluster, and are reported as ignored. Other changes are reported, and take effect when
+//! howdah is restarted. If the file contains an error, nothing changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,6 +49,7 @@ async fn reload(context: &Context) -> Result<Reloaded, String> {
         applied: reloadable_changes(&old, &new),
         needs_howdah_restart: other_changes(&old, &new),
         needs_restart: Vec::new(),
+        ignored: new.bootstrap.ignored_keys(&crate::cluster_config::to_json(&postgres.state())),
     };
     let mut config = (*old).clone();
     config.tags = new.tags;

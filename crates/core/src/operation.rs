@@ -136,6 +136,9 @@ pub struct Reloaded {
     pub needs_restart: Vec<String>,
     /// Settings that take effect with the next restart of Howdah.
     pub needs_howdah_restart: Vec<String>,
+    /// Settings in `bootstrap` that have no effect, because the cluster was created with other values.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored: Vec<String>,
 }
 
 /// Why an operation was not carried out, or is not known to have been.

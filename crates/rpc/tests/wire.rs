@@ -114,7 +114,7 @@ fn renamed_and_removed_fields_are_detected() {
 }
 
 /// String fields of the messages between members. They contain names, addresses, states and settings.
-const IDENTIFIERS: [&str; 17] = [
+const IDENTIFIERS: [&str; 18] = [
     "scope",
     "member",
     "address",
@@ -130,6 +130,7 @@ const IDENTIFIERS: [&str; 17] = [
     "applied",
     "needs_restart",
     "needs_howdah_restart",
+    "ignored",
     // The name and the value of an entry of a map.
     "key",
     "value",

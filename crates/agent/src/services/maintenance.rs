@@ -191,6 +191,7 @@ pub(crate) async fn reload(api: ApiState, member: String) -> Result<Reloaded, Re
         applied: answer.applied,
         needs_restart: answer.needs_restart,
         needs_howdah_restart: answer.needs_howdah_restart,
+        ignored: answer.ignored,
     })
 }
 
@@ -199,6 +200,7 @@ pub(super) fn reload_response(reloaded: Reloaded) -> ReloadResponse {
         applied: reloaded.applied,
         needs_restart: reloaded.needs_restart,
         needs_howdah_restart: reloaded.needs_howdah_restart,
+        ignored: reloaded.ignored,
     }
 }
 

@@ -132,6 +132,7 @@ impl Peer for PeerService {
                 applied: reloaded.applied,
                 needs_restart: reloaded.needs_restart,
                 needs_howdah_restart: reloaded.needs_howdah_restart,
+                ignored: reloaded.ignored,
                 refusal: Vec::new(),
             },
             Err(error) => ReloadResponse {

@@ -26,6 +26,8 @@ pub struct ReloadView {
     pub needs_restart: Vec<String>,
     /// Keys that take effect after a restart of howdah.
     pub needs_howdah_restart: Vec<String>,
+    /// Keys in `bootstrap` that have no effect, because the cluster was created with other values.
+    pub ignored: Vec<String>,
 }
 
 pub(super) async fn run(global: &Global, args: &ReloadArgs) -> Result<u8, Failure> {
@@ -51,6 +53,7 @@ pub(super) async fn run(global: &Global, args: &ReloadArgs) -> Result<u8, Failur
                     applied: answer.applied,
                     needs_restart: answer.needs_restart,
                     needs_howdah_restart: answer.needs_howdah_restart,
+                    ignored: answer.ignored,
                 }
             }
             Err(why) => {
@@ -75,6 +78,7 @@ fn for_people(views: &[ReloadView]) -> String {
             applied: view.applied.clone(),
             needs_restart: view.needs_restart.clone(),
             needs_howdah_restart: view.needs_howdah_restart.clone(),
+            ignored: view.ignored.clone(),
         };
         let lists = reloaded.lists();
         for (what, keys) in &lists {

@@ -102,6 +102,10 @@ impl Reloaded {
                 "needs a restart of howdah (`systemctl restart howdah`)",
                 self.needs_howdah_restart.clone(),
             ),
+            (
+                "ignored, because only a new cluster uses it (docs/recovery.md)",
+                self.ignored.clone(),
+            ),
         ];
         lists.retain(|(_, names)| !names.is_empty());
         lists
