@@ -22,6 +22,8 @@ struct Health {
     replication_state: String,
     /// `None` if the lag is unknown.
     lag_bytes: Option<u64>,
+    /// The WAL that has not been received yet; `None` if this is unknown.
+    receive_lag_bytes: Option<u64>,
     noloadbalance: bool,
     tags: BTreeMap<String, String>,
     /// This member can reach a majority of the Raft group.
@@ -51,6 +53,7 @@ fn observe(view: &ClusterView<'_>) -> Health {
         streaming: own.streaming_epoch != 0,
         replication_state: own.replication_state.clone(),
         lag_bytes: me.lag_known.then_some(me.replay_lag_bytes),
+        receive_lag_bytes: me.lag_known.then_some(me.receive_lag_bytes),
         noloadbalance: me.tags.get("noloadbalance").is_some_and(|value| value == "true"),
         tags: me.tags.into_iter().collect(),
         has_quorum: view.raft.quorum,
@@ -61,8 +64,8 @@ fn observe(view: &ClusterView<'_>) -> Health {
 
 /// Parses a size such as `16kB` or `1MB`, or a number of bytes.
 fn parse_size(text: &str) -> Option<u64> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit: u64 = match text[digits.len()..].to_ascii_lowercase().as_str() {
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit: u64 = match text[number.len()..].to_ascii_lowercase().as_str() {
         "" | "b" => 1,
         "kb" => 1 << 10,
         "mb" => 1 << 20,
@@ -70,28 +73,30 @@ fn parse_size(text: &str) -> Option<u64> {
         "tb" => 1 << 40,
         _ => return None,
     };
-    digits.parse::<u64>().ok()?.checked_mul(unit)
+    let size = number.trim().parse::<f64>().ok()? * unit as f64;
+    (0.0..=u64::MAX as f64).contains(&size).then_some(size as u64)
 }
 
-/// Whether this member meets all conditions in the query parameters.
-fn meets_conditions(health: &Health, query: &BTreeMap<String, String>) -> Result<bool, String> {
-    for (key, value) in query {
-        let met = if key == "lag" {
-            let allowed = parse_size(value).ok_or_else(|| format!("lag={value} is not a size"))?;
-            health.lag_bytes.is_some_and(|lag| lag <= allowed)
-        } else if key == "replication_state" {
-            *value == health.replication_state
-        } else if let Some(tag) = key.strip_prefix("tag_") {
-            let known = health.tags.get(tag).map_or("false", String::as_str);
-            known.eq_ignore_ascii_case(value)
-        } else {
-            true
-        };
-        if !met {
-            return Ok(false);
-        }
+/// Whether this member has all tags in the query parameters. As in Patroni, a tag that it does not
+/// have equals no value, not even `false`.
+fn has_tags(health: &Health, query: &BTreeMap<String, String>) -> bool {
+    let mut wanted =
+        query.iter().filter_map(|(key, value)| Some((key.strip_prefix("tag_")?, value)));
+    wanted.all(|(tag, value)| {
+        health
+            .tags
+            .get(tag)
+            .is_some_and(|own| own == value || as_boolean(own) == Some(value.as_str()))
+    })
+}
+
+/// Patroni's YAML parser reads these words as booleans, which it compares as `true` or `false`.
+fn as_boolean(tag: &str) -> Option<&'static str> {
+    match tag.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" => Some("true"),
+        "false" | "no" | "off" => Some("false"),
+        _ => None,
     }
-    Ok(true)
 }
 
 /// Patroni matches only the first part of a path, and old configurations of load balancers rely on
@@ -138,34 +143,41 @@ pub(super) fn check(
     let replica = health.standby && health.running;
     let lease_only = query.get("lease_only").is_some_and(|value| value == "true");
     let primary = if lease_only { health.leads } else { health.writable };
-    let conditions = meets_conditions(&health, query);
-    let conditions_met = *conditions.as_ref().unwrap_or(&false);
-    let available = replica && !health.noloadbalance && conditions_met;
+    let max_lag = query.get("lag").map(|text| parse_size(text).ok_or(text)).transpose();
+    let is_within = |lag: Option<u64>| match max_lag {
+        Ok(Some(max)) => lag.is_some_and(|lag| lag <= max),
+        _ => true,
+    };
+    let has_state =
+        query.get("replication_state").is_none_or(|state| *state == health.replication_state);
+    let tagged = has_tags(&health, query);
+    let available = replica && !health.noloadbalance && is_within(health.lag_bytes) && has_state;
+    let or_primary = |standby: bool| tagged && (primary || (available && standby));
     let ok = match first_part(path) {
         "" | "primary" | "read-write" | "master" | "leader" => primary,
-        "replica" => available,
-        "read-only" => primary || available,
-        "async" | "asynchronous" => available && !health.sync_standby,
-        "sync" | "synchronous" => available && health.is_sync(Mode::On),
-        "quorum" => available && health.is_sync(Mode::Quorum),
-        "read-only-sync" | "read-only-synchronous" => {
-            primary || (available && health.is_sync(Mode::On))
-        }
-        "read-only-quorum" => primary || (available && health.is_sync(Mode::Quorum)),
+        "replica" => tagged && available,
+        "async" | "asynchronous" => tagged && available && !health.sync_standby,
+        "sync" | "synchronous" => tagged && available && health.is_sync(Mode::On),
+        "quorum" => tagged && available && health.is_sync(Mode::Quorum),
+        "read-only" => or_primary(true),
+        "read-only-sync" | "read-only-synchronous" => or_primary(health.is_sync(Mode::On)),
+        "read-only-quorum" => or_primary(health.is_sync(Mode::Quorum)),
         "standby-leader" | "standby_leader" => false,
-        "health" => health.running,
+        "health" => tagged && health.running,
         "liveness" => return Some(liveness(view, &health)),
         "readiness" => {
+            let only_received = query.get("mode").is_some_and(|mode| mode == "write");
+            let lag = if only_received { health.receive_lag_bytes } else { health.lag_bytes };
             // The parameter `lag` replaces the limit in the cluster's settings.
-            let permits_lag = |lag| view.state.settings.permits_lag(lag);
-            let permitted_lag =
-                query.contains_key("lag") || health.lag_bytes.is_some_and(permits_lag);
-            primary || (replica && conditions_met && health.streaming && permitted_lag)
+            let permitted = query.contains_key("lag")
+                || lag.is_some_and(|lag| view.state.settings.permits_lag(lag));
+            primary || (replica && health.streaming && permitted && is_within(lag))
         }
         "writable" => return Some(writable(view, &health)),
         _ => return None,
     };
-    if let Err(why) = conditions {
+    if let Err(text) = max_lag {
+        let why = format!("lag={text} is not a size");
         return Some(Answer::bad(&why, "write bytes, or a size such as 16kB or 1MB"));
     }
     Some(Answer::json(if ok { 200 } else { 503 }, shapes::member(view)))
@@ -203,6 +215,7 @@ mod tests {
         assert_eq!(parse_size("1048576"), Some(1 << 20));
         assert_eq!(parse_size("16kB"), Some(16 << 10));
         assert_eq!(parse_size("1GB"), Some(1 << 30));
+        assert_eq!(parse_size("1.5 MB"), Some(3 << 19));
         for bad in ["", "MB", "-1", "1XB", "99999999999999999999"] {
             assert_eq!(parse_size(bad), None, "{bad:?}");
         }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::answer::Answer;
 use crate::clock::rfc3339;
+use crate::config::{HostPort, KNOWN_TAGS};
 use crate::explain as explanation;
 use crate::status::ClusterView;
 use crate::status_facts::StatusTexts;
@@ -73,9 +74,20 @@ pub(super) fn member(view: &ClusterView<'_>) -> Value {
         body["cluster_unlocked"] = json!(true);
     }
     if let Some(me) = view.cluster().members.iter().find(|m| m.name == view.me.0) {
-        body["tags"] = json!(me.tags);
+        body["tags"] = tags(&me.tags);
     }
     body
+}
+
+/// The tags that Howdah uses are booleans or numbers, as in Patroni. The types of the others are not
+/// in the replicated log.
+fn tags(tags: &HashMap<String, String>) -> Value {
+    let typed = |(name, text): (&String, &String)| {
+        let parsed =
+            serde_json::from_str(text).ok().filter(|_| KNOWN_TAGS.contains(&name.as_str()));
+        (name.clone(), parsed.unwrap_or_else(|| json!(text)))
+    };
+    tags.iter().map(typed).collect()
 }
 
 /// Converts the role in `howdah list` to that in `GET /cluster`: `Sync Standby` becomes
@@ -92,16 +104,17 @@ pub(super) fn cluster(view: &ClusterView<'_>) -> Value {
         .iter()
         .map(|member| {
             let leads = member.name == shown.leader;
-            let (host, port) = member.host.rsplit_once(':').unwrap_or((&member.host, "5432"));
+            let unparsed = || HostPort { host: member.host.clone(), port: 5432 };
+            let HostPort { host, port } = HostPort::parse(&member.host).unwrap_or_else(unparsed);
             let mut body = json!({
                 "name": member.name,
                 "role": role(&member.role),
                 "state": member.state,
                 "api_url": member.api_url,
                 "host": host,
-                "port": port.parse::<u16>().unwrap_or(5432),
+                "port": port,
                 "timeline": member.timeline,
-                "tags": member.tags,
+                "tags": tags(&member.tags),
             });
             if !member.pending_restart.is_empty() {
                 body["pending_restart"] = json!(true);

@@ -1,5 +1,7 @@
 //! Compares the status codes with the table in docs/rest.md, and checks the documents and errors.
 
+mod patroni;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -133,7 +135,17 @@ fn own(member_state: MemberState) -> Status {
 }
 
 fn get(member_state: MemberState, target: &str, loop_age: Duration) -> Answer {
-    let (state, own, me) = (state(member_state), own(member_state), MemberName::from("n1"));
+    respond(state(member_state), own(member_state), &Metrics::default(), target, loop_age)
+}
+
+fn respond(
+    state: ClusterState,
+    own: Status,
+    metrics: &Metrics,
+    target: &str,
+    loop_age: Duration,
+) -> Answer {
+    let me = MemberName::from("n1");
     let mut peers = BTreeMap::new();
     let peer = Status {
         state: "running".into(),
@@ -145,14 +157,13 @@ fn get(member_state: MemberState, target: &str, loop_age: Duration) -> Answer {
     };
     peers.insert("n2".into(), ReceivedStatus { status: peer.into(), at: BootInstant(1) });
     let raft = RaftStatus { quorum: true, ..RaftStatus::default() };
-    let metrics = Metrics::default();
     let view = ClusterView {
         state: &state,
         me: &me,
         own: &own,
         peers: &peers,
         raft: &raft,
-        metrics: &metrics,
+        metrics,
         loop_age,
         now: BootInstant(2),
     };
