@@ -3,10 +3,10 @@
 //! start at zero again.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch};
+use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch, WallTime};
 use howdah_proxy::{ListenerStatus, Proxy};
 
 /// In milliseconds.
@@ -69,9 +69,31 @@ pub struct Metrics {
     /// Expiry of this member's certificate and of the first CA to expire, in seconds since 1970; 0:
     /// no certificates.
     certificate_expiry: [AtomicU64; 2],
+    local: Mutex<LocalFacts>,
+}
+
+/// What only this member's REST API shows. It changes all the time, so it is not in the status that
+/// the members exchange.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LocalFacts {
+    pub replay_paused: bool,
+    /// The time of the last replayed commit, by the primary's clock.
+    pub last_replayed: Option<WallTime>,
+    /// When this member last reached a majority of the Raft group.
+    pub quorum_seen: Option<WallTime>,
 }
 
 impl Metrics {
+    /// If `quorum_seen` is `None`, the previous time is kept.
+    pub fn observe(&self, facts: LocalFacts) {
+        let mut local = self.local.lock().unwrap_or_else(PoisonError::into_inner);
+        *local = LocalFacts { quorum_seen: facts.quorum_seen.or(local.quorum_seen), ..facts };
+    }
+
+    pub fn local(&self) -> LocalFacts {
+        *self.local.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn set_proxy(&self, proxy: Arc<Proxy>) {
         // Called only once.
         let _ = self.proxy.set(proxy);

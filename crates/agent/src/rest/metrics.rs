@@ -82,6 +82,7 @@ impl Page<'_> {
 pub(super) fn render(view: &ClusterView<'_>) -> String {
     let mut page = Page { text: String::new(), scope: &view.state.scope, name: view.me.as_str() };
     patroni(&mut page, view);
+    patroni_state(&mut page, view);
     lease_and_raft(&mut page, view);
     members(&mut page, view);
     agent(&mut page, view);
@@ -163,6 +164,53 @@ fn patroni(page: &mut Page<'_>, view: &ClusterView<'_>) {
     let pending = !own.pending_restart.is_empty();
     page.flag("patroni_pending_restart", "1 if a changed parameter requires a restart", pending);
     page.flag("patroni_is_paused", "1 in maintenance mode", view.state.paused());
+}
+
+/// Patroni's number for a state of PostgreSQL.
+fn state_number(state: &str) -> f64 {
+    match state {
+        "initializing new cluster" => 0.0,
+        "creating replica" => 4.0,
+        "running" | "streaming" => 5.0,
+        "starting" => 6.0,
+        "restarting" => 9.0,
+        "stopping" => 11.0,
+        "stopped" | "rewinding" => 12.0,
+        "crashed" => 14.0,
+        _ => -1.0,
+    }
+}
+
+/// Patroni's metrics about the replay, the state and the store.
+fn patroni_state(page: &mut Page<'_>, view: &ClusterView<'_>) {
+    let (own, local) = (view.own, view.metrics.local());
+    let standby = own.running && own.in_recovery;
+    let replayed = local.last_replayed.filter(|_| standby).map_or(0.0, |at| at.0 as f64 / 1000.0);
+    let help = "Time of the last replayed commit in seconds since 1970, if this member is a standby; otherwise 0";
+    page.gauge("patroni_xlog_replayed_timestamp", help, replayed);
+    page.flag(
+        "patroni_xlog_paused",
+        "1 if the replay of WAL is paused",
+        standby && local.replay_paused,
+    );
+    let help = "When this member last reached a majority of the Raft group, in seconds since 1970";
+    page.gauge("patroni_dcs_last_seen", help, local.quorum_seen.map_or(0, |at| at.0 / 1000) as f64);
+    page.gauge(
+        "patroni_postgres_state",
+        "State of PostgreSQL as a number",
+        state_number(&own.state),
+    );
+    let tags = view.state.members.get(view.me).map(|member| &member.tags);
+    let priority = tags.map_or(1, |tags| if tags.nofailover { 0 } else { tags.failover_priority });
+    let help = "The tag failover_priority; 0 with nofailover";
+    page.gauge("patroni_failover_priority", help, f64::from(priority));
+    for metric in [
+        "patroni_failsafe_mode_enabled",
+        "patroni_failsafe_mode_is_active",
+        "patroni_failsafe_member",
+    ] {
+        page.flag(metric, "Always 0: Howdah needs no failsafe mode", false);
+    }
 }
 
 fn lease_and_raft(page: &mut Page<'_>, view: &ClusterView<'_>) {

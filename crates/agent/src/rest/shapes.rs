@@ -22,13 +22,15 @@ fn lsn(value: u64) -> String {
 pub(super) fn member(view: &ClusterView<'_>) -> Value {
     let own = view.own;
     let primary = own.running && !own.in_recovery;
+    let local = view.metrics.local();
     let xlog = if primary {
         json!({ "location": own.receive_lsn })
     } else {
         json!({
             "received_location": own.receive_lsn,
             "replayed_location": own.replay_lsn,
-            "paused": false,
+            "replayed_timestamp": local.last_replayed.map(|at| rfc3339(at.0)),
+            "paused": local.replay_paused,
         })
     };
     let mut body = json!({
@@ -37,6 +39,7 @@ pub(super) fn member(view: &ClusterView<'_>) -> Value {
         "server_version": own.server_version,
         "timeline": own.timeline,
         "database_system_identifier": own.system_identifier.to_string(),
+        "dcs_last_seen": local.quorum_seen.map_or(0, |at| at.0 / 1000),
         "patroni": {
             "version": env!("CARGO_PKG_VERSION"),
             "scope": view.state.scope,

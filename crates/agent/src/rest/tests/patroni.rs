@@ -48,3 +48,33 @@ fn tags_and_hosts_have_patronis_types() {
     let me = &json("/cluster").unwrap()["members"][0];
     assert_eq!((&me["tags"], &me["host"], &me["port"]), (&tags, &"fd00::1".into(), &5433.into()));
 }
+
+#[test]
+fn paused_replay_and_last_contact_with_the_quorum_are_shown() {
+    use howdah_core::WallTime;
+
+    use crate::metrics::LocalFacts;
+    let metrics = Metrics::default();
+    metrics.observe(LocalFacts { quorum_seen: Some(WallTime(7_900)), ..LocalFacts::default() });
+    let last_replayed = Some(WallTime(2_500));
+    metrics.observe(LocalFacts { replay_paused: true, last_replayed, quorum_seen: None });
+    let standby = MemberState::Replica;
+    let body = |path| respond(state(standby), own(standby), &metrics, path, Duration::ZERO).body;
+    let member: Value = serde_json::from_str(&body("/patroni")).unwrap();
+    assert_eq!((&member["xlog"]["paused"], &member["dcs_last_seen"]), (&true.into(), &7.into()));
+    assert_eq!(member["xlog"]["replayed_timestamp"], "1970-01-01T00:00:02.5Z");
+    let page = body("/metrics");
+    for (metric, value) in [
+        ("xlog_replayed_timestamp", "2.5"),
+        ("xlog_paused", "1"),
+        ("dcs_last_seen", "7"),
+        ("postgres_state", "5"),
+        ("failover_priority", "1"),
+        ("failsafe_mode_enabled", "0"),
+        ("failsafe_mode_is_active", "0"),
+        ("failsafe_member", "0"),
+    ] {
+        let sample = format!("patroni_{metric}{{scope=\"demo\",name=\"n1\"}} {value}\n");
+        assert!(page.contains(&sample), "{sample}");
+    }
+}
