@@ -63,6 +63,16 @@ async fn health_checks_return_the_status_codes_of_patroni() -> Result<()> {
     let (_, body) = send(&cluster.members[leader], "GET", "/patroni").await?;
     let response: serde_json::Value = serde_json::from_str(&body)?;
     ensure!(response["role"] == "primary" && response["state"] == "running", "{response}");
+    cluster.members[standby].psql("SELECT pg_wal_replay_pause()")?;
+    wait_for("the paused replay is reported", Duration::from_secs(20), || async {
+        let (_, body) = send(&cluster.members[standby], "GET", "/patroni").await?;
+        let response: serde_json::Value = serde_json::from_str(&body)?;
+        let xlog = &response["xlog"];
+        ensure!(xlog["paused"] == true && xlog["replayed_timestamp"].is_string(), "{response}");
+        ensure!(response["dcs_last_seen"].as_u64() > Some(0), "{response}");
+        Ok(())
+    })
+    .await?;
     cluster.check_logs()
 }
 

@@ -10,6 +10,7 @@ use howdah_postgres::session::Replication;
 use howdah_rpc::peer::{Ancestor, Standby, Status};
 
 use super::ControlLoop;
+use crate::metrics::LocalFacts;
 use crate::peer_status::OwnLease;
 use crate::status::STALLED;
 use crate::status_facts::{StatusFacts, StatusTexts};
@@ -81,6 +82,11 @@ impl ControlLoop {
         if state.feature_level < TYPED_FACTS {
             StatusTexts::of(&status).write_to(&mut status);
         }
+        self.context.metrics.observe(LocalFacts {
+            replay_paused: details.replay_paused,
+            last_replayed: details.last_replayed,
+            quorum_seen: status.quorum.then(crate::clock::wall),
+        });
         let lease = member.lease();
         self.context.peers.publish_lease(OwnLease { armed: lease.armed, deadline: lease.deadline });
         self.context.peers.publish(status);

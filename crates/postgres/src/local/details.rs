@@ -13,6 +13,9 @@ pub struct ServerDetails {
     /// The age of the last replayed commit, in steps of a second; 0 if there is nothing left to
     /// replay.
     pub replay_lag_ms: u64,
+    pub replay_paused: bool,
+    /// The time of the last replayed commit, by the primary's clock.
+    pub last_replayed: Option<howdah_core::WallTime>,
 }
 
 /// Progress of a copy or rewind.

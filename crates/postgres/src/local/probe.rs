@@ -178,6 +178,8 @@ impl LocalPostgres {
             server_version: probe.server_version,
             started_ms: probe.started.0,
             replay_lag_ms: replay_lag_ms(probe),
+            replay_paused: probe.replay_paused,
+            last_replayed: probe.last_replayed,
             replication: probe.replication.clone(),
         };
         let timeline = timeline(probe);

@@ -55,7 +55,8 @@ fn every_version_accepts_the_settings_that_howdah_writes() {
             parameters: BTreeMap::new(),
             hba: Vec::new(),
             ident: Vec::new(),
-            members: vec!["10.0.0.1".into()],
+            addresses: Default::default(),
+            wal_volume_mb: None,
             roles: RoleNames {
                 superuser: "postgres".into(),
                 replication: "replicator".into(),
