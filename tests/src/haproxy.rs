@@ -1,13 +1,17 @@
 //! HAProxy, with a typical configuration for Patroni or with the output of `howdah haproxy config`.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
+use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::member::KillOnDrop;
 use crate::net;
+
+const ADMIN_SOCKET: &str = "haproxy.sock";
 
 /// A running HAProxy. It ends when the value is dropped.
 pub struct Haproxy {
@@ -58,7 +62,17 @@ impl Haproxy {
             let server = format!("check port {}", member.rest_port);
             text = text.replace(&server, &format!("{server} agent-port {port}"));
         }
+        let socket = cluster.test_env.dir.join(ADMIN_SOCKET);
+        text += &format!("global\n    stats socket {} level admin\n", socket.display());
         Self::run(cluster, None, &text, write, read)
+    }
+
+    /// Sends a command to the HAProxy that [`Self::with_printed_config`] has started, and returns the response.
+    pub fn command(&self, cluster: &Cluster, command: &str) -> Result<String> {
+        let mut stream = UnixStream::connect(cluster.test_env.dir.join(ADMIN_SOCKET))?;
+        stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+        stream.write_all(format!("{command}\n").as_bytes())?;
+        Ok(std::io::read_to_string(stream)?)
     }
 
     fn run(
@@ -74,6 +88,9 @@ impl Haproxy {
             eprintln!("SKIPPED: haproxy is not installed; run `tools/needs haproxy`");
             return Ok(None);
         };
+        let checked = Command::new(program).args(["-c", "-f"]).arg(&file).output()?;
+        let messages = String::from_utf8_lossy(&checked.stderr);
+        ensure!(checked.status.success() && !messages.contains("WARNING"), "{messages}");
         let child = net::command(netns, program)
             .args(["-db", "-f"])
             .arg(&file)

@@ -283,9 +283,34 @@ async fn switchover_causes_no_errors_behind_pgbouncer() -> Result<()> {
     cluster.check_logs()
 }
 
+/// The agent check does not end a state that an operator has set in HAProxy.
+async fn check_maintenance_is_kept(
+    cluster: &Cluster,
+    haproxy: &Haproxy,
+    standby: usize,
+) -> Result<()> {
+    let name = &cluster.members[standby].name;
+    for (state, expected) in
+        [("ready", ",UP"), ("maint", ",MAINT"), ("drain", ",DRAIN"), ("ready", ",UP")]
+    {
+        haproxy.command(cluster, &format!("set server test_replicas/{name} state {state}"))?;
+        // The agent check runs every 250 ms.
+        tokio::time::sleep(Duration::from_millis(750)).await;
+        wait_for("HAProxy shows the state", Duration::from_secs(10), || async {
+            let all = haproxy.command(cluster, "show stat")?;
+            let line = all.lines().find(|line| line.starts_with(&format!("test_replicas,{name},")));
+            ensure!(line.is_some_and(|line| line.contains(expected)), "after {state}: {line:?}");
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn haproxy_with_the_printed_configuration_follows_the_primary() -> Result<()> {
-    let mut cluster = Cluster::new("proxy-haproxy", Options::default())?;
+    let options = Options { rest: ", tls: true".into(), ..Options::default() };
+    let mut cluster = Cluster::new("proxy-haproxy", options)?;
     // Each member needs its own port for HAProxy's agent check.
     let mut checks = Vec::new();
     for member in &cluster.members {
@@ -322,6 +347,7 @@ async fn haproxy_with_the_printed_configuration_follows_the_primary() -> Result<
     };
     let first = cluster.leader().await?;
     check_routes(&cluster, first).await?;
+    check_maintenance_is_kept(&cluster, &haproxy, (first + 1) % 3).await?;
     cluster.members[first].kill_processes();
     let second = cluster.other_leader(first, Duration::from_secs(30)).await?;
     check_routes(&cluster, second).await?;

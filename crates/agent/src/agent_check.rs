@@ -4,6 +4,10 @@
 //! Runs if `proxy.agent_check` is configured. HAProxy connects, sends the role that it asks about
 //! (`primary` or `replica`, configured with `agent-send`), and reads one line. HAProxy's
 //! documentation describes the format under "agent-check".
+//!
+//! The word `weight` after the role asks for a weight instead of `ready` or `drain`, which would end a
+//! maintenance that an operator has started. Other requests still get these two words: a running
+//! HAProxy may have got `drain` from version 0.1.0, and only `ready` ends that state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,36 +64,52 @@ async fn check(
     if let Ok(read) = tokio::time::timeout(REQUEST_LIMIT, read).await {
         read?;
     }
-    let replica = request.starts_with(b"replica");
-    let response = response(&topologies.borrow().clone(), me, replica);
+    let response = response(&topologies.borrow().clone(), me, &request);
     stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await
 }
 
 /// The server's status in HAProxy's format, with the reason after `#`. Control characters are
 /// replaced, so that the response is always a single line.
-pub(crate) fn response(topology: &Topology, me: &MemberName, replica: bool) -> String {
-    format!("{}\n", status(topology, me, replica).replace(char::is_control, " "))
+pub(crate) fn response(topology: &Topology, me: &MemberName, request: &[u8]) -> String {
+    let wants_weight = request.trim_ascii_end().ends_with(b" weight");
+    let (open, closed) = if wants_weight { ("100%", "0%") } else { ("ready", "drain") };
+    let line = match status(topology, me, request.starts_with(b"replica")) {
+        Status::Up => format!("up {open}"),
+        Status::NoNewSessions(why) => format!("up {closed} #{why}"),
+        Status::Down(why) => format!("down #{why}"),
+    };
+    format!("{}\n", line.replace(char::is_control, " "))
 }
 
-fn status(topology: &Topology, me: &MemberName, replica: bool) -> String {
+enum Status {
+    Up,
+    /// Existing sessions may stay.
+    NoNewSessions(String),
+    Down(String),
+}
+
+fn status(topology: &Topology, me: &MemberName, replica: bool) -> Status {
     if replica {
         let own = topology.members.iter().find(|backend| backend.name == *me);
         return match own.map_or(Some(ReadExclusion::Down), |own| own.read_exclusion) {
-            None => "up ready".to_owned(),
-            // Existing sessions may stay.
+            None => Status::Up,
             Some(why @ (ReadExclusion::Behind | ReadExclusion::NotStreaming)) => {
-                format!("up drain #{why}")
+                Status::NoNewSessions(why.to_string())
             }
-            Some(why) => format!("down #{why}"),
+            Some(why) => Status::Down(why.to_string()),
         };
     }
     match &topology.leader {
-        None => format!("down #{}", topology.why_none),
-        Some(leader) if leader.name != *me => format!("down #{} is the leader", leader.name),
-        Some(leader) if leader.handing_over => "up drain #switchover in progress".to_owned(),
-        Some(leader) if !leader.open => format!("down #{}", leader.why_not),
-        Some(_) => "up ready".to_owned(),
+        None => Status::Down(topology.why_none.to_string()),
+        Some(leader) if leader.name != *me => {
+            Status::Down(format!("{} is the leader", leader.name))
+        }
+        Some(leader) if leader.handing_over => {
+            Status::NoNewSessions("switchover in progress".to_owned())
+        }
+        Some(leader) if !leader.open => Status::Down(leader.why_not.to_string()),
+        Some(_) => Status::Up,
     }
 }
 
@@ -113,8 +133,9 @@ mod tests {
             members: vec![backend("n1", Some(ReadExclusion::Leads)), backend("n2", None)],
             ..Topology::default()
         };
-        let respond =
-            |topology: &Topology, name: &str, replica| response(topology, &name.into(), replica);
+        let respond = |topology: &Topology, name: &str, replica| {
+            response(topology, &name.into(), if replica { b"replica\n" } else { b"primary\n" })
+        };
         assert_eq!(respond(&topology, "n1", false), "up ready\n");
         assert_eq!(respond(&topology, "n1", true), "down #is the leader\n");
         assert_eq!(respond(&topology, "n2", false), "down #n1 is the leader\n");
@@ -127,5 +148,21 @@ mod tests {
         assert_eq!(respond(&topology, "n1", false), "down #an election is open for epoch 2\n");
         topology.why_none = "none\nup ready".into();
         assert_eq!(respond(&topology, "n1", false), "down #none up ready\n");
+    }
+
+    #[test]
+    fn a_request_for_a_weight_never_changes_the_administrative_state() {
+        for (busy, primary, replica) in [
+            (false, "up 100%\n", "up 100%\n"),
+            (true, "up 0% #switchover in progress\n", "up 0% #is too far behind\n"),
+        ] {
+            let leader =
+                Leader { name: "n1".into(), open: true, handing_over: busy, ..Leader::default() };
+            let read_exclusion = busy.then_some(ReadExclusion::Behind);
+            let members = vec![Backend { name: "n2".into(), read_exclusion, ..Backend::default() }];
+            let topology = Topology { leader: Some(leader), members, ..Topology::default() };
+            assert_eq!(response(&topology, &"n1".into(), b"primary weight\n"), primary);
+            assert_eq!(response(&topology, &"n2".into(), b"replica weight\r\n"), replica);
+        }
     }
 }

@@ -29,7 +29,7 @@ pub fn rest_response(
 
 /// The response of HAProxy's agent check.
 pub fn agent_check(topology: &Topology, me: &MemberName, replica: bool) -> String {
-    agent_check::response(topology, me, replica)
+    agent_check::response(topology, me, if replica { b"replica weight" } else { b"primary weight" })
 }
 
 /// The conditions of a switchover, and the candidate.

@@ -1,7 +1,7 @@
 //! Invalid command lines: each exits with 64, names the invalid argument, and changes nothing.
 
 /// A command line, in which `''` is an empty argument, and a part of its error message.
-const INVALID: [(&str, &str); 74] = [
+const INVALID: &[(&str, &str)] = &[
     ("", "Usage"),
     ("frobnicate", "frobnicate"),
     ("lst", "'list'"),
@@ -74,6 +74,10 @@ const INVALID: [(&str, &str); 74] = [
     ("config chekc", "check"),
     ("config explain", "KEY"),
     ("config check --static --running", "--running"),
+    ("haproxy config --write 5000", "HOST:PORT"),
+    ("haproxy config --read a#b:5001", "HOST:PORT"),
+    ("haproxy config --read *:5000", "the same address"),
+    ("haproxy config --agent-port 0", "--agent-port"),
     ("completions tcsh", "tcsh"),
     ("demo --members 0", "0"),
 ];

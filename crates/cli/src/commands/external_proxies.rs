@@ -1,5 +1,8 @@
 //! `howdah haproxy config` and `howdah pgbouncer config`.
 
+use std::net::IpAddr;
+
+use howdah_agent::config::HostPort;
 use howdah_rpc::control::{ClusterStatus, Member};
 use serde::Serialize;
 
@@ -18,6 +21,11 @@ pub struct ConfigView {
 }
 
 pub(super) async fn haproxy(global: &Global, args: &HaproxyArgs) -> Result<u8, Failure> {
+    if args.write == args.read {
+        return Err(Failure::Usage(
+            "--write and --read are the same address; use two ports".to_owned(),
+        ));
+    }
     let status = client::reach(&client::endpoints(global)?).await?.status;
     let wanted = Haproxy {
         backends: backends(&status)?,
@@ -61,11 +69,16 @@ fn backends(status: &ClusterStatus) -> Result<Vec<HaproxyServer>, Failure> {
 fn backend(member: &Member) -> Result<HaproxyServer, Failure> {
     // http://HOST:PORT/patroni, or https
     let address = member.api_url.split('/').nth(2).unwrap_or_default();
-    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-    let rest_port = port.ok_or_else(|| {
+    let rest = HostPort::parse(address).ok_or_else(|| {
         Failure::Error(format!("{} has not reported the address of its REST API", member.name))
     })?;
+    let is_same_host = HostPort::parse(&member.host).is_some_and(|at| at.host == rest.host);
+    // On HAProxy's machine, a loopback address would not lead to the member.
+    let is_loopback =
+        rest.host.parse().map_or(rest.host == "localhost", |ip: IpAddr| ip.is_loopback());
+    let (rest_host, rest_port) =
+        (Some(rest.host).filter(|_| !is_same_host && !is_loopback), rest.port);
     let rest_tls = member.api_url.starts_with("https:");
     let (name, postgres) = (member.name.clone(), member.host.clone());
-    Ok(HaproxyServer { name, postgres, rest_port, rest_tls })
+    Ok(HaproxyServer { name, postgres, rest_host, rest_port, rest_tls })
 }

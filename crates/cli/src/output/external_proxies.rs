@@ -2,12 +2,16 @@
 
 use std::fmt::Write as _;
 
+use howdah_agent::config::HostPort;
+
 /// A member as an HAProxy server.
 #[derive(Clone, Debug)]
 pub struct HaproxyServer {
     pub name: String,
     /// HOST:PORT of its PostgreSQL.
     pub postgres: String,
+    /// Host of its REST API, if this is not the host of its PostgreSQL.
+    pub rest_host: Option<String>,
     /// Port of its REST API.
     pub rest_port: u16,
     /// Whether its REST API requires TLS.
@@ -63,16 +67,20 @@ pub fn haproxy(wanted: &Haproxy) -> String {
         if let Some(port) = wanted.agent_port {
             let _ = write!(
                 text,
-                " agent-check agent-port {port} agent-inter 250ms agent-send \"{role}\\n\""
+                " agent-check agent-port {port} agent-inter 250ms agent-send \"{role} weight\\n\""
             );
         }
         text.push('\n');
         for server in &wanted.backends {
             // The file with the CA's certificate is not known here. The check sends no secrets.
             let tls = if server.rest_tls { " check-ssl verify none" } else { "" };
+            // HAProxy needs a port to know where an IPv6 address ends.
+            let rest = |host: &String| HostPort { host: host.clone(), port: server.rest_port };
+            let host = server.rest_host.as_ref().map(|host| format!(" addr {}", rest(host)));
+            let host = host.unwrap_or_default();
             let _ = writeln!(
                 text,
-                "    server {} {} maxconn {} check port {}{tls}",
+                "    server {} {} maxconn {} check port {}{host}{tls}",
                 server.name, server.postgres, wanted.max_connections, server.rest_port
             );
         }
@@ -141,6 +149,7 @@ mod tests {
         let backend = |name: &str| HaproxyServer {
             name: name.into(),
             postgres: format!("{name}:5432"),
+            rest_host: (name == "n2").then(|| "fd00::2".to_owned()),
             rest_port: 8008,
             rest_tls: name == "n2",
         };
@@ -153,14 +162,16 @@ mod tests {
             agent_port: None,
         };
         let text = haproxy(&wanted);
-        for (name, tls) in [("n1", ""), ("n2", " check-ssl verify none")] {
+        for (name, tls) in [("n1", ""), ("n2", " addr [fd00::2]:8008 check-ssl verify none")] {
             let line = format!("    server {name} {name}:5432 maxconn 100 check port 8008{tls}\n");
             assert_eq!(text.matches(&line).count(), 2, "{text}");
         }
         assert!(text.contains("maxconn 400") && !text.contains("agent-check"), "{text}");
         wanted.agent_port = Some(8009);
         let text = haproxy(&wanted);
-        assert!(text.contains("agent-port 8009 agent-inter 250ms agent-send \"replica\\n\""));
+        assert!(
+            text.contains("agent-port 8009 agent-inter 250ms agent-send \"replica weight\\n\"")
+        );
     }
 
     #[test]
