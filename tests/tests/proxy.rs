@@ -242,6 +242,15 @@ async fn switchover_causes_no_errors_behind_pgbouncer() -> Result<()> {
     let file = cluster.members[0].dir.join("howdah.yml");
     let text = std::fs::read_to_string(&file)? + &pgbouncer::member_config(&cluster);
     std::fs::write(&file, text)?;
+    // As after `howdah init`, clients must use TLS.
+    let mut postgres = std::process::Command::new(cluster.test_env.bin_dir.join("postgres"));
+    postgres.args(["-C", "ssl_library", "--config-file=/dev/null", "-D", "/"]);
+    if !howdah_tests::cluster::printed(&mut postgres)?.is_empty() {
+        for file in cluster.members.iter().map(|member| member.dir.join("howdah.yml")) {
+            let text = std::fs::read_to_string(&file)?;
+            std::fs::write(&file, text.replace("- host all tester", "- hostssl all tester"))?;
+        }
+    }
     cluster.start_all().await?;
     let Some(pooler) = Pgbouncer::start(&cluster, 0).await? else { return cluster.check_logs() };
     let leader = cluster.leader().await?;

@@ -41,18 +41,19 @@ pub enum PgbouncerCommand {
 pub struct PgbouncerArgs {
     /// Read-write port of Howdah's proxy (`proxy.read_write` in the configuration)
     #[arg(long, alias = "door", value_name = "HOST:PORT", default_value = "127.0.0.1:5000")]
-    pub proxy: String,
+    #[arg(value_parser = proxy_addresses)]
+    pub proxy: (String, u16),
     /// Address on which PgBouncer listens
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6432")]
-    pub listen: String,
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6432", value_parser = hosts_and_port)]
+    pub listen: (String, u16),
     /// Directory of PgBouncer's socket
-    #[arg(long, value_name = "DIR", default_value = "/var/run/postgresql")]
+    #[arg(long, value_name = "DIR", default_value = "/var/run/postgresql", value_parser = ini_value)]
     pub socket_dir: String,
     /// PgBouncer's file of users and passwords
-    #[arg(long, value_name = "FILE", default_value = "/etc/pgbouncer/userlist.txt")]
+    #[arg(long, value_name = "FILE", default_value = "/etc/pgbouncer/userlist.txt", value_parser = ini_value)]
     pub auth_file: String,
     /// Role that may use PgBouncer's admin console
-    #[arg(long, value_name = "ROLE", default_value = "pgbouncer")]
+    #[arg(long, value_name = "ROLE", default_value = "pgbouncer", value_parser = ini_value)]
     pub admin: String,
 }
 
@@ -76,5 +77,79 @@ fn bind_addresses(text: &str) -> Result<String, String> {
     match text.split(',').all(is_address) {
         true => Ok(text.to_owned()),
         false => Err("write HOST:PORT, for example *:5000".to_owned()),
+    }
+}
+
+/// Returns the hosts, separated by commas, and the port. PgBouncer has one port for all hosts of a list.
+fn hosts_and_port(text: &str) -> Result<(String, u16), String> {
+    match HostList::parse(text) {
+        Some(HostList { hosts, port: Some(port) }) if hosts.iter().all(|host| is_host(host)) => {
+            Ok((hosts.join(","), port))
+        }
+        _ => Err("write HOST:PORT, with an IPv6 address in brackets; several hosts must have the same port".to_owned()),
+    }
+}
+
+fn proxy_addresses(text: &str) -> Result<(String, u16), String> {
+    match text.contains('*') {
+        true => Err("PgBouncer cannot connect to `*`; write HOST:PORT".to_owned()),
+        false => hosts_and_port(text),
+    }
+}
+
+/// pgbouncer.ini has no quotes: a value is the rest of its line, without white space at its ends.
+fn ini_value(text: &str) -> Result<String, String> {
+    match text.contains(char::is_control) || text.trim() != text {
+        true => Err("remove control characters, and white space at both ends".to_owned()),
+        false => Ok(text.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_for_haproxy_are_checked() {
+        for valid in
+            ["*:5000", ":5000", ":::5000", "[::]:5000", "a:1,10.0.0.1:2", "ipv6@:1", "/run/a.sock"]
+        {
+            assert_eq!(bind_addresses(valid).as_deref(), Ok(valid));
+        }
+        for invalid in
+            ["", "a b", "a", "a:0", "a:1,", "a:1\n bind b:2", "/a b", "x@a:1", "10.0.0.256:1"]
+        {
+            assert!(bind_addresses(invalid).is_err(), "{invalid:?}");
+        }
+    }
+
+    #[test]
+    fn addresses_for_pgbouncer_need_hosts_and_one_port() {
+        for (text, hosts) in [
+            ("10.0.0.1:5000", Some("10.0.0.1")),
+            ("[fd00::1]:5000", Some("fd00::1")),
+            ("a:5000,[::1]:5000,c:5000", Some("a,::1,c")),
+            ("a,b:5000", Some("a,b")),
+            ("a:5001,b:5000", None),
+            ("5000", None),
+            ("10.0.0.1", None),
+            ("fd00::1", None),
+            ("127.0.0.1:abc", None),
+            ("a dbname=b:5000", None),
+            ("*:5000", None),
+        ] {
+            assert_eq!(
+                proxy_addresses(text).ok(),
+                hosts.map(|hosts| (hosts.to_owned(), 5000)),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn values_cannot_add_lines_to_pgbouncer_ini() {
+        for invalid in ["/x\nstats_users = other", "/x\r", "/x "] {
+            assert!(ini_value(invalid).is_err(), "{invalid:?}");
+        }
     }
 }

@@ -10,7 +10,6 @@ use crate::args::{Global, HaproxyArgs, PgbouncerArgs};
 use crate::client;
 use crate::failure::{DONE, Failure};
 use crate::output;
-use crate::output::dsn::host_and_port;
 use crate::output::external_proxies::{self, Haproxy, HaproxyServer, Pgbouncer};
 
 /// The output with `--output json` or `yaml`.
@@ -40,8 +39,8 @@ pub(super) async fn haproxy(global: &Global, args: &HaproxyArgs) -> Result<u8, F
 
 pub(super) fn pgbouncer(global: &Global, args: &PgbouncerArgs) -> Result<u8, Failure> {
     let wanted = Pgbouncer {
-        proxy: host_and_port(&args.proxy),
-        listen: host_and_port(&args.listen),
+        proxy: args.proxy.clone(),
+        listen: args.listen.clone(),
         socket_dir: args.socket_dir.clone(),
         auth_file: args.auth_file.clone(),
         admin: args.admin.clone(),

@@ -92,9 +92,9 @@ pub fn haproxy(wanted: &Haproxy) -> String {
 #[derive(Clone, Debug)]
 pub struct Pgbouncer {
     /// Host and port of the proxy's read-write port.
-    pub proxy: (String, String),
+    pub proxy: (String, u16),
     /// The address on which PgBouncer listens.
-    pub listen: (String, String),
+    pub listen: (String, u16),
     /// The directory of PgBouncer's socket.
     pub socket_dir: String,
     /// PgBouncer's file of users and passwords.
@@ -108,12 +108,15 @@ pub fn pgbouncer(wanted: &Pgbouncer) -> String {
     let (proxy_host, proxy_port) = &wanted.proxy;
     let (host, port) = &wanted.listen;
     let Pgbouncer { socket_dir, auth_file, admin, .. } = wanted;
+    let in_yaml = |text: &str| format!("'{}'", text.replace('\'', "''"));
+    let address = in_yaml(&format!("{socket_dir}:{port}"));
+    let username = in_yaml(admin.split(',').next().unwrap_or_default().trim());
     format!(
         "; PgBouncer in front of Howdah's read-write port. With these lines in the member's configuration,\n\
          ; Howdah pauses PgBouncer during a switchover:\n\
          ;   pgbouncer:\n\
-         ;     addresses: ['{socket_dir}:{port}']\n\
-         ;     username: {admin}\n\
+         ;     addresses: [{address}]\n\
+         ;     username: {username}\n\
          [databases]\n\
          * = host={proxy_host} port={proxy_port}\n\n\
          [pgbouncer]\n\
@@ -123,6 +126,8 @@ pub fn pgbouncer(wanted: &Pgbouncer) -> String {
          auth_type = scram-sha-256\n\
          auth_file = {auth_file}\n\
          admin_users = {admin}\n\
+         ; Use TLS if PostgreSQL offers it. Before version 1.20, PgBouncer does not do so by default.\n\
+         server_tls_sslmode = prefer\n\
          pool_mode = transaction\n\
          default_pool_size = 20\n\
          max_client_conn = 1000\n\
@@ -176,15 +181,16 @@ mod tests {
 
     #[test]
     fn pgbouncer_connects_to_the_proxy() {
-        let pair = |host: &str, port: &str| (host.to_owned(), port.to_owned());
+        let pair = |host: &str, port: u16| (host.to_owned(), port);
         let text = pgbouncer(&Pgbouncer {
-            proxy: pair("127.0.0.1", "5000"),
-            listen: pair("127.0.0.1", "6432"),
-            socket_dir: "/run/postgresql".into(),
+            proxy: pair("127.0.0.1", 5000),
+            listen: pair("127.0.0.1", 6432),
+            socket_dir: "/run/it's".into(),
             auth_file: "/etc/pgbouncer/userlist.txt".into(),
             admin: "pgbouncer".into(),
         });
         assert!(text.contains("* = host=127.0.0.1 port=5000\n"), "{text}");
-        assert!(text.contains("addresses: ['/run/postgresql:6432']"), "{text}");
+        assert!(text.contains("addresses: ['/run/it''s:6432']"), "{text}");
+        assert!(text.contains("\nserver_tls_sslmode = prefer\n"), "{text}");
     }
 }
