@@ -1,5 +1,7 @@
 //! Connection strings with all members, in the formats of several drivers.
 
+use howdah_agent::config::HostPort;
+
 use crate::args::{DsnFormat, Role};
 
 /// The parameters of a connection string.
@@ -14,12 +16,11 @@ pub struct Target {
     pub username: String,
 }
 
-/// Splits `HOST:PORT` or `[HOST]:PORT`. The default port is 5432. An IPv6 address without brackets has no port.
+/// Splits the address of a member's PostgreSQL.
 pub fn host_and_port(address: &str) -> (String, String) {
-    let is_ipv6 = !address.starts_with('[') && address.matches(':').count() > 1;
-    let parts = address.rsplit_once(':').filter(|_| !is_ipv6 && !address.ends_with(']'));
-    let (host, port) = parts.unwrap_or((address, "5432"));
-    (host.trim_matches(['[', ']']).to_owned(), port.to_owned())
+    let (host, port) =
+        HostPort::parse(address).map_or((address.to_owned(), 5432), |at| (at.host, at.port));
+    (host, port.to_string())
 }
 
 pub fn render(format: DsnFormat, target: &Target) -> String {
@@ -86,7 +87,9 @@ fn with_port((host, port): &(String, String)) -> String {
 }
 
 fn uri(target: &Target) -> String {
-    let hosts: Vec<String> = target.hosts.iter().map(with_port).collect();
+    // In a URI, the `%` before the zone of an IPv6 address must be encoded.
+    let hosts: Vec<String> =
+        target.hosts.iter().map(|host| with_port(host).replace('%', "%25")).collect();
     let user = match target.username.as_str() {
         "" => String::new(),
         name => format!("{}@", encoded(name)),
@@ -125,7 +128,11 @@ fn npgsql(target: &Target) -> String {
         Role::Any => "Any",
     };
     let quote = |value: &str| {
-        if value.contains([';', '"', '=', '\'']) {
+        // .NET removes white space at both ends of a value without quotes.
+        if value.contains([';', '"', '=', '\''])
+            || value.contains(char::is_control)
+            || value.trim() != value
+        {
             format!("\"{}\"", value.replace('"', "\"\""))
         } else {
             value.to_owned()
@@ -135,7 +142,11 @@ fn npgsql(target: &Target) -> String {
     if !target.username.is_empty() {
         text += &format!(";Username={}", quote(&target.username));
     }
-    text + &format!(";Target Session Attributes={session};Timeout=3;TCP Keepalive=true")
+    // Npgsql rejects this attribute with a single host.
+    if hosts.len() > 1 {
+        text += &format!(";Target Session Attributes={session}");
+    }
+    text + ";Timeout=3;TCP Keepalive=true"
 }
 
 #[cfg(test)]
@@ -175,6 +186,22 @@ mod tests {
         for (format, wanted) in cases {
             assert_eq!(render(format, &target(Role::Primary)), wanted);
         }
+    }
+
+    #[test]
+    fn npgsql_gets_no_role_for_a_single_host_and_quotes_for_outer_spaces() {
+        let hosts = vec![host_and_port("[::1]:5433")];
+        let target =
+            Target { hosts, role: Role::Primary, dbname: " a".into(), username: "b ".into() };
+        let wanted = "Host=[::1]:5433;Database=\" a\";Username=\"b \";Timeout=3;TCP Keepalive=true";
+        assert_eq!(render(DsnFormat::Npgsql, &target), wanted);
+    }
+
+    #[test]
+    fn the_zone_of_an_address_is_encoded_in_a_uri() {
+        let target =
+            Target { hosts: vec![host_and_port("[fe80::1%eth0]:5432")], ..target(Role::Any) };
+        assert!(render(DsnFormat::Uri, &target).contains("@[fe80::1%25eth0]:5432/"));
     }
 
     #[test]
