@@ -61,6 +61,8 @@ fn invalid_requests_are_refused_with_a_hint() {
         ("pki issue member n1 --host 10.0.0.1", 1, "pki renew pki/n1"),
         ("pki issue member n2 --host 10.0.0.0/8", 2, "invalid host"),
         ("pki issue member n/2", 64, "invalid name"),
+        ("pki issue operator ..", 64, "cannot be the name of a directory"),
+        ("pki issue operator .", 64, "cannot be the name of a directory"),
         ("pki issue owner x", 64, "owner"),
         ("pki issue viewer x --days 0", 64, "0"),
         ("pki issue viewer x --dir nowhere", 2, "nowhere/ca.crt"),

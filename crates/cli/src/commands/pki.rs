@@ -39,6 +39,13 @@ pub(super) fn issue(global: &Global, args: &PkiIssueArgs) -> Result<u8, Failure>
     let scope = scope_of(&ca, &args.dir)?;
     let identity = Identity::new(&scope, role, &args.name);
     let identity = identity.map_err(|why| Failure::Usage(why.to_string()))?;
+    if args.out.is_none() && matches!(args.name.as_str(), "." | "..") {
+        let text = format!(
+            "`{}` cannot be the name of a directory; choose another name, or add --out DIR",
+            args.name
+        );
+        return Err(Failure::Usage(text));
+    }
     let out = args.out.clone().unwrap_or_else(|| args.dir.join(&args.name));
     if out.join(CERT).exists() {
         let text = format!(

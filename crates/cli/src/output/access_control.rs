@@ -105,11 +105,19 @@ impl From<&AuditEntry> for AuditView {
     }
 }
 
+/// One long cell would widen all lines of the table. JSON and YAML contain the whole text.
+fn shortened(text: &str) -> String {
+    const MAX_WIDTH: usize = 80;
+    match text.char_indices().nth(MAX_WIDTH) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
 pub fn audit(views: &[AuditView]) -> String {
     let row = |view: &AuditView| {
-        let cells =
-            [&view.at, &view.who, &view.from, &view.through, &view.what, view.outcome, &view.text];
-        cells.map(str::to_owned).into()
+        let cells = [&view.at, &view.who, &view.from, &view.through, &view.what, view.outcome];
+        cells.map(shortened).into_iter().chain([view.text.clone()]).collect()
     };
     let rows: Vec<Vec<String>> = views.iter().map(row).collect();
     table(&["When", "Who", "From", "Through", "What", "Outcome", "How it ended"], &rows, &[])
@@ -118,6 +126,13 @@ pub fn audit(views: &[AuditView]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_long_command_does_not_widen_the_table() {
+        let view = |what: String| AuditView::from(&AuditEntry { what, ..AuditEntry::default() });
+        let shown = audit(&[view("ä".repeat(500)), view("pause".into())]);
+        assert!(shown.lines().all(|line| line.chars().count() < 160), "{shown}");
+    }
 
     #[test]
     fn command_without_a_result_is_open() {
