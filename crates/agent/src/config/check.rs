@@ -9,10 +9,11 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use howdah_pki::{Paths, TlsStore};
-use howdah_postgres::datadir;
+use howdah_postgres::settings::replaces_tls;
+use howdah_postgres::{datadir, judge};
 use nix::unistd::{Uid, User};
 
-use super::{Config, Finding, Place, Warning, network, parameters, paths, replaces_tls, server};
+use super::{Config, Finding, Place, Warning, network, parameters, paths};
 
 /// Supported major versions of PostgreSQL.
 const VERSIONS: std::ops::RangeInclusive<u32> = 14..=18;
@@ -146,17 +147,7 @@ impl Checker<'_> {
         let Some(meta) = self.directory(KEY, &dir) else { return };
         self.owned(KEY, &dir, &meta, user);
         let mode = meta.permissions().mode() & 0o777;
-        let empty = std::fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_none());
-        if empty {
-            if datadir::is_mount_point(&dir).unwrap_or(false) {
-                let what =
-                    format!("{} is a mount point, which a copy cannot replace", dir.display());
-                self.add(
-                    KEY,
-                    what,
-                    format!("use a directory below it, such as {}/data", dir.display()),
-                );
-            }
+        if matches!(datadir::inspect(&dir), Ok(datadir::DataDir::Empty)) {
             return;
         }
         let version = std::fs::read_to_string(dir.join("PG_VERSION"));
@@ -341,7 +332,7 @@ fn can_enter(dir: &Path, user: &User) -> bool {
 
 /// Returns the major version that `--version` prints.
 fn major_of(program: &Path, user: &User) -> Result<u32, String> {
-    let output = server::command(program, user).arg("--version").output();
+    let output = judge::command(program, user).arg("--version").output();
     let output = output.map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let version =

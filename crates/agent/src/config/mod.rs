@@ -28,7 +28,6 @@ mod reader;
 mod rest;
 mod secret;
 mod sections;
-mod server;
 mod source;
 mod tags;
 mod tls;
@@ -280,7 +279,8 @@ impl Config {
         // Minor releases and forks of PostgreSQL add parameters. Only now is it known where the server is.
         if sources.ask_postgres
             && report.has_unknown_parameter.get()
-            && let Some(names) = server::parameter_names(&config.postgresql.bin_dir, &config.user)
+            && let Some(names) =
+                howdah_postgres::judge::parameter_names(&config.postgresql.bin_dir, &config.user)
         {
             (config, report, root) = read_with(Some(names))?;
         }

@@ -70,12 +70,7 @@ impl ControlLoop {
             replay_lag_ms: details.replay_lag_ms,
             // Rounded to seconds, so that the published status does not change all the time.
             writes_wait_ms: waits.map_or(0, |(_, waited)| waited.as_secs() * 1000),
-            open_epoch: match &local.pg {
-                PgView::Running(pg) if !pg.in_recovery && pg.admits_clients => {
-                    pg.primary_epoch.unwrap_or_default().0
-                }
-                _ => 0,
-            },
+            open_epoch: open_epoch(&local.pg),
             secrets_version: postgres.secrets_version(),
             ..Status::default()
         };
@@ -90,6 +85,16 @@ impl ControlLoop {
         let lease = member.lease();
         self.context.peers.publish_lease(OwnLease { armed: lease.armed, deadline: lease.deadline });
         self.context.peers.publish(status);
+    }
+}
+
+/// The epoch in which this server accepts writes, or 0.
+fn open_epoch(pg: &PgView) -> u64 {
+    match pg {
+        PgView::Running(pg) if !pg.in_recovery && pg.admits_clients => {
+            pg.primary_epoch.unwrap_or_default().0
+        }
+        _ => 0,
     }
 }
 

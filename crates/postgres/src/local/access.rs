@@ -38,7 +38,7 @@ impl LocalPostgres {
     }
 
     /// The settings for PostgreSQL, from the configuration and the replicated log.
-    pub(crate) fn settings(&self) -> PgSettings {
+    pub fn settings(&self) -> PgSettings {
         let (state, pg, mut parameters) = (self.state(), self.current_config(), self.parameters());
         // Certificates of the user replace Howdah's, but do not switch TLS off.
         if self.install.has_tls && parameters.iter().any(|(name, value)| replaces_tls(name, value))

@@ -1,28 +1,19 @@
 //! Checks what only the installed PostgreSQL and this machine can decide: the values of parameters, and whether the
 //! libraries, files and locales exist that the configuration names.
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use howdah_pki::check::pem_format;
+use howdah_postgres::judge::{Judge, Parameters};
+use howdah_postgres::settings::replaces_tls;
 use nix::unistd::User;
 
 use super::Checker;
 use super::certificates::with_remedy;
 use crate::config::reader::one_line;
 use crate::config::secret::shown_parameter;
-use crate::config::server::Server;
-use crate::config::{Finding, hba, parameters, replaces_tls};
-
-/// Parameters that name libraries, and the directory below `$libdir` in which PostgreSQL searches first.
-const LIBRARIES: [(&str, Option<&str>); 5] = [
-    ("shared_preload_libraries", None),
-    ("session_preload_libraries", None),
-    ("local_preload_libraries", Some("plugins")),
-    ("archive_library", None),
-    ("oauth_validator_libraries", None),
-];
+use crate::config::{Finding, hba, parameters};
 
 /// Parameters that name files for TLS, and their defaults.
 const TLS_FILES: [(&str, &str); 5] = [
@@ -36,7 +27,7 @@ const TLS_FILES: [(&str, &str); 5] = [
 impl<'a> Checker<'a> {
     pub(super) fn postgres(&mut self, user: &User, major: u32) {
         let config = self.config;
-        let server = Server { bin_dir: &config.postgresql.bin_dir, user };
+        let server = Judge { bin_dir: &config.postgresql.bin_dir, user };
         self.access_files(major);
         self.tls_files(user);
         self.libraries(&server);
@@ -57,7 +48,7 @@ impl<'a> Checker<'a> {
     }
 
     /// The parameters of this member: its own, and the cluster's that they do not override.
-    fn effective(&self) -> BTreeMap<&'a str, &'a str> {
+    fn effective(&self) -> Parameters<'a> {
         let config = self.config;
         let all = config.bootstrap.settings.parameters.iter().chain(&config.postgresql.parameters);
         all.map(|(name, value)| (name.as_str(), value.as_str())).collect()
@@ -79,33 +70,23 @@ impl<'a> Checker<'a> {
     }
 
     /// Lets the server judge the parameters that the table of its version accepts.
-    fn values(&mut self, server: &Server<'_>, major: u32) -> std::io::Result<()> {
+    fn values(&mut self, server: &Judge<'_>, major: u32) -> std::io::Result<()> {
         let mut all = self.effective();
         let owned = all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         for (name, ..) in parameters::for_major(&owned.collect(), major) {
             all.remove(name.as_str());
         }
-        let all: Vec<(&str, &str)> = all.into_iter().collect();
-        let Some(together) = server.refusal(&all)? else { return Ok(()) };
-        let before = self.findings.len();
-        // One at a time, because the server does not check any value if a name is unknown.
-        for (name, value) in &all {
-            if let Some(message) = server.refusal(&[(name, value)])? {
-                let message = message.replace(value, &shown_parameter(name, value));
-                let what = one_line(&format!("PostgreSQL {major} refuses it: {message}"));
-                self.add(&self.key_of(name), what, "correct or remove it".to_owned());
-            }
-        }
-        if self.findings.len() == before {
+        for refused in server.refused_values(&all)? {
+            let value = shown_parameter(&refused.name, &refused.value);
             let what =
-                one_line(&format!("PostgreSQL {major} refuses their combination: {together}"));
-            self.add("postgresql.parameters", what, "correct or remove one of them".to_owned());
+                one_line(&format!("PostgreSQL {major} refuses `{value}`: {}", refused.cause));
+            self.add(&self.key_of(&refused.name), what, "correct or remove it".to_owned());
         }
         Ok(())
     }
 
     /// Checks the locales for initdb. A standby needs them, too.
-    fn locales(&mut self, server: &Server<'_>) -> std::io::Result<()> {
+    fn locales(&mut self, server: &Judge<'_>) -> std::io::Result<()> {
         if self.has_data() {
             return Ok(());
         }
@@ -124,42 +105,16 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    fn libraries(&mut self, server: &Server<'_>) {
-        let all = self.effective();
-        if !LIBRARIES.iter().any(|(name, _)| all.contains_key(name)) {
-            return;
+    fn libraries(&mut self, server: &Judge<'_>) {
+        let missing = server.missing_libraries(&self.effective(), &self.config.postgresql.data_dir);
+        for (name, library) in missing {
+            let what = one_line(&format!("the library `{library}` is not installed"));
+            let remedy = format!(
+                "install its package, which copies it to {}, or correct the name",
+                server.library_dir().unwrap_or_default().display()
+            );
+            self.add(&self.key_of(name), what, remedy);
         }
-        let Some(libdir) = server.library_dir() else { return };
-        let search = all.get("dynamic_library_path").copied().unwrap_or("$libdir");
-        for (name, below) in LIBRARIES {
-            let search =
-                below.map_or_else(|| search.to_owned(), |below| format!("$libdir/{below}"));
-            for library in list(all.get(name).copied().unwrap_or_default()) {
-                if !self.has_library(&library, &search, &libdir) {
-                    let what = one_line(&format!("the library `{library}` is not installed"));
-                    let remedy = format!(
-                        "install its package, which copies it to {}, or correct the name",
-                        libdir.display()
-                    );
-                    self.add(&self.key_of(name), what, remedy);
-                }
-            }
-        }
-    }
-
-    /// Searches as PostgreSQL's `expand_dynamic_library_name` does.
-    fn has_library(&self, library: &str, search: &str, libdir: &Path) -> bool {
-        let paths: Vec<String> = match library.contains('/') {
-            true => vec![library.to_owned()],
-            false => search.split(':').map(|dir| format!("{dir}/{library}")).collect(),
-        };
-        let exists = |path: &String| {
-            let path = path.replacen("$libdir", &libdir.to_string_lossy(), 1);
-            let data_dir = &self.config.postgresql.data_dir;
-            data_dir.join(format!("{path}.so")).is_file() || data_dir.join(path).is_file()
-        };
-        // Finally, PostgreSQL lets the dynamic linker search the directories of the system.
-        paths.iter().any(exists) || (library.starts_with("lib") && library.contains(".so"))
     }
 
     /// Checks that a file exists, and returns its path. PostgreSQL searches relative paths in the data directory.
@@ -242,15 +197,4 @@ impl<'a> Checker<'a> {
             }
         }
     }
-}
-
-/// Splits a list of libraries. An item that contains a comma is in double quotes.
-fn list(text: &str) -> Vec<String> {
-    let mut in_quotes = false;
-    let items = text.split(|c| {
-        in_quotes ^= c == '"';
-        c == ',' && !in_quotes
-    });
-    let items = items.map(|item| item.trim().trim_matches('"').to_owned());
-    items.filter(|item| !item.is_empty()).collect()
 }

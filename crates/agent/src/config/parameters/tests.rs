@@ -30,16 +30,6 @@ fn value_is_accepted_if_one_version_accepts_it() {
     assert_eq!(names(18), ["promote_trigger_file"]);
 }
 
-#[test]
-fn only_certificate_files_and_ssl_off_replace_the_tls_settings() {
-    for (name, value) in [("SSL", "off"), ("ssl", "false"), ("ssl_cert_file", "/a.crt")] {
-        assert!(replaces_tls(name, value), "{name}");
-    }
-    for (name, value) in [("ssl", "on"), ("ssl_min_protocol_version", "TLSv1.3")] {
-        assert!(!replaces_tls(name, value), "{name}");
-    }
-}
-
 /// Includes versions that are not installed on this machine.
 #[test]
 fn every_version_accepts_the_settings_that_howdah_writes() {
