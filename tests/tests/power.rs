@@ -16,6 +16,13 @@ async fn power_failure_of_all_machines_loses_no_acknowledged_write() -> Result<(
         return cluster.check_logs();
     }
     cluster.start_all().await?;
+    // This member's Raft directory is moved to another volume with `cp`, which syncs nothing.
+    let (moved, copy) = (&mut cluster.members[0], cluster.test_env.dir.join("raft"));
+    moved.kill_processes();
+    moved.copy_raft(&copy)?;
+    moved.put_raft_back(&copy)?;
+    cluster.start(0)?;
+    cluster.settle(SETTLE).await?;
     let writer = start_writer(&cluster, 50).await?;
     let all: Vec<usize> = (0..cluster.members.len()).collect();
     for round in 1..=3 {

@@ -159,6 +159,8 @@ pub(super) async fn restore_old_data(
     remove(&identity)?;
     copy(&old_data, &data)?;
     copy(&old_identity, &identity)?;
+    // A restore is complete only when it is on disk; otherwise a later power failure would damage it.
+    nix::unistd::syncfs(fs::File::open(&data)?)?;
     cluster.start(index)
 }
 

@@ -36,6 +36,20 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
+/// Makes the files in `dir` and its subdirectories durable. A store that was copied here may be only in the page
+/// cache, and a snapshot is never written again.
+fn sync_tree(dir: &Path) -> io::Result<()> {
+    for item in fs::read_dir(dir)? {
+        let item = item?;
+        match item.file_type()? {
+            kind if kind.is_file() => File::open(item.path())?.sync_all()?,
+            kind if kind.is_dir() && item.file_name() != "lost+found" => sync_tree(&item.path())?,
+            _ => {}
+        }
+    }
+    sync_dir(dir)
+}
+
 /// Identifies this node. It is stored with the log, because a member with a new store is a new node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
@@ -355,6 +369,7 @@ pub(super) fn open_with(
         opening.create(&names, &identity).map_err(|error| opening.io(error))?;
         names = opening.file_names()?;
     }
+    sync_tree(dir).map_err(|error| opening.io(error))?;
     let parts = opening.check(&names).map_err(|error| opening.refuse_permanently(error))?;
     let (found, dir) = (&parts.checked.identity, dir.to_owned());
     if found.scope != scope {
