@@ -10,8 +10,6 @@ use tokio::net::TcpStream;
 
 /// Time limit for connecting to a server. Then a new session tries again or uses another server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A peer that does not acknowledge data for this long is considered unreachable.
-const UNACKNOWLEDGED_LIMIT: Duration = Duration::from_secs(15);
 
 /// Connects to a server at HOST:PORT.
 pub async fn to_server(address: &str) -> io::Result<TcpStream> {
@@ -29,8 +27,8 @@ pub fn prepare(stream: &TcpStream) -> io::Result<()> {
         .with_time(Duration::from_secs(30))
         .with_interval(Duration::from_secs(5))
         .with_retries(3);
-    socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_LIMIT))
+    // No TCP_USER_TIMEOUT: it also resets a connection whose peer is alive and reads nothing for that long.
+    socket.set_tcp_keepalive(&keepalive)
 }
 
 /// Waits until the peer has closed its side. May never return if unread data has arrived, because
@@ -49,5 +47,19 @@ pub async fn closed(stream: &TcpStream) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => return,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_peer_that_does_not_read_has_no_time_limit() -> io::Result<()> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let stream = to_server(&listener.local_addr()?.to_string()).await?;
+        let socket = SockRef::from(&stream);
+        assert_eq!((socket.keepalive()?, socket.tcp_user_timeout()?), (true, None));
+        Ok(())
     }
 }

@@ -65,8 +65,9 @@ fn libpq(target: &Target) -> String {
     if let Some(attrs) = session_attrs(target.role) {
         text += &format!(" target_session_attrs={attrs}");
     }
-    // The timeouts let the client detect a server that has disappeared.
-    text + " connect_timeout=3 keepalives_idle=30 tcp_user_timeout=15000"
+    // The timeouts let the client detect a server that has disappeared. `tcp_user_timeout` would also end a
+    // load that waits for a lock.
+    text + " connect_timeout=3 keepalives_idle=30 keepalives_interval=5 keepalives_count=3"
 }
 
 /// Percent-encodes characters that are special in a URI.
@@ -165,7 +166,7 @@ mod tests {
                 DsnFormat::Libpq,
                 "host=10.0.0.1,fe80::2 port=5432,5433 dbname='a b' user='o\\'x' \
                  target_session_attrs=read-write connect_timeout=3 keepalives_idle=30 \
-                 tcp_user_timeout=15000",
+                 keepalives_interval=5 keepalives_count=3",
             ),
             (
                 DsnFormat::Uri,
