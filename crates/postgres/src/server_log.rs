@@ -252,7 +252,8 @@ impl Messages {
             one.severity == "FATAL" && (one.begins_with(&OF_RECEIVER) || ended(one))
                 || one.severity != "ERROR" && one.begins_with(&OTHER_HISTORY)
         })?;
-        let message = self.0.get(at)?;
+        // A leader that starts or stops is no problem of the standby.
+        let message = self.0.get(at).filter(|one| !one.contains(&["the database system is "]))?;
         if ended(message) {
             let before = self.0.get(at.checked_sub(1)?)?;
             return before.begins_with(&INVALID_RECORD).then(|| before.cause(true));

@@ -4,10 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{start_writer, wait_for_ack_after};
-use howdah_tests::disks::Disks;
 use howdah_tests::member::KillOnDrop;
 use howdah_tests::writer::longest_gap;
-use howdah_tests::{Cluster, Member, Options, wait_for};
+use howdah_tests::{Cluster, Disks, Member, Options, wait_for};
 use nix::sys::signal::Signal;
 
 use super::{LIMIT, switch_over};

@@ -62,7 +62,7 @@ pub async fn other_walsenders(
 pub async fn stop(
     postgres: &LocalPostgres,
     pid: i32,
-    mut dispensable: Vec<i32>,
+    dispensable: Vec<i32>,
     idle_limit: Duration,
 ) -> Result<bool, RequestError> {
     postgres.signal(pid, libc::SIGINT, None).await?;
@@ -70,9 +70,11 @@ pub async fn stop(
     // If the guard does not answer, the server may still be running.
     while !postgres.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {
         if Instant::now() >= due {
-            for sender in dispensable.drain(..) {
+            // After the first signal, a sender can block while it reports its end to a client that does not read.
+            let senders = postgres.processes().await.map(|all| all.children().walsenders());
+            for sender in senders.iter().flatten().filter(|pid| dispensable.contains(pid)) {
                 // The process may already have ended.
-                let _ = postgres.signal(sender, libc::SIGTERM, None).await;
+                let _ = postgres.signal(*sender, libc::SIGTERM, None).await;
             }
             if has_written_and_sent_all_wal(postgres).await {
                 tracing::info!("PostgreSQL is shut down; not waiting for its archiver");
