@@ -14,7 +14,7 @@ use super::until_epoch_ends;
 use crate::clone::{self, Destination};
 use crate::local::{LocalPostgres, RequestError};
 use crate::slots::slot_name;
-use crate::{kept_wal, rewind, swap};
+use crate::{install, kept_wal, rewind, swap};
 
 /// A copy leaves this many bytes free, because the replicated log may be on the same volume.
 const MIN_FREE: u64 = 16 << 20;
@@ -27,14 +27,18 @@ pub async fn copy(
     epoch: Epoch,
 ) -> Result<Answer, RequestError> {
     let wal_saved = save_diverged_before_copy(postgres, epoch).await?;
-    let locations = tablespaces(postgres, source).await.unwrap_or_else(|why| {
+    let leader = ask_leader(postgres, source).await.unwrap_or_else(|why| {
         // The copy does not need the rewind role otherwise.
-        tracing::debug!(%why, "cannot list the leader's tablespaces");
-        Vec::new()
+        tracing::debug!(%why, "cannot query the leader");
+        Leader::default()
     });
-    let to = Destination::new(&postgres.data_dir(), postgres.install.major, locations)?;
+    let to = Destination::new(&postgres.data_dir(), postgres.install.major, leader.tablespaces)?;
     let from = postgres.source(source, &postgres.config.replication.username)?;
-    let slot = postgres.state().settings.has_slots().then(|| slot_name(&postgres.config.name));
+    // A copy advances its slot. If it fails, the present data needs the WAL that this member's slot retains, so
+    // pg_basebackup gets a temporary one.
+    let spares_slot = leader.has_free_slot && install::data_major(&postgres.data_dir()).is_some();
+    let slot = (postgres.state().settings.has_slots() && !spares_slot)
+        .then(|| slot_name(&postgres.config.name));
     tracing::info!(%source, %epoch, "copying the leader's data");
     let has_begun = AtomicBool::new(false);
     let copying = clone::base_backup(&postgres.install, &to, &from, slot.as_deref(), |progress| {
@@ -60,16 +64,22 @@ pub async fn copy(
     }
 }
 
-/// The locations of the leader's tablespaces.
-async fn tablespaces(
-    postgres: &LocalPostgres,
-    source: &MemberName,
-) -> Result<Vec<PathBuf>, RequestError> {
+#[derive(Default)]
+struct Leader {
+    /// Their locations.
+    tablespaces: Vec<PathBuf>,
+    has_free_slot: bool,
+}
+
+async fn ask_leader(postgres: &LocalPostgres, source: &MemberName) -> Result<Leader, RequestError> {
     let (_, password) = postgres.passwords()?;
     let leader = rewind::connect(&rewind_source(postgres, source)?, &password, QUERY_LIMIT).await?;
     let rows = leader.rows("SELECT pg_tablespace_location(oid) FROM pg_tablespace").await?.concat();
     let locations = rows.iter().filter_map(|row| row.text(0, "a location").ok().map(PathBuf::from));
-    Ok(locations.filter(|location| location.is_absolute()).collect())
+    let tablespaces = locations.filter(|location| location.is_absolute()).collect();
+    let free =
+        "SELECT count(*) < current_setting('max_replication_slots')::int FROM pg_replication_slots";
+    Ok(Leader { tablespaces, has_free_slot: leader.row(free).await?.flag(0, "free slots")? })
 }
 
 async fn until_nearly_full(to: &Destination) -> RequestError {
