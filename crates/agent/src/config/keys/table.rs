@@ -42,7 +42,7 @@ pub const KEYS: &[Key] = &[
     key("profile", "`default` or `fast`", "`default`", Restart, "Timers of Raft, and the default `ttl` of a new cluster: 5 s or 2 s."),
     key("user", "name", "`postgres`", Restart, "If root starts Howdah, the agent and PostgreSQL run as this OS user."),
     key("insecure", "boolean", "`false`", Restart, "Allows access without authentication: to REST and, if `tls` is not set, also to gRPC. Anyone who can connect can then control the cluster."),
-    key("stop_timeout", "duration", "`60s`", Restart, "Time limit for an orderly stop of PostgreSQL. At least 1 s."),
+    key("stop_timeout", "duration", "`60s`", Restart, "An orderly stop of PostgreSQL may make no progress for this time. At least 1 s."),
     key("handover_timeout", "duration", "2 × ttl", Restart, "When Howdah stops on the leader, it can begin a switchover only within this time. At least 1 s."),
     key("log.level", "`error`, `warn`, `info`, `debug` or `trace`", "`info`", Restart, "Level of Howdah's log on stderr. The variable `HOWDAH_LOG` overrides it, and can set the level of single modules."),
     key("log.type", "`plain` or `json`", "`plain`", Restart, "Format of Howdah's log. `howdah run --log-format` (`text` or `json`) overrides it."),
