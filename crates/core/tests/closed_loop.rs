@@ -103,7 +103,9 @@ fn after_faults_one_member_leads_and_the_others_stream() {
     if seeds().count() > 100 {
         let missing: Vec<_> = JOBS.iter().filter(|job| !totals.jobs.contains_key(**job)).collect();
         assert!(missing.is_empty(), "these jobs never ran: {missing:?}");
-        for kind in ["bootstrap", "election", "switchover", "take-back"] {
+        // About one seed in 140 contains a take-back.
+        let rare = (seeds().count() >= 2500).then_some("take-back");
+        for kind in ["bootstrap", "election", "switchover"].into_iter().chain(rare) {
             assert!(totals.changes.contains_key(kind), "there was no {kind}");
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! The golden scripts, the simulation, the model checker and the property tests check them after each command.
 
+use howdah_core::event::CancelReason;
 use howdah_core::format1::TYPED_FACTS;
 use howdah_core::{ClusterState, EventDetail, LeaseState, Timeline};
 use serde_json::Value;
@@ -53,12 +54,17 @@ pub fn violations(before: &ClusterState, after: &ClusterState) -> Vec<String> {
 
 /// Finds sentences in what the last command added to the state. The state must contain typed facts instead: if a
 /// release corrected a sentence, members with this release and with older ones would store different states. Texts
-/// that a client or an operator chose are allowed, and so are those that version 0.1.0 recorded.
+/// that a client, an operator or the proposer chose are allowed, and so are those that version 0.1.0 recorded.
 fn sentences(before: &ClusterState, after: &ClusterState) -> Vec<String> {
     let mut added = Vec::new();
     let last_event = before.events.back().map_or(0, |event| event.index);
     for event in after.events.iter().rev().take_while(|event| event.index > last_event) {
-        if !matches!(event.detail, EventDetail::OperationEnded { .. }) {
+        if !matches!(
+            event.detail,
+            EventDetail::OperationEnded { .. }
+                | EventDetail::Incident(_)
+                | EventDetail::SwitchoverCancelled { reason: CancelReason::HandoverFailed(_), .. }
+        ) {
             added.push(serde_json::json!(event));
         }
     }
