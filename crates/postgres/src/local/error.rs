@@ -1,7 +1,7 @@
 //! Why a request to the local PostgreSQL or its guard failed.
 
 use howdah_guard::client::GuardCallError;
-use howdah_guard::wire::Reply;
+use howdah_guard::wire::{Refusal, Reply};
 
 use crate::session::SessionError;
 
@@ -26,6 +26,7 @@ impl RequestError {
     /// The error for a reply of the guard other than the expected one.
     pub(super) fn of_reply(reply: Reply) -> Self {
         match reply {
+            Reply::Refused(Refusal::NoPostmaster) => Self::NotRunning,
             Reply::Refused(why) => Self::Refused(format!("the guard rejected the request: {why}")),
             other => Self::Unknown(format!("unexpected reply from the guard: {other:?}")),
         }

@@ -40,7 +40,11 @@ impl LocalPostgres {
             let last = lock(&self.last_written);
             self.write(&last.0, last.1)?;
         }
-        self.signal(postmaster, nix::libc::SIGHUP, None).await
+        match self.signal(postmaster, nix::libc::SIGHUP, None).await {
+            // Another server has started meanwhile, for which the files were written again.
+            Err(RequestError::Refused(_)) if self.postmaster().await? != postmaster => Ok(()),
+            other => other,
+        }
     }
 
     fn write(&self, role_settings: &Dynamic, mode: HbaMode) -> Result<(), RequestError> {
@@ -97,10 +101,15 @@ impl LocalPostgres {
             Err(RequestError::NotRunning) => return Ok(BTreeMap::new()),
             other => other?,
         }
-        // Without a session, the regular checks ask the server later.
-        let Ok(session) = self.session(LIMIT).await else { return Ok(BTreeMap::new()) };
-        self.check_access_rules(&session).await?;
-        Ok(self.update_pending_restart(&session).await?)
+        let asking = async {
+            let session = self.session(LIMIT).await?;
+            self.check_access_rules(&session).await?;
+            Ok(self.update_pending_restart(&session).await?)
+        };
+        Ok(asking.await.unwrap_or_else(|why: RequestError| {
+            tracing::debug!(%why, "cannot ask the server about its files; the regular checks do so later");
+            BTreeMap::new()
+        }))
     }
 
     /// Lets members connect from these addresses, and to them.

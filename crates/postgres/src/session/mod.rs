@@ -38,7 +38,7 @@ const PINNED_BY_SUPERUSER: &str =
 /// The databases to which Howdah connects, in this order. Users may drop or close any one of them.
 pub const DATABASES: [&str; 2] = ["postgres", "template1"];
 
-/// As whom, and to which database, a local session connects.
+/// The role and the database of a local session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Account<'a> {
     pub user: &'a str,
