@@ -192,6 +192,8 @@ pub struct RunningPg {
     pub standbys: BTreeMap<Standby, Lsn>,
     /// On a primary whose commits wait for the replay: the positions up to which the standbys have replayed WAL.
     pub replayed_by: BTreeMap<Standby, Lsn>,
+    /// A volume of the data does not complete writes.
+    pub stalled: bool,
     /// On a primary: the synchronous standbys.
     pub sync: SyncView,
 }

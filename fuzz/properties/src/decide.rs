@@ -223,6 +223,7 @@ fn server(draw: &mut Draw<'_>, situation: &Situation) -> PgView {
                 _ => Replay::Continues,
             },
             replayed_by: Default::default(),
+            stalled: false,
             in_recovery: draw.flag(),
             following: draw.flag().then(|| (member_name(draw, situation), epoch(draw, situation))),
             has_upstream: draw.flag(),

@@ -14,7 +14,8 @@ fn make_dir(path: &Path, user: Option<(u32, u32)>) -> Result<()> {
 }
 
 #[tokio::test]
-async fn mount_points_and_links_survive_copies_and_a_frozen_volume_is_reported() -> Result<()> {
+async fn mount_points_and_links_survive_copies_and_a_frozen_volume_causes_a_failover() -> Result<()>
+{
     let mut cluster = Cluster::new("storage", Options::default())?;
     let user = cluster.test_env.user;
     let Some(volume) = Volume::new(&cluster.members[0].data, 400, user)? else {
@@ -57,12 +58,17 @@ async fn mount_points_and_links_survive_copies_and_a_frozen_volume_is_reported()
     ensure!(cluster.settle(LIMIT).await? == 0, "the leader has changed");
 
     let frozen = volume.freeze()?;
+    wait_for("another member leads", LIMIT, || async {
+        let status = cluster.status().await?;
+        ensure!(status.not_writable_because.is_empty() && status.leader != "n1", "{status:?}");
+        Ok(())
+    })
+    .await?;
+    drop(frozen);
+    cluster.settle(LIMIT).await?;
+    let frozen = volume.freeze()?;
     cluster.wait_for_problem(0, "does not complete writes", LIMIT).await?;
-    let status = cluster.status().await?;
-    ensure!(
-        status.members[0].state == "stalled" && !status.not_writable_because.is_empty(),
-        "{status:?}"
-    );
+    ensure!(cluster.status().await?.members[0].state == "stalled", "the state is not `stalled`");
     drop(frozen);
     cluster.settle(LIMIT).await?;
     cluster.check_logs()

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::maintenance;
+use super::{holder, maintenance};
 use crate::action::{Action, Decision};
 use crate::command::Command;
 use crate::event::ReleaseReason;
@@ -30,6 +30,14 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     }
     // While the guard hangs, PostgreSQL cannot be started, so another member should lead.
     if record.renewals == 0 && (!promised(view) || view.local.guard_hangs) {
+        return never;
+    }
+    // A server whose volume hangs can be neither used nor stopped, so its lease is left to expire. The same happens if the
+    // log is on this volume, because a renewal must be written to it.
+    if matches!(&view.local.pg, PgView::Running(pg) if pg.stalled)
+        && !record.paused
+        && holder::may_be_replaced(view, record)
+    {
         return never;
     }
     // A crash of PostgreSQL does not stop the renewals: the module `holder` decides whether to release the lease.

@@ -162,6 +162,8 @@ pub struct ServerStatus {
     pub standbys: BTreeMap<Standby, Lsn>,
     /// What they have replayed; empty unless commits wait for the replay.
     pub replayed_by: BTreeMap<Standby, Lsn>,
+    /// A volume of the data does not complete writes.
+    pub stalled: bool,
     /// The parsed `synchronous_standby_names`; `None` if Howdah did not write the setting.
     pub commit_quorum: Option<CommitQuorum>,
 }

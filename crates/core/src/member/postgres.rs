@@ -365,6 +365,7 @@ impl Postgres {
             primary_epoch: server.primary_epoch,
             standbys: status.standbys.clone(),
             replayed_by: status.replayed_by.clone(),
+            stalled: status.stalled,
             sync: SyncView {
                 commits: status.commit_quorum.clone(),
                 proven_at: server.proven_quorum.as_ref().map(|(_, since)| *since),

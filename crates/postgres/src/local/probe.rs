@@ -202,6 +202,7 @@ impl LocalPostgres {
             } else {
                 BTreeMap::new()
             },
+            stalled: self.problems.has(ProblemKind::Stalled),
             in_recovery: probe.in_recovery,
             timeline,
             history: history.unwrap_or_default(),

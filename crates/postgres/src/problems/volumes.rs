@@ -17,7 +17,7 @@ use crate::layout::{Place, Stage, tablespace_links};
 use crate::local::LocalPostgres;
 
 /// A volume counts as stalled if a small write takes longer than this.
-const WRITE_LIMIT: Duration = Duration::from_secs(5);
+const WRITE_LIMIT: Duration = Duration::from_secs(3);
 /// Minimum free space in bytes: four WAL segments. On a very small volume, a fifth of it is
 /// sufficient.
 const MIN_FREE: u64 = 64 << 20;
@@ -45,7 +45,7 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
     let own = [(Volume::Data, data_dir.clone()), (Volume::Wal, data_dir.join("pg_wal"))];
     let mut dirs: Vec<(Volume, PathBuf)> =
         own.into_iter().chain(tablespaces.map(|dir| (Volume::Data, dir))).collect();
-    dirs.dedup_by_key(|(_, dir)| dir.metadata().map(|meta| meta.dev()).ok());
+    dirs.dedup_by_key(|(_, dir)| device(dir));
     for (volume, dir) in dirs {
         let path = dir.display().to_string();
         // Errors have checks of their own.
@@ -57,6 +57,15 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
             postgres.problems.set(ProblemKind::Stalled, None);
         }
     }
+}
+
+/// Whether the replicated log would stop together with the WAL.
+pub(super) fn shares_volume_with_log(postgres: &LocalPostgres) -> bool {
+    device(&postgres.data_dir().join("pg_wal")) == device(&postgres.config.raft_dir)
+}
+
+fn device(path: &Path) -> Option<u64> {
+    std::fs::metadata(path).map(|meta| meta.dev()).ok()
 }
 
 /// Changes the time of a directory durably, which needs neither a file nor free space.
@@ -80,7 +89,6 @@ impl VolumeProblems {
         // volume.
         let existing = data_dir.ancestors().find(|path| path.exists()).unwrap_or(data_dir);
         let wal = std::fs::canonicalize(data_dir.join("pg_wal"));
-        let device = |path: &Path| std::fs::metadata(path).map(|meta| meta.dev()).ok();
         let own_wal = wal.ok().filter(|wal| device(wal) != device(existing));
         let kept = Place::of(data_dir).ok().map(|place| place.stage(Stage::Diverged));
         Self {

@@ -10,6 +10,8 @@ use crate::local::{LocalPostgres, RequestError};
 use crate::server_log::LogEnd;
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The interval for test writes of a leader, if only they can show that its commits hang.
+const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
@@ -38,7 +40,10 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
     };
     let writes = async {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            let is_urgent =
+                postgres.state().held().is_some_and(|record| record.holder == postgres.config.name)
+                    && !volumes::shares_volume_with_log(&postgres);
+            tokio::time::sleep(if is_urgent { LEADER_INTERVAL } else { INTERVAL }).await;
             if postgres.postmaster().await.is_ok() {
                 volumes::check_writes(&postgres).await;
             }

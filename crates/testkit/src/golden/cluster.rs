@@ -153,6 +153,7 @@ fn command(
         "long-recovery" => {
             sim.set_recovery(&member, span(args.word().ok_or("a time is missing")?)?)
         }
+        "freeze" | "thaw" => sim.set_stalled(&member, name == "freeze"),
         "replay" => sim.set_replay(&member, replay(args)?),
         "data" => sim.set_contents(&member, &contents(args)?),
         "tag" => {

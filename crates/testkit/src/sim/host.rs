@@ -61,6 +61,7 @@ pub(super) struct Server {
     pub files: Files,
     pub streaming: bool,
     pub replay: Replay,
+    pub stalled: bool,
     /// The server received more WAL from its old upstream after the member had decided to follow the new one. If this
     /// WAL extends beyond the fork point, PostgreSQL refuses to stream, and the member detects this later.
     pub received_past_fork: bool,
@@ -302,6 +303,7 @@ impl Machine {
             replayed: self.disk.wal.end.lsn,
             replay: server.replay.clone(),
             replayed_by: BTreeMap::new(),
+            stalled: server.stalled,
             streaming: server.streaming,
             has_upstream: server.files.upstream.is_some(),
             standbys: standbys.collect(),

@@ -177,6 +177,13 @@ impl Sim {
         }
     }
 
+    /// Sets whether the server's volume is stalled, until the server ends.
+    pub(crate) fn set_stalled(&mut self, name: &MemberName, stalled: bool) {
+        if let Some(server) = self.server(name) {
+            server.stalled = stalled;
+        }
+    }
+
     /// Sets the state of the replay until the server ends.
     pub(crate) fn set_replay(&mut self, name: &MemberName, replay: Replay) {
         if let Some(server) = self.server(name) {
