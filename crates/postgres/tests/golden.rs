@@ -185,7 +185,8 @@ fn short_timeouts_apply_only_to_members() {
     let standby = render_conf(&settings(), &follow()).unwrap();
     assert!(
         standby.main.contains("-c wal_sender_timeout=5s")
-            && standby.text.contains("wal_receiver_timeout")
+            && standby.main.contains("wal_receiver_timeout")
+            && !standby.text.contains("wal_receiver_timeout")
     );
 }
 

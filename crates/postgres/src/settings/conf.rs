@@ -93,9 +93,7 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
     let tls = settings.tls.as_ref().map_or([].as_slice(), |_| &tls::DEFAULTS);
     let slot_wal_mb = settings.wal_volume_mb.map_or(SLOT_WAL_MB, |mb| SLOT_WAL_MB.min(mb / 4));
     let slot_wal = format!("{slot_wal_mb}MB");
-    let follows = matches!(now.upstream, Upstream::Follow(_));
-    let receiver = follows.then_some(("wal_receiver_timeout", MEMBER_TIMEOUT));
-    let computed = [reserved, receiver, Some(("max_slot_wal_keep_size", &*slot_wal))];
+    let computed = [reserved, Some(("max_slot_wal_keep_size", &*slot_wal))];
     for (name, value) in
         DEFAULTS.into_iter().chain(computed.into_iter().flatten()).chain(tls.iter().copied())
     {
@@ -111,6 +109,10 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
         if names_upstream {
             line(&mut main, name, value)?;
         }
+    }
+    // Not in `howdah.conf`: a promise would then have to write and sync a second file.
+    if matches!(now.upstream, Upstream::Follow(_)) && !user.contains_key("wal_receiver_timeout") {
+        line(&mut main, "wal_receiver_timeout", MEMBER_TIMEOUT)?;
     }
     let forced = forced.into_iter().map(|(name, _)| name).collect();
     Ok(Rendered { text, main, warnings, forced })
