@@ -27,7 +27,7 @@ const QUICK_CHECKPOINT: Duration = Duration::from_secs(1);
 const MIN_CHECKPOINTS: u32 = 3;
 
 /// Stops PostgreSQL, and returns the ballot with which the member `to` can receive the lease. With `must_stop`, a slow
-/// checkpoint is no reason to refuse.
+/// checkpoint does not cause a refusal.
 pub async fn run(
     context: &Context,
     epoch: Epoch,

@@ -163,7 +163,7 @@ pub struct Refusals {
 }
 
 impl Refusals {
-    /// `None` if there is no refusal.
+    /// `None` if PostgreSQL refuses nothing.
     pub fn of(refusals: impl IntoIterator<Item = Refusal>) -> Option<Self> {
         let mut refusals = refusals.into_iter();
         let mut first: Vec<_> = refusals.by_ref().take(3).collect();

@@ -252,7 +252,7 @@ impl Messages {
             one.severity == "FATAL" && (one.begins_with(&OF_RECEIVER) || ended(one))
                 || one.severity != "ERROR" && one.begins_with(&OTHER_HISTORY)
         })?;
-        // A leader that starts or stops is no problem of the standby.
+        // The standby is not at fault if the leader is starting or stopping.
         let message = self.0.get(at).filter(|one| !one.contains(&["the database system is "]))?;
         if ended(message) {
             let before = self.0.get(at.checked_sub(1)?)?;

@@ -3,7 +3,7 @@
 //! Diverged data is rewound or replaced before it follows a leader (rule S10). An unfinished copy and data with an
 //! unfinished rewind are never started. A member follows only a leader whose timeline is recorded.
 //!
-//! Data is replaced only if there is evidence that it cannot be used. A failure alone is no evidence: its cause may be
+//! Data is replaced only if there is evidence that it cannot be used. A failure is not sufficient: its cause may be
 //! a setting, a password or a full disk, and a copy would not help.
 
 use std::time::Duration;

@@ -261,7 +261,7 @@ pub enum Request {
     HandOver {
         epoch: Epoch,
         to: MemberName,
-        /// PostgreSQL must stop anyway, so a long shutdown is no reason to refuse the switchover.
+        /// PostgreSQL must stop anyway, so the switchover continues even if the shutdown takes long.
         must_stop: bool,
     },
     /// Find out what the data directory contains: `Answer::Data`.

@@ -176,7 +176,7 @@ async fn errors_in(
     view: &str,
     column: &str,
 ) -> Result<Vec<(Option<usize>, String)>, SessionError> {
-    // Before version 16, there is no column `file_name`.
+    // The column `file_name` exists only in version 16 and later.
     let sql = format!(
         "SELECT CASE WHEN coalesce(to_jsonb(r) ->> 'file_name' IN (current_setting('hba_file'), \
          current_setting('ident_file')), true) THEN line_number END, coalesce(error, 'see PostgreSQL''s log') \
