@@ -10,6 +10,15 @@ use serde::{Deserialize, Serialize};
 use crate::sync::choose::{Mode, SyncPolicy};
 
 pub const TTL_MIN: Duration = Duration::from_secs(2);
+/// The parameters that must not be lower on a standby than on the primary that wrote its WAL.
+pub const STANDBY_LIMITS: [&str; 5] = [
+    "max_connections",
+    "max_worker_processes",
+    "max_wal_senders",
+    "max_prepared_transactions",
+    "max_locks_per_transaction",
+];
+
 /// The lease tolerates clocks whose rates deviate by up to this much from the real time.
 pub const CLOCK_RATE_ERROR_PERCENT: u32 = 1;
 

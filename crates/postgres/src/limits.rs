@@ -1,5 +1,6 @@
 //! The parameters that must not be lower on a standby than on the primary that wrote its WAL.
 
+use howdah_core::settings::STANDBY_LIMITS;
 use tokio::task::JoinSet;
 
 use crate::control::ControlData;
@@ -9,13 +10,14 @@ use crate::tool::Tool;
 
 /// The names, and the primary's values.
 fn required(control: &ControlData) -> [(&'static str, u32); 5] {
-    [
-        ("max_connections", control.max_connections),
-        ("max_worker_processes", control.max_worker_processes),
-        ("max_wal_senders", control.max_wal_senders),
-        ("max_prepared_transactions", control.max_prepared_transactions),
-        ("max_locks_per_transaction", control.max_locks_per_transaction),
-    ]
+    let values = [
+        control.max_connections,
+        control.max_worker_processes,
+        control.max_wal_senders,
+        control.max_prepared_transactions,
+        control.max_locks_per_transaction,
+    ];
+    std::array::from_fn(|nth| (STANDBY_LIMITS[nth], values[nth]))
 }
 
 /// Further arguments for a postmaster with the arguments `args`, which raise the values that are too low. PostgreSQL

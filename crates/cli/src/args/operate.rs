@@ -51,9 +51,13 @@ pub struct RestartArgs {
     /// Maximum time for each member, in seconds
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub timeout: Option<Duration>,
-    /// Restart the standbys first and wait until each is streaming; then switch over and restart the old leader
+    /// Restart the standbys first and wait until each is streaming; then switch over and restart the old leader.
+    /// If a limit such as max_connections is lowered, the leader restarts first, without a switchover
     #[arg(long, conflicts_with_all = ["any", "role"])]
     pub rolling: bool,
+    /// End a rolling restart with a switchover back to the old leader
+    #[arg(long, requires = "rolling")]
+    pub switch_back: bool,
     /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force")]
     pub yes: bool,

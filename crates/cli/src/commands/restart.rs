@@ -1,107 +1,130 @@
 //! `howdah restart`: restarts PostgreSQL on members, one after the other.
 
+mod plan;
+
 use std::time::Duration;
 
-use howdah_core::operation::postgres_version_number;
-use howdah_rpc::control::{ClusterStatus, Member, RestartRequest, SwitchoverRequest};
+use howdah_rpc::control::{ClusterStatus, RestartRequest, SwitchoverRequest};
 
-use super::act::{Confirm, confirm, follow, members_exist, show_cluster};
-use crate::args::{Global, RestartArgs, Role};
+use self::plan::Plan;
+use super::act::{Confirm, confirm, follow, show_cluster};
+use crate::args::{Global, RestartArgs};
 use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
 
-/// Time for a standby to stream again, before the next member is restarted.
-const STREAMING_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time for a standby to catch up, before the next member is restarted.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
     let reached = client::reach(&endpoints).await?;
     show_cluster(global.output, &reached)?;
-    let mut names = selected(&reached.status, args)?;
-    if args.any {
-        names.truncate(1);
-    }
-    if names.is_empty() {
-        return Err(Failure::Refused("no member matches these conditions".to_owned()));
-    }
-    let question = format!("Are you sure you want to restart PostgreSQL on {}?", names.join(", "));
-    confirm(&question, &Confirm::Yes, args.yes)?;
-    let mut worst = DONE;
-    for name in names {
-        let mut reached = client::reach(&endpoints).await?;
-        if args.rolling && reached.status.leader == name && reached.status.members.len() > 1 {
-            let request = SwitchoverRequest { leader: name.clone(), ..Default::default() };
-            let stream = reached.client.switchover(request).await?.into_inner();
-            if follow(global.output, false, stream).await? != DONE {
-                return Err(Failure::Refused(format!(
-                    "the switchover from {name} was not completed, so {name} was not restarted"
-                )));
-            }
-            wait_until_streaming(&endpoints, &name).await?;
-            reached = client::reach(&endpoints).await?;
+    let plan = Plan::new(&reached.status, args)?;
+    confirm(&plan.question(), &Confirm::Yes, args.yes)?;
+    let restarts = Restarts { global, args, endpoints };
+    let (mut worst, mut leader_was_restarted) = (DONE, false);
+    let mut former_leader = None;
+    for name in &plan.order {
+        let status = restarts.status().await?;
+        let leads = status.leader == *name;
+        if args.rolling && leads && plan.lowered.is_none() && status.members.len() > 1 {
+            restarts.switch_over(name, "").await?;
+            restarts.wait_until_streaming(name, 0).await?;
+            former_leader = Some(name);
         }
-        let timeout = args.timeout.map_or(0, |limit| limit.as_millis());
-        let request = RestartRequest {
-            member: name.clone(),
-            pending: args.pending,
-            postgres_version_below: args.pg_version.clone(),
-            timeout_ms: u64::try_from(timeout).unwrap_or(u64::MAX),
-            ..RestartRequest::default()
-        };
-        let stream = reached.client.restart(request).await?.into_inner();
-        let code = follow(global.output, false, stream).await?;
+        if leader_was_restarted {
+            // The standby learns the lower limit from the WAL.
+            let leader = status.members.iter().find(|member| member.name == status.leader);
+            restarts.wait_until_streaming(name, leader.map_or(0, |it| it.receive_lsn)).await?;
+        }
+        // A standby that runs with its primary's limit does not report the lower one as pending.
+        let code = restarts.restart(name, args.pending && plan.lowered.is_none()).await?;
         worst = worst.max(code);
+        leader_was_restarted |= leads && code == DONE;
         if args.rolling {
             if code != DONE {
                 return Ok(REFUSED);
             }
-            wait_until_streaming(&endpoints, &name).await?;
+            restarts.wait_until_streaming(name, 0).await?;
         }
+    }
+    if let Some(name) = former_leader.filter(|_| args.switch_back) {
+        restarts.wait_until_candidate(name).await?;
+        restarts.switch_over("", name).await?;
     }
     Ok(worst)
 }
 
-/// Returns the members in the order of their restarts. The leader is last, because clients notice its restart.
-fn selected(status: &ClusterStatus, args: &RestartArgs) -> Result<Vec<String>, Failure> {
-    members_exist(status, &args.members)?;
-    let version_below = match args.pg_version.as_str() {
-        "" => None,
-        text => Some(postgres_version_number(text).ok_or_else(|| {
-            Failure::Usage(format!("--pg-version: {text} is not a version, such as 15.4"))
-        })?),
-    };
-    let matches = |member: &&Member| {
-        let named = args.members.is_empty() || args.members.contains(&member.name);
-        named
-            && args.role.matches(&member.role)
-            && (!args.pending || !member.pending_restart.is_empty())
-            && version_below.is_none_or(|bound| member.server_version < bound)
-    };
-    let (leader, mut rest): (Vec<&Member>, Vec<&Member>) = status
-        .members
-        .iter()
-        .filter(matches)
-        .partition(|member| Role::Primary.matches(&member.role));
-    rest.extend(leader);
-    Ok(rest.into_iter().map(|member| member.name.clone()).collect())
+struct Restarts<'a> {
+    global: &'a Global,
+    args: &'a RestartArgs,
+    endpoints: Endpoints,
 }
 
-/// Waits until the member streams. Returns at once if it is the leader.
-async fn wait_until_streaming(endpoints: &Endpoints, name: &str) -> Result<(), Failure> {
-    let deadline = tokio::time::Instant::now() + STREAMING_TIMEOUT;
-    loop {
-        let status = client::reach(endpoints).await?.status;
-        let found = status.members.iter().find(|member| member.name == name);
-        if status.leader == name || found.is_some_and(|member| member.state == "streaming") {
-            return Ok(());
+impl Restarts<'_> {
+    async fn status(&self) -> Result<ClusterStatus, Failure> {
+        Ok(client::reach(&self.endpoints).await?.status)
+    }
+
+    async fn restart(&self, name: &str, pending: bool) -> Result<u8, Failure> {
+        let timeout = self.args.timeout.map_or(0, |limit| limit.as_millis());
+        let request = RestartRequest {
+            member: name.to_owned(),
+            pending,
+            postgres_version_below: self.args.pg_version.clone(),
+            timeout_ms: u64::try_from(timeout).unwrap_or(u64::MAX),
+            ..RestartRequest::default()
+        };
+        let stream = client::reach(&self.endpoints).await?.client.restart(request).await?;
+        follow(self.global.output, false, stream.into_inner()).await
+    }
+
+    async fn switch_over(&self, leader: &str, candidate: &str) -> Result<(), Failure> {
+        let (leader, candidate) = (leader.to_owned(), candidate.to_owned());
+        let request = SwitchoverRequest { leader, candidate, dry_run: false };
+        let stream = client::reach(&self.endpoints).await?.client.switchover(request).await?;
+        match follow(self.global.output, false, stream.into_inner()).await? {
+            DONE => Ok(()),
+            _ => Err(stopped("the switchover was not completed")),
         }
+    }
+
+    /// Waits until the member streams and has replayed the WAL up to `lsn`. Returns at once if it is the leader.
+    async fn wait_until_streaming(&self, name: &str, lsn: u64) -> Result<(), Failure> {
+        wait_until(&format!("{name} is not streaming, or lags behind,"), async || {
+            let status = self.status().await?;
+            let mut streaming = status.members.iter().filter(|it| it.state == "streaming");
+            Ok(status.leader == name || streaming.any(|it| it.name == name && it.replay_lsn >= lsn))
+        })
+        .await
+    }
+
+    /// In synchronous mode, a standby that streams must still become synchronous.
+    async fn wait_until_candidate(&self, name: &str) -> Result<(), Failure> {
+        wait_until(&format!("{name} cannot take over"), async || {
+            let candidate = name.to_owned();
+            let request = SwitchoverRequest { candidate, dry_run: true, ..Default::default() };
+            let stream = client::reach(&self.endpoints).await?.client.switchover(request).await?;
+            Ok(stream.into_inner().message().await?.is_some_and(|progress| progress.done))
+        })
+        .await
+    }
+}
+
+fn stopped(why: &str) -> Failure {
+    Failure::Refused(format!("{why}; the remaining steps were left out; see `howdah list`"))
+}
+
+async fn wait_until(
+    otherwise: &str,
+    reached: impl AsyncFn() -> Result<bool, Failure>,
+) -> Result<(), Failure> {
+    let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
+    while !reached().await? {
         if tokio::time::Instant::now() >= deadline {
-            let text = format!(
-                "{name} is not streaming after {} s; the rolling restart was stopped",
-                STREAMING_TIMEOUT.as_secs()
-            );
-            return Err(Failure::Refused(text));
+            return Err(stopped(&format!("{otherwise} after {} s", CATCH_UP_TIMEOUT.as_secs())));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+    Ok(())
 }
