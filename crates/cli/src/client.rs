@@ -27,6 +27,8 @@ pub type Client = ControlClient<InterceptedService<Channel, BearerToken>>;
 /// A member that does not answer within this time is treated as unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(2000);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
+/// A member whose machine is busy, for example with a copy, must not end a command that is in progress.
+const SILENCE_LIMIT: Duration = Duration::from_secs(15);
 /// Interval between requests to successive addresses, so that the first address usually wins if all members answer.
 const INTERVAL: Duration = Duration::from_millis(60);
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7432";
@@ -86,7 +88,8 @@ impl Endpoints {
     }
 
     fn client(&self, address: &str) -> Result<Client, String> {
-        let channel = channel::lazy(address, CONNECT_TIMEOUT, &self.access);
+        let channel =
+            channel::with_silence_limit(address, CONNECT_TIMEOUT, SILENCE_LIMIT, &self.access);
         let channel = channel.map_err(|error| error.to_string())?;
         Ok(ControlClient::with_interceptor(channel, self.token.clone()))
     }

@@ -37,6 +37,19 @@ pub fn lazy(
     connect_timeout: Duration,
     access: &Access,
 ) -> Result<Channel, BadAddress> {
+    with_silence_limit(address, connect_timeout, Duration::from_secs(1), access)
+}
+
+/// Like [`lazy`], but a connection ends only if a keep-alive message has no answer for `silence_limit`.
+///
+/// # Errors
+/// If the address is malformed.
+pub fn with_silence_limit(
+    address: &str,
+    connect_timeout: Duration,
+    silence_limit: Duration,
+    access: &Access,
+) -> Result<Channel, BadAddress> {
     let bad = || BadAddress { address: address.to_owned() };
     if let Some(path) = address.strip_prefix(SOCKET_PREFIX) {
         let path = PathBuf::from(path);
@@ -56,7 +69,7 @@ pub fn lazy(
     let endpoint = endpoint
         .connect_timeout(connect_timeout)
         .http2_keep_alive_interval(Duration::from_secs(2))
-        .keep_alive_timeout(Duration::from_secs(1))
+        .keep_alive_timeout(silence_limit)
         .keep_alive_while_idle(true);
     Ok(match access {
         Access::Insecure => {

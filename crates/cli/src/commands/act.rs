@@ -77,7 +77,11 @@ pub(super) async fn follow(
 ) -> Result<u8, Failure> {
     let mut view = progress::OperationView::new(dry_run);
     let mut finished = false;
-    while let Some(step) = stream.message().await? {
+    // An error with a source comes from the connection, not from the member.
+    let is_lost = |status: &tonic::Status| std::error::Error::source(status).is_some();
+    while let Some(step) =
+        stream.message().await.or_else(|why| if is_lost(&why) { Ok(None) } else { Err(why) })?
+    {
         view.add(&step);
         finished |= step.finished;
         if format == Format::Table {
@@ -92,8 +96,8 @@ pub(super) async fn follow(
     output::print(&output::render_one_of_several(format, &view, String::new)?)?;
     if !finished {
         return Err(Failure::Error(
-            "lost the connection to the member before the command ended; `howdah list` shows the \
-             current state"
+            "lost the connection to the member before the command ended; the operation may continue; \
+             `howdah list` shows the current state"
                 .to_owned(),
         ));
     }
