@@ -274,6 +274,8 @@ async fn reload_applies_parameters_and_reports_pending_restarts() -> Result<()> 
     let file = cluster.members[leader].dir.join("howdah.yml").display().to_string();
     let text = expect(&cluster, 0, &["config", "check", "--running", &file])?;
     ensure!(text.contains("bootstrap.dcs.synchronous_mode: has no effect"), "{text}");
+    let text = expect(&cluster, 1, &["doctor", "--config", &file])?;
+    ensure!(text.contains("bootstrap.dcs.synchronous_mode: has no effect"), "{text}");
     // A file with an error changes nothing, and the message names the error.
     cluster.members[leader].parameters = "    work_mem: 9MB\n    wrok_mem: [1]\n".to_owned();
     cluster.configure()?;
@@ -288,13 +290,37 @@ async fn reload_applies_parameters_and_reports_pending_restarts() -> Result<()> 
 
 #[tokio::test]
 async fn rolling_restart_switches_over_and_restarts_all_members() -> Result<()> {
-    let cluster = Cluster::healthy("rolling", Options::default()).await?;
+    let mut cluster = Cluster::healthy("rolling", Options::default()).await?;
     let leader = cluster.leader().await?;
     let before: Vec<i32> = cluster.members.iter().map(|m| m.postmaster()).collect::<Result<_>>()?;
     expect(&cluster, 0, &["restart", "--rolling", "--yes"])?;
     ensure!(cluster.settle(SETTLE).await? != leader, "the old leader still leads");
     for (member, old) in cluster.members.iter().zip(before) {
         ensure!(member.postmaster()? != old, "{} was not restarted", member.name);
+    }
+
+    let leader = cluster.leader().await?;
+    for (prepared, senders, option) in [(70, 12, "--switch-back"), (60, 14, "--pending")] {
+        for member in &mut cluster.members {
+            member.parameters = format!(
+                "    max_prepared_transactions: {prepared}\n    max_wal_senders: {senders}\n"
+            );
+        }
+        cluster.configure()?;
+        expect(&cluster, 0, &["reload"])?;
+        wait_for("all members need a restart", SETTLE, || async {
+            let members = cluster.status().await?.members;
+            ensure!(members.iter().all(|it| it.pending_restart.len() == 2), "{members:?}");
+            Ok(())
+        })
+        .await?;
+        expect(&cluster, 0, &["restart", "--rolling", option, "--yes"])?;
+        ensure!(cluster.settle(SETTLE).await? == leader, "{option}: the leader has changed");
+        for member in &cluster.members {
+            let sql = "SELECT current_setting('max_prepared_transactions'), current_setting('max_wal_senders')";
+            let found = member.psql(sql)?;
+            ensure!(found == format!("{prepared}|{senders}"), "{}: {found}", member.name);
+        }
     }
     cluster.check_logs()
 }

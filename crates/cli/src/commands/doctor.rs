@@ -6,7 +6,7 @@ use howdah_agent::config::{Config, ConfigError, DEFAULT_PATH};
 use howdah_rpc::control::{ClusterStatus, LogRequest, LogResponse};
 use serde::Serialize;
 
-use super::config::FindingView;
+use super::config::{FindingView, cluster_settings};
 use crate::args::Global;
 use crate::client::{self, Client, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
@@ -22,12 +22,19 @@ pub struct DoctorView {
 }
 
 pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
-    let mut findings = local_findings(global);
+    let (config, mut findings) = local_findings(global);
     match client::endpoints(global) {
         Ok(endpoints) => match client::reach(&endpoints).await {
             Ok(reached) => {
                 findings.extend(doctor::findings(&reached.status));
                 findings.extend(doctor::different_states(&logs(&reached.status, &endpoints).await));
+                if let Some(config) = config
+                    && let Ok(cluster) = cluster_settings(&endpoints).await
+                {
+                    let ignored = config.check_cluster(Ok(&cluster));
+                    let views = ignored.iter().map(FindingView::from_finding);
+                    findings.extend(views.map(|view| local_finding(Severity::Warning, view)));
+                }
             }
             Err(why) => findings.push(Finding {
                 severity: Severity::Error,
@@ -62,28 +69,27 @@ async fn logs(status: &ClusterStatus, endpoints: &Endpoints) -> Vec<LogResponse>
 }
 
 /// Checks the configuration on this machine, if there is one. With `--endpoint`, only the file that `--config` names.
-fn local_findings(global: &Global) -> Vec<Finding> {
+fn local_findings(global: &Global) -> (Option<Config>, Vec<Finding>) {
     let file = match (&global.config, &global.endpoint) {
         (Some(file), _) => file.as_path(),
-        (None, Some(_)) => return Vec::new(),
         (None, None) if Path::new(DEFAULT_PATH).exists() => Path::new(DEFAULT_PATH),
-        (None, None) => return Vec::new(),
+        (None, _) => return (None, Vec::new()),
     };
-    let (severity, local): (Severity, Vec<FindingView>) = match Config::load(file) {
-        Ok((_, warnings)) => {
-            (Severity::Warning, warnings.iter().map(FindingView::from_finding).collect())
-        }
+    let (config, severity, local): (_, _, Vec<FindingView>) = match Config::load(file) {
+        Ok((config, warnings)) => (
+            Some(config),
+            Severity::Warning,
+            warnings.iter().map(FindingView::from_finding).collect(),
+        ),
         Err(ConfigError::Invalid { findings, .. }) => {
-            (Severity::Error, findings.iter().map(FindingView::from_finding).collect())
+            (None, Severity::Error, findings.iter().map(FindingView::from_finding).collect())
         }
-        Err(error) => (Severity::Error, vec![FindingView::from_error(&error)]),
+        Err(error) => (None, Severity::Error, vec![FindingView::from_error(&error)]),
     };
-    let finding = |view: FindingView| Finding {
-        severity,
-        member: String::new(),
-        local: true,
-        what: view.problem().to_owned(),
-        remedy: view.remedy,
-    };
-    local.into_iter().map(finding).collect()
+    (config, local.into_iter().map(|view| local_finding(severity, view)).collect())
+}
+
+fn local_finding(severity: Severity, view: FindingView) -> Finding {
+    let what = view.problem().to_owned();
+    Finding { severity, member: String::new(), local: true, what, remedy: view.remedy }
 }
