@@ -92,6 +92,8 @@ release:
 perf: release ## check the time limits with the release build; run it alone on the machine
 	HOWDAH_TEST_PROFILE=release tools/with-test-root \
 	  cargo run --locked -p howdah-tests --example perf -- $${RUNS:-10}
+	HOWDAH_TEST_PROFILE=release tools/with-test-root \
+	  cargo run --locked -p howdah-tests --example busy -- $${RUNS:-10}
 
 idle: release ## measure what an idle cluster costs, beside etcd and Patroni if they are installed; ten minutes each
 	cargo bench --locked -p howdah-benches --bench idle

@@ -303,12 +303,15 @@ async fn check_maintenance_is_kept(
         [("ready", ",UP"), ("maint", ",MAINT"), ("drain", ",DRAIN"), ("ready", ",UP")]
     {
         haproxy.command(cluster, &format!("set server test_replicas/{name} state {state}"))?;
-        // The agent check runs every 250 ms.
-        tokio::time::sleep(Duration::from_millis(750)).await;
+        // Only the next agent check raises `agent_health` again.
+        haproxy.command(cluster, &format!("set server test_replicas/{name} agent down"))?;
         wait_for("HAProxy shows the state", Duration::from_secs(10), || async {
             let all = haproxy.command(cluster, "show stat")?;
             let line = all.lines().find(|line| line.starts_with(&format!("test_replicas,{name},")));
-            ensure!(line.is_some_and(|line| line.contains(expected)), "after {state}: {line:?}");
+            let (header, line) = (all.lines().next().unwrap_or(""), line.unwrap_or(""));
+            let checked = std::iter::zip(header.split(','), line.split(','))
+                .any(|(column, value)| column == "agent_health" && value == "1");
+            ensure!(checked && line.contains(expected), "after {state}: {line}");
             Ok(())
         })
         .await?;

@@ -1,0 +1,89 @@
+//! Measures interruptions of writes on a busy cluster, as a part of `make perf`: a crash of the postmaster with one and
+//! with four clients, and a switchover with an archive that works and with one that hangs.
+//!
+//! `busy [RUNS]` repeats each event RUNS times (10 by default). The exit code is 1 if an interruption exceeds its limit.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use howdah_tests::checks::{start_writer, wait_for_ack_after};
+use howdah_tests::writer::longest_gap;
+use howdah_tests::{Cluster, Options};
+use nix::sys::signal::Signal;
+
+const SETTLE: Duration = Duration::from_secs(60);
+/// Four clients may wait this much longer than one, because the measurements vary.
+const TOLERANCE: f64 = 1.25;
+const SWITCHOVER_LIMIT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy)]
+enum Event {
+    Crash { clients: usize },
+    Switchover { archive_hangs: bool },
+}
+
+async fn interruption(cluster: &Cluster, event: Event) -> Result<Duration> {
+    let leader = cluster.settle(SETTLE).await?;
+    let mut writers = Vec::new();
+    for _ in 0..if let Event::Crash { clients } = event { clients } else { 1 } {
+        writers.push(start_writer(cluster, 100).await?);
+    }
+    let (began, primary) = (Instant::now(), &cluster.members[leader]);
+    let hangs = cluster.test_env.dir.join("hangs");
+    match event {
+        Event::Crash { .. } => {
+            primary.signal(primary.postmaster()?, Signal::SIGKILL)?;
+            // Sessions of the old server can still get acknowledgements for a moment.
+            wait_for_ack_after(&writers[0], began + Duration::from_millis(300)).await?;
+        }
+        Event::Switchover { archive_hangs } => {
+            if archive_hangs {
+                std::fs::write(&hangs, "")?;
+            }
+            cluster.switchover(&cluster.members[(leader + 1) % 3].name).await?;
+            wait_for_ack_after(&writers[0], Instant::now()).await?;
+            let _ = std::fs::remove_file(&hangs);
+        }
+    }
+    cluster.settle(SETTLE).await?;
+    let (ended, mut longest) = (Instant::now(), Duration::ZERO);
+    for writer in writers {
+        longest = longest.max(longest_gap(&writer.finish().await, began, ended));
+    }
+    Ok(longest)
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<ExitCode> {
+    let runs: usize = std::env::args().nth(1).map_or(Ok(10), |text| text.parse())?;
+    let mut cluster = Cluster::new("busy", Options::default())?;
+    let hangs = cluster.test_env.dir.join("hangs");
+    for member in &mut cluster.members {
+        member.parameters = format!(
+            "    archive_mode: 'on'\n    archive_command: 'while test -e {}; do sleep 0.1; done'\n",
+            hangs.display()
+        );
+    }
+    cluster.configure()?;
+    cluster.start_all().await?;
+    let mut results = Vec::new();
+    for (name, event) in [
+        ("crash, one client", Event::Crash { clients: 1 }),
+        ("crash, four clients", Event::Crash { clients: 4 }),
+        ("switchover, archive works", Event::Switchover { archive_hangs: false }),
+        ("switchover, archive hangs", Event::Switchover { archive_hangs: true }),
+    ] {
+        let mut times = Vec::new();
+        for _ in 0..runs.max(1) {
+            times.push(interruption(&cluster, event).await?);
+        }
+        times.sort_unstable();
+        let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
+        println!("  {name:<28} median {:>6}  worst {:>6}", median.as_millis(), worst.as_millis());
+        results.push((median, worst));
+    }
+    cluster.passed();
+    let passed = results[1].0 <= results[0].0.mul_f64(TOLERANCE) && results[3].1 < SWITCHOVER_LIMIT;
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
