@@ -294,6 +294,7 @@ async fn standby_is_copied_if_the_primary_has_removed_the_required_wal() -> Resu
         Ok(())
     })
     .await?;
+    cluster.wait_for_problem(leader, &format!("slot howdah_{name} retained too"), SETTLE).await?;
     cluster.fence(&name, false).await?;
     ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
     let log = cluster.members[away].log();

@@ -18,6 +18,8 @@ pub struct StatusFacts {
     pub reason: Reason,
     pub problems: Vec<Problem>,
     pub waiting_commits: Option<WaitingCommits>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logical_slots: Vec<String>,
 }
 
 impl StatusFacts {
@@ -35,6 +37,7 @@ struct ReceivedFacts {
     reason: Value,
     problems: Vec<Value>,
     waiting_commits: Value,
+    logical_slots: Vec<String>,
 }
 
 /// What a status says, as texts for users.
@@ -75,6 +78,11 @@ pub fn reason_of(status: &Status) -> Option<Reason> {
     Reason::deserialize(serde_json::from_slice::<ReceivedFacts>(&status.facts).ok()?.reason).ok()
 }
 
+/// The first logical slots of a member.
+pub fn logical_slots(status: &Status) -> Vec<String> {
+    serde_json::from_slice::<ReceivedFacts>(&status.facts).unwrap_or_default().logical_slots
+}
+
 /// The job of a member that has failed at least twice, how often, and the cause.
 pub fn failing_job(status: &Status) -> Option<(Job, u32, Diagnostic)> {
     let problems = serde_json::from_slice::<ReceivedFacts>(&status.facts).ok()?.problems;
@@ -111,6 +119,7 @@ mod tests {
             reason: Reason::Leads(Epoch(7)),
             problems: vec![Problem::NoSynchronousStandby],
             waiting_commits: Some(WaitingCommits { missing: vec![MemberName::from("n2")] }),
+            logical_slots: Vec::new(),
         };
         let texts = StatusTexts::of(&Status { facts: facts.to_json(), ..Status::default() });
         assert_eq!(texts.reason, "leading in epoch 7");

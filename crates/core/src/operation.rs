@@ -287,6 +287,8 @@ pub enum Precondition {
     Candidate(Requirement),
     /// Not a condition: states what a failover may lose.
     PossibleLoss,
+    /// Not a condition: names the logical slots that stay on the old leader.
+    LogicalSlots,
 }
 
 /// What a check found.
@@ -298,6 +300,7 @@ pub enum Found {
     State(String),
     Ineligible(Ineligible),
     Loss(PossibleLoss),
+    SlotsLeftBehind(Vec<String>),
 }
 
 /// What an unplanned change of leader may lose.

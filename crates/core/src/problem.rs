@@ -57,6 +57,8 @@ pub enum Problem {
         slot: String,
         retained_mb: u64,
     },
+    /// The slot of a member has lost its WAL, and the member has not streamed since.
+    SlotLost(String),
     /// A logical slot can no longer be used, or is on a member that does not lead.
     LogicalSlotUnusable {
         slot: String,

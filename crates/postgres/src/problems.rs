@@ -43,6 +43,8 @@ pub enum ProblemKind {
     ReplayPaused,
     /// An inactive slot retains much WAL.
     SlotRetainsWal,
+    /// The slot of a member has lost its WAL.
+    SlotLost,
     LogicalSlot,
     /// WAL from this standby's time as the primary cannot be archived.
     NotArchived,
@@ -125,6 +127,10 @@ impl Problems {
         };
         *refused = problem.is_some().then_some(kind);
         self.set(ProblemKind::CommandRefused, problem);
+    }
+
+    pub fn get(&self, kind: ProblemKind) -> Option<Problem> {
+        self.known().get(&kind).cloned()
     }
 
     pub fn has(&self, kind: ProblemKind) -> bool {

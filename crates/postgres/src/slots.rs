@@ -51,8 +51,7 @@ pub fn on_primary(others: &BTreeSet<MemberName>, present: &[Slot]) -> Vec<SlotCh
     let mut kept = BTreeSet::new();
     for slot in present.iter().filter(|slot| is_of_member(slot)) {
         // A lost slot has no WAL and never recovers, so it is created again.
-        let lost = slot.wal_status.as_deref() == Some("lost");
-        if slot.active || (wanted.contains(&slot.name) && !lost) {
+        if slot.active || (wanted.contains(&slot.name) && !slot.is_lost()) {
             kept.insert(slot.name.clone());
         } else {
             changes.push(SlotChange::Drop(slot.name.clone()));

@@ -19,6 +19,15 @@ fn process(member: &Member, title: &str) -> Result<i32> {
     Ok(found.with_context(|| format!("no {title}"))?.pid)
 }
 
+async fn dry_run_names_the_slot(cluster: &Cluster) -> Result<()> {
+    wait_for("the dry run names the logical slot", LIMIT, || async {
+        let text = cluster.howdah(&["switchover", "--dry-run"])?;
+        ensure!(text.contains("can miss changes: consumer"), "{text}");
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test]
 async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is_refused()
 -> Result<()> {
@@ -67,6 +76,8 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is
     primary.signal(receiver.0.id().try_into()?, Signal::SIGSTOP)?;
     cluster.howdah(&["restart", &primary.name, "--yes"])?;
     cluster.settle(LIMIT).await?;
+
+    dry_run_names_the_slot(&cluster).await?;
 
     // Each checkpoint takes longer than a second.
     let checkpointer = process(primary, "checkpointer")?;

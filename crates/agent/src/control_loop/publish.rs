@@ -25,6 +25,7 @@ impl ControlLoop {
             reason: member.decision().reason.clone(),
             problems: postgres.problems.all(),
             waiting_commits: waits.clone().map(|(waiting, _)| waiting),
+            logical_slots: details.logical_slots,
         };
         let stalled = own.running && postgres.problems.has(ProblemKind::Stalled);
         let state_shown = if stalled {

@@ -17,7 +17,10 @@ use super::control::ApiState;
 use super::progress::ProgressSender;
 use crate::clock;
 use crate::status::ClusterView;
-use crate::status_facts::reason_of;
+use crate::status_facts::{logical_slots, reason_of};
+
+/// How long a switchover waits for a standby that lags, as all do for a moment after a WAL switch.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(3);
 
 fn check(precondition: Precondition, found: Found, unmet: Option<OperationError>) -> Check {
     Check { precondition, unmet, found }
@@ -147,15 +150,34 @@ pub(crate) fn switchover_checks(
             checks.push(check(Precondition::HasCandidate, Found::Members(Vec::new()), unmet));
         }
     }
+    checks.extend(slots_left_behind(cluster));
     (checks, candidate)
+}
+
+fn slots_left_behind(cluster: &ClusterView<'_>) -> Option<Check> {
+    let slots = logical_slots(cluster.status_of(cluster.leader()?)?.0);
+    (!slots.is_empty())
+        .then(|| check(Precondition::LogicalSlots, Found::SlotsLeftBehind(slots), None))
 }
 
 fn first_unmet(checks: &[Check]) -> Option<OperationError> {
     checks.iter().find_map(|check| check.unmet.clone())
 }
 
+/// Whether the lag of a standby may be the only obstacle.
+fn may_catch_up(checks: &[Check]) -> bool {
+    let by_lag = [Precondition::Candidate(Requirement::HasRecentWal), Precondition::HasCandidate];
+    let mut unmet = checks.iter().filter(|check| check.unmet.is_some());
+    !all_met(checks) && unmet.all(|check| by_lag.contains(&check.precondition))
+}
+
 pub(crate) async fn switchover(api: ApiState, request: SwitchoverRequest, to: ProgressSender) {
-    let (checks, candidate) = api.with_view(|cluster| switchover_checks(cluster, &request));
+    let current = || api.with_view(|cluster| switchover_checks(cluster, &request));
+    let (mut changes, deadline) = (api.changes(), tokio::time::Instant::now() + CATCH_UP_LIMIT);
+    let (mut checks, mut candidate) = current();
+    while may_catch_up(&checks) && changes.next(deadline).await {
+        (checks, candidate) = current();
+    }
     if request.dry_run {
         return to.checks(checks).await;
     }

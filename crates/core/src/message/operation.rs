@@ -272,6 +272,7 @@ impl Display for Precondition {
             Self::NoSwitchoverPending => "no switchover is pending",
             Self::HasCandidate => "a member can take over",
             Self::PossibleLoss => "possible loss of data",
+            Self::LogicalSlots => "logical slots",
             Self::Candidate(requirement) => match requirement {
                 Requirement::IsMember => "the candidate is a member",
                 Requirement::IsNotLeader => "the candidate is not the leader",
@@ -308,6 +309,11 @@ impl Display for Found {
             Self::State(state) => f.write_str(state),
             Self::Ineligible(reason) => reason.fmt(f),
             Self::Loss(loss) => loss.fmt(f),
+            Self::SlotsLeftBehind(slots) => write!(
+                f,
+                "these slots stay on the old leader, so their consumers can miss changes: {}",
+                slots.join(", ")
+            ),
         }
     }
 }

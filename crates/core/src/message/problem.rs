@@ -67,6 +67,7 @@ impl Display for Problem {
             | Self::NotArchived { .. }
             | Self::SlotsMissing(_)
             | Self::SlotRetainsWal { .. }
+            | Self::SlotLost(_)
             | Self::LogicalSlotUnusable { .. } => replication(self, f),
             Self::MonitoringRole { role, cause } => write!(
                 f,
@@ -212,6 +213,11 @@ fn replication(problem: &Problem, f: &mut Formatter<'_>) -> Result {
             f,
             "the inactive replication slot {slot} retains {retained_mb} MB of WAL, and will soon be lost or fill \
              the volume: start the member or program that uses it, or drop it"
+        ),
+        Problem::SlotLost(slot) => write!(
+            f,
+            "the replication slot {slot} retained too much WAL and was given up, so its member may need a full \
+             copy: start that member"
         ),
         Problem::LogicalSlotUnusable { slot, on_standby: true } => write!(
             f,

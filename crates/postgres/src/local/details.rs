@@ -16,6 +16,8 @@ pub struct ServerDetails {
     pub replay_paused: bool,
     /// The time of the last replayed commit, by the primary's clock.
     pub last_replayed: Option<howdah_core::WallTime>,
+    /// The names of the first logical slots.
+    pub logical_slots: Vec<String>,
 }
 
 /// Progress of a copy or rewind.

@@ -19,6 +19,8 @@ use crate::{history, limits};
 
 /// The SQLSTATE if all replication slots are in use.
 const NO_FREE_SLOT: &str = "53400";
+/// How many logical slots a status names.
+const NAMED_SLOTS: usize = 10;
 
 /// Why a probe has no status.
 #[derive(Debug)]
@@ -100,6 +102,9 @@ impl LocalPostgres {
         }
         let others = state.members.keys().filter(|name| **name != self.config.name).cloned();
         let changes = slots::on_primary(&others.collect(), &probe.slots);
+        if let Some(slot) = probe.slots.iter().find(|it| slots::is_of_member(it) && it.is_lost()) {
+            self.problems.set(ProblemKind::SlotLost, Some(Problem::SlotLost(slot.name.clone())));
+        }
         slots::change(session, &changes).await
     }
 
@@ -174,6 +179,7 @@ impl LocalPostgres {
 
     /// Returns the part of a probe's result that decisions use, and stores the [`ServerDetails`].
     pub fn status_from(&self, probe: &Probe) -> ServerStatus {
+        let logical = probe.slots.iter().filter(|slot| !slot.physical);
         *lock(&self.details) = ServerDetails {
             server_version: probe.server_version,
             started_ms: probe.started.0,
@@ -181,6 +187,7 @@ impl LocalPostgres {
             replay_paused: probe.replay_paused,
             last_replayed: probe.last_replayed,
             replication: probe.replication.clone(),
+            logical_slots: logical.map(|slot| slot.name.clone()).take(NAMED_SLOTS).collect(),
         };
         let timeline = timeline(probe);
         let history = history::read_history(&self.data_dir(), timeline);

@@ -56,6 +56,11 @@ pub(super) async fn check_retained_wal(
     probe: &Probe,
 ) -> Result<Option<Problem>, RequestError> {
     let inactive = probe.slots.iter().filter(|slot| !slot.active);
+    if let Some(Problem::SlotLost(name)) = postgres.problems.get(ProblemKind::SlotLost)
+        && !inactive.clone().any(|slot| slot.name == name)
+    {
+        postgres.problems.set(ProblemKind::SlotLost, None);
+    }
     let retained =
         inactive.filter_map(|slot| Some((probe.flush_lsn?.bytes_since(slot.restart?), slot)));
     let Some((bytes, slot)) =
@@ -69,10 +74,7 @@ pub(super) async fn check_retained_wal(
     let (free, total) = volume
         .map_or((u64::MAX, 0), |volume| (size(volume.blocks_available()), size(volume.blocks())));
     if free < bytes && free < total / 5 && slots::is_of_member(slot) {
-        tracing::warn!(
-            "giving up the slot {}, because the volume of the WAL is nearly full; its member may have to be copied",
-            slot.name
-        );
+        postgres.problems.set(ProblemKind::SlotLost, Some(Problem::SlotLost(slot.name.clone())));
         // The next probe creates it again, at the present position.
         slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
         // Only a checkpoint removes WAL. It continues after the time limit.

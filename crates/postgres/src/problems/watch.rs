@@ -15,7 +15,7 @@ const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
-const OF_RUNNING_SERVER: [ProblemKind; 11] = [
+const OF_RUNNING_SERVER: [ProblemKind; 12] = [
     ProblemKind::Connections,
     ProblemKind::Archive,
     ProblemKind::SessionsBlocked,
@@ -26,6 +26,7 @@ const OF_RUNNING_SERVER: [ProblemKind; 11] = [
     ProblemKind::ReplayPaused,
     ProblemKind::Slots,
     ProblemKind::SlotRetainsWal,
+    ProblemKind::SlotLost,
     ProblemKind::LogicalSlot,
 ];
 

@@ -102,6 +102,12 @@ pub struct Slot {
     pub wal_status: Option<String>,
 }
 
+impl Slot {
+    pub fn is_lost(&self) -> bool {
+        self.wal_status.as_deref() == Some("lost")
+    }
+}
+
 const SERVER: &str = "SELECT r, (SELECT system_identifier FROM pg_control_system())::text,
   CASE WHEN r THEN NULL ELSE pg_current_wal_lsn()::text END,
   CASE WHEN r THEN NULL ELSE pg_current_wal_flush_lsn()::text END,
