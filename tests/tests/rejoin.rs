@@ -49,6 +49,29 @@ async fn diverged_leader_is_rewound_and_its_diverged_wal_is_saved() -> Result<()
     cluster.check_logs()
 }
 
+#[tokio::test]
+async fn leader_that_fails_before_its_first_checkpoint_is_rewound() -> Result<()> {
+    let mut cluster = Cluster::healthy("early-rewind", Options::default()).await?;
+    let (promoted, copies) =
+        (&cluster.members[(cluster.leader().await? + 1) % 3], cluster.copies());
+    let checkpointer =
+        promoted.psql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")?;
+    promoted.signal(checkpointer.parse()?, nix::sys::signal::Signal::SIGSTOP)?;
+    cluster.switchover(&promoted.name).await?;
+    cluster.settle(SETTLE).await?;
+    ensure!(promoted.psql("SELECT timeline_id FROM pg_control_checkpoint()")? == "1");
+    let (old, _) = diverge(&mut cluster).await?;
+    cluster.start(old)?;
+    cluster.settle(SETTLE).await?;
+    ensure!(
+        cluster.members[old].psql("SELECT count(*) FROM t")? == "0",
+        "rows of the old timeline are visible"
+    );
+    ensure!(cluster.copies() == copies, "the data was copied");
+    check_lost_commit(&cluster, old).await?;
+    cluster.check_logs()
+}
+
 /// Lets the leader diverge, with some WAL segments between its last checkpoint and the fork point. The new leader
 /// removes these segments or, with `all`, also the later ones that the old leader needs. Returns the old and the new
 /// leader.

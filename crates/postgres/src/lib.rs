@@ -40,6 +40,7 @@ pub mod prepare;
 pub mod problems;
 pub mod procs;
 pub mod rewind;
+mod rewind_timeline;
 pub mod roles;
 pub mod saved_wal;
 pub mod server_log;

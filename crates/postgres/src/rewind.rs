@@ -24,6 +24,7 @@ use crate::hba::HbaMode;
 use crate::install::Install;
 use crate::passfile::Secret;
 use crate::prepare::{PrepareError, Prepared, prepare};
+use crate::rewind_timeline;
 use crate::session::{self, Session, SessionError, get};
 use crate::settings::{Dynamic, PgSettings, SettingsError};
 use crate::signals;
@@ -151,11 +152,13 @@ pub async fn check_source(
 pub async fn run_rewind(
     install: &Install,
     data_dir: &Path,
+    control: &ControlData,
     source: &Source,
     database: &str,
     mut progress: impl FnMut(&str),
 ) -> Result<(), RewindError> {
     Marker::Rewinding.set(data_dir)?;
+    let original = rewind_timeline::correct(data_dir, control, install.major)?;
     let mut tool = Tool::new(install, "pg_rewind")
         .path_arg("--target-pgdata", data_dir)
         .arg(format!("--source-server={}", source.conninfo(Some(database))?))
@@ -175,6 +178,7 @@ pub async fn run_rewind(
     if matches!(result, Err(ToolError::Spawn { .. }))
         || result.is_err() && source_failed && !has_begun
     {
+        original.map(rewind_timeline::Original::put_back).transpose()?;
         Marker::Rewinding.clear(data_dir)?;
     }
     Ok(result.map(drop)?)

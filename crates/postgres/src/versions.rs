@@ -19,6 +19,11 @@ pub fn has_promote_trigger_file(major: u32) -> bool {
     major <= 15
 }
 
+/// Whether pg_rewind finds the timeline of data that has no checkpoint on this timeline yet.
+pub fn rewinds_without_checkpoint(major: u32) -> bool {
+    major >= 16
+}
+
 /// Whether `reserved_connections` and the role `pg_use_reserved_connections` exist.
 pub fn has_reserved_connections(major: u32) -> bool {
     major >= 16

@@ -86,12 +86,13 @@ pub async fn rewind(
     let from = rewind_source(postgres, source)?;
     let kept = keep_common_wal(&data_dir, fork, &control).await?;
     let (database, epoch) = (check_source(postgres, &from).await?, postgres.state().epoch());
-    let rewinding = rewind::run_rewind(&postgres.install, &data_dir, &from, database, |line| {
-        if let Some(percent) = percent_of(line) {
-            postgres.set_progress(percent, 0);
-        }
-        tracing::debug!(line, "pg_rewind");
-    });
+    let rewinding =
+        rewind::run_rewind(&postgres.install, &data_dir, &control, &from, database, |line| {
+            if let Some(percent) = percent_of(line) {
+                postgres.set_progress(percent, 0);
+            }
+            tracing::debug!(line, "pg_rewind");
+        });
     tokio::select! {
         result = rewinding => result?,
         why = until_epoch_ends(postgres, epoch) => return Err(why),

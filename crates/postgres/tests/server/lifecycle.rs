@@ -226,7 +226,10 @@ async fn rejoin(dir: &TestDir, a: &mut Server, b: &Server, fork: Position, end: 
     assert!(check.standby_signal && !check.in_recovery && check.checkpoint_redo > Lsn(0));
     assert_eq!(check.checkpoint_timeline, Timeline(8));
     let mut lines = 0;
-    rewind::run_rewind(&a.install, a.data(), &from, check.database, |_| lines += 1).await.unwrap();
+    let control = ControlData::read(&a.install, a.data()).await.unwrap();
+    rewind::run_rewind(&a.install, a.data(), &control, &from, check.database, |_| lines += 1)
+        .await
+        .unwrap();
     assert!(lines > 1 && Marker::Rewinding.is_set(a.data()).unwrap());
     let DataDir::Cluster(cluster) = inspect(a.data()).unwrap() else { panic!("no cluster") };
     assert_eq!(cluster.marker, Some(Marker::Rewinding));
