@@ -36,7 +36,7 @@ check: ## lints, unit tests, golden scripts and a short simulation, for use whil
 	tools/wording
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
-	HOWDAH_SIM_SEED=0-20 cargo nextest run --locked --lib --bins -p howdah-core -p howdah-agent -p howdah-cli -p howdah-consensus \
+	HOWDAH_SIM_SEED=0-20 cargo nextest run --locked --lib --bins -p howdah-core -p howdah-config -p howdah-agent -p howdah-cli -p howdah-consensus \
 	  -p howdah-guard -p howdah-pki -p howdah-postgres -p howdah-proxy -p howdah-rpc -p howdah-testkit
 	HOWDAH_SIM_SEED=0-20 cargo nextest run --locked -p howdah-core
 

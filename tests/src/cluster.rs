@@ -1,11 +1,13 @@
 //! A cluster of members, and the operations that tests perform on it.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use howdah_pki::{CertificateAuthority, Role};
 use howdah_rpc::access::Access;
 use howdah_rpc::control::control_client::ControlClient;
 use howdah_rpc::control::{
@@ -65,12 +67,13 @@ impl Default for Options {
     }
 }
 
-/// Runs a program and returns its standard output. If it fails, the error contains its standard error.
+/// Runs a program and returns its standard output. If it fails, the error contains all that it has printed.
 pub fn printed(command: &mut Command) -> Result<String> {
     let output = command.output()?;
     let err = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?}: {}: {err}", output.status);
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    let out = String::from_utf8_lossy(&output.stdout);
+    ensure!(output.status.success(), "{command:?}: {}: {err}{out}", output.status);
+    Ok(out.trim().to_owned())
 }
 
 pub struct Cluster {
@@ -120,6 +123,14 @@ impl Cluster {
                 .collect();
             member.configure(&partners, &self.options)?;
         }
+        Ok(())
+    }
+
+    /// From now on, calls the members with a certificate of the CA in this directory.
+    pub fn use_authority(&mut self, dir: &Path) -> Result<()> {
+        let admin = keys::admin(&self.test_env.dir);
+        keys::issue(&CertificateAuthority::load(dir)?, Role::Admin, "tester", &[], &admin, None)?;
+        self.access = keys::access(&self.test_env.dir)?;
         Ok(())
     }
 

@@ -20,8 +20,8 @@ use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::{Identity, Renewal, Role, TlsStore, check};
 use howdah_postgres::problems::ProblemKind;
 
-use crate::config::Config;
 use crate::context::Context;
+use howdah_config::Config;
 
 /// The files are checked this often, so that no command is required after they were replaced.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

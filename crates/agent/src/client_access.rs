@@ -12,10 +12,10 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::config::Config;
 use crate::context::Context;
 use crate::pgbouncer::PgBouncers;
 use crate::{agent_check, proxy_control, vip};
+use howdah_config::Config;
 
 /// How long a stopping member waits for the sessions that its proxy forwards to other members.
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);

@@ -1,6 +1,7 @@
 //! What the control loop, its requests, and the other tasks of the agent share.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use howdah_consensus::{Node, ProposeError};
@@ -11,9 +12,9 @@ use howdah_rpc::access::Access;
 use tokio::sync::watch;
 
 use crate::clock;
-use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::peer_status::PeerStatusStore;
+use howdah_config::Config;
 
 pub struct Context {
     /// The configuration at the start.
@@ -23,7 +24,8 @@ pub struct Context {
     /// Held during a reload.
     pub reloading: tokio::sync::Mutex<()>,
     pub me: MemberName,
-    pub timings: Timings,
+    /// The version of the cluster-wide settings that is in force on the local PostgreSQL.
+    pub settings_version: AtomicU64,
     pub node: Arc<Node>,
     /// The latest status of each member.
     pub peers: Arc<PeerStatusStore>,
@@ -34,6 +36,11 @@ pub struct Context {
 }
 
 impl Context {
+    /// The time limits that follow from the cluster's settings. The limit for a switchover is always the configured one.
+    pub fn timings(&self) -> Timings {
+        Timings { switchover: self.config.handover_timeout, ..self.postgres.timings() }
+    }
+
     /// Proposes a command, and waits until it is applied. An error does not prove that the command
     /// was not applied.
     pub(crate) async fn propose(&self, command: Command, limit: Duration) -> Result<(), String> {

@@ -36,14 +36,14 @@ pub async fn run(
 ) -> Result<Answer, RequestError> {
     let postgres = &context.postgres;
     let pid = postgres.postmaster().await?;
-    let session = postgres.session(context.timings.ttl).await?;
+    let session = postgres.session(context.timings().ttl).await?;
     shorten_shutdown(&session, must_stop).await?;
     let dispensable = stop::other_walsenders(&session, |member| member == to).await?;
     drop(session);
     // The proxies of all members hold new connections until the job `SwitchOver` ends.
     context.peers.update_proxy(|report| report.handing_over = true);
     wait_for_proxies(context, epoch).await;
-    if !stop::stop(postgres, pid, dispensable, context.timings.ttl * 2).await? {
+    if !stop::stop(postgres, pid, dispensable, context.timings().ttl * 2).await? {
         postgres.kill().await?;
         return Err(RequestError::Failed("the shutdown of PostgreSQL made no progress".into()));
     }
@@ -57,7 +57,7 @@ pub async fn run(
 /// because a PgBouncer pauses only when its clients' transactions have ended, and one of them may
 /// never end.
 async fn wait_for_proxies(context: &Context, epoch: Epoch) {
-    let ttl = context.timings.ttl;
+    let ttl = context.timings().ttl;
     let all_hold = async {
         let (mut own, mut peer_changes) = (context.peers.own(), context.peers.changes());
         loop {
@@ -123,7 +123,7 @@ async fn target_ballot(
     to: &MemberName,
     end: Position,
 ) -> Result<Ballot, RequestError> {
-    let deadline = tokio::time::Instant::now() + context.timings.ttl;
+    let deadline = tokio::time::Instant::now() + context.timings().ttl;
     loop {
         let reports = context.peers.all();
         if let Some(status) = reports.get(to).map(|report| &report.status)

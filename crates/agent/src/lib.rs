@@ -7,11 +7,10 @@
 //! and the guard starts a new agent, which adopts the running server.
 
 mod agent_check;
+mod callbacks;
 pub mod certificates;
 pub mod client_access;
 pub mod clock;
-pub mod cluster_config;
-pub mod config;
 pub mod context;
 pub mod control_loop;
 pub mod explain;
@@ -31,6 +30,7 @@ pub mod reload;
 pub mod rest;
 mod servers;
 pub mod services;
+mod settings;
 pub mod start;
 pub mod status;
 mod status_facts;

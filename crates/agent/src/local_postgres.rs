@@ -1,7 +1,7 @@
 //! Gives `howdah_postgres` its part of the configuration, and what this member knows of the cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use howdah_consensus::Applied;
 use howdah_core::{ClusterState, Lsn, MemberName};
@@ -9,10 +9,10 @@ use howdah_postgres::local::{Cluster, LocalConfig, Role};
 use howdah_postgres::passfile::Secret;
 use tokio::sync::watch;
 
-use crate::config::{self, Config};
 use crate::peer_status::PeerStatusStore;
+use howdah_config::{self as config, Config};
 
-pub(crate) fn local_config(config: &Config, ttl: Duration) -> LocalConfig {
+pub(crate) fn local_config(config: &Config, major: u32) -> LocalConfig {
     let (pg, bootstrap) = (&config.postgresql, &config.bootstrap);
     let role = |role: &config::Role| Role {
         username: role.username.clone(),
@@ -30,6 +30,13 @@ pub(crate) fn local_config(config: &Config, ttl: Duration) -> LocalConfig {
         pg_hba: pg.pg_hba.clone(),
         pg_ident: pg.pg_ident.clone(),
         bootstrap_hba: (!bootstrap.has_dcs_hba).then(|| bootstrap.settings.pg_hba.clone()),
+        missing_parameters: config::missing_in(major),
+        config_dir: pg.config_dir.clone(),
+        wal_dir: pg.wal_dir.clone(),
+        basebackup: pg.basebackup.clone(),
+        connection_options: pg.authentication.connection_options.clone(),
+        hooks: pg.hooks.clone(),
+        superuser_password: role(&pg.authentication.superuser).password,
         superuser: pg.authentication.superuser.username.clone(),
         replication: role(&pg.authentication.replication),
         rewind: role(&pg.authentication.rewind),
@@ -37,7 +44,7 @@ pub(crate) fn local_config(config: &Config, ttl: Duration) -> LocalConfig {
         tls: config.tls.clone(),
         initdb: bootstrap.initdb.clone(),
         stop_timeout: config.stop_timeout,
-        ttl,
+        timings: config.timings(),
     }
 }
 
@@ -54,5 +61,11 @@ impl Cluster for KnownCluster {
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn> {
         let oldest = self.peers.all().get(member)?.status.oldest_wal_lsn;
         (oldest > 0).then_some(Lsn(oldest))
+    }
+
+    fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>> {
+        let status = self.peers.all().remove(member)?.status;
+        (status.running && !status.in_recovery)
+            .then(|| crate::status_facts::slot_positions(&status))
     }
 }

@@ -77,15 +77,21 @@ impl PeerWatcher {
             };
             let opened = tokio::time::timeout(every, client.watch(request)).await;
             if let Ok(Ok(answer)) = opened {
-                let mut stream = answer.into_inner();
-                // If no message arrives for this long, the stream is broken, even if TCP has not
-                // detected this.
-                while let Ok(Ok(Some(status))) =
-                    tokio::time::timeout(every * 5, stream.message()).await
-                {
-                    if status.member == name.0 {
-                        self.peers.record(name.clone(), status, clock::boot());
+                let (mut stream, mut applied) = (answer.into_inner(), self.node.applied());
+                let receiving = async {
+                    // If no message arrives for this long, the stream is broken, even if TCP has not
+                    // detected this.
+                    while let Ok(Ok(Some(status))) =
+                        tokio::time::timeout(every * 5, stream.message()).await
+                    {
+                        if status.member == name.0 {
+                            self.peers.record(name.clone(), status, clock::boot());
+                        }
                     }
+                };
+                tokio::select! {
+                    () = receiving => {}
+                    Ok(_) = applied.wait_for(|it| it.state.timings().is_some_and(|now| now.ttl != timings.ttl)) => {}
                 }
             }
             tokio::time::sleep(Duration::from_millis(50).max(self.timings.heartbeat)).await;

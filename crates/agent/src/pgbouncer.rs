@@ -15,7 +15,7 @@ use howdah_postgres::pgbouncer::Console;
 use howdah_postgres::session::SessionError;
 use tokio::sync::watch;
 
-use crate::config::{PgbouncerConfig, parse_pgbouncer_address};
+use howdah_config::{PgbouncerConfig, parse_pgbouncer_address};
 
 /// A paused PgBouncer is resumed after this time, even without a primary.
 const MAX_PAUSE: Duration = Duration::from_secs(10);

@@ -1,6 +1,6 @@
 //! Reloads the configuration file, after SIGHUP or a command.
 //!
-//! Tags, PostgreSQL parameters, the lines for pg_hba.conf and pg_ident.conf, the passwords for
+//! Tags, scripts, PostgreSQL parameters, the lines for pg_hba.conf and pg_ident.conf, the passwords for
 //! replication and rewinding, and the role for monitoring take effect immediately, except
 //! parameters for which PostgreSQL must be restarted. Changes in `bootstrap` have no effect on an
 //! existing cluster, and are reported as ignored. Other changes are reported, and take effect when
@@ -12,10 +12,10 @@ use std::sync::Arc;
 use howdah_core::operation::Reloaded;
 use tokio::sync::oneshot;
 
-use crate::config::Config;
 use crate::context::Context;
 use crate::local_commands::ReloadError;
 use crate::local_postgres::local_config;
+use howdah_config::Config;
 
 /// Reloads the configuration, and sends or logs the result. It does not wait for a job, which may take hours or may fail
 /// because of the configuration.
@@ -49,11 +49,12 @@ async fn reload(context: &Context) -> Result<Reloaded, String> {
         applied: reloadable_changes(&old, &new),
         needs_howdah_restart: other_changes(&old, &new),
         needs_restart: Vec::new(),
-        ignored: new.bootstrap.ignored_keys(&crate::cluster_config::to_json(&postgres.state())),
+        ignored: new.bootstrap.ignored_keys(&howdah_config::cluster::to_json(&postgres.state())),
     };
     let mut config = (*old).clone();
     config.tags = new.tags;
     config.postgresql.parameters = new.postgresql.parameters;
+    config.postgresql.hooks = new.postgresql.hooks;
     config.postgresql.pg_hba = new.postgresql.pg_hba;
     config.postgresql.pg_ident = new.postgresql.pg_ident;
     let (roles, given) = (&mut config.postgresql.authentication, new.postgresql.authentication);
@@ -65,7 +66,7 @@ async fn reload(context: &Context) -> Result<Reloaded, String> {
     }
     roles.monitoring = given.monitoring;
     let reconfigure =
-        |config: &Config| postgres.reconfigure(local_config(config, context.timings.ttl));
+        |config: &Config| postgres.reconfigure(local_config(config, postgres.install.major));
     match reconfigure(&config).await {
         Ok(pending) => reloaded.needs_restart = pending.into_keys().collect(),
         Err(why) => {
@@ -112,6 +113,9 @@ fn reloadable_changes(old: &Config, new: &Config) -> Vec<String> {
     if old.postgresql.authentication.monitoring != new.postgresql.authentication.monitoring {
         keys.push("postgresql.authentication.monitoring".into());
     }
+    let (before, after) = (old.postgresql.hooks.all(), new.postgresql.hooks.all());
+    let scripts: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    keys.extend(scripts.into_iter().filter(|key| before.get(*key) != after.get(*key)).cloned());
     let tags: BTreeSet<&String> = old.tags.all.keys().chain(new.tags.all.keys()).collect();
     let tags = tags.into_iter().filter(|tag| old.tags.all.get(*tag) != new.tags.all.get(*tag));
     keys.extend(tags.map(|tag| format!("tags.{tag}")));
@@ -122,7 +126,7 @@ fn reloadable_changes(old: &Config, new: &Config) -> Vec<String> {
 fn users(config: &Config) -> String {
     let roles = &config.postgresql.authentication;
     let names = [&roles.superuser, &roles.replication, &roles.rewind].map(|role| &role.username);
-    format!("{names:?} {:?}", roles.superuser)
+    format!("{names:?} {:?} {:?}", roles.superuser, roles.connection_options)
 }
 
 /// The changed keys that are read only at the start.
@@ -150,10 +154,17 @@ fn other_changes(old: &Config, new: &Config) -> Vec<String> {
                 format!("{:?} {}", config.postgresql.listen_hosts, config.postgresql.port),
             ),
             ("postgresql.connect_address", config.postgresql.connect_address.to_string()),
+            ("postgresql.config_dir", format!("{:?}", config.postgresql.config_dir)),
+            (
+                "postgresql.basebackup",
+                format!("{:?} {:?}", config.postgresql.basebackup, config.postgresql.wal_dir),
+            ),
             ("postgresql.authentication", users(config)),
         ]
     };
     let (before, after) = (sections(old), sections(new));
     let changed = before.iter().zip(&after).filter(|(before, after)| before.1 != after.1);
-    changed.map(|(before, _)| before.0.to_owned()).collect()
+    // The texts above do not contain secrets.
+    let password = (old.raft.password != new.raft.password).then_some("raft.password");
+    changed.map(|(before, _)| before.0).chain(password).map(str::to_owned).collect()
 }

@@ -11,12 +11,13 @@ use howdah_rpc::peer::peer_server::PeerServer;
 use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
-use crate::config::Config;
 use crate::context::Context;
 use crate::rest::Rest;
+use crate::rest::serve::OwnCertificates;
 use crate::services::access_control::TokenStore;
 use crate::services::control::ApiState;
 use crate::services::peer::PeerService;
+use howdah_config::Config;
 
 /// Concurrent calls on one connection. A member needs only a few.
 const MAX_STREAMS: u32 = 256;
@@ -27,12 +28,8 @@ pub(crate) async fn start(
     api: &ApiState,
 ) -> Result<Vec<JoinHandle<()>>, String> {
     let config = &context.config;
-    let bind = |address| async move {
-        let bound = tokio::net::TcpListener::bind(address).await;
-        bound.map_err(|error| format!("cannot listen on {address}: {error}"))
-    };
-    let grpc = bind(config.raft.bind_addr).await?;
-    let rest = bind(config.restapi.listen).await?;
+    let grpc = bind(config.raft.bind_addr.to_string()).await?;
+    let rest = serve_rest(context, api).await?;
     let peer = PeerService {
         scope: config.scope.clone(),
         me: context.me.clone(),
@@ -81,18 +78,32 @@ pub(crate) async fn start(
             }
         }));
     }
-    let insecure = config.insecure || matches!(context.access, Access::Insecure);
-    let rest_access = if config.restapi.tls { context.access.clone() } else { Access::Insecure };
-    let config = Arc::new(config.restapi.clone());
+    tasks.push(rest);
+    Ok(tasks)
+}
+
+async fn bind(address: String) -> Result<tokio::net::TcpListener, String> {
+    let bound = tokio::net::TcpListener::bind(&address).await;
+    bound.map_err(|error| format!("cannot listen on {address}: {error}"))
+}
+
+async fn serve_rest(context: &Context, api: &ApiState) -> Result<JoinHandle<()>, String> {
+    let config = Arc::new(context.config.restapi.clone());
+    let named = config.listen_name.as_ref().map(|name| format!("{name}:{}", config.listen.port()));
+    let listener = bind(named.unwrap_or_else(|| config.listen.to_string())).await?;
+    let load = |files| OwnCertificates::load(files, api.configured.clone());
+    let own = config.certificates.clone().map(load).transpose();
+    let own = own.map_err(|why| format!("restapi.certfile: {why}"))?;
+    let access =
+        if config.tls && own.is_none() { context.access.clone() } else { Access::Insecure };
     let router = crate::rest::router(Rest {
         api: api.clone(),
-        tokens,
+        tokens: Arc::new(TokenStore { node: context.node.clone() }),
         config,
-        insecure,
+        insecure: context.config.insecure || matches!(context.access, Access::Insecure),
         log_throttle: Arc::default(),
     });
-    tasks.push(tokio::spawn(crate::rest::serve::serve(rest, rest_access, router)));
-    Ok(tasks)
+    Ok(tokio::spawn(crate::rest::serve::serve(listener, access, own, router)))
 }
 
 /// Creates the control socket, for root and howdah's own user. Other users cannot enter its

@@ -15,10 +15,10 @@ use nix::sys::resource::{Resource, setrlimit};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use crate::callbacks::Callbacks;
 use crate::certificates;
 use crate::client_access::ClientAccess;
 use crate::clock;
-use crate::config::Config;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, End, Inbox, LoopEvent};
 use crate::local_commands::LocalCommands;
@@ -28,6 +28,7 @@ use crate::peer_status::PeerStatusStore;
 use crate::peers::PeerWatcher;
 use crate::services::access_control;
 use crate::services::control::ApiState;
+use howdah_config::Config;
 
 /// Maximum number of voters in the Raft group. Further members join it without a vote.
 const MAX_VOTERS: usize = 5;
@@ -169,16 +170,16 @@ impl Agent {
         let install = Install::find(bin_dir, Some(&config.postgresql.data_dir));
         let install = install.map_err(|why| StartError::Foreign(why.to_string()))?;
         warn_if_unencrypted(&config, &install);
+        config.derive_certificates().map_err(|why| other(format!("raft.password: {why}")))?;
         certificates::renew_at_start(&config);
         let access = config.access().map_err(|why| other(format!("tls: {why}")))?;
         let node = open_log(&config, timings, &access).await.map_err(StartError::Store)?;
         let node = Arc::new(node);
         let data_lock = lock_data_dir(&config).await?;
-        let timings = timings_of_cluster(&node, timings);
         let (peers, me) = (Arc::new(PeerStatusStore::default()), config.name.clone());
         let cluster = Box::new(KnownCluster { applied: node.applied(), peers: peers.clone() });
         let postgres =
-            LocalPostgres::new(local_config(&config, timings.ttl), install, guard, cluster)
+            LocalPostgres::new(local_config(&config, install.major), install, guard, cluster)
                 .map_err(|why| other(why.to_string()))?;
         let (local_commands, commands) = LocalCommands::channel();
         let context = Arc::new(Context {
@@ -186,7 +187,7 @@ impl Agent {
             current_config: tokio::sync::watch::Sender::new(Arc::new(config.clone())),
             config,
             me: me.clone(),
-            timings,
+            settings_version: 1.into(),
             node: node.clone(),
             peers: peers.clone(),
             postgres: Arc::new(postgres),
@@ -212,6 +213,7 @@ impl Agent {
         tasks.extend(watch_postgres(&context, inbox_sender.clone()));
         tasks.push(tokio::spawn(maintain_member_record(context.clone())));
         tasks.push(tokio::spawn(passwords::run(context.clone())));
+        tasks.push(tokio::spawn(crate::settings::run(context.clone())));
         tasks.extend(client_access.begin(&context));
         if let Access::Tls(tls_store) = &context.access {
             tasks.push(tokio::spawn(certificates::run(tls_store.clone(), context.clone())));
@@ -232,10 +234,12 @@ impl Agent {
     async fn run(self) -> ExitCode {
         let Agent { context, api, inbox, commands, client_access, tasks, data_lock: _data_lock } =
             self;
+        let callbacks = Callbacks::start(context.clone());
         let end = Box::pin(ControlLoop::run(context.clone(), inbox, commands)).await;
         if end == End::Orderly {
             client_access.drain().await;
             api.node.transfer_leadership().await;
+            callbacks.finish().await;
         }
         for task in &tasks {
             task.abort();
@@ -264,26 +268,15 @@ fn watch_postgres(
     context: &Arc<Context>,
     inbox_sender: mpsc::UnboundedSender<LoopEvent>,
 ) -> Vec<JoinHandle<()>> {
-    let (postgres, timings) = (&context.postgres, context.timings);
+    let postgres = &context.postgres;
     // Fails only if the control loop has ended.
     let report = move |event| drop(inbox_sender.send(LoopEvent::Member(event)));
     vec![
-        tokio::spawn(postgres.clone().watch(
-            timings.ttl / 10,
-            timings.probe_timeout,
-            report.clone(),
-        )),
+        tokio::spawn(postgres.clone().watch(report.clone())),
         tokio::spawn(postgres.clone().watch_disk(report)),
         tokio::spawn(howdah_postgres::problems::watch(postgres.clone())),
         tokio::spawn(crate::member_addresses::run(context.clone())),
     ]
-}
-
-/// The time limits that follow from the replicated settings, or `configured` if this member does
-/// not know them yet. The limit for a switchover is always the configured one.
-fn timings_of_cluster(node: &Node, configured: Timings) -> Timings {
-    let timings = node.applied().borrow().state.timings().unwrap_or(configured);
-    Timings { switchover: configured.switchover, ..timings }
 }
 
 /// Warns if certificates are configured, but PostgreSQL was built without TLS.
@@ -379,7 +372,7 @@ async fn maintain_member_record(context: Arc<Context>) {
         let state = applied.borrow_and_update().state.clone();
         let node = context.node.status();
         let me = member_record(&context, node.node_id);
-        let limit = context.timings.ttl;
+        let limit = context.timings().ttl;
         if node.cluster_id.is_some() && state.cluster_id != howdah_core::ClusterId(0) {
             let up_to_date = state.members.get(&context.me) == Some(&me);
             let result = if !up_to_date {
@@ -411,14 +404,14 @@ fn member_record(context: &Context, node_id: howdah_core::NodeId) -> Member {
     let config = context.current_config.borrow().clone();
     let tags = &config.tags;
     let other =
-        tags.all.iter().filter(|(key, _)| !crate::config::KNOWN_TAGS.contains(&key.as_str()));
+        tags.all.iter().filter(|(key, _)| !howdah_config::KNOWN_TAGS.contains(&key.as_str()));
     Member {
         node_id,
         control_address: config.raft.self_addr.clone(),
         postgres_address: config.postgresql.connect_address.to_string(),
         api_url: format!(
             "{}://{}/patroni",
-            if config.restapi.tls { "https" } else { "http" },
+            if config.restapi.is_encrypted() { "https" } else { "http" },
             config.restapi.connect_address
         ),
         tags: howdah_core::Tags {

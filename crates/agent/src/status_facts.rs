@@ -4,10 +4,12 @@
 //! Members exchange typed facts. The member that a user asks converts them to texts. A member of
 //! version 0.1.0 sends and expects texts instead.
 
+use std::collections::BTreeMap;
+
 use howdah_core::problem::WaitingCommits;
 use howdah_core::reason::Diagnostic;
 use howdah_core::view::Job;
-use howdah_core::{Problem, Reason};
+use howdah_core::{Lsn, Problem, Reason};
 use howdah_rpc::peer::Status;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -20,6 +22,10 @@ pub struct StatusFacts {
     pub waiting_commits: Option<WaitingCommits>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logical_slots: Vec<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub slot_positions: BTreeMap<String, Lsn>,
+    /// The version of the cluster-wide settings that is in force.
+    pub settings_version: u64,
 }
 
 impl StatusFacts {
@@ -38,6 +44,12 @@ struct ReceivedFacts {
     problems: Vec<Value>,
     waiting_commits: Value,
     logical_slots: Vec<String>,
+    slot_positions: BTreeMap<String, Lsn>,
+    settings_version: u64,
+}
+
+fn received(status: &Status) -> ReceivedFacts {
+    serde_json::from_slice(&status.facts).unwrap_or_default()
 }
 
 /// What a status says, as texts for users.
@@ -75,18 +87,25 @@ impl StatusTexts {
 
 /// What a member is doing; `None` if it has another version, which reports this in another form.
 pub fn reason_of(status: &Status) -> Option<Reason> {
-    Reason::deserialize(serde_json::from_slice::<ReceivedFacts>(&status.facts).ok()?.reason).ok()
+    Reason::deserialize(received(status).reason).ok()
 }
 
 /// The first logical slots of a member.
 pub fn logical_slots(status: &Status) -> Vec<String> {
-    serde_json::from_slice::<ReceivedFacts>(&status.facts).unwrap_or_default().logical_slots
+    received(status).logical_slots
+}
+
+pub fn slot_positions(status: &Status) -> BTreeMap<String, Lsn> {
+    received(status).slot_positions
+}
+
+pub fn settings_version(status: &Status) -> u64 {
+    received(status).settings_version
 }
 
 /// The job of a member that has failed at least twice, how often, and the cause.
 pub fn failing_job(status: &Status) -> Option<(Job, u32, Diagnostic)> {
-    let problems = serde_json::from_slice::<ReceivedFacts>(&status.facts).ok()?.problems;
-    problems.iter().find_map(|problem| match Problem::deserialize(problem) {
+    received(status).problems.iter().find_map(|problem| match Problem::deserialize(problem) {
         Ok(Problem::JobFails { job, count, cause }) => Some((job, count, cause)),
         _ => None,
     })
@@ -120,6 +139,8 @@ mod tests {
             problems: vec![Problem::NoSynchronousStandby],
             waiting_commits: Some(WaitingCommits { missing: vec![MemberName::from("n2")] }),
             logical_slots: Vec::new(),
+            slot_positions: BTreeMap::new(),
+            settings_version: 1,
         };
         let texts = StatusTexts::of(&Status { facts: facts.to_json(), ..Status::default() });
         assert_eq!(texts.reason, "leading in epoch 7");

@@ -2,6 +2,7 @@
 //! docs/cli.md.
 
 mod access_control;
+mod config;
 mod external_proxies;
 mod init;
 mod operate;
@@ -16,6 +17,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::failure;
 pub use access_control::{TokenCommand, TokenCreateArgs, TokenRevokeArgs, TokenRole};
+pub use config::{CheckArgs, ConfigCommand, EditConfigArgs, ImportArgs, ReviewArgs};
 pub use external_proxies::{HaproxyArgs, HaproxyCommand, PgbouncerArgs, PgbouncerCommand};
 pub use init::InitArgs;
 pub use operate::{
@@ -161,6 +163,17 @@ pub enum Command {
     /// Show the cluster-wide configuration
     #[command(after_long_help = "Examples:\n  howdah show-config -o json")]
     ShowConfig,
+    /// Change the cluster-wide configuration, in an editor or with options
+    #[command(
+        after_long_help = "Examples:\n  howdah edit-config\n  howdah edit-config -s synchronous_mode=quorum -p work_mem=16MB\n  \
+                           howdah edit-config -p work_mem=null --yes   # removes the parameter"
+    )]
+    EditConfig(EditConfigArgs),
+    /// Convert a configuration of Patroni, and print it with remarks
+    #[command(
+        after_long_help = "Examples:\n  (umask 077; howdah import patroni.yml --partners 10.0.0.2,10.0.0.3 > howdah.yml)"
+    )]
+    Import(ImportArgs),
     /// Print a connection string that leads to the right member, even after a failover
     #[command(
         after_long_help = "Examples:\n  howdah dsn\n  howdah dsn --role replica --format jdbc\n  howdah dsn --proxy 5000      # through the members' proxies"
@@ -200,7 +213,7 @@ pub enum Command {
     /// Print or write manual pages
     #[command(after_long_help = "Examples:\n  howdah man --dir /usr/local/share/man/man1")]
     Man(ManArgs),
-    /// Check and explain configurations
+    /// Check and explain configurations; list and restore versions of the cluster-wide one
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Show the version of this program, and of PostgreSQL on the members if one can be reached
@@ -376,35 +389,6 @@ pub struct ReinitArgs {
     /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force")]
     pub yes: bool,
-}
-
-#[derive(Debug, Subcommand)]
-pub enum ConfigCommand {
-    /// Check a configuration, and whether this machine fits it
-    #[command(
-        after_long_help = "Examples:\n  howdah config check /etc/howdah/howdah.yml\n  howdah config check --static conf.d"
-    )]
-    Check(CheckArgs),
-    /// Show the value of a configuration key, and where it is set
-    #[command(after_long_help = "Examples:\n  howdah config explain postgresql.listen")]
-    Explain {
-        /// The key, for example postgresql.listen; for cluster-wide keys also the last part, for example ttl
-        key: String,
-    },
-}
-
-#[derive(Debug, Args)]
-pub struct CheckArgs {
-    /// A file, or a directory with *.yml files (default: that of --config)
-    #[arg(value_name = "FILE|DIR")]
-    pub file: Option<PathBuf>,
-    /// Check the configuration only, not this machine
-    #[arg(long = "static", conflicts_with = "running")]
-    pub only_static: bool,
-    /// Howdah is running on this machine: do not check whether its ports are free, and compare `bootstrap` with the
-    /// cluster's settings
-    #[arg(long)]
-    pub running: bool,
 }
 
 /// Parses a number of seconds, or a number with the unit `s` or `ms`.

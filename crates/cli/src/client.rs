@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use howdah_agent::config::{Config, DEFAULT_PATH, HostPort};
+use howdah_config::{Config, DEFAULT_PATH, HostPort};
 use howdah_pki::{Paths, TlsStore, TokenClientTls, files, token};
 use howdah_rpc::access::Access;
 use howdah_rpc::channel;

@@ -14,6 +14,7 @@ use crate::commands::config::Verdict;
 use crate::commands::config::explain::View;
 use crate::commands::doctor::DoctorView;
 use crate::commands::dsn::DsnView;
+use crate::commands::edit_config::EditView;
 use crate::commands::init::InitView;
 use crate::commands::reload::ReloadView;
 use crate::commands::version::{MemberVersion, VersionView};
@@ -21,6 +22,7 @@ use crate::output::changes::{ChangeView, EventView, ExplainView};
 use crate::output::doctor::{Finding, Severity};
 use crate::output::progress::OperationView;
 use crate::output::render;
+use crate::output::settings;
 use crate::output::status::StatusView;
 
 const HEAD: &str = "# Command line
@@ -160,16 +162,6 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
             let view = ReloadView { member: "n1".into(), done: true, ..Default::default() };
             (one, json(&[view]))
         }
-        "howdah config check" => (one, json(&Verdict::example())),
-        "howdah config explain" => (
-            "With `-o json`, the command prints one document. `seed` is the local value of a cluster-wide key, which only a new cluster uses, and `unasked` says why the cluster's value is unknown:",
-            json(&View::example()?),
-        ),
-        "howdah show-config" => (
-            "With `-o json`, the command prints the same document as `/config` in the REST API. [Configuration](configuration.md#bootstrapdcs) describes the keys:",
-            "{\n  \"ttl\": 5,\n  \"maximum_lag_on_failover\": 1048576,\n  \"postgresql\": {}\n}"
-                .to_owned(),
-        ),
         "howdah dsn" => (one, json(&DsnView { dsn: "host=10.0.0.1,10.0.0.2 ...".into() })),
         "howdah doctor" => {
             let finding = Finding {
@@ -190,6 +182,31 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
             };
             (one, json(&view))
         }
+        _ => return configuration_sample(name, one),
+    })
+}
+
+/// Like [`sample`], for the commands that concern the configuration.
+fn configuration_sample(name: &str, one: &'static str) -> Option<(&'static str, String)> {
+    Some(match name {
+        "howdah edit-config" | "howdah config rollback" => {
+            let changes = vec![settings::ChangeView::default()];
+            (one, json(&EditView { version: 2, changes, ..EditView::default() }))
+        }
+        "howdah config history" => {
+            let version = howdah_rpc::control::ConfigVersion { version: 1, ..Default::default() };
+            (one, json(&[settings::VersionView::from(&version)]))
+        }
+        "howdah config check" => (one, json(&Verdict::example())),
+        "howdah config explain" => (
+            "With `-o json`, the command prints one document. `seed` is the local value of a cluster-wide key, which only a new cluster uses, and `unasked` says why the cluster's value is unknown:",
+            json(&View::example()?),
+        ),
+        "howdah show-config" => (
+            "With `-o json`, the command prints the same document as `/config` in the REST API. [Configuration](configuration.md#bootstrapdcs) describes the keys:",
+            "{\n  \"ttl\": 5,\n  \"maximum_lag_on_failover\": 1048576,\n  \"postgresql\": {}\n}"
+                .to_owned(),
+        ),
         _ => return None,
     })
 }

@@ -119,7 +119,7 @@ fn invalid_configurations_exit_with_64_and_change_nothing() {
         ("invalid YAML", "scope: [".to_owned(), &[], ":1:8: unclosed bracket"),
         ("an empty file", String::new(), &[], "scope: is missing"),
         ("an unknown key", with("nmae: n1"), &[], "did you mean `name`?"),
-        ("a duplicate key", with("scope: x"), &[], "duplicate mapping key: scope"),
+        ("a duplicate key", with("scope: x"), &[], "scope: duplicate key"),
         ("a section for etcd", "etcd: {hosts: a}".to_owned(), &[], "add `raft:` with data_dir"),
         ("a wrong type", with("tags: [nofailover]"), &[], "tags: expected a section, found a list"),
         ("an invalid ttl", with("bootstrap: {dcs: {ttl: 1}}"), &[], "below the minimum of 2000 ms"),
@@ -273,7 +273,11 @@ fn unsuitable_programs_and_parameters_are_reported() {
         "howdah.yml",
         &format!("{}  parameters: {{force_parallel_mode: on}}\n", machine.yaml()),
     );
-    check("does not exist in PostgreSQL 18; the last version with it is 15");
+    let (code, output) = machine.run(&["config", "check", "howdah.yml"]);
+    assert!(
+        code == 0 && output.contains("does not exist in PostgreSQL 18; the last version"),
+        "{output}"
+    );
 }
 
 #[test]

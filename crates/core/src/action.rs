@@ -217,6 +217,7 @@ fn brief(command: &Command) -> String {
         Command::RevokeToken { name, .. } => format!("revoke-token {name}"),
         Command::BeginAudit { audit } => format!("begin-audit {}", audit.operation),
         Command::EndAudit { end, .. } => format!("end-audit done={}", end.done),
+        Command::ChangeSettings { seen, .. } => format!("change-settings {seen}"),
         Command::RecordIncident { member, .. } => format!("incident of {member}"),
         Command::SetFence { member, fenced, .. } => format!("set-fence {member} {fenced}"),
     }

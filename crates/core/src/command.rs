@@ -72,7 +72,7 @@ pub enum Command {
         /// Maintenance mode: the guard has no deadline, and no election is opened unless an operator requests it.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         paused: bool,
-        /// Number of renewals that the proposer saw. `paused` can change only if this number is still
+        /// Number of renewals that the proposer saw. `paused` and `ttl_ms` can change only if this number is still
         /// correct, because a delayed copy would otherwise contradict the guard's deadline.
         #[serde(default, skip_serializing_if = "is_zero")]
         seen: u64,
@@ -169,6 +169,15 @@ pub enum Command {
         fenced: bool,
         at: WallTime,
     },
+    /// Replaces the settings of version `seen`.
+    ChangeSettings {
+        seen: u64,
+        settings: Settings,
+        /// What has changed, for the event.
+        keys: String,
+        by: String,
+        at: WallTime,
+    },
     RecordIncident {
         member: MemberName,
         incident: Incident,
@@ -253,6 +262,10 @@ pub enum Rejection {
     SecretsSet,
     /// The secrets have this version, not the one that the proposer saw.
     OtherSecrets(u64),
+    /// The settings have this version, not the one that the proposer saw.
+    OtherSettings(u64),
+    /// The settings have another profile, or a `ttl` that is too short for it.
+    InvalidTimings,
     TokenThere(String),
     UnknownToken(String),
     TooManyTokens,
@@ -421,7 +434,7 @@ impl Command {
             | Command::CancelSwitchover { .. }
             | Command::TransferLease { .. }
             | Command::Reclaim { .. } => 1,
-            Command::RecordIncident { .. } => TYPED_FACTS,
+            Command::RecordIncident { .. } | Command::ChangeSettings { .. } => TYPED_FACTS,
         }
     }
 
@@ -442,6 +455,7 @@ impl Command {
             | Command::Failover { at, .. }
             | Command::SetPause { at, .. }
             | Command::SetFence { at, .. }
+            | Command::ChangeSettings { at, .. }
             | Command::RotateSecrets { at, .. }
             | Command::RevokeToken { at, .. }
             | Command::RequestSwitchover { at, .. }

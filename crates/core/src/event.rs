@@ -119,6 +119,11 @@ pub enum EventDetail {
     MaintenanceMode {
         on: bool,
     },
+    SettingsChanged {
+        version: u64,
+        keys: String,
+        by: String,
+    },
     Fenced,
     Unfenced,
     ElectionQuorumChanged {
@@ -181,6 +186,7 @@ impl EventDetail {
             }
             Self::FailoverRequested { .. } => EventKind::Failover,
             Self::MaintenanceMode { .. } => EventKind::Pause,
+            Self::SettingsChanged { .. } => EventKind::Config,
             Self::Fenced | Self::Unfenced => EventKind::Fence,
             Self::ElectionQuorumChanged { .. }
             | Self::BarrierPassed { .. }
@@ -212,6 +218,7 @@ pub enum EventKind {
     Sync,
     Rights,
     Order,
+    Config,
 }
 
 impl std::fmt::Display for EventKind {
@@ -231,6 +238,7 @@ impl std::fmt::Display for EventKind {
             EventKind::Sync => "sync",
             EventKind::Rights => "rights",
             EventKind::Order => "order",
+            EventKind::Config => "config",
         })
     }
 }

@@ -131,8 +131,8 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         }
         E::MemberReplaced { node_id } => format!("{member} came back as a new Raft node {node_id}"),
         E::MemberChanged => format!("{member} changed its addresses, tags or version"),
-        // The command that records it requires `TYPED_FACTS`.
-        E::Incident(_) => String::new(),
+        // The commands that record them require `TYPED_FACTS`.
+        E::Incident(_) | E::SettingsChanged { .. } => String::new(),
         E::BootstrapStarted { attempt } => {
             format!("{member} makes or brings the first data (attempt {attempt})")
         }

@@ -29,6 +29,7 @@ pub mod reason;
 pub mod record;
 pub mod safety_rules;
 pub mod settings;
+pub mod settings_history;
 pub mod state;
 pub mod sync;
 pub mod view;

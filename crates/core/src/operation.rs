@@ -46,6 +46,7 @@ pub enum Operation {
         name: String,
     },
     ReplacePasswords,
+    EditConfig,
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -70,7 +71,7 @@ impl Operation {
             Self::CreateToken { name, role } => vec![name, role],
             Self::RevokeToken { name } => vec![name],
             Self::Format1(text) => vec![&mut text.0],
-            Self::Pause | Self::Resume | Self::ReplacePasswords => Vec::new(),
+            Self::Pause | Self::Resume | Self::ReplacePasswords | Self::EditConfig => Vec::new(),
         }
     }
 }
@@ -126,6 +127,7 @@ pub enum Success {
     TokenCreated,
     TokenRevoked,
     PasswordsReplaced,
+    SettingsInForce { version: u64 },
 }
 
 /// What a reload of the configuration changed: names of settings.
@@ -136,7 +138,7 @@ pub struct Reloaded {
     pub needs_restart: Vec<String>,
     /// Settings that take effect with the next restart of Howdah.
     pub needs_howdah_restart: Vec<String>,
-    /// Settings in `bootstrap` that have no effect, because the cluster was created with other values.
+    /// Settings in `bootstrap` that have no effect, because the cluster has other values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
 }
@@ -181,6 +183,8 @@ pub enum OperationError {
     /// The member that is concerned refuses the command.
     RefusedByMember(LocalRefusal),
     InvalidConfiguration,
+    /// Not all members run a version that supports the command.
+    MembersTooOld,
     InvalidRequest,
     PasswordsInConfiguration,
     NoPasswords,
@@ -340,6 +344,7 @@ impl OperationError {
             | Self::MemberBehindLog
             | Self::RefusedByMember(_)
             | Self::InvalidConfiguration
+            | Self::MembersTooOld
             | Self::InvalidRequest
             | Self::ClientDisconnected
             | Self::Interrupted => "refused",

@@ -59,6 +59,12 @@ pub enum Problem {
     },
     /// The slot of a member has lost its WAL, and the member has not streamed since.
     SlotLost(String),
+    /// A permanent logical slot does not exist on the leader.
+    PermanentSlotMissing {
+        slot: String,
+        /// Why it cannot be created; `None` if it was lost in a change of leader.
+        cause: Option<Diagnostic>,
+    },
     /// A logical slot can no longer be used, or is on a member that does not lead.
     LogicalSlotUnusable {
         slot: String,

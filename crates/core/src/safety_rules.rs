@@ -35,8 +35,7 @@ rules! {
     /// The holder's deadline has a margin for clocks that run at different rates (S2). Only the model checker can
     /// switch this rule off.
     drift_margin,
-    /// The guard shortens its deadline before a shorter ttl is proposed (S2). Only the model checker uses this rule,
-    /// because the ttl of a cluster cannot change yet.
+    /// The guard shortens its deadline before a shorter ttl is proposed (S2).
     cut_first,
     /// A member votes only after its promise is proven (S7).
     promise,

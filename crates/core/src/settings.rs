@@ -3,6 +3,7 @@
 //! `Settings` is part of the replicated state. Each member calculates its `Timings` from the profile and the `ttl` in
 //! it, so that they satisfy rules S2 and S3. Only until it knows this state, it uses its own configuration.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -56,7 +57,7 @@ pub struct Settings {
     pub use_pg_rewind: bool,
     /// Each member has a replication slot.
     pub use_slots: bool,
-    pub parameters: std::collections::BTreeMap<String, String>,
+    pub parameters: BTreeMap<String, String>,
     /// HBA lines that follow those of Howdah.
     pub pg_hba: Vec<String>,
     pub synchronous_mode: Mode,
@@ -67,6 +68,15 @@ pub struct Settings {
     pub synchronous_node_count: u32,
     /// Commits do not wait for standbys that are further behind; `None` means no limit.
     pub maximum_lag_on_syncnode_bytes: Option<u64>,
+    /// Replication slots for other programs, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub slots: BTreeMap<String, PermanentSlot>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PermanentSlot {
+    Physical,
+    Logical { database: String, plugin: String },
 }
 
 /// The default of `primary_start_timeout`.
@@ -81,12 +91,13 @@ impl Default for Settings {
             primary_start_timeout_ms: START_TIMEOUT_MS,
             use_pg_rewind: true,
             use_slots: true,
-            parameters: std::collections::BTreeMap::new(),
+            parameters: BTreeMap::new(),
             pg_hba: Vec::new(),
             synchronous_mode: Mode::Off,
             synchronous_mode_strict: false,
             synchronous_node_count: 1,
             maximum_lag_on_syncnode_bytes: None,
+            slots: BTreeMap::new(),
         }
     }
 }

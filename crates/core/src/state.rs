@@ -7,6 +7,7 @@
 //! `testkit::invariant` checks the invariants.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,8 @@ use crate::record::{
 };
 use crate::safety_rules::safety_rules;
 use crate::settings::{Settings, Timings};
+use crate::settings_history::SettingsHistory;
+use crate::sync::choose::Mode;
 use crate::sync::{ElectionQuorum, Standby};
 
 /// The number of changes of leader that are kept.
@@ -96,6 +99,8 @@ pub struct ClusterState {
     /// never decreases.
     pub feature_level: u32,
     pub settings: Settings,
+    #[serde(skip_serializing_if = "SettingsHistory::is_empty")]
+    pub settings_history: SettingsHistory,
     /// If true, a member's own `pg_hba` lines replace the lines in `settings`. In a cluster that version 0.1.0 created,
     /// this is false: the own lines are added after the lines in `settings`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -135,10 +140,19 @@ impl ClusterState {
         self.leader.as_ref().filter(|record| record.state == LeaseState::Held)
     }
 
-    /// The time limits that follow from the settings; `None` before the Raft group is founded.
+    /// The time limits that follow from the settings; `None` before the Raft group is founded. A longer `ttl` applies
+    /// only when the holder has renewed its lease with it.
     pub fn timings(&self) -> Option<Timings> {
         let settings = Some(&self.settings).filter(|_| self.cluster_id != ClusterId(0))?;
-        Timings::for_profile(settings.profile, settings.ttl()).ok()
+        let timings =
+            |ttl_ms| Timings::for_profile(settings.profile, Duration::from_millis(ttl_ms)).ok();
+        let of_lease = self.held().and_then(|record| timings(record.ttl_ms.min(settings.ttl_ms)));
+        of_lease.or_else(|| timings(settings.ttl_ms))
+    }
+
+    /// Whether replication is synchronous, or is about to become so.
+    pub fn may_be_synchronous(&self) -> bool {
+        self.settings.synchronous_mode != Mode::Off || self.sync.record().is_some()
     }
 
     /// Whether maintenance mode is on.

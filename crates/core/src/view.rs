@@ -206,6 +206,8 @@ pub enum Replay {
     Continues,
     /// It is paused or delayed on purpose. PostgreSQL may not request more WAL until it continues.
     Held,
+    /// The standby does not stream, but `restore_command` may provide the WAL that it lacks.
+    FromArchive,
     /// The primary has higher values for `max_connections` or a similar limit, which only a restart can raise.
     NeedsRestart,
     /// PostgreSQL reports that the WAL of its upstream server does not continue the data.

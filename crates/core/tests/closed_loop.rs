@@ -4,6 +4,7 @@
 //! `HOWDAH_SIM_SEED=0-5000` runs many.
 
 use std::collections::BTreeMap;
+use std::convert::identity;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -63,11 +64,11 @@ fn commit() -> String {
 }
 
 #[allow(clippy::disallowed_methods, reason = "the speed is for display only")]
-fn run_all(settings: &Settings) -> Totals {
+fn run_all(settings: &Settings, prepare: fn(Sim) -> Sim) -> Totals {
     let began = Instant::now();
     let (mut failed, mut totals) = (Vec::new(), Totals::default());
     for seed in seeds() {
-        match Sim::with(seed, settings.clone()).run() {
+        match prepare(Sim::with(seed, settings.clone())).run() {
             Ok(report) => {
                 totals.slowest = totals.slowest.max((report.recovered_after, seed));
                 totals.acknowledged += report.durable;
@@ -99,7 +100,7 @@ fn run_all(settings: &Settings) -> Totals {
 
 #[test]
 fn after_faults_one_member_leads_and_the_others_stream() {
-    let totals = run_all(&Settings::default());
+    let totals = run_all(&Settings::default(), identity);
     if seeds().count() > 100 {
         let missing: Vec<_> = JOBS.iter().filter(|job| !totals.jobs.contains_key(**job)).collect();
         assert!(missing.is_empty(), "these jobs never ran: {missing:?}");
@@ -113,7 +114,7 @@ fn after_faults_one_member_leads_and_the_others_stream() {
 
 fn no_acknowledged_commit_is_lost(synchronous_mode: Mode, synchronous_mode_strict: bool) {
     let settings = Settings { synchronous_mode, synchronous_mode_strict, ..Settings::default() };
-    let totals = run_all(&settings);
+    let totals = run_all(&settings, identity);
     if seeds().count() > 100 {
         let acknowledged = totals.acknowledged;
         assert!(acknowledged > 10_000, "only {acknowledged} commits were acknowledged");
@@ -134,4 +135,11 @@ fn quorum_loses_no_acknowledged_commit() {
 #[test]
 fn on_strict_loses_no_acknowledged_commit() {
     no_acknowledged_commit_is_lost(Mode::On, true);
+}
+
+#[test]
+fn changes_of_the_settings_lose_no_acknowledged_commit() {
+    let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+    let acknowledged = run_all(&settings, Sim::with_changing_settings).acknowledged;
+    assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }

@@ -113,7 +113,7 @@ fn exit_now(code: i32) -> ! {
 
 fn is_password(variable: &OsStr) -> bool {
     let name = variable.as_encoded_bytes();
-    name.starts_with(b"HOWDAH_") && name.ends_with(b"_PASSWORD")
+    (name.starts_with(b"HOWDAH_") || name.starts_with(b"PATRONI_")) && name.ends_with(b"_PASSWORD")
 }
 
 fn environment(program: &Program<'_>) -> Vec<(OsString, OsString)> {

@@ -27,8 +27,7 @@ pub enum Act {
     Suspend(Id),
     Resume(Id),
     RestartAgent(Id),
-    /// From now on, renewals contain a shorter ttl. Howdah cannot change the ttl of a cluster yet; rule S2 in
-    /// docs/protocol.md says how it would have to.
+    /// An operator sets a shorter ttl.
     ShortenTtl,
 }
 

@@ -70,7 +70,7 @@ pub struct Member {
     pub guard: howdah_guard::lease::Lease,
     /// What its agent knows about the lease.
     pub lease: Lease,
-    /// The ttl of the last renewal that it has sent.
+    /// The ttl in the settings, as it knew them when it sent its last renewal.
     pub ttl_ms: u64,
     /// The epoch in which its PostgreSQL writes.
     pub writes: Option<Epoch>,
@@ -91,6 +91,8 @@ pub struct Proposal {
     pub epoch: Epoch,
     pub nonce: Nonce,
     pub ttl_ms: u64,
+    /// The number of renewals that the proposer saw.
+    pub seen: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use howdah_core::member::host::Arming;
 use howdah_core::member::lease::{ForGuard, Lease};
-use howdah_core::safety_rules::safety_rules;
 use howdah_core::{Ballot, Command, Incarnation, LeaderRecord, Nonce, Position, WallTime};
 use howdah_guard::clock::Reading;
 use howdah_guard::wire::Armed;
@@ -34,7 +33,8 @@ impl World {
             }
             Act::Send(id) => self.send(id)?,
             Act::Commit(nth) => {
-                let Proposal { epoch, incarnation, nonce, ttl_ms, .. } = self.proposals.remove(nth);
+                let Proposal { epoch, incarnation, nonce, ttl_ms, seen, .. } =
+                    self.proposals.remove(nth);
                 self.commit(&Command::Renew {
                     epoch,
                     incarnation,
@@ -42,7 +42,7 @@ impl World {
                     ttl_ms,
                     wal_lsn: FIRST.lsn,
                     paused: false,
-                    seen: 0,
+                    seen,
                 });
             }
             Act::ApplyNext(id) => self.apply_next(id),
@@ -98,20 +98,17 @@ impl World {
     }
 
     fn send(&mut self, id: Id) -> Option<()> {
-        let (now, ttl_ms, reading) = (self.clock(id), self.ttl_ms, self.reading(id));
+        let (now, wanted_ms) = (self.clock(id), self.ttl_ms);
         let member = self.member(id);
-        let shorter = member.applied.state.leader.as_ref().is_some_and(|it| ttl_ms < it.ttl_ms);
-        // The guard's deadline is shortened before a renewal with a shorter ttl is proposed.
-        if let Some(armed) = member.guard.armed().filter(|_| shorter && safety_rules().cut_first) {
-            let deadline = armed.deadline.min(now + holder_limit(ttl_ms));
-            member.guard.arm(Armed { deadline, ..armed }, true, reading).ok()?;
-        }
+        let record = member.applied.state.held()?;
+        let ttl_ms = member.lease.ttl_to_propose(record, wanted_ms, holder_limit(wanted_ms));
+        let seen = record.renewals;
         member.renewals_sent += 1;
         let nonce = Nonce(u64::from(id) * 100 + u64::from(member.renewals_sent));
         let (epoch, incarnation) = (member.applied.state.held()?.epoch, member.lease.incarnation);
         member.lease.sending(nonce, now);
-        member.ttl_ms = ttl_ms;
-        self.proposals.push(Proposal { by: id, incarnation, epoch, nonce, ttl_ms });
+        member.ttl_ms = wanted_ms;
+        self.proposals.push(Proposal { by: id, incarnation, epoch, nonce, ttl_ms, seen });
         self.proposals.sort_unstable();
         Some(())
     }
@@ -134,14 +131,14 @@ impl World {
         let (now, reading) = (self.clock(id), self.reading(id));
         let member = self.member(id);
         member.applied = member.unapplied.remove(0);
-        // A later renewal with a shorter ttl may already be valid, although this member has not applied it.
-        let shortest = if safety_rules().cut_first { member.ttl_ms } else { u64::MAX };
-        let limit = |record: &LeaderRecord| holder_limit(record.ttl_ms.min(shortest));
+        let wanted_ms = member.ttl_ms;
+        let limit = |record: &LeaderRecord| holder_limit(record.ttl_ms.min(wanted_ms));
         let state = &member.applied.state;
         let request = member.lease.process_state(state, &name(id), limit, now);
         let Some(ForGuard::Arm(arming)) = request else { return };
         let Arming { epoch, renewals, deadline, .. } = arming;
-        if member.guard.arm(Armed { epoch, renewals, deadline }, false, reading).is_ok() {
+        let cut = member.guard.armed().is_some_and(|armed| arming.must_cut(armed.deadline, now));
+        if member.guard.arm(Armed { epoch, renewals, deadline }, cut, reading).is_ok() {
             member.lease.armed(&arming);
         }
     }

@@ -77,16 +77,25 @@ impl CertificateAuthority {
         if let Some(path) = [&cert_file, &key_file].into_iter().find(|path| path.exists()) {
             return Err(CaError::AlreadyExists { path: path.clone() });
         }
+        files::make_dir(dir)?;
+        Self::write(KeyPair::generate()?, scope, lifetime, (&cert_file, &key_file))
+    }
+
+    /// Creates the certificate of a CA with this key, and replaces both files.
+    pub(crate) fn write(
+        key: KeyPair,
+        scope: &str,
+        lifetime: Duration,
+        (cert_file, key_file): (&Path, &Path),
+    ) -> Result<Self, CaError> {
         let mut params = params(&format!("{SUBJECT}{scope}"), lifetime);
         // The CA cannot issue certificates for other CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
         let cert = params.self_signed(&key)?.pem();
-        files::make_dir(dir)?;
         // The certificate is written last, so that its existence proves that the CA is complete.
-        files::write(&key_file, &key.serialize_pem(), 0o600)?;
-        files::write(&cert_file, &cert, 0o644)?;
+        files::write(key_file, &key.serialize_pem(), 0o600)?;
+        files::write(cert_file, &cert, 0o644)?;
         Ok(Self { issuer: Issuer::new(params, key), cert })
     }
 

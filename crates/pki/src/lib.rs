@@ -7,7 +7,9 @@
 pub mod ca;
 pub mod certificate_info;
 pub mod check;
+pub mod derived;
 pub mod files;
+pub mod foreign;
 pub mod identity;
 mod key_pair;
 mod pem;

@@ -20,12 +20,20 @@ const LOCATIONS: [&str; 5] =
     ["data_directory", "hba_file", "ident_file", "external_pid_file", "stats_temp_directory"];
 
 /// Copies the configuration into a data directory that has none. Returns the file from which it was taken.
-pub fn take_over(data_dir: &Path, major: u32) -> Result<Option<PathBuf>, FileError> {
+pub fn take_over(
+    data_dir: &Path,
+    config_dir: Option<&Path>,
+    major: u32,
+) -> Result<Option<PathBuf>, FileError> {
     let own = data_dir.join("postgresql.conf");
     if files::exists(&own)? || files::exists(&data_dir.join(HBA_FILE))? {
         return Ok(None);
     }
-    let Some(main) = find(data_dir, &Path::new(DEBIAN).join(major.to_string()))? else {
+    let main = match config_dir.map(|dir| dir.join("postgresql.conf")).filter(|it| it.exists()) {
+        Some(main) => Some(main),
+        None => find(data_dir, &Path::new(DEBIAN).join(major.to_string()))?,
+    };
+    let Some(main) = main else {
         tracing::warn!("{} does not exist, and no other configuration was found", own.display());
         return Ok(None);
     };
@@ -140,11 +148,11 @@ mod tests {
         let options =
             format!("postgres \"-D\" \"/gone\" \"-c\" \"config_file={}\"", main.display());
         fs::write(data.join("postmaster.opts"), options).unwrap();
-        assert_eq!(take_over(&data, 15).unwrap(), Some(main));
+        assert_eq!(take_over(&data, None, 15).unwrap(), Some(main));
         let copied = fs::read_to_string(data.join("postgresql.conf")).unwrap();
         let active: Vec<&str> = copied.lines().filter(|line| !line.starts_with('#')).collect();
         assert_eq!(active, ["work_mem 1MB", "work_mem = 2MB"]);
         assert_eq!(fs::read_to_string(data.join("pg_hba.conf")).unwrap(), "local all all peer\n");
-        assert_eq!(take_over(&data, 15).unwrap(), None);
+        assert_eq!(take_over(&data, None, 15).unwrap(), None);
     }
 }

@@ -31,6 +31,8 @@ pub struct Source {
     pub passfile: Option<PathBuf>,
     /// Certificates, and the major version of libpq. `None`: TLS is not required.
     pub tls: Option<(Paths, u32)>,
+    /// libpq's options, if `tls` is `None`.
+    pub options: Vec<(&'static str, String)>,
 }
 
 impl Source {
@@ -48,10 +50,12 @@ impl Source {
         if let Some(dbname) = dbname {
             text.push_str(&format!(" dbname={}", conninfo_value(dbname)));
         }
-        if let Some((tls, major)) = &self.tls {
-            for (name, value) in tls::conninfo_options(tls, &self.host, *major)? {
-                text.push_str(&format!(" {name}={}", conninfo_value(&value)));
-            }
+        let options = match &self.tls {
+            Some((tls, major)) => tls::conninfo_options(tls, &self.host, *major)?.to_vec(),
+            None => self.options.clone(),
+        };
+        for (name, value) in options {
+            text.push_str(&format!(" {name}={}", conninfo_value(&value)));
         }
         Ok(text)
     }
@@ -162,13 +166,12 @@ impl Destination {
     }
 }
 
-/// Copies the source's data, replacing any earlier copy. `slot` is an existing slot on the source that retains WAL until
-/// this member streams.
+/// Copies the source's data, replacing any earlier copy. `args` are further arguments for pg_basebackup.
 pub async fn base_backup(
     install: &Install,
     to: &Destination,
     source: &Source,
-    slot: Option<&str>,
+    args: &[String],
     mut progress: impl FnMut(Progress),
 ) -> Result<(), CloneError> {
     let mut tool = to
@@ -179,9 +182,7 @@ pub async fn base_backup(
         .arg("--checkpoint=fast")
         .arg("--no-password")
         .arg("--progress");
-    if let Some(slot) = slot {
-        tool = tool.arg(format!("--slot={slot}"));
-    }
+    tool = args.iter().fold(tool, Tool::arg);
     if let Some(passfile) = &source.passfile {
         tool = tool.env("PGPASSFILE", passfile);
     }
@@ -264,6 +265,7 @@ mod tests {
             user: "o'hara b".into(),
             passfile: Some("/pg/main.pgpass".into()),
             tls: None,
+            options: Vec::new(),
         };
         assert_eq!(
             source.conninfo(Some("postgres")).unwrap(),

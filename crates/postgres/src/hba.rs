@@ -58,6 +58,9 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
     };
     for address in addresses {
         put(format!("{kind} replication \"{}\" {address} {method}", roles.replication));
+        if settings.syncs_slots {
+            put(format!("{kind} postgres \"{}\" {address} {method}", roles.replication));
+        }
         put(format!("{kind} all \"{}\" {address} {method}", roles.rewind));
     }
     match mode {

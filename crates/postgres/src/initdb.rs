@@ -64,6 +64,14 @@ const RESERVED_OPTIONS: [&str; 14] = [
     "show",
 ];
 
+/// A file that exists in the data until the first start is complete.
+pub const NEW_DATA: &str = "howdah_new";
+
+/// Whether the user cannot add this option. `initdb` accepts abbreviations.
+pub fn is_reserved(name: &str) -> bool {
+    RESERVED_OPTIONS.iter().any(|reserved| reserved.starts_with(name))
+}
+
 /// Runs `initdb` for a data directory that is missing or empty.
 pub async fn initdb(
     install: &Install,
@@ -75,8 +83,7 @@ pub async fn initdb(
         let name = option.split('=').next().unwrap_or_default();
         let valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         let fits = !name.is_empty() && !name.starts_with('-') && name.chars().all(valid);
-        // `initdb` accepts abbreviations.
-        if !fits || RESERVED_OPTIONS.iter().any(|reserved| reserved.starts_with(name)) {
+        if !fits || is_reserved(name) {
             return Err(InitdbError::Option { option: option.clone() });
         }
     }
@@ -108,6 +115,7 @@ pub async fn initdb(
     tool.run(|line| tracing::debug!(line, "initdb")).await?;
     // Distinguishes this data from adopted data; see `adopted_hba`.
     files::write_atomic(&to.new_data().join(crate::hba::HBA_FILE), b"", 0o600)?;
+    files::write_atomic(&to.new_data().join(NEW_DATA), b"", 0o600)?;
     check_empty()?;
     to.end()?;
     Ok(swap::swap_in(data_dir, true)?)

@@ -77,11 +77,15 @@ pub fn remove_overrides(data: &Path, parameters: &[&str]) -> Result<Prepared, Pr
     Ok(Prepared { warnings, changed })
 }
 
-/// Removes the lock file of the socket. No server may be running. After a power failure, the process
+/// Removes the lock files of the sockets. No server may be running. After a power failure, the process
 /// id in the file can belong to another program, and PostgreSQL would then refuse to start.
 pub fn remove_socket_lock(settings: &PgSettings) -> Result<(), FileError> {
-    let name = format!(".s.PGSQL.{}.lock", settings.port);
-    files::remove_if_there(&settings.socket_dir.join(name)).map(drop)
+    let lock_in = |dir: &Path| crate::sockets::lock_file(dir, settings.port);
+    for dir in &settings.more_socket_dirs {
+        // The file can belong to another user. PostgreSQL then reports this.
+        let _ = files::remove_if_there(&lock_in(&settings.data_dir.join(dir)));
+    }
+    files::remove_if_there(&lock_in(&settings.socket_dir)).map(drop)
 }
 
 /// Reads a file of the user, which can have any encoding: each byte becomes one character.

@@ -46,6 +46,7 @@ pub enum ProblemKind {
     /// The slot of a member has lost its WAL.
     SlotLost,
     LogicalSlot,
+    PermanentSlot,
     /// WAL from this standby's time as the primary cannot be archived.
     NotArchived,
     /// The data directory has the wrong owner or mode.

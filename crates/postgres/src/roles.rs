@@ -86,6 +86,15 @@ pub async fn ensure_monitoring(
     session.execute(&format!("GRANT pg_monitor TO {}", identifier(monitoring.name))).await
 }
 
+/// Sets the password of an existing role, if there is one.
+pub async fn set_password(session: &Session, login: &Login<'_>) -> Result<(), SessionError> {
+    if login.password.is_none() {
+        return Ok(());
+    }
+    session.execute(UNLOGGED).await?;
+    ensure(session, login, "LOGIN").await
+}
+
 async fn ensure(session: &Session, login: &Login<'_>, rights: &str) -> Result<(), SessionError> {
     let rows = session.query("SELECT FROM pg_roles WHERE rolname = $1", &[&login.name]).await?;
     let verb = if rows.is_empty() { "CREATE" } else { "ALTER" };

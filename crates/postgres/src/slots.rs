@@ -1,13 +1,13 @@
-//! Physical replication slots, one for each other member. They retain WAL for members that are
-//! temporarily disconnected, up to `max_slot_wal_keep_size`.
+//! Physical replication slots: one for each member, and the permanent ones. They retain WAL for consumers that are
+//! temporarily disconnected, up to `max_slot_wal_keep_size`. Standbys have copies of the primary's slots, so that the WAL
+//! is still there after a change of leader.
 //!
-//! The agent updates them after each probe of a primary, and when it admits clients. The required
-//! changes depend only on the members and the probe, and it is safe to apply them twice. Slots
-//! without Howdah's prefix are never changed.
+//! The required changes depend only on the arguments, and it is safe to apply them twice. Other slots are never changed.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use howdah_core::MemberName;
+use howdah_core::settings::PermanentSlot;
+use howdah_core::{ClusterState, Lsn, MemberName};
 
 use crate::session::{Session, SessionError, Slot};
 
@@ -22,13 +22,13 @@ pub enum SlotChange {
     /// Create the slot; it retains WAL from now on.
     Create(String),
     Drop(String),
+    Advance(String, Lsn),
 }
 
 /// Name of a member's slot. A name that is not valid for a slot is altered and gets a hash, so that
 /// two members never share a slot.
 pub fn slot_name(member: &MemberName) -> String {
     let name = member.as_str();
-    let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     if name.chars().all(fits) && PREFIX.len() + name.len() <= MAX_NAME {
         return format!("{PREFIX}{name}");
     }
@@ -43,29 +43,63 @@ pub fn is_of_member(slot: &Slot) -> bool {
     slot.physical && slot.name.starts_with(PREFIX)
 }
 
-/// Changes on a primary: every other member gets a slot, and Howdah's remaining slots are dropped
-/// unless they are in use.
-pub fn on_primary(others: &BTreeSet<MemberName>, present: &[Slot]) -> Vec<SlotChange> {
-    let wanted: BTreeSet<String> = others.iter().map(slot_name).collect();
-    let mut changes = Vec::new();
-    let mut kept = BTreeSet::new();
-    for slot in present.iter().filter(|slot| is_of_member(slot)) {
-        // A lost slot has no WAL and never recovers, so it is created again.
-        if slot.active || (wanted.contains(&slot.name) && !slot.is_lost()) {
-            kept.insert(slot.name.clone());
-        } else {
-            changes.push(SlotChange::Drop(slot.name.clone()));
-        }
+/// Whether a permanent slot can have this name.
+pub fn is_free_name(name: &str) -> bool {
+    (1..=MAX_NAME).contains(&name.len()) && name.chars().all(fits) && !name.starts_with(PREFIX)
+}
+
+fn fits(c: char) -> bool {
+    c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_'
+}
+
+/// The physical slots that the member `me` has as the primary, those of the members first.
+pub fn wanted(state: &ClusterState, me: &MemberName) -> Vec<String> {
+    let others = state.members.keys().filter(|name| *name != me && state.settings.has_slots());
+    // In Patroni, such a slot is that of the member. Here, nothing would use it.
+    let of_member = |slot: &str| {
+        state
+            .members
+            .keys()
+            .any(|name| name.as_str().to_lowercase().replace(['-', '.'], "_") == slot)
+    };
+    let permanent = state.settings.slots.iter();
+    let permanent =
+        permanent.filter(|(name, slot)| **slot == PermanentSlot::Physical && !of_member(name));
+    others.map(slot_name).chain(permanent.map(|(name, _)| name.clone())).collect()
+}
+
+/// Changes on a primary: the `wanted` slots exist, and the other slots of members are dropped unless they are in use.
+pub fn on_primary(wanted: &[String], present: &[Slot]) -> Vec<SlotChange> {
+    // A lost slot has no WAL and never recovers, so it is created again.
+    to_have(wanted, present, Slot::is_lost)
+}
+
+/// Changes on a standby: it has the slots at the leader's `positions`.
+pub fn on_standby(positions: &BTreeMap<String, Lsn>, present: &[Slot]) -> Vec<SlotChange> {
+    // A slot from this server's time as the primary would keep dead rows on the new primary, too.
+    let is_useless = |slot: &Slot| slot.is_lost() || slot.holds_rows || slot.restart.is_none();
+    let wanted: Vec<String> = positions.keys().cloned().collect();
+    let mut changes = to_have(&wanted, present, is_useless);
+    for slot in present.iter().filter(|slot| slot.physical && !slot.active && !is_useless(slot)) {
+        let target = positions.get(&slot.name).filter(|target| slot.restart < Some(**target));
+        changes.extend(target.map(|target| SlotChange::Advance(slot.name.clone(), *target)));
     }
-    changes.extend(wanted.difference(&kept).cloned().map(SlotChange::Create));
     changes
 }
 
-/// Changes on a standby: slots from its time as the primary are dropped unless they are in use,
-/// because they would retain WAL that nothing needs.
-pub fn on_standby(present: &[Slot]) -> Vec<SlotChange> {
-    let left = present.iter().filter(|slot| is_of_member(slot) && !slot.active);
-    left.map(|s| SlotChange::Drop(s.name.clone())).collect()
+fn to_have(
+    wanted: &[String],
+    present: &[Slot],
+    is_useless: impl Fn(&Slot) -> bool,
+) -> Vec<SlotChange> {
+    let (dropped, kept): (Vec<&Slot>, Vec<&Slot>) = present.iter().partition(|slot| {
+        let is_surplus =
+            if wanted.contains(&slot.name) { is_useless(slot) } else { is_of_member(slot) };
+        slot.physical && !slot.active && is_surplus
+    });
+    let missing = wanted.iter().filter(|name| !kept.iter().any(|slot| slot.name == **name));
+    let dropped = dropped.into_iter().map(|slot| SlotChange::Drop(slot.name.clone()));
+    dropped.chain(missing.cloned().map(SlotChange::Create)).collect()
 }
 
 /// Applies the changes in order and skips those that are no longer necessary.
@@ -76,6 +110,12 @@ pub async fn change(session: &Session, changes: &[SlotChange]) -> Result<(), Ses
                 let sql = "SELECT pg_create_physical_replication_slot($1::text::name, true)
                     WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1)";
                 session.query(sql, &[name]).await?;
+            }
+            SlotChange::Advance(name, to) => {
+                let sql = "SELECT pg_replication_slot_advance(slot_name, least($2::text::pg_lsn, replayed))::text
+                    FROM pg_replication_slots, pg_last_wal_replay_lsn() AS replayed
+                    WHERE slot_name = $1 AND NOT active AND restart_lsn < replayed AND pg_is_in_recovery()";
+                session.query(sql, &[name, &to.to_string()]).await?;
             }
             SlotChange::Drop(name) => {
                 let sql = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
@@ -89,6 +129,8 @@ pub async fn change(session: &Session, changes: &[SlotChange]) -> Result<(), Ses
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -99,7 +141,6 @@ mod tests {
             names.iter().map(|n| slot_name(&MemberName::from(*n))).collect();
         assert_eq!(slots.len(), names.len(), "{slots:?}");
         for slot in slots {
-            let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
             assert!(slot.len() <= MAX_NAME && slot.chars().all(fits), "{slot}");
         }
     }
@@ -110,8 +151,9 @@ mod tests {
             name: name.to_owned(),
             physical: true,
             active,
-            restart: None,
+            restart: Some(Lsn(5)),
             wal_status: Some(status.to_owned()),
+            holds_rows: false,
         };
         let mut present = vec![
             slot("howdah_n2", true, "reserved"),
@@ -121,13 +163,25 @@ mod tests {
             slot("backup", false, "lost"),
         ];
         present.push(Slot { physical: false, ..slot("howdah_logical", false, "reserved") });
-        let others = ["n2", "n3", "n4"].map(MemberName::from).into();
+        let others = ["howdah_n2", "howdah_n3", "howdah_n4"].map(str::to_owned);
         let drop = |name: &str| SlotChange::Drop(name.to_owned());
         let create = |name: &str| SlotChange::Create(name.to_owned());
         assert_eq!(
             on_primary(&others, &present),
             [drop("howdah_n3"), drop("howdah_gone"), create("howdah_n3"), create("howdah_n4")]
         );
-        assert_eq!(on_standby(&present), [drop("howdah_n3"), drop("howdah_gone")]);
+        assert_eq!(
+            on_standby(&BTreeMap::new(), &present),
+            [drop("howdah_n3"), drop("howdah_gone")]
+        );
+
+        let [behind, ahead, old] =
+            ["behind", "ahead", "old"].map(|name| slot(name, false, "reserved"));
+        let positions =
+            [("behind", 9), ("ahead", 4), ("old", 9)].map(|(name, at)| (name.to_owned(), Lsn(at)));
+        assert_eq!(
+            on_standby(&positions.into(), &[behind, ahead, Slot { holds_rows: true, ..old }]),
+            [drop("old"), create("old"), SlotChange::Advance("behind".to_owned(), Lsn(9))]
+        );
     }
 }

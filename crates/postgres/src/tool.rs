@@ -56,6 +56,12 @@ pub struct Tool {
 /// Kills a process group when it is dropped. pg_basebackup streams WAL in a child process, which would otherwise continue.
 struct Group(Option<Pid>);
 
+impl Group {
+    fn of(leader: &tokio::process::Child) -> Self {
+        Self(leader.id().and_then(|pid| pid.try_into().ok()).map(Pid::from_raw))
+    }
+}
+
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
@@ -131,12 +137,22 @@ impl Tool {
         Err(ToolError::Failed { program, status: finished.status, message: finished.message })
     }
 
-    /// Like [`Tool::run`], but a failure of the program is only visible in the status.
-    pub async fn run_unchecked(self, mut line: impl FnMut(&str)) -> Result<Finished, ToolError> {
+    /// Runs the program with the output of this process. Programs that it starts in the background can continue.
+    pub async fn status(self) -> std::io::Result<ExitStatus> {
+        let mut child = self.command().spawn()?;
+        let mut group = Group::of(&child);
+        let status = child.wait().await?;
+        group.0 = None;
+        Ok(status)
+    }
+
+    fn command(self) -> Command {
         let Self { program, args, envs, dir, keeps_environment } = self;
         let mut command = Command::new(&program);
         for (name, _) in std::env::vars_os() {
-            let is_password = |n: &str| n.starts_with("HOWDAH_") && n.ends_with("_PASSWORD");
+            let is_password = |n: &str| {
+                (n.starts_with("HOWDAH_") || n.starts_with("PATRONI_")) && n.ends_with("_PASSWORD")
+            };
             if name
                 .to_str()
                 .is_some_and(|n| n.starts_with("PG") && !keeps_environment || is_password(n))
@@ -144,15 +160,21 @@ impl Tool {
                 command.env_remove(&name);
             }
         }
-        command.args(&args).envs(envs).kill_on_drop(true).process_group(0);
+        command.args(&args).envs(envs).kill_on_drop(true).process_group(0).stdin(Stdio::null());
         if let Some(dir) = dir {
             command.current_dir(dir);
         }
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    /// Like [`Tool::run`], but a failure of the program is only visible in the status.
+    pub async fn run_unchecked(self, mut line: impl FnMut(&str)) -> Result<Finished, ToolError> {
+        let (program, mut command) = (self.program.clone(), self.command());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command
             .spawn()
             .map_err(|source| ToolError::Spawn { program: program.clone(), source })?;
-        let mut group = Group(child.id().and_then(|pid| pid.try_into().ok()).map(Pid::from_raw));
+        let mut group = Group::of(&child);
         let stdout = child.stdout.take().expect("stdout is a pipe");
         let stderr = child.stderr.take().expect("stderr is a pipe");
         let mut tail = Vec::new();

@@ -23,23 +23,19 @@ fn settings() -> PgSettings {
         cluster_name: "demo".into(),
         major: 15,
         parameters: BTreeMap::new(),
-        hba: Vec::new(),
-        ident: Vec::new(),
         addresses: MemberAddresses {
             sources: ["10.0.0.1", "::ffff:10.0.0.2", "fd00::3"]
                 .map(|ip| ip.parse().unwrap())
                 .into(),
             unresolved: BTreeMap::new(),
         },
-        wal_volume_mb: None,
         roles: RoleNames {
             superuser: "postgres".into(),
             replication: "replicator".into(),
             rewind: "rewinder".into(),
         },
         os_user: "postgres".into(),
-        tls: None,
-        synchronous: false,
+        ..PgSettings::default()
     }
 }
 

@@ -7,7 +7,7 @@ use howdah_pki::Role;
 
 /// The path of a method, or of a service if it ends with `/`, and the lowest role that can call it. The roles are, from
 /// the lowest to the highest: viewer, operator, admin, member.
-const REQUIRED_ROLES: [(&str, Role); 26] = [
+const REQUIRED_ROLES: [(&str, Role); 28] = [
     ("/howdah.raft.v1.Raft/", Role::Member),
     ("/howdah.peer.v1.Peer/", Role::Member),
     ("/howdah.control.v1.Control/Status", Role::Viewer),
@@ -16,6 +16,9 @@ const REQUIRED_ROLES: [(&str, Role); 26] = [
     ("/howdah.control.v1.Control/Explain", Role::Viewer),
     ("/howdah.control.v1.Control/Events", Role::Viewer),
     ("/howdah.control.v1.Control/GetConfig", Role::Viewer),
+    ("/howdah.control.v1.Control/ConfigHistory", Role::Viewer),
+    // Parameters such as archive_command run programs on all members.
+    ("/howdah.control.v1.Control/EditConfig", Role::Admin),
     ("/howdah.control.v1.Control/Switchover", Role::Operator),
     ("/howdah.control.v1.Control/Failover", Role::Operator),
     ("/howdah.control.v1.Control/Reinit", Role::Operator),

@@ -63,6 +63,7 @@ fn sentences(before: &ClusterState, after: &ClusterState) -> Vec<String> {
             event.detail,
             EventDetail::OperationEnded { .. }
                 | EventDetail::Incident(_)
+                | EventDetail::SettingsChanged { .. }
                 | EventDetail::SwitchoverCancelled { reason: CancelReason::HandoverFailed(_), .. }
         ) {
             added.push(serde_json::json!(event));

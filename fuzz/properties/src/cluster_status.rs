@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use howdah_agent::config::ProxyConfig;
 use howdah_agent::fuzzing::{RecordTimes, topology as current_topology};
 use howdah_agent::peer_status::OwnLease;
-use howdah_agent::{cluster_config, explain, fuzzing};
+use howdah_agent::{explain, fuzzing};
+use howdah_config::ProxyConfig;
 use howdah_core::{Epoch, MemberName};
 use howdah_proxy::route::{Topology, Write, routes};
 use howdah_rpc::control::{FailoverRequest, SwitchoverRequest};
@@ -139,7 +139,7 @@ fn check_status(situation: &Situation) {
     for event in &situation.state.events {
         assert_eq!(explain::event(event).text, event.text());
     }
-    assert!(cluster_config::to_json(&situation.state)["postgresql"].is_object());
+    assert!(howdah_config::cluster::to_json(&situation.state)["postgresql"].is_object());
 }
 
 fn check_routes(situation: &Situation) {

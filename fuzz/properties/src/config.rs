@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use howdah_agent::config::keys::{KEYS, is_secret};
-use howdah_agent::config::{
-    Config, ConfigError, Explanation, Finding, Layer, Place, SourceFile, Sources,
-};
+use howdah_config::keys::{KEYS, is_secret};
+use howdah_config::{Config, ConfigError, Explanation, Finding, Layer, Place, SourceFile, Sources};
 
 use crate::parts;
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response};
-use howdah_agent::config::{Anonymous, Config, RestConfig};
 use howdah_agent::local_commands::LocalCommands;
 use howdah_agent::metrics::Metrics;
 use howdah_agent::peer_status::PeerStatusStore;
 use howdah_agent::rest::{Rest, router};
 use howdah_agent::services::control::ApiState;
+use howdah_config::{Anonymous, Config, RestConfig};
 use howdah_consensus::{Node, Options, Timings as RaftTimings};
 use howdah_core::{MemberName, Profile, Settings, Timings};
 use howdah_rpc::access::{Caller, NoTokens, Principal};
@@ -146,7 +146,10 @@ fn create_member() -> (Runtime, Router, Router) {
     let config = Arc::new(RestConfig {
         listen: "127.0.0.1:8008".parse().expect("an address"),
         connect_address: "127.0.0.1:8008".to_owned(),
+        listen_name: None,
         tls: false,
+        certificates: None,
+        allowlist: None,
         anonymous: Anonymous::default(),
         authentication: None,
     });

@@ -77,9 +77,48 @@ pub(super) async fn administer(
             run(member.psql_command(ROLE_CHANGES[rng.below(ROLE_CHANGES.len())])).await?;
             run(member.psql_command(DISCONNECT_STANDBYS)).await
         }
+        Nemesis::SettingsChanged => change_settings(cluster, index, length.min(SHORT), rng).await,
         Nemesis::DatabaseClosed => close_database(cluster, member, length).await,
         _ => reload_while_killed(member, length.min(SHORT), rng).await,
     }
+}
+
+async fn change_settings(
+    cluster: &Cluster,
+    index: usize,
+    length: Duration,
+    rng: &mut SeededRng,
+) -> Result<()> {
+    let before = wait_for("the settings", RECOVERY_LIMIT, || async {
+        cluster.howdah(&["show-config", "-o", "json"])
+    })
+    .await?;
+    let file = cluster.test_env.dir.join("settings.json");
+    std::fs::write(&file, &before)?;
+    // Synchronous replication is neither switched on nor off, because the checks depend on that.
+    let is_off = serde_json::from_str::<serde_json::Value>(&before)?["synchronous_mode"] == "off";
+    let mode = if is_off { "off" } else { ["on", "quorum"][rng.below(2)] };
+    let changes = [
+        format!("--set=ttl={}", 5 + rng.below(15)),
+        format!("--set=synchronous_mode={mode}"),
+        format!("--set=synchronous_node_count={}", 1 + rng.below(2)),
+        format!("--pg=work_mem={}MB", 1 + rng.below(8)),
+    ];
+    edit_config(cluster, &changes).await?;
+    tokio::time::sleep(rng.between(Duration::ZERO, Duration::from_secs(1))).await;
+    let member = &cluster.members[index];
+    member.signal(member.agent()?, Signal::SIGKILL)?;
+    tokio::time::sleep(length).await;
+    edit_config(cluster, &[format!("--replace={}", file.display())]).await
+}
+
+async fn edit_config(cluster: &Cluster, options: &[String]) -> Result<()> {
+    wait_for("a change of the settings", RECOVERY_LIMIT, || async {
+        let mut command = cluster.howdah_command(&["edit-config", "--yes"]);
+        command.args(options);
+        tokio::task::spawn_blocking(move || printed(&mut command)).await?.map(drop)
+    })
+    .await
 }
 
 /// Sends SIGHUP to Howdah at random moments, and kills PostgreSQL after the first one.

@@ -112,6 +112,8 @@ pub enum Nemesis {
     DatabaseClosed,
     /// The member is reloaded again and again, while its PostgreSQL is killed.
     Reloads,
+    /// An operator changes cluster-wide settings, the member's agent is killed, and the change is undone.
+    SettingsChanged,
     /// An operator switches maintenance mode on and off.
     Pause,
     /// An operator fences a member for a short time.
@@ -376,6 +378,7 @@ impl Nemesis {
             | Self::LimitChanged
             | Self::RolesChanged
             | Self::DatabaseClosed
+            | Self::SettingsChanged
             | Self::Reloads => {
                 administrator::administer(self, environment.cluster, index, length, rng).await
             }

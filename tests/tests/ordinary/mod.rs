@@ -1,8 +1,11 @@
 //! Ordinary administration of PostgreSQL. Clients must get in, and standbys must keep their data.
 
 mod accounts;
+mod patroni_file;
 mod random_settings;
 mod refused;
+mod settings;
+mod slots;
 mod slow;
 mod standbys;
 mod storage;
@@ -22,6 +25,23 @@ async fn client_gets(member: &Member, database: &str, sql: &str, expected: &str)
         Ok(())
     })
     .await
+}
+
+/// Waits until the superuser gets this result.
+async fn superuser_gets(member: &Member, sql: &str, expected: &str) -> Result<()> {
+    wait_for(&format!("{}: {sql}", member.name), LIMIT, || async {
+        let result = member.psql(sql)?;
+        ensure!(result == expected, "the result is {result}");
+        Ok(())
+    })
+    .await
+}
+
+/// Runs `howdah edit-config` with these options, and returns its output.
+fn edit_config(cluster: &Cluster, options: &[&str]) -> Result<String> {
+    let text = cluster.howdah(&[&["edit-config", "--yes"], options].concat())?;
+    ensure!(!text.contains("not in force"), "{text}");
+    Ok(text)
 }
 
 async fn all_admit_clients(cluster: &Cluster) -> Result<()> {

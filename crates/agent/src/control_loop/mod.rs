@@ -104,7 +104,7 @@ impl ControlLoop {
         let config = Config {
             me: context.me.clone(),
             node_id: context.node.status().node_id,
-            timings: context.timings,
+            timings: context.timings(),
             members_expected: context.config.raft.partner_addrs.len() + 1,
         };
         let mut applied = context.node.applied();

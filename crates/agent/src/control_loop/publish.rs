@@ -1,6 +1,8 @@
 //! Publishes the status of this member. The names of the states are those of Patroni, except
 //! `rewinding` and `stalled`.
 
+use std::sync::atomic::Ordering;
+
 use howdah_core::format1::TYPED_FACTS;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::view::{Job, PeerData, PgView};
@@ -26,6 +28,8 @@ impl ControlLoop {
             problems: postgres.problems.all(),
             waiting_commits: waits.clone().map(|(waiting, _)| waiting),
             logical_slots: details.logical_slots,
+            slot_positions: details.slot_positions,
+            settings_version: self.context.settings_version.load(Ordering::Relaxed),
         };
         let stalled = own.running && postgres.problems.has(ProblemKind::Stalled);
         let state_shown = if stalled {

@@ -7,9 +7,9 @@ use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch, LeaderRecord, Ls
 use howdah_proxy::route::{Backend, Leader, ReadExclusion, Topology};
 use howdah_rpc::peer::Status;
 
-use crate::config::ProxyConfig;
 use crate::peer_status::OwnLease;
 use crate::status::ClusterView;
+use howdah_config::ProxyConfig;
 
 /// The tag with a member's zone.
 const ZONE: &str = "zone";

@@ -15,7 +15,7 @@ use howdah_rpc::auth_layer::bearer;
 
 use super::answer::Answer;
 use super::health;
-use crate::config::{Anonymous, BasicAuth};
+use howdah_config::{Anonymous, BasicAuth};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestKind {
@@ -149,7 +149,7 @@ impl Authorization<'_> {
         }
         let subject = match bearer(headers) {
             Some(token) => self.tokens.authenticate(token),
-            None => self.password.and_then(|password| password.authenticate(headers)),
+            None => self.password.and_then(|password| check_password(password, headers)),
         };
         let wrong =
             || Rejected { answer: unauthenticated("invalid token or password"), guessed: true };
@@ -185,22 +185,20 @@ fn unauthenticated(error: &str) -> Answer {
     Answer { authenticate: true, ..Answer::error(401, error, remedy) }
 }
 
-impl BasicAuth {
-    /// Returns the client if the request contains this name and password. The complete value is
-    /// compared in constant time.
-    fn authenticate(&self, headers: &HeaderMap) -> Option<Subject> {
-        let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-        let (scheme, encoded) = value.split_once(' ')?;
-        if !scheme.eq_ignore_ascii_case("basic") {
-            return None;
-        }
-        let expected = STANDARD.encode(format!("{}:{}", self.username, self.password.reveal()));
-        token::constant_time_eq(encoded.trim(), &expected).then(|| Subject {
-            role: Role::Operator,
-            name: self.username.clone(),
-            by: AuthMethod::Password,
-        })
+/// Returns the client if the request contains this name and password. The complete value is
+/// compared in constant time.
+fn check_password(auth: &BasicAuth, headers: &HeaderMap) -> Option<Subject> {
+    let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, encoded) = value.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
     }
+    let expected = STANDARD.encode(format!("{}:{}", auth.username, auth.password.reveal()));
+    token::constant_time_eq(encoded.trim(), &expected).then(|| Subject {
+        role: Role::Operator,
+        name: auth.username.clone(),
+        by: AuthMethod::Password,
+    })
 }
 
 #[cfg(test)]

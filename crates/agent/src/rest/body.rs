@@ -88,14 +88,18 @@ impl Fields {
         }
     }
 
-    /// Returns the name of the first field that has not been read.
-    pub fn first_name(&self) -> Option<&str> {
-        self.0.keys().next().map(String::as_str)
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// The fields that have not been read.
+    pub fn rest(self) -> Map<String, Value> {
+        self.0
     }
 
     /// Fails if there is an unknown field.
     pub fn end(self) -> Result<(), Answer> {
-        match self.first_name() {
+        match self.0.keys().next() {
             None => Ok(()),
             Some(name) => Err(Answer::field(name, "unknown field", "remove it")),
         }

@@ -30,7 +30,9 @@ pub(super) async fn execute(
         ("DELETE", "restart") => Ok(Answer::message(404, "no restarts are scheduled")),
         ("POST", "reload") => reload(api, caller).await,
         ("POST", "reinitialize") => reinitialize(api, caller, body).await,
-        ("PATCH" | "PUT", "config") => Err(edit_config(body)),
+        (method @ ("PATCH" | "PUT"), "config") => {
+            super::config::edit(api, caller, method == "PUT", body).await
+        }
         (_, path) => Err(unsupported(api, path)),
     };
     result.unwrap_or_else(|error| error)
@@ -43,25 +45,15 @@ fn unsupported(api: &ApiState, path: &str) -> Answer {
     }
     let known =
         api.with_view(|view| respond_to_get(view, path, &std::collections::BTreeMap::new()));
-    if known.code == 404 { known } else { Answer::not_allowed("GET, HEAD, OPTIONS") }
-}
-
-fn edit_config(body: &[u8]) -> Answer {
-    let fields = match Fields::read(body) {
-        Ok(fields) => fields,
-        Err(answer) => return answer,
-    };
-    let key = fields.first_name().map(|name| format!("{name}: ")).unwrap_or_default();
-    let error = format!("{key}the cluster-wide configuration cannot be edited yet");
-    Answer::error(
-        501,
-        &error,
-        "change bootstrap.dcs on every member, and recreate the Raft group (docs/recovery.md)",
-    )
+    match path {
+        _ if known.code == 404 => known,
+        "config" => Answer::not_allowed("GET, HEAD, OPTIONS, PATCH, PUT"),
+        _ => Answer::not_allowed("GET, HEAD, OPTIONS"),
+    }
 }
 
 /// Waits for the end of an operation, and ignores its other messages.
-async fn ending(mut progress: ProgressReceiver) -> Ending {
+pub(super) async fn ending(mut progress: ProgressReceiver) -> Ending {
     while let Some(message) = progress.recv().await {
         if let Progress::Ended(ending) = message {
             return ending;

@@ -9,8 +9,10 @@ mod answer;
 mod authorization;
 mod body;
 mod commands;
+mod config;
 mod health;
 mod metrics;
+mod restrictions;
 pub mod serve;
 mod shapes;
 
@@ -27,11 +29,11 @@ use howdah_rpc::access::{Caller, Principal, Tokens};
 use howdah_rpc::log_throttle::LogThrottle;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 
-use crate::config::RestConfig;
 use crate::services::control::ApiState;
 use crate::status::ClusterView;
 use answer::Answer;
 use authorization::{Authorization, RequestKind};
+use howdah_config::RestConfig;
 
 /// Maximum size of a body, in bytes.
 const MAX_BODY: usize = 64 << 10;
@@ -76,6 +78,8 @@ async fn answer(rest: &Rest, request: Request) -> Result<Answer, Answer> {
     let path = parts.uri.path().trim_matches('/');
     let caller = parts.extensions.get::<Caller>().cloned();
     let mut caller = caller.unwrap_or(Caller { principal: Principal::Anonymous, from: None });
+    let certificate = parts.extensions.get::<restrictions::ClientCertificate>();
+    certificate.inspect(|certificate| certificate.authenticate(rest, &mut caller));
     if rest.insecure {
         caller.principal = Principal::Unrestricted;
     }
@@ -83,7 +87,7 @@ async fn answer(rest: &Rest, request: Request) -> Result<Answer, Answer> {
         tokens: rest.tokens.as_ref(),
         password: rest.config.authentication.as_ref(),
         anonymous: rest.config.anonymous,
-        encrypted: rest.config.tls,
+        encrypted: rest.config.is_encrypted(),
     };
     let client = caller.address();
     let kind = RequestKind::of(&parts.method, path);
@@ -106,6 +110,7 @@ async fn answer(rest: &Rest, request: Request) -> Result<Answer, Answer> {
         let answer = rest.api.with_view(|view| respond_to_get(view, path, &query));
         return Ok(if admitted.brief { answer.briefly() } else { answer });
     }
+    restrictions::check(rest, &admitted.caller, certificate.is_some()).await?;
     let body = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY).collect()).await;
     let body = body.map_err(|_| {
         Answer::error(408, "the body did not arrive in time", "send the request again")
@@ -127,7 +132,7 @@ pub(crate) fn respond_to_get(
         "patroni" => Answer::json(200, shapes::member(view)),
         "cluster" => Answer::json(200, shapes::cluster(view)),
         "history" => Answer::json(200, shapes::history(view.state)),
-        "config" => Answer::json(200, crate::cluster_config::to_json(view.state)),
+        "config" => Answer::json(200, howdah_config::cluster::to_json(view.state)),
         "events" => shapes::events(view.state, query),
         "explain" => shapes::explain(view, query),
         "metrics" => Answer::text(200, "text/plain; version=0.0.4", metrics::render(view)),

@@ -3,19 +3,28 @@
 //! The number of connections is limited (`howdah_rpc::incoming`), and so are the size of a
 //! request's headers and the time to send them. An error affects only its own connection.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
-use howdah_rpc::access::{Access, ConnectionInfo};
+use howdah_config::Config;
+use howdah_pki::certificate_info::CertificateInfo;
+use howdah_pki::foreign::{ServerFiles, ServerFilesError};
+use howdah_rpc::access::{Access, Caller, ConnectionInfo};
 use howdah_rpc::incoming::{CallerStream, Protocol, incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
 use tokio_stream::StreamExt as _;
 use tonic::transport::server::Connected as _;
 use tower::ServiceExt as _;
+
+use super::restrictions::ClientCertificate;
 
 /// Time limit for receiving the headers of a request. An idle connection is closed after this time,
 /// too.
@@ -23,19 +32,83 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the headers, in bytes.
 const MAX_HEADERS: usize = 16 << 10;
 
-/// Accepts connections until the task is aborted.
-pub async fn serve(listener: TcpListener, access: Access, router: Router) {
-    let mut connections = incoming(listener, access, Protocol::Rest);
-    while let Some(Ok(connection)) = connections.next().await {
-        tokio::spawn(handle(connection, router.clone()));
+/// The certificates of the user for REST, which are read again at each reload.
+pub struct OwnCertificates {
+    files: ServerFiles,
+    acceptor: TlsAcceptor,
+    reloads: watch::Receiver<Arc<Config>>,
+}
+
+impl OwnCertificates {
+    /// # Errors
+    /// If the files cannot be used.
+    pub fn load(
+        files: ServerFiles,
+        reloads: watch::Receiver<Arc<Config>>,
+    ) -> Result<Self, ServerFilesError> {
+        Ok(Self { acceptor: files.load()?.into(), files, reloads })
+    }
+
+    fn acceptor(&mut self) -> TlsAcceptor {
+        if self.reloads.has_changed().unwrap_or(false) {
+            self.reloads.mark_unchanged();
+            match self.files.load() {
+                Ok(config) => self.acceptor = config.into(),
+                Err(why) => tracing::warn!(%why, "REST continues with its previous certificate"),
+            }
+        }
+        self.acceptor.clone()
     }
 }
 
-async fn handle(connection: CallerStream, router: Router) {
-    let ConnectionInfo { caller, .. } = connection.connect_info();
+/// Accepts connections until the task is aborted. With `own` certificates, `access` must have none.
+pub async fn serve(
+    listener: TcpListener,
+    access: Access,
+    mut own: Option<OwnCertificates>,
+    router: Router,
+) {
+    let mut connections = incoming(listener, access, Protocol::Rest);
+    while let Some(Ok(connection)) = connections.next().await {
+        let ConnectionInfo { caller, .. } = connection.connect_info();
+        match own.as_mut().map(OwnCertificates::acceptor) {
+            Some(acceptor) => {
+                tokio::spawn(handle_tls(acceptor, connection, caller, router.clone()))
+            }
+            None => tokio::spawn(handle(connection, (caller, None), router.clone())),
+        };
+    }
+}
+
+async fn handle_tls(
+    acceptor: TlsAcceptor,
+    connection: CallerStream,
+    caller: Caller,
+    router: Router,
+) {
+    match tokio::time::timeout(HEADER_TIMEOUT, acceptor.accept(connection)).await {
+        Ok(Ok(connection)) => {
+            let verified = connection.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let certificate = verified.and_then(|der| CertificateInfo::parse(der).ok());
+            let certificate = certificate.map(|info| ClientCertificate(info.subject));
+            handle(connection, (caller, certificate), router).await;
+        }
+        Ok(Err(why)) => tracing::debug!(%why, "a TLS handshake for REST has failed"),
+        Err(_) => tracing::debug!("a TLS handshake for REST has timed out"),
+    }
+}
+
+async fn handle(
+    connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    (caller, certificate): (Caller, Option<ClientCertificate>),
+    router: Router,
+) {
     let service = tower::service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let mut request: Request = request.map(axum::body::Body::new);
         request.extensions_mut().insert(caller.clone());
+        if let Some(certificate) = &certificate {
+            request.extensions_mut().insert(certificate.clone());
+        }
         router.clone().oneshot(request)
     });
     let mut builder = Builder::new(TokioExecutor::new()).http1_only();

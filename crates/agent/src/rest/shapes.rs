@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::answer::Answer;
 use crate::clock::rfc3339;
-use crate::config::{HostPort, KNOWN_TAGS};
 use crate::explain as explanation;
 use crate::status::ClusterView;
 use crate::status_facts::StatusTexts;
+use howdah_config::{HostPort, KNOWN_TAGS};
 
 fn lsn(value: u64) -> String {
     howdah_core::Lsn(value).to_string()

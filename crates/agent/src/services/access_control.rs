@@ -141,7 +141,7 @@ async fn run_rotate(api: &ApiState, to: &ProgressSender) -> Result<Success, Oper
             status.is_some_and(|(status, _)| status.secrets_version > old_version)
         })
     };
-    wait_until(api, api.timings.ttl * 6, WaitingFor::Passwords, leader_has_set_them).await?;
+    wait_until(api, api.ttl() * 6, WaitingFor::Passwords, leader_has_set_them).await?;
     Ok(Success::PasswordsReplaced)
 }
 

@@ -71,7 +71,7 @@ async fn record(
     scope: OperationScope,
 ) -> Result<(), ProposeError> {
     let limit = match (api.node.status().quorum, scope) {
-        (true, _) => api.timings.ttl,
+        (true, _) => api.ttl(),
         // The majority may be reachable again after a Raft election that is in progress.
         (false, OperationScope::Cluster | OperationScope::Observed) => api.timings.election_max * 2,
         (false, OperationScope::Member) => {

@@ -13,7 +13,8 @@ use howdah_core::{ClusterState, Epoch, MemberName, Timings};
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::control_server::Control;
 use howdah_rpc::control::{
-    AuditRequest, AuditResponse, ClusterStatus, CreateTokenRequest, CreateTokenResponse, Event,
+    AuditRequest, AuditResponse, ClusterStatus, ConfigHistoryRequest, ConfigHistoryResponse,
+    CreateTokenRequest, CreateTokenResponse, EditConfigRequest, EditConfigResponse, Event,
     EventsRequest, ExplainRequest, ExplainResponse, FailoverRequest, FenceRequest,
     GetConfigRequest, GetConfigResponse, HistoryRequest, HistoryResponse, ListTokensRequest,
     ListTokensResponse, LogRequest, LogResponse, LostRequest, LostResponse, PauseRequest, Progress,
@@ -31,14 +32,14 @@ use tonic::{Request, Response, Status};
 use super::access_control::Failure;
 use super::audit::OperationScope;
 use super::progress::{ProgressReceiver, ProgressSender};
-use super::{access_control, audit, log, lost, maintenance, operations};
+use super::{access_control, audit, log, lost, maintenance, operations, settings};
 use crate::clock;
-use crate::config::Config;
 use crate::explain;
 use crate::local_commands::{LocalCommands, ReloadError};
 use crate::metrics::Metrics;
 use crate::peer_status::PeerStatusStore;
 use crate::status::ClusterView;
+use howdah_config::Config;
 
 /// The parts of the agent that gRPC and REST use. Cheap to clone.
 #[derive(Clone)]
@@ -47,6 +48,7 @@ pub struct ApiState {
     pub node: Arc<Node>,
     pub peers: Arc<PeerStatusStore>,
     pub commands: LocalCommands,
+    /// Those of the configuration. See [`ApiState::ttl`].
     pub timings: Timings,
     pub metrics: Arc<Metrics>,
     /// The local data directory. Diverged WAL that was saved is next to it.
@@ -59,6 +61,10 @@ impl ApiState {
     /// Whether this member's configuration sets the password for replication or for pg_rewind.
     pub fn has_configured_passwords(&self) -> bool {
         self.configured.borrow().has_configured_passwords()
+    }
+
+    pub(crate) fn ttl(&self) -> Duration {
+        self.state().timings().unwrap_or(self.timings).ttl
     }
 
     /// The replicated state as this member has applied it.
@@ -146,6 +152,12 @@ impl ApiState {
         let (api, member) = (self.clone(), request.member.clone());
         let operation = (Operation::Restart { member }, OperationScope::Member);
         audit::streamed(self, caller, operation, |to| maintenance::restart(api, request, to))
+    }
+
+    pub(crate) fn set_pause(&self, caller: &Caller, paused: bool) -> ProgressReceiver {
+        let (api, operation) =
+            (self.clone(), if paused { Operation::Pause } else { Operation::Resume });
+        self.run(caller, false, operation, move |to| maintenance::set_pause(api, paused, to))
     }
 
     /// Starts an operation. It is recorded in the audit log, unless it is a dry run, which changes
@@ -362,28 +374,14 @@ impl Control for ApiState {
         &self,
         request: Request<PauseRequest>,
     ) -> Result<Response<Self::PauseStream>, Status> {
-        let (caller, api) = (Caller::from_request(&request), self.clone());
-        let work = |to| maintenance::set_pause(api, true, to);
-        Ok(progress(audit::streamed(
-            self,
-            &caller,
-            (Operation::Pause, OperationScope::Cluster),
-            work,
-        )))
+        Ok(progress(self.set_pause(&Caller::from_request(&request), true)))
     }
 
     async fn resume(
         &self,
         request: Request<ResumeRequest>,
     ) -> Result<Response<Self::ResumeStream>, Status> {
-        let (caller, api) = (Caller::from_request(&request), self.clone());
-        let work = |to| maintenance::set_pause(api, false, to);
-        Ok(progress(audit::streamed(
-            self,
-            &caller,
-            (Operation::Resume, OperationScope::Cluster),
-            work,
-        )))
+        Ok(progress(self.set_pause(&Caller::from_request(&request), false)))
     }
 
     async fn fence(
@@ -462,7 +460,21 @@ impl Control for ApiState {
         &self,
         _: Request<GetConfigRequest>,
     ) -> Result<Response<GetConfigResponse>, Status> {
-        let json = crate::cluster_config::to_json(&self.state());
-        Ok(Response::new(GetConfigResponse { json: json.to_string() }))
+        Ok(Response::new(settings::current(self)))
+    }
+
+    async fn edit_config(
+        &self,
+        request: Request<EditConfigRequest>,
+    ) -> Result<Response<EditConfigResponse>, Status> {
+        let (caller, request) = (Caller::from_request(&request), request.into_inner());
+        Ok(Response::new(settings::edit(self, &caller, request).await?))
+    }
+
+    async fn config_history(
+        &self,
+        _: Request<ConfigHistoryRequest>,
+    ) -> Result<Response<ConfigHistoryResponse>, Status> {
+        Ok(Response::new(settings::history(self)))
     }
 }

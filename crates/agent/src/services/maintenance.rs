@@ -148,7 +148,7 @@ async fn response<T>(
     name: &MemberName,
     request: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, OperationError> {
-    match tokio::time::timeout(api.timings.ttl, request).await {
+    match tokio::time::timeout(api.ttl(), request).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(why)) => {
             tracing::warn!(member = %name, why = why.message(), "a request to the member failed");
@@ -339,7 +339,7 @@ async fn run_set_pause(api: &ApiState, paused: bool, to: &ProgressSender) -> Out
     to.step(Step::PauseRequested).await;
     let waiting_for = if paused { WaitingFor::Pause } else { WaitingFor::Resume };
     let reached = |api: &ApiState| api.state().paused() == paused;
-    wait_until(api, api.timings.ttl * 4, waiting_for, reached).await?;
+    wait_until(api, api.ttl() * 4, waiting_for, reached).await?;
     Ok(if paused { Success::Paused } else { Success::Resumed })
 }
 
@@ -370,7 +370,7 @@ async fn run_set_fence(api: &ApiState, member: &str, fenced: bool, to: &Progress
     let member = name.clone();
     let waiting_for =
         if fenced { WaitingFor::Stop { member } } else { WaitingFor::Start { member } };
-    wait_until(api, api.timings.ttl * 14, waiting_for, reached).await?;
+    wait_until(api, api.ttl() * 14, waiting_for, reached).await?;
     let member = name.clone();
     Ok(if fenced { Success::Fenced { member } } else { Success::Unfenced { member } })
 }

@@ -9,3 +9,4 @@ pub mod maintenance;
 pub mod operations;
 pub mod peer;
 pub(crate) mod progress;
+pub(crate) mod settings;

@@ -205,7 +205,7 @@ async fn run_switchover(
     };
     apply(api, command).await?;
     to.step(Step::HandoverRequested { from, to: candidate.clone() }).await;
-    follow_change(api, to, epoch, Some(candidate), api.timings.ttl * 6).await
+    follow_change(api, to, epoch, Some(candidate), api.ttl() * 6).await
 }
 
 /// Checks the preconditions of a failover.
@@ -268,13 +268,13 @@ async fn run_failover(
     };
     apply(api, command).await?;
     to.step(Step::EpochEndRequested { epoch }).await;
-    follow_change(api, to, epoch, candidate, api.timings.ttl * 8).await
+    follow_change(api, to, epoch, candidate, api.ttl() * 8).await
 }
 
 /// Writes a command to the replicated log, and waits until this member has applied it, so that later
 /// reads of the state include it.
 pub(super) async fn apply(api: &ApiState, command: Command) -> Result<(), OperationError> {
-    let limit = api.timings.ttl * 2;
+    let limit = api.ttl() * 2;
     let proposed = api.node.propose(command, limit).await.map_err(|error| match error {
         howdah_consensus::ProposeError::Unknown(_) => OperationError::OutcomeUnknown,
         _ => OperationError::NoMajority,

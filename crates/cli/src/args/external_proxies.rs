@@ -1,7 +1,7 @@
 //! Arguments of the commands that configure HAProxy and PgBouncer.
 
 use clap::{Args, Subcommand};
-use howdah_agent::config::{HostList, HostPort, is_host};
+use howdah_config::{HostList, HostPort, is_host};
 
 #[derive(Debug, Subcommand)]
 pub enum HaproxyCommand {

@@ -3,13 +3,14 @@
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use howdah_agent::config::{Config, DEFAULT_PATH, LogConfig, LogLevel};
+use howdah_config::{Config, DEFAULT_PATH, LogConfig, LogLevel};
 use howdah_guard::client::{ConnectError, GuardClient};
 use howdah_guard::orphans::kill_postgres_of;
 use tracing_subscriber::EnvFilter;
 
 use crate::args::{AgentArgs, Global, LogFormat};
 use crate::failure::Failure;
+use crate::log_files::WithFiles;
 use crate::log_writer::LogWriter;
 
 pub(super) fn run(global: &Global, args: &AgentArgs) -> Result<u8, Failure> {
@@ -60,14 +61,16 @@ fn log_to_stderr(format: Option<LogFormat>, config: &LogConfig) -> Result<LogWri
     };
     let configured = if config.json == Some(true) { LogFormat::Json } else { LogFormat::Text };
     let format = format.unwrap_or(configured);
-    let log = LogWriter::start(std::io::stderr())
+    let log = LogWriter::start(WithFiles::new(std::io::stderr(), config.files.clone()))
         .map_err(|error| Failure::Error(format!("cannot start the thread for the log: {error}")))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(log.clone())
         .log_internal_errors(false);
     match format {
-        LogFormat::Text => builder.with_ansi(std::io::stderr().is_terminal()).init(),
+        LogFormat::Text => {
+            builder.with_ansi(std::io::stderr().is_terminal() && config.files.is_none()).init()
+        }
         LogFormat::Json => builder.json().init(),
     }
     Ok(log)

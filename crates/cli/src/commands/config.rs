@@ -1,21 +1,47 @@
 //! `howdah config check`: reports errors and warnings about a configuration and this machine.
 //! `howdah config explain`: shows where a key is set.
+//! `howdah config history`: lists the versions of the cluster-wide configuration.
 
 pub mod explain;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use howdah_agent::config::{Config, ConfigError, Finding, Place, Sources};
-use howdah_rpc::control::GetConfigRequest;
+use howdah_config::{Config, ConfigError, Finding, Place, Sources};
+use howdah_rpc::control::{
+    ClusterStatus, ConfigHistoryRequest, EditConfigRequest, GetConfigRequest,
+};
 use serde::Serialize;
 
 use super::agent::config_file;
-use crate::args::{CheckArgs, Global};
-use crate::client::{self, Endpoints, Reached};
+use crate::args::{CheckArgs, ConfigCommand, Global};
+use crate::client::{self, Client, Endpoints, Reached};
 use crate::failure::{DONE, Failure, USAGE};
 use crate::output;
+use crate::output::settings::VersionView;
 
-pub(super) use explain::explain;
+pub(super) async fn run(global: &Global, command: ConfigCommand) -> Result<u8, Failure> {
+    match command {
+        ConfigCommand::Check(args) => check(global, &args).await,
+        ConfigCommand::Explain { key } => explain::explain(global, &key).await,
+        ConfigCommand::History => history(global).await,
+        ConfigCommand::Rollback { version, review } => {
+            let request = EditConfigRequest { rollback_to: version, ..Default::default() };
+            super::edit_config::review(global, &review, request).await
+        }
+    }
+}
+
+async fn history(global: &Global) -> Result<u8, Failure> {
+    let mut reached = client::reach(&client::endpoints(global)?).await?;
+    let versions =
+        reached.client.config_history(ConfigHistoryRequest {}).await?.into_inner().versions;
+    let views: Vec<VersionView> = versions.iter().map(Into::into).collect();
+    output::print(&output::render(global.output, &views, || {
+        output::settings::history(&versions)
+    })?)?;
+    Ok(DONE)
+}
 
 /// The output for programs. Fields may be added, but not renamed.
 #[derive(Serialize)]
@@ -38,6 +64,8 @@ pub struct FindingView {
     key: Option<String>,
     what: String,
     pub(super) remedy: String,
+    /// The key has no effect, but nothing is lost by that.
+    pub(super) not_needed: bool,
     /// The complete message: position, key, problem and remedy.
     #[serde(skip)]
     text: String,
@@ -54,6 +82,7 @@ impl Verdict {
             key: Some("nmae".to_owned()),
             what: "unknown key".to_owned(),
             remedy: "did you mean `name`?".to_owned(),
+            not_needed: false,
             text: String::new(),
         };
         Verdict {
@@ -80,6 +109,7 @@ impl FindingView {
             key: Some(finding.key.clone()).filter(|key| !key.is_empty()),
             what: finding.what.clone(),
             remedy: finding.remedy.clone(),
+            not_needed: finding.not_needed,
             text: finding.to_string(),
         }
     }
@@ -105,6 +135,7 @@ impl FindingView {
             key: None,
             what: what.to_owned(),
             remedy: remedy.to_owned(),
+            not_needed: false,
             text,
         }
     }
@@ -127,7 +158,7 @@ fn position(place: &Place) -> (Option<String>, Option<u64>, Option<u64>, Option<
     }
 }
 
-pub(super) async fn check(global: &Global, args: &CheckArgs) -> Result<u8, Failure> {
+async fn check(global: &Global, args: &CheckArgs) -> Result<u8, Failure> {
     let file = args.file.clone().unwrap_or_else(|| config_file(global));
     let (errors, warnings) = match findings(global, &file, args).await {
         Ok(findings) => {
@@ -181,13 +212,31 @@ async fn findings(
 }
 
 /// Asks a member for the cluster-wide settings in the replicated log.
-pub(super) async fn cluster_settings(endpoints: &Endpoints) -> Result<serde_json::Value, Failure> {
+async fn cluster_settings(endpoints: &Endpoints) -> Result<serde_json::Value, Failure> {
     let Reached { mut client, status } = client::reach(endpoints).await?;
     if status.members.is_empty() {
         return Err(Failure::Refused("the cluster has no members yet".to_owned()));
     }
-    let json = client.get_config(GetConfigRequest {}).await?.into_inner().json;
-    serde_json::from_str(&json)
+    document(&client.get_config(GetConfigRequest {}).await?.into_inner().json)
+}
+
+/// Asks each member with which values it overrides the cluster's. Members that do not answer are left out.
+pub(super) async fn overrides(
+    status: &ClusterStatus,
+    endpoints: &Endpoints,
+) -> Vec<(String, BTreeMap<String, String>)> {
+    let mut all = Vec::new();
+    for member in status.members.iter().filter(|member| member.state != "unreachable") {
+        let ask = async |client: &mut Client| client.get_config(GetConfigRequest {}).await;
+        let answer = client::ask_one(&member.control_address, endpoints, ask).await.ok();
+        let own = answer.and_then(|answer| document(&answer.overrides_json).ok());
+        all.extend(own.map(|own| (member.name.clone(), howdah_config::cluster::values(&own))));
+    }
+    all
+}
+
+pub(super) fn document(json: &str) -> Result<serde_json::Value, Failure> {
+    serde_json::from_str(json)
         .map_err(|error| Failure::Error(format!("the member's answer is not valid JSON: {error}")))
 }
 
@@ -196,8 +245,14 @@ fn for_people(verdict: &Verdict) -> String {
     for error in &verdict.errors {
         text += &format!("error: {}\n", error.text);
     }
-    for warning in &verdict.warnings {
-        text += &format!("warning: {}\n", warning.text);
+    let (not_needed, others): (Vec<_>, Vec<_>) =
+        verdict.warnings.iter().partition(|it| it.not_needed);
+    let groups = [("You lose this, or should check it", &others), ("Not needed here", &not_needed)];
+    for (heading, warnings) in groups.into_iter().filter(|(_, warnings)| !warnings.is_empty()) {
+        if !not_needed.is_empty() {
+            text += &format!("{heading}:\n");
+        }
+        text.extend(warnings.iter().map(|warning| format!("warning: {}\n", warning.text)));
     }
     if verdict.fine {
         text += &format!("{}: fine\n", verdict.file);

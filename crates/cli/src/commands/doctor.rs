@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use howdah_agent::config::{Config, ConfigError, DEFAULT_PATH};
-use howdah_rpc::control::{ClusterStatus, LogRequest, LogResponse};
+use howdah_config::{Config, ConfigError, DEFAULT_PATH};
+use howdah_rpc::control::{ClusterStatus, ConfigHistoryRequest, LogRequest, LogResponse};
 use serde::Serialize;
 
-use super::config::{FindingView, cluster_settings};
+use super::config::{FindingView, document};
 use crate::args::Global;
 use crate::client::{self, Client, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
@@ -25,15 +25,11 @@ pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
     let (config, mut findings) = local_findings(global);
     match client::endpoints(global) {
         Ok(endpoints) => match client::reach(&endpoints).await {
-            Ok(reached) => {
+            Ok(mut reached) => {
                 findings.extend(doctor::findings(&reached.status));
                 findings.extend(doctor::different_states(&logs(&reached.status, &endpoints).await));
-                if let Some(config) = config
-                    && let Ok(cluster) = cluster_settings(&endpoints).await
-                {
-                    let ignored = config.check_cluster(Ok(&cluster));
-                    let views = ignored.iter().map(FindingView::from_finding);
-                    findings.extend(views.map(|view| local_finding(Severity::Warning, view)));
+                if let Some(config) = config.filter(|_| !reached.status.members.is_empty()) {
+                    findings.extend(ignored_settings(&config, &mut reached.client).await);
                 }
             }
             Err(why) => findings.push(Finding {
@@ -55,6 +51,21 @@ pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
     let view = DoctorView { healthy: findings.is_empty(), findings };
     output::print(&output::render(global.output, &view, || doctor::for_people(&view.findings))?)?;
     Ok(if view.healthy { DONE } else { REFUSED })
+}
+
+/// The cluster-wide values in the file that the cluster has never had. Someone has probably edited the file, and expects
+/// them to be in force.
+async fn ignored_settings(config: &Config, client: &mut Client) -> Vec<Finding> {
+    let Ok(history) = client.config_history(ConfigHistoryRequest {}).await else {
+        return Vec::new();
+    };
+    let versions =
+        history.into_inner().versions.into_iter().filter_map(|it| document(&it.json).ok());
+    let ignored = versions.map(|version| config.check_cluster(Ok(&version)));
+    let in_all =
+        ignored.reduce(|all, more| all.into_iter().filter(|it| more.contains(it)).collect());
+    let views = in_all.iter().flatten().map(FindingView::from_finding);
+    views.map(|view| local_finding(Severity::Warning, view)).collect()
 }
 
 /// Asks each member for the state of its replicated log. Errors are ignored: [`doctor::findings`] reports members that
@@ -86,7 +97,14 @@ fn local_findings(global: &Global) -> (Option<Config>, Vec<Finding>) {
         }
         Err(error) => (None, Severity::Error, vec![FindingView::from_error(&error)]),
     };
-    (config, local.into_iter().map(|view| local_finding(severity, view)).collect())
+    (
+        config,
+        local
+            .into_iter()
+            .filter(|view| !view.not_needed)
+            .map(|view| local_finding(severity, view))
+            .collect(),
+    )
 }
 
 fn local_finding(severity: Severity, view: FindingView) -> Finding {

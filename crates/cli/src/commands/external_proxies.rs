@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use howdah_agent::config::HostPort;
+use howdah_config::HostPort;
 use howdah_rpc::control::{ClusterStatus, Member};
 use serde::Serialize;
 

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use howdah_agent::config::{Config, ConfigError, Finding, HostPort};
+use howdah_config::{Config, ConfigError, Finding, HostPort};
 use howdah_pki::ca::{CA_LIFETIME, LIFETIME, check_host};
 use howdah_pki::files::{self, CA_KEY, CERT, KEY};
 use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role};
@@ -163,7 +163,7 @@ fn host_of(text: &str) -> Result<String, Failure> {
         return Ok(address.to_string());
     }
     check_host(text).map_err(usage)?;
-    if !howdah_agent::config::is_host(text) {
+    if !howdah_config::is_host(text) {
         return Err(usage(format!("invalid host `{text}`; write a DNS name or an IP address")));
     }
     Ok(text.to_ascii_lowercase())

@@ -6,12 +6,14 @@ mod agent;
 pub mod config;
 pub(crate) mod doctor;
 pub(crate) mod dsn;
+pub(crate) mod edit_config;
 mod events;
 mod explain;
 mod external_proxies;
 mod failover;
 mod fence;
 mod history;
+mod import;
 pub(crate) mod init;
 mod list;
 mod pause;
@@ -29,9 +31,7 @@ use std::future::Future;
 use std::io::Write;
 use std::process::ExitCode;
 
-use crate::args::{
-    Cli, Command, ConfigCommand, HaproxyCommand, PgbouncerCommand, PkiCommand, TokenCommand,
-};
+use crate::args::{Cli, Command, HaproxyCommand, PgbouncerCommand, PkiCommand, TokenCommand};
 use crate::demo;
 use crate::failure::Failure;
 
@@ -51,8 +51,9 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Switchover(args) => block_on(switchover::run(&global, &args)),
         Command::Failover(args) => block_on(failover::run(&global, &args)),
         Command::Reinit(args) => block_on(reinit::run(&global, &args)),
-        Command::Config(ConfigCommand::Check(args)) => block_on(config::check(&global, &args)),
-        Command::Config(ConfigCommand::Explain { key }) => block_on(config::explain(&global, &key)),
+        Command::Config(command) => block_on(config::run(&global, command)),
+        Command::EditConfig(args) => block_on(edit_config::run(&global, &args)),
+        Command::Import(args) => import::run(&args),
         Command::Restart(args) => block_on(restart::run(&global, &args)),
         Command::Reload(args) => block_on(reload::run(&global, &args)),
         Command::Pause(_) => block_on(pause::run(&global, true)),

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use howdah_agent::config::Config;
+use howdah_config::Config;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::files::{CA_CERT, CA_KEY, CERT, KEY};
 use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role};

@@ -31,6 +31,10 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
             restarts.switch_over(name, "").await?;
             restarts.wait_until_streaming(name, 0).await?;
             former_leader = Some(name);
+            // The switchover has restarted its PostgreSQL, so it no longer meets these conditions.
+            if args.pending || !args.pg_version.is_empty() {
+                continue;
+            }
         }
         if leader_was_restarted {
             // The standby learns the lower limit from the WAL.

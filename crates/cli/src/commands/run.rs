@@ -10,7 +10,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use howdah_agent::config::{Config, Warning};
+use howdah_config::{Config, Warning};
 use howdah_guard::{AgentCommand, CgroupMode, GuardOptions};
 use howdah_pki::TlsStoreError;
 use howdah_rpc::access::Access;
@@ -33,7 +33,12 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
     let file = std::path::absolute(&file).map_err(Failure::io(file.display()))?;
     warn(&warnings);
     // With invalid certificates, the agent would fail at every start, so report them now.
+    if let Some(files) = &config.restapi.certificates {
+        files.load().map_err(|why| usage(&format!("restapi.certfile: {why}")))?;
+    }
     match (config.access(), config.renewal()) {
+        // The agent creates them.
+        _ if config.raft.password.is_some() => {}
         // The agent renews an expired certificate, so check only that the CA's key is usable. This process does not
         // renew the certificate, because it can run as root, and the new files could then belong to root.
         (Err(TlsStoreError::Expired { .. }), Some(renewal)) => {

@@ -10,9 +10,7 @@ use crate::output;
 pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
     let mut reached = client::reach(&client::endpoints(global)?).await?;
     let answer = reached.client.get_config(GetConfigRequest {}).await?.into_inner();
-    let value: serde_json::Value = serde_json::from_str(&answer.json).map_err(|error| {
-        Failure::Error(format!("the member's answer is not valid JSON: {error}"))
-    })?;
+    let value = super::config::document(&answer.json)?;
     let format = if global.output == Format::Table { Format::Yaml } else { global.output };
     output::print(&output::render(format, &value, String::new)?)?;
     Ok(DONE)

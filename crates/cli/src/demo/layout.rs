@@ -318,7 +318,7 @@ impl Ports {
 mod tests {
     use std::collections::BTreeMap;
 
-    use howdah_agent::config::Config;
+    use howdah_config::Config;
     use howdah_core::sync::choose::Mode;
 
     use super::*;

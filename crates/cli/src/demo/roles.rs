@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use howdah_agent::config::Config;
+use howdah_config::Config;
 use howdah_rpc::control::ClusterStatus;
 use nix::unistd::Uid;
 

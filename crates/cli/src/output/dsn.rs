@@ -1,6 +1,6 @@
 //! Connection strings with all members, in the formats of several drivers.
 
-use howdah_agent::config::HostPort;
+use howdah_config::HostPort;
 
 use crate::args::{DsnFormat, Role};
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use howdah_agent::config::HostPort;
+use howdah_config::HostPort;
 
 /// A member as an HAProxy server.
 #[derive(Clone, Debug)]

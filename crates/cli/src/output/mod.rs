@@ -8,6 +8,7 @@ pub mod dsn;
 pub mod external_proxies;
 pub mod lost;
 pub mod progress;
+pub mod settings;
 pub mod status;
 
 use std::io::{self, Write};

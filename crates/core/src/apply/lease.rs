@@ -15,6 +15,7 @@ pub(super) fn apply(
 ) -> Result<(), Rejection> {
     match command {
         Command::Renew { epoch, incarnation, nonce, ttl_ms, wal_lsn, paused, seen } => {
+            let guards_ttl = state.feature_level >= TYPED_FACTS;
             let record = held_record(state, epoch)?;
             if record.incarnation != incarnation {
                 return Err(Rejection::OtherIncarnation(record.incarnation));
@@ -22,7 +23,8 @@ pub(super) fn apply(
             if record.evicted {
                 return Err(Rejection::Evicted(epoch));
             }
-            if record.paused != paused && record.renewals != seen {
+            let changes_terms = record.paused != paused || (guards_ttl && record.ttl_ms != ttl_ms);
+            if changes_terms && record.renewals != seen {
                 return Err(Rejection::Stale { epoch, renewals: record.renewals });
             }
             record.renewals += 1;

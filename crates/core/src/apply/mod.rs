@@ -12,6 +12,7 @@ mod election;
 mod lease;
 mod maintenance;
 mod membership;
+mod settings;
 mod switchover;
 mod sync;
 
@@ -53,6 +54,7 @@ impl ClusterState {
                 entry.record(self, at, &member, EventDetail::Incident(incident.clipped()));
                 Ok(())
             }
+            Command::ChangeSettings { .. } => settings::apply(self, entry, command),
             Command::SetPause { .. } | Command::SetFence { .. } => {
                 maintenance::apply(self, entry, command)
             }

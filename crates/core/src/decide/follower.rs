@@ -171,6 +171,9 @@ fn following(
         let admit = Action::AdmitClients { epoch: record.epoch };
         return view.unless_failed(Job::AdmitClients, Decision::act(admit, reason));
     }
+    if pg.replay == Replay::FromArchive {
+        return Decision::wait(reason);
+    }
     // A standby that has just started reports a lower position than the end of the WAL on its disk.
     let end = data.disk_end.map_or(pg.received, |end| end.lsn.max(pg.received));
     let source = primary_status(view, record);

@@ -71,11 +71,14 @@ impl Member {
         let now = self.now;
         let nonce = Nonce(self.random.draw());
         self.lease.sending(nonce, now);
+        let (wanted_ms, limit) =
+            (state.settings.ttl_ms, holder_limit(state.settings.profile, state.settings.ttl()));
+        let ttl_ms = state.held().map(|record| self.lease.ttl_to_propose(record, wanted_ms, limit));
         let command = Command::Renew {
             epoch,
             incarnation: self.lease.incarnation,
             nonce,
-            ttl_ms: state.settings.ttl_ms,
+            ttl_ms: ttl_ms.unwrap_or(wanted_ms),
             wal_lsn: self.postgres.written(),
             paused,
             seen: state.held().map_or(0, |record| record.renewals),
@@ -84,10 +87,7 @@ impl Member {
         // When the renewal that ends maintenance mode is applied, other members rely on the guard's deadline.
         // Therefore, the deadline is set first.
         if let Some(record) = state.held().filter(|record| record.paused && !paused) {
-            let (renewals, deadline) = (
-                record.renewals + 1,
-                now + holder_limit(state.settings.profile, state.settings.ttl()),
-            );
+            let (renewals, deadline) = (record.renewals + 1, now + limit);
             let arming = Arming { epoch, renewals, sent: now, deadline, first: true };
             steps.push(Step::Ask(Request::Arm(arming)));
         }

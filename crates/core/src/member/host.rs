@@ -96,6 +96,13 @@ pub struct Arming {
     pub first: bool,
 }
 
+impl Arming {
+    /// Whether this must replace the guard's later deadline `armed`, because that follows from a longer `ttl`.
+    pub fn must_cut(&self, armed: BootInstant, now: BootInstant) -> bool {
+        armed > now + self.deadline.since(self.sent)
+    }
+}
+
 /// The state that an earlier agent has left.
 #[derive(Clone, Debug)]
 pub struct Adopted {

@@ -141,6 +141,19 @@ impl Lease {
         Some(ForGuard::Arm(Arming { epoch, renewals, sent, deadline, first: false }))
     }
 
+    /// The `ttl` for the next renewal of `record`, if the settings contain `wanted_ms`, which permits writes for `limit`.
+    ///
+    /// Other members rely on a shorter `ttl` as soon as it is in the record. It is therefore proposed only after the
+    /// guard has accepted a deadline that follows from it (rule S2).
+    pub fn ttl_to_propose(&self, record: &LeaderRecord, wanted_ms: u64, limit: Duration) -> u64 {
+        let is_shortened = self.armed.is_some_and(|armed| {
+            (armed.epoch, armed.renewals) == (record.epoch, record.renewals)
+                && armed.deadline <= armed.sent + limit
+        });
+        let is_safe = record.paused || is_shortened || !safety_rules().cut_first;
+        if is_safe { wanted_ms } else { wanted_ms.max(record.ttl_ms) }
+    }
+
     /// When the applied renewal was sent.
     fn sent_at(&self, nonce: Nonce) -> Option<BootInstant> {
         let last = self.last_sent.filter(|_| !safety_rules().nonce);
@@ -165,9 +178,13 @@ impl Lease {
         if self.key.epoch != arming.epoch || self.key.state != Some(LeaseState::Held) || outdated {
             return;
         }
-        self.armed = Some(*arming);
-        let deadline = arming.deadline;
-        self.deadline = Some(self.deadline.map_or(deadline, |known| known.max(deadline)));
+        // Answers can arrive in any order. The deadline of a newer renewal is earlier only if the `ttl` is shorter.
+        if self
+            .armed
+            .is_none_or(|known| (known.epoch, known.renewals) <= (arming.epoch, arming.renewals))
+        {
+            (self.armed, self.deadline) = (Some(*arming), Some(arming.deadline));
+        }
         if arming.sent >= self.void_before {
             self.own_renewal = true;
         }
@@ -253,6 +270,20 @@ mod tests {
         lease.sending(Nonce(2), BootInstant(900));
         let arming = arming(&mut lease, &held(1, 1), 950);
         assert_eq!((arming.sent, arming.deadline), (BootInstant(100), BootInstant(1100)));
+    }
+
+    #[test]
+    fn shorter_ttl_is_proposed_only_after_the_guard_has_shortened_its_deadline() {
+        let (mut lease, limit) = (lease(), Duration::from_nanos(1000));
+        let record = |renewals| LeaderRecord { ttl_ms: 30, ..held(1, renewals).leader.unwrap() };
+        assert_eq!(lease.ttl_to_propose(&record(1), 40, limit), 40, "a longer one needs no proof");
+        assert_eq!(lease.ttl_to_propose(&record(1), 5, limit), 30, "the deadline is unknown");
+        lease.sending(Nonce(1), BootInstant(100));
+        let arming = arming(&mut lease, &held(1, 1), 150);
+        lease.armed(&arming);
+        assert_eq!(lease.ttl_to_propose(&record(1), 5, limit / 2), 30, "the deadline is too late");
+        assert_eq!(lease.ttl_to_propose(&record(2), 5, limit), 30, "a newer one may be pending");
+        assert_eq!(lease.ttl_to_propose(&record(1), 5, limit), 5);
     }
 
     #[test]

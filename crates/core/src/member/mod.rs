@@ -275,7 +275,8 @@ impl Member {
     /// Processes the applied leader record, and tells the guard how long PostgreSQL may be writable.
     fn update_lease(&mut self, state: &ClusterState) {
         let limit = |record: &LeaderRecord| {
-            holder_limit(state.settings.profile, Duration::from_millis(record.ttl_ms))
+            let ttl_ms = record.ttl_ms.min(state.settings.ttl_ms);
+            holder_limit(state.settings.profile, Duration::from_millis(ttl_ms))
         };
         let request = match self.lease.process_state(state, &self.config.me, limit, self.now) {
             Some(ForGuard::Arm(arming)) => Some(Request::Arm(arming)),

@@ -64,6 +64,7 @@ impl Event {
             | E::MaintenanceMode { .. }
             | E::Fenced
             | E::Unfenced
+            | E::SettingsChanged { .. }
             | E::PasswordsReplaced
             | E::TokenCreated { .. }
             | E::TokenRevoked { .. }
@@ -120,6 +121,9 @@ impl Event {
             E::MaintenanceMode { on: true } => "an operator started maintenance mode".to_owned(),
             E::MaintenanceMode { on: false } => "an operator ended maintenance mode".to_owned(),
             E::Fenced => format!("an operator fenced {member}: its PostgreSQL stays stopped"),
+            E::SettingsChanged { version, keys, by } => {
+                format!("{by} changed the cluster-wide settings to version {version}: {keys}")
+            }
             E::Unfenced => format!("an operator unfenced {member}"),
             E::TokenCreated { name, role, by } => {
                 format!("token {name} created with role {}, by {by}", role.word())

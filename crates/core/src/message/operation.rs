@@ -27,6 +27,7 @@ impl Display for Operation {
             Self::Unfence { member } => write!(f, "unfence {member}"),
             Self::CreateToken { name, role } => write!(f, "make token {name} for {role}"),
             Self::RevokeToken { name } => write!(f, "revoke token {name}"),
+            Self::EditConfig => f.write_str("edit the cluster-wide settings"),
             Self::ReplacePasswords => {
                 f.write_str("replace the passwords of replication and rewinding")
             }
@@ -80,6 +81,7 @@ impl Display for Success {
             }
             Self::TokenCreated => f.write_str("the token was created and shown once"),
             Self::TokenRevoked => f.write_str("the token is no longer valid"),
+            Self::SettingsInForce { version } => write!(f, "the settings have version {version}"),
             Self::PasswordsReplaced => {
                 f.write_str("the passwords for replication and pg_rewind were replaced")
             }
@@ -103,7 +105,7 @@ impl Reloaded {
                 self.needs_howdah_restart.clone(),
             ),
             (
-                "ignored, because only a new cluster uses it (docs/recovery.md)",
+                "ignored, because only a new cluster uses it (see `howdah edit-config`)",
                 self.ignored.clone(),
             ),
         ];
@@ -163,6 +165,7 @@ impl Display for OperationError {
             Self::RestartCondition(condition) => write!(f, "refused: {condition}"),
             Self::MemberUnreachable { member } => write!(f, "refused: {member} is unreachable"),
             Self::RefusedByMember(reason) => write!(f, "refused: {reason}"),
+            Self::MembersTooOld => f.write_str("a member runs an older version; upgrade all members first"),
             Self::InvalidConfiguration => {
                 f.write_str("refused: the configuration file has errors; nothing was changed")
             }

@@ -68,6 +68,7 @@ impl Display for Problem {
             | Self::SlotsMissing(_)
             | Self::SlotRetainsWal { .. }
             | Self::SlotLost(_)
+            | Self::PermanentSlotMissing { .. }
             | Self::LogicalSlotUnusable { .. } => replication(self, f),
             Self::MonitoringRole { role, cause } => write!(
                 f,
@@ -214,10 +215,18 @@ fn replication(problem: &Problem, f: &mut Formatter<'_>) -> Result {
             "the inactive replication slot {slot} retains {retained_mb} MB of WAL, and will soon be lost or fill \
              the volume: start the member or program that uses it, or drop it"
         ),
+        Problem::PermanentSlotMissing { slot, cause: Some(cause) } => {
+            write!(f, "cannot create the permanent slot {slot}: correct the cause ({cause})")
+        }
+        Problem::PermanentSlotMissing { slot, cause: None } => write!(
+            f,
+            "the logical slot {slot} does not exist on this leader, so its consumer misses changes: create it \
+             with pg_create_logical_replication_slot(), and synchronize the consumer again"
+        ),
         Problem::SlotLost(slot) => write!(
             f,
-            "the replication slot {slot} retained too much WAL and was given up, so its member may need a full \
-             copy: start that member"
+            "the replication slot {slot} retained too much WAL and was given up, so its consumer may need a full \
+             copy: start the member or program that uses it"
         ),
         Problem::LogicalSlotUnusable { slot, on_standby: true } => write!(
             f,

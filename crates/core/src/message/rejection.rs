@@ -11,6 +11,10 @@ impl Display for Rejection {
         match self {
             Self::AlreadyFounded => f.write_str("the Raft group already exists"),
             Self::SecretsSet => f.write_str("the passwords are already set"),
+            Self::OtherSettings(version) => {
+                write!(f, "the settings have changed meanwhile, to version {version}; try again")
+            }
+            Self::InvalidTimings => f.write_str("this ttl or profile is not safe for the cluster"),
             Self::OtherSecrets(version) => {
                 write!(f, "the passwords were changed at the same time, to version {version}")
             }

@@ -1,20 +1,17 @@
 //! Admits clients, and prepares a primary: roles, replication slots, and a checkpoint.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::{Epoch, MemberName};
+use howdah_core::Epoch;
 
 use super::stop::CHECKPOINT_LIMIT;
 use crate::hba::HbaMode;
 use crate::local::{LocalPostgres, RequestError};
 use crate::session::Session;
-use crate::slots;
 
 const SESSION_LIMIT: Duration = Duration::from_secs(10);
 
-/// Admits clients, and then updates the replication slots: a primary has one for each other member,
-/// and a standby drops those that it had as a primary.
+/// Admits clients. On a primary, it then creates the replication slots.
 pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let (role_settings, _) = postgres.last_written();
     postgres.write_files(role_settings, HbaMode::Open)?;
@@ -24,12 +21,7 @@ pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let session = postgres.session(SESSION_LIMIT).await?;
     // If PostgreSQL refuses one line, it keeps the file that blocks clients.
     postgres.check_access_rules(&session).await?;
-    let probe = session.probe().await?;
-    if probe.in_recovery {
-        slots::change(&session, &slots::on_standby(&probe.slots)).await?;
-    } else {
-        try_to_ensure_slots(postgres, &session).await;
-    }
+    try_to_ensure_slots(postgres, &session).await;
     Ok(())
 }
 
@@ -45,14 +37,7 @@ pub(super) async fn ensure_slots(
     postgres: &LocalPostgres,
     session: &Session,
 ) -> Result<(), RequestError> {
-    let state = postgres.state();
-    if state.settings.has_slots() {
-        let others: BTreeSet<MemberName> =
-            state.members.keys().filter(|name| **name != postgres.config.name).cloned().collect();
-        let probe = session.probe().await?;
-        slots::change(session, &slots::on_primary(&others, &probe.slots)).await?;
-    }
-    Ok(())
+    Ok(postgres.maintain_slots(session, &session.probe().await?).await?)
 }
 
 /// Prepares the primary: `standby.signal`, roles, slots, and a checkpoint. After a promotion,
@@ -65,6 +50,7 @@ pub async fn prepare(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), Reque
     // Otherwise, the roles exist, because the session uses one of them.
     if session.is_superuser {
         postgres.set_roles(&postgres.state(), epoch).await?;
+        postgres.complete_new_data(&session).await?;
     }
     try_to_ensure_slots(postgres, &session).await;
     tracing::debug!(%epoch, "roles and slots are set");

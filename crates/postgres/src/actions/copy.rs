@@ -9,7 +9,7 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::{Epoch, MemberName};
 use nix::sys::statvfs::statvfs;
 
-use super::rebuild::{rewind_source, save_diverged_before_copy};
+use super::rebuild::{link_wal_dir, rewind_source, save_diverged_before_copy};
 use super::until_epoch_ends;
 use crate::clone::{self, Destination};
 use crate::local::{LocalPostgres, RequestError};
@@ -32,6 +32,7 @@ pub async fn copy(
         tracing::debug!(%why, "cannot query the leader");
         Leader::default()
     });
+    link_wal_dir(postgres)?;
     let to = Destination::new(&postgres.data_dir(), postgres.install.major, leader.tablespaces)?;
     let from = postgres.source(source, &postgres.config.replication.username)?;
     // A copy advances its slot. If it fails, the present data needs the WAL that this member's slot retains, so
@@ -41,7 +42,9 @@ pub async fn copy(
         .then(|| slot_name(&postgres.config.name));
     tracing::info!(%source, %epoch, "copying the leader's data");
     let has_begun = AtomicBool::new(false);
-    let copying = clone::base_backup(&postgres.install, &to, &from, slot.as_deref(), |progress| {
+    let mut args = postgres.config.basebackup.clone();
+    args.extend(slot.map(|slot| format!("--slot={slot}")));
+    let copying = clone::base_backup(&postgres.install, &to, &from, &args, |progress| {
         has_begun.store(true, Ordering::Relaxed);
         let percent = progress.bytes.saturating_mul(100) / progress.total.max(1);
         postgres.set_progress(u32::try_from(percent.min(100)).unwrap_or(100), progress.bytes);

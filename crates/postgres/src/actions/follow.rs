@@ -4,7 +4,6 @@ use howdah_core::member::host::Upstream;
 
 use crate::local::{LocalPostgres, RequestError};
 use crate::settings::{Dynamic, Follow, application_name};
-use crate::slots::slot_name;
 
 /// Changes the upstream server of the running standby.
 pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(), RequestError> {
@@ -14,20 +13,19 @@ pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(),
     postgres.reload().await
 }
 
-/// The settings with which this member streams from the leader, through its replication slot if
-/// slots are used.
+/// The settings with which this member streams from the leader. Its replication slot is added when the files are
+/// written.
 pub(super) fn settings(
     postgres: &LocalPostgres,
     upstream: &Upstream,
 ) -> Result<Dynamic, RequestError> {
     let user = postgres.config.replication.username.clone();
     let source = postgres.source(&upstream.leader, &user)?;
-    let slot = postgres.state().settings.has_slots().then(|| slot_name(&postgres.config.name));
     let follow = Follow {
         host: source.host,
         port: source.port,
         application_name: application_name(&postgres.config.name, upstream.data_id)?,
-        slot,
+        slot: None,
         user: source.user,
         passfile: source.passfile,
         tls: source.tls.map(|(paths, _)| paths),

@@ -20,8 +20,12 @@ use crate::session::Session;
 const SESSION_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
-/// Ends all client sessions, and finds the end of the WAL on disk.
+/// Runs `pre_promote`, ends all client sessions, and finds the end of the WAL on disk.
 pub async fn block_clients(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
+    if let Some(script) = &postgres.current_config().hooks.pre_promote {
+        let result = script.run(&[], postgres.config.stop_timeout).await;
+        result.map_err(|why| RequestError::Failed(format!("pre_promote: {why}")))?;
+    }
     // After the promise, no more WAL arrives, so the disk end does not change while sessions are
     // terminated. It is read from the files, because a session would be terminated as well.
     let disk_end = async {

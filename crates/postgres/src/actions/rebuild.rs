@@ -4,6 +4,8 @@
 //! PostgreSQL from being started. WAL that only this member has is saved before it is removed (rule
 //! S10).
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use super::{stop, until_epoch_ends};
 use crate::clone;
 use crate::control::ControlData;
 use crate::datadir::{self, DataDir, Marker};
+use crate::files::{FileError, IoContext as _};
 use crate::hba::HbaMode;
 use crate::identity::{self, Loaded};
 use crate::initdb::{self, InitdbOptions};
@@ -30,9 +33,34 @@ const LOST_WAL_BYTES_MAX: u64 = 1 << 30;
 /// Creates the first data of a new cluster.
 pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let data_dir = postgres.data_dir();
+    link_wal_dir(postgres)?;
     let options = initdb_options(&postgres.config.initdb);
     let superuser = &postgres.config.superuser;
     Ok(initdb::initdb(&postgres.install, &data_dir, &options, superuser).await?)
+}
+
+/// Links `pg_wal` in an empty data directory to the configured directory. New data keeps such a link.
+pub(super) fn link_wal_dir(postgres: &LocalPostgres) -> Result<(), FileError> {
+    let (data_dir, link) = (postgres.data_dir(), postgres.data_dir().join("pg_wal"));
+    let Some(wal_dir) = &postgres.config.wal_dir else { return Ok(()) };
+    if link.is_symlink()
+        || !matches!(datadir::inspect(&data_dir)?, DataDir::Missing | DataDir::Empty)
+    {
+        return Ok(());
+    }
+    for dir in [wal_dir, &data_dir] {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir).context("create", dir)?;
+    }
+    // A copy would replace the files, which may be the WAL of another server.
+    if std::fs::read_dir(wal_dir)
+        .context("read", wal_dir)?
+        .flatten()
+        .any(|it| it.file_name() != "lost+found")
+    {
+        return Err(std::io::Error::from(std::io::ErrorKind::DirectoryNotEmpty))
+            .context("use", wal_dir);
+    }
+    std::os::unix::fs::symlink(wal_dir, &link).context("create", &link)
 }
 
 /// Parses options for initdb, such as `encoding=UTF8` or `--data-checksums`.

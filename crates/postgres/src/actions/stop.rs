@@ -65,6 +65,11 @@ pub async fn stop(
     dispensable: Vec<i32>,
     idle_limit: Duration,
 ) -> Result<bool, RequestError> {
+    if let Some(script) = &postgres.current_config().hooks.before_stop
+        && let Err(why) = script.run(&[], idle_limit / 2).await
+    {
+        tracing::warn!("before_stop: {why}");
+    }
     postgres.signal(pid, libc::SIGINT, None).await?;
     let (mut activity, mut due) = (Activity::new(), Instant::now() + GRACE);
     // If the guard does not answer, the server may still be running.

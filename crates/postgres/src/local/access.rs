@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_core::reason::Diagnostic;
-use howdah_core::sync::choose::Mode;
+use howdah_core::settings::PermanentSlot;
 use howdah_core::{ClusterState, Epoch, MemberName, Problem};
 use howdah_pki::Paths;
 
@@ -17,6 +17,7 @@ use crate::problems::ProblemKind;
 use crate::roles::{self, Login};
 use crate::session::{Session, SessionError};
 use crate::settings::{PgSettings, RoleNames, replaces_tls};
+use crate::{sockets, versions};
 
 const ROLES_LIMIT: Duration = Duration::from_secs(10);
 
@@ -34,6 +35,7 @@ impl LocalPostgres {
     pub(super) fn parameters(&self) -> BTreeMap<String, String> {
         let mut parameters = self.state().settings.parameters.clone();
         parameters.extend(self.current_config().parameters.clone());
+        parameters.retain(|name, _| !self.config.missing_parameters.contains(name.as_str()));
         parameters
     }
 
@@ -44,6 +46,17 @@ impl LocalPostgres {
         if self.install.has_tls && parameters.iter().any(|(name, value)| replaces_tls(name, value))
         {
             parameters.entry("ssl".to_owned()).or_insert_with(|| "on".to_owned());
+        }
+        // Howdah writes these two itself.
+        parameters.remove("restore_command");
+        let sockets = parameters.remove("unix_socket_directories").unwrap_or_default();
+        let is_logical = |slot: &PermanentSlot| *slot != PermanentSlot::Physical;
+        let syncs_slots = versions::has_slot_sync(self.install.major)
+            && state.settings.slots.values().any(is_logical);
+        for name in
+            ["sync_replication_slots", "hot_standby_feedback"].into_iter().filter(|_| syncs_slots)
+        {
+            parameters.entry(name.to_owned()).or_insert_with(|| "on".to_owned());
         }
         let wal_volume = nix::sys::statvfs::statvfs(&pg.data_dir.join("pg_wal")).ok();
         PgSettings {
@@ -67,7 +80,10 @@ impl LocalPostgres {
             },
             os_user: self.os_user.name.clone(),
             tls: self.server_tls(),
-            synchronous: state.settings.synchronous_mode != Mode::Off,
+            synchronous: state.may_be_synchronous(),
+            more_socket_dirs: sockets::usable(&sockets, &pg.data_dir, pg.port).0,
+            connection_options: pg.connection_options.clone(),
+            syncs_slots,
         }
     }
 
@@ -201,6 +217,7 @@ impl LocalPostgres {
             port,
             user: user.to_owned(),
             passfile: Some(self.passfile()?),
+            options: self.config.connection_options.clone(),
             tls,
         })
     }

@@ -1,13 +1,14 @@
 //! What [`LocalPostgres`](super::LocalPostgres) needs to know of the member's configuration, and of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::{ClusterState, Lsn, MemberName};
+use howdah_core::{ClusterState, Lsn, MemberName, Timings};
 use howdah_pki::Paths;
 
+use crate::hooks::Hooks;
 use crate::passfile::Secret;
 
 #[derive(Clone, Debug)]
@@ -26,7 +27,20 @@ pub struct LocalConfig {
     pub pg_ident: Vec<String>,
     /// The lines of `bootstrap.pg_hba`; `None` if `bootstrap.dcs` has lines, which take precedence.
     pub bootstrap_hba: Option<Vec<String>>,
+    /// Parameters of other major versions, which are left out.
+    pub missing_parameters: BTreeSet<&'static str>,
+    /// Where the configuration of existing data may be.
+    pub config_dir: Option<PathBuf>,
+    /// Where new data gets its `pg_wal`.
+    pub wal_dir: Option<PathBuf>,
+    /// Further arguments for pg_basebackup.
+    pub basebackup: Vec<String>,
+    /// See [`PgSettings::connection_options`](crate::settings::PgSettings::connection_options).
+    pub connection_options: Vec<(&'static str, String)>,
+    pub hooks: Hooks,
     pub superuser: String,
+    /// Set only in a new cluster.
+    pub superuser_password: Option<Secret>,
     pub replication: Role,
     pub rewind: Role,
     pub monitoring: Option<Role>,
@@ -34,8 +48,8 @@ pub struct LocalConfig {
     /// Options for initdb, such as `encoding=UTF8`.
     pub initdb: Vec<String>,
     pub stop_timeout: Duration,
-    /// The duration of the lease, from which most time limits follow.
-    pub ttl: Duration,
+    /// The time limits until the cluster's settings are known.
+    pub timings: Timings,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,4 +64,6 @@ pub trait Cluster: Send + Sync {
     fn state(&self) -> Arc<ClusterState>;
     /// Start of the oldest WAL that another member, a primary, still has; `None` if unknown.
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn>;
+    /// The positions of the slots of another member, a primary; `None` if unknown.
+    fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>>;
 }

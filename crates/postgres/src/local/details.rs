@@ -16,8 +16,10 @@ pub struct ServerDetails {
     pub replay_paused: bool,
     /// The time of the last replayed commit, by the primary's clock.
     pub last_replayed: Option<howdah_core::WallTime>,
-    /// The names of the first logical slots.
+    /// The first logical slots that would stay on this member in a change of leader.
     pub logical_slots: Vec<String>,
+    /// On a primary: from where on the slots of the members and the permanent slots retain WAL.
+    pub slot_positions: std::collections::BTreeMap<String, howdah_core::Lsn>,
 }
 
 /// Progress of a copy or rewind.

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use super::{LocalConfig, LocalPostgres, RequestError, lock};
 use crate::hba::HbaMode;
-use crate::settings::{Dynamic, MemberAddresses};
+use crate::settings::{Dynamic, MemberAddresses, Upstream};
+use crate::slots::slot_name;
 use crate::{adopted_conf, adopted_hba, prepare};
 
 /// Time limit for each call to PostgreSQL after a reload.
@@ -55,7 +56,11 @@ impl LocalPostgres {
         if role_settings.synchronous_standby_names.is_empty() {
             self.set_sync_check_proven(0);
         }
-        if let Some(from) = adopted_conf::take_over(&self.config.data_dir, self.install.major)? {
+        if let Some(from) = adopted_conf::take_over(
+            &self.config.data_dir,
+            self.config.config_dir.as_deref(),
+            self.install.major,
+        )? {
             tracing::info!(
                 "copied the configuration from {} into the data directory",
                 from.display()
@@ -68,7 +73,8 @@ impl LocalPostgres {
         if config.bootstrap_hba.as_ref() == Some(&self.state().settings.pg_hba) {
             adopted_hba::mark_if_new(&config.data_dir)?;
         }
-        if config.bootstrap_hba.is_some() && config.pg_hba.is_empty() {
+        let was_changed = self.state().settings_history.hba_was_changed;
+        if config.bootstrap_hba.is_some() && config.pg_hba.is_empty() && !was_changed {
             settings.hba =
                 adopted_hba::lines(&config.data_dir, "pg_hba.conf")?.unwrap_or(settings.hba);
         }
@@ -77,7 +83,13 @@ impl LocalPostgres {
                 adopted_hba::lines(&config.data_dir, "pg_ident.conf")?.unwrap_or_default();
         }
         lock(&self.refused).leave_out(&mut settings);
-        for warning in prepare::prepare(&settings, role_settings, mode)?.warnings {
+        let mut role_settings = role_settings.clone();
+        // These can change while a standby follows the same leader.
+        if let Upstream::Follow(follow) = &mut role_settings.upstream {
+            follow.slot = self.state().settings.has_slots().then(|| slot_name(&config.name));
+            role_settings.restore_command = self.restore_command_in_use();
+        }
+        for warning in prepare::prepare(&settings, &role_settings, mode)?.warnings {
             tracing::warn!("{warning}");
         }
         if mode != HbaMode::ClientsBlocked {
@@ -95,6 +107,7 @@ impl LocalPostgres {
         *lock(&self.current_config) = config.into();
         self.forget_roles().await;
         self.forget_refusals();
+        self.probe_soon();
         self.judge_parameters().await?;
         match self.rewrite_files().await {
             // The files are written before each start.

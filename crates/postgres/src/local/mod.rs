@@ -9,18 +9,21 @@
 
 mod access;
 mod activity;
+mod catch_up;
 mod config;
 mod details;
 mod diagnosis;
 mod disk;
 mod error;
 mod files;
+mod first_start;
 mod login;
 mod overrides;
 mod probe;
 mod refusals;
 mod server;
 mod settings_proof;
+mod slot_upkeep;
 mod start;
 mod watch;
 mod watch_disk;
@@ -32,7 +35,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use howdah_core::member::Identity;
-use howdah_core::{ClusterState, Lsn, Timeline};
+use howdah_core::{ClusterState, Lsn, Timeline, Timings};
 use howdah_guard::client::GuardClient;
 use tokio::sync::Notify;
 
@@ -75,6 +78,7 @@ pub struct LocalPostgres {
     addresses: Mutex<MemberAddresses>,
     refused: Mutex<refusals::Refused>,
     diagnosis: Mutex<diagnosis::Diagnosis>,
+    catch_up: Mutex<catch_up::CatchUp>,
     /// The index of the account that has worked last, see `login`.
     account: AtomicUsize,
     /// Parameters that require a restart, as `old->new`.
@@ -127,6 +131,7 @@ impl LocalPostgres {
             addresses: Mutex::default(),
             refused: Mutex::default(),
             diagnosis: Mutex::default(),
+            catch_up: Mutex::default(),
             account: AtomicUsize::new(0),
             pending_restart: Mutex::default(),
             timeline_read_at: Mutex::default(),
@@ -157,8 +162,13 @@ impl LocalPostgres {
         self.config.data_dir.clone()
     }
 
+    /// The time limits that follow from the cluster's settings.
+    pub fn timings(&self) -> Timings {
+        self.state().timings().unwrap_or(self.config.timings)
+    }
+
     pub(crate) fn ttl(&self) -> Duration {
-        self.config.ttl
+        self.timings().ttl
     }
 
     /// The replicated state that this member has applied.
@@ -186,7 +196,8 @@ impl LocalPostgres {
         &self,
         session: &Session,
     ) -> Result<BTreeMap<String, String>, SessionError> {
-        let pending = session.pending_restart().await?;
+        let mut pending = session.pending_restart().await?;
+        pending.extend(self.pending_synchronous_commit());
         lock(&self.pending_restart).clone_from(&pending);
         Ok(pending)
     }

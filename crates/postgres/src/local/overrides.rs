@@ -7,11 +7,26 @@ use super::{LocalPostgres, RequestError};
 use crate::prepare;
 use crate::problems::ProblemKind;
 use crate::session::Session;
-use crate::settings::{Dynamic, render_conf};
+use crate::settings::{Dynamic, boolean, render_conf};
 
 const SYNC_NAMES: &str = "synchronous_standby_names";
+const SYNC_COMMIT: &str = "synchronous_commit";
 
 impl LocalPostgres {
+    /// With synchronous replication, `synchronous_commit` is on the server's command line, so that a change needs a
+    /// restart, of which PostgreSQL knows nothing.
+    pub(super) fn pending_synchronous_commit(&self) -> Option<(String, String)> {
+        let options = std::fs::read_to_string(self.data_dir().join("postmaster.opts")).ok()?;
+        let (old, _) = options.split_once(&format!("\"{SYNC_COMMIT}="))?.1.split_once('"')?;
+        let settings = self.settings();
+        let pinned = settings.pinned().into_iter().find(|(name, _)| *name == SYNC_COMMIT);
+        let new = pinned
+            .map(|(_, value)| value)
+            .or_else(|| settings.parameters.get(SYNC_COMMIT).cloned());
+        let new = new.filter(|new| boolean(new) != Some(true)).unwrap_or_else(|| "on".to_owned());
+        (!new.eq_ignore_ascii_case(old)).then(|| (SYNC_COMMIT.to_owned(), format!("{old}->{new}")))
+    }
+
     /// Finds overridden parameters, reports them, and makes PostgreSQL use Howdah's values again.
     pub async fn restore_parameters(
         &self,
@@ -21,9 +36,12 @@ impl LocalPostgres {
         let mut controlled = render_conf(&self.settings(), &Dynamic::isolated())?.forced;
         // On a primary, the control loop restores the commit quorum, because this needs a proof.
         controlled.retain(|name| !is_primary || *name != SYNC_NAMES);
-        // Other parameters change only at a start, and overrides are removed before each start.
+        // Other parameters change only at a start, and overrides are removed before each start. The agent's sessions
+        // have their own `synchronous_commit`, so for it, the files are examined.
         let sql = "SELECT name FROM pg_settings WHERE name = ANY($1) AND context = 'sighup' \
-                   AND source <> 'command line' AND coalesce(sourcefile, '') NOT LIKE '%howdah.conf'";
+                   AND source <> 'command line' AND coalesce(sourcefile, '') NOT LIKE '%howdah.conf' \
+                   UNION SELECT name FROM pg_file_settings WHERE name = ANY($1) AND name = 'synchronous_commit' \
+                   AND applied AND sourcefile NOT LIKE '%howdah.conf'";
         let rows = session.query(sql, &[&controlled]).await?;
         let names: Vec<String> = rows.iter().filter_map(|row| row.try_get(0).ok()).collect();
         if names.is_empty() {

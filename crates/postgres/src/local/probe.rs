@@ -14,13 +14,10 @@ use crate::control::ControlData;
 use crate::problems::ProblemKind;
 use crate::session::{self, Probe, Replication, Session, SessionError, WalReceiver};
 use crate::settings::{parse_application_name, parse_sync_names};
-use crate::slots;
 use crate::{history, limits};
 
 /// The SQLSTATE if all replication slots are in use.
 const NO_FREE_SLOT: &str = "53400";
-/// How many logical slots a status names.
-const NAMED_SLOTS: usize = 10;
 
 /// Why a probe has no status.
 #[derive(Debug)]
@@ -87,25 +84,6 @@ impl LocalPostgres {
     pub(super) async fn accepts(&self, limit: Duration) -> Result<(), SessionError> {
         let port = self.config.port;
         session::accepts_connections(&self.config.socket_dir, port, limit).await
-    }
-
-    /// On a primary, creates missing and lost slots, and drops those of former members.
-    async fn maintain_slots(&self, session: &Session, probe: &Probe) -> Result<(), SessionError> {
-        let state = self.state();
-        // A state that does not contain this member may be incomplete. Slots that are still needed
-        // would then be dropped.
-        if probe.in_recovery
-            || !state.settings.has_slots()
-            || !state.members.contains_key(&self.config.name)
-        {
-            return Ok(());
-        }
-        let others = state.members.keys().filter(|name| **name != self.config.name).cloned();
-        let changes = slots::on_primary(&others.collect(), &probe.slots);
-        if let Some(slot) = probe.slots.iter().find(|it| slots::is_of_member(it) && it.is_lost()) {
-            self.problems.set(ProblemKind::SlotLost, Some(Problem::SlotLost(slot.name.clone())));
-        }
-        slots::change(session, &changes).await
     }
 
     /// Reads the server's status with this session, and maintains the slots.
@@ -179,7 +157,6 @@ impl LocalPostgres {
 
     /// Returns the part of a probe's result that decisions use, and stores the [`ServerDetails`].
     pub fn status_from(&self, probe: &Probe) -> ServerStatus {
-        let logical = probe.slots.iter().filter(|slot| !slot.physical);
         *lock(&self.details) = ServerDetails {
             server_version: probe.server_version,
             started_ms: probe.started.0,
@@ -187,7 +164,8 @@ impl LocalPostgres {
             replay_paused: probe.replay_paused,
             last_replayed: probe.last_replayed,
             replication: probe.replication.clone(),
-            logical_slots: logical.map(|slot| slot.name.clone()).take(NAMED_SLOTS).collect(),
+            logical_slots: self.slots_left_behind(probe),
+            slot_positions: self.slot_positions(probe),
         };
         let timeline = timeline(probe);
         let history = history::read_history(&self.data_dir(), timeline);
@@ -201,6 +179,8 @@ impl LocalPostgres {
         ServerStatus {
             replay: if is_held {
                 Replay::Held
+            } else if self.may_catch_up(probe) {
+                Replay::FromArchive
             } else {
                 does_not_fit.map_or(Replay::Continues, Replay::WalDoesNotFit)
             },

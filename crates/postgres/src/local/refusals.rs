@@ -24,6 +24,7 @@ pub(super) struct Refused {
     parameters: Vec<LeftOut>,
     /// Lines of the HBA file and of the ident file, with the name of the user's list and PostgreSQL's message.
     lines: BTreeMap<(&'static str, String), String>,
+    socket_dirs: Vec<Refusal>,
 }
 
 impl Refused {
@@ -50,7 +51,7 @@ impl Refused {
         });
         let lines =
             self.lines.iter().map(|((list, line), cause)| refusal_of_line(list, line, cause));
-        Refusals::of(parameters.chain(lines))
+        Refusals::of(parameters.chain(lines).chain(self.socket_dirs.clone()))
     }
 }
 
@@ -89,6 +90,9 @@ impl LocalPostgres {
             let refused = lock(&self.refused);
             refused.judged.as_ref() == Some(&parameters) && refused.parameters.is_empty()
         };
+        let sockets = parameters.get("unix_socket_directories").map_or("", String::as_str);
+        lock(&self.refused).socket_dirs =
+            crate::sockets::usable(sockets, &self.data_dir(), self.config.port).1;
         let (bin_dir, data_dir, user) =
             (self.install.bin_dir.clone(), self.data_dir(), self.os_user.clone());
         let judge = move || {

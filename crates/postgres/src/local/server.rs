@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use howdah_core::member::host::{Adopted, AdoptedServer, Arming};
 use howdah_core::sync::CommitQuorum;
-use howdah_core::sync::choose::Mode;
 use howdah_core::{Epoch, Lsn, Timeline};
 use howdah_guard::client::GuardCallError;
 use howdah_guard::wire::{ProcessInfo, Reply, Request, Status};
@@ -82,14 +81,21 @@ impl LocalPostgres {
     /// Sets the guard's deadline, after which PostgreSQL must not be writable. See [`Arming`].
     pub async fn arm(&self, arming: Arming) -> Result<(), RequestError> {
         let Arming { epoch, renewals, deadline, first, .. } = arming;
-        let request = Request::Arm { epoch, renewals, deadline, cut: false };
-        let result = expect_done(self.guard(request, GUARD_LIMIT).await?);
-        if result.is_ok() || !first {
+        let arm = async |cut| {
+            expect_done(
+                self.guard(Request::Arm { epoch, renewals, deadline, cut }, GUARD_LIMIT).await?,
+            )
+        };
+        let result = arm(false).await;
+        if !matches!(result, Err(RequestError::Refused(_))) {
             return result;
         }
-        // An earlier attempt may have set the first deadline already. The guard keeps that one.
-        match self.guard_status().await {
-            Ok(Status { armed: Some(armed), .. }) if armed.epoch == epoch => Ok(()),
+        match self.guard_status().await.ok().and_then(|status| status.armed) {
+            Some(armed) if arming.must_cut(armed.deadline, howdah_guard::clock::boot_now()) => {
+                arm(true).await
+            }
+            // An earlier attempt has set the first deadline already. The guard keeps that one.
+            Some(armed) if first && armed.epoch == epoch => Ok(()),
             _ => result,
         }
     }
@@ -127,8 +133,7 @@ impl LocalPostgres {
     /// synchronous replication is off, it names a standby that does not exist, so that a primary
     /// acknowledges no commit before the commit quorum is set.
     pub fn initial_sync_names(&self) -> Result<String, RequestError> {
-        let state = self.state();
-        let off = state.settings.synchronous_mode == Mode::Off && state.sync.record().is_none();
+        let off = !self.state().may_be_synchronous();
         Ok(sync_names(&if off { CommitQuorum::none() } else { CommitQuorum::blocked() })?)
     }
 

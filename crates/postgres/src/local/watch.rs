@@ -37,12 +37,13 @@ struct KeptSession {
 }
 
 impl LocalPostgres {
-    /// Probes the server until the agent ends. The interval is normally `every`, or twice as
+    /// Probes the server until the agent ends. The interval is normally `ttl`/10, or twice as
     /// long while the results do not change.
-    pub async fn watch(self: Arc<Self>, every: Duration, limit: Duration, report: impl Fn(Event)) {
+    pub async fn watch(self: Arc<Self>, report: impl Fn(Event)) {
         let (mut last, mut kept, mut failures) = (None, None, 0);
         let mut activity = Activity::new();
         loop {
+            let (every, limit) = (self.ttl() / 10, self.timings().probe_timeout);
             let mut pause = every;
             if let Ok(Reply::Status(status)) = self.guard(Request::Status, GUARD_LIMIT).await
                 && let Some(postmaster) = status.postmaster

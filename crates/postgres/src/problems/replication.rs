@@ -61,8 +61,9 @@ pub(super) async fn check_retained_wal(
     {
         postgres.problems.set(ProblemKind::SlotLost, None);
     }
-    let retained =
-        inactive.filter_map(|slot| Some((probe.flush_lsn?.bytes_since(slot.restart?), slot)));
+    let retained = inactive.filter_map(|slot| {
+        Some((probe.flush_lsn.or(probe.replay_lsn)?.bytes_since(slot.restart?), slot))
+    });
     let Some((bytes, slot)) =
         retained.max_by_key(|(bytes, _)| *bytes).filter(|(bytes, _)| *bytes > HARMLESS_BYTES)
     else {
@@ -74,7 +75,8 @@ pub(super) async fn check_retained_wal(
     let (free, total) = volume
         .map_or((u64::MAX, 0), |volume| (size(volume.blocks_available()), size(volume.blocks())));
     if free < bytes && free < total / 5 && slots::is_of_member(slot) {
-        postgres.problems.set(ProblemKind::SlotLost, Some(Problem::SlotLost(slot.name.clone())));
+        let lost = (!probe.in_recovery).then(|| Problem::SlotLost(slot.name.clone()));
+        postgres.problems.set(ProblemKind::SlotLost, lost);
         // The next probe creates it again, at the present position.
         slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
         // Only a checkpoint removes WAL. It continues after the time limit.

@@ -15,7 +15,7 @@ const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
-const OF_RUNNING_SERVER: [ProblemKind; 12] = [
+const OF_RUNNING_SERVER: [ProblemKind; 13] = [
     ProblemKind::Connections,
     ProblemKind::Archive,
     ProblemKind::SessionsBlocked,
@@ -28,6 +28,7 @@ const OF_RUNNING_SERVER: [ProblemKind; 12] = [
     ProblemKind::SlotRetainsWal,
     ProblemKind::SlotLost,
     ProblemKind::LogicalSlot,
+    ProblemKind::PermanentSlot,
 ];
 
 /// Runs until the process ends. The parts that can hang for long do not delay the others.
@@ -112,6 +113,9 @@ async fn check_server(
     log_failure(postgres.update_pending_restart(session).await.map_err(Into::into));
     log_failure(postgres.check_access_rules(session).await);
     replication::check_stream(postgres, probe, not_streaming_since).await;
+    log_failure(postgres.choose_wal_source(probe).await);
+    log_failure(postgres.copy_slots(session, probe).await.map_err(Into::into));
+    postgres.problems.set(ProblemKind::PermanentSlot, postgres.create_logical_slots(probe).await);
     set(ProblemKind::LogicalSlot, replication::logical_slot(session, probe).await);
     if primary {
         log_failure(postgres.restore_roles(session).await);

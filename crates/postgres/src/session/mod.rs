@@ -186,8 +186,23 @@ pub async fn connect(
     account: Account<'_>,
     timeout: Duration,
 ) -> Result<Session, SessionError> {
+    connect_to_database(socket_dir, port, (account, account.database), timeout).await
+}
+
+/// Like [`connect`], but to a database of the user.
+pub(crate) async fn connect_to_database(
+    socket_dir: &Path,
+    port: u16,
+    (account, database): (Account<'_>, &str),
+    timeout: Duration,
+) -> Result<Session, SessionError> {
     let mut config = Config::new();
-    config.host_path(socket_dir).port(port).user(account.user).options(account.settings());
+    config
+        .host_path(socket_dir)
+        .port(port)
+        .user(account.user)
+        .options(account.settings())
+        .dbname(database);
     let session = connect_with(config, account.database, NoTls, timeout).await?;
     Ok(Session { is_superuser: account.is_superuser, ..session })
 }
@@ -205,7 +220,10 @@ where
 {
     let limit = timeout.as_millis().max(1);
     let more = config.get_options().unwrap_or_default().to_owned();
-    config.application_name("howdah").dbname(database);
+    config.application_name("howdah");
+    if config.get_dbname().is_none() {
+        config.dbname(database);
+    }
     config.options(format!("{PINNED} {more} -c statement_timeout={limit}"));
     // Boxed, because the driver's future is large and would be part of every future that connects.
     let connecting = Box::pin(config.connect(tls));

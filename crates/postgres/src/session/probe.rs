@@ -100,6 +100,8 @@ pub struct Slot {
     pub restart: Option<Lsn>,
     /// `reserved`, `extended`, `unreserved`, `lost`; `None` if the slot retains no WAL.
     pub wal_status: Option<String>,
+    /// Whether it prevents vacuum from removing rows.
+    pub holds_rows: bool,
 }
 
 impl Slot {
@@ -138,7 +140,8 @@ const SENDERS: &str = "SELECT pid, coalesce(usename::text, ''), coalesce(applica
   coalesce(sync_state, '') FROM pg_stat_replication ORDER BY pid";
 
 const SLOTS: &str = "SELECT slot_name::text, slot_type = 'physical', active, restart_lsn::text,
-  wal_status FROM pg_replication_slots WHERE NOT temporary ORDER BY slot_name";
+  wal_status, coalesce(xmin, catalog_xmin) IS NOT NULL
+FROM pg_replication_slots WHERE NOT temporary ORDER BY slot_name";
 
 /// SQLSTATE of a function that is not available in the server's current role.
 const WRONG_ROLE: &str = "55000";
@@ -241,5 +244,6 @@ fn slot_row(row: &TextRow) -> Result<Slot, SessionError> {
         active: row.flag(2, WHAT)?,
         restart: lsn(row, 3)?,
         wal_status: row.maybe(4, WHAT)?,
+        holds_rows: row.flag(5, WHAT)?,
     })
 }

@@ -53,7 +53,7 @@ const RECOVERY_TARGETS: [&str; 5] = [
 const UPSTREAM: [&str; 2] = ["primary_conninfo", "primary_slot_name"];
 
 /// Minimum values. The user can set higher ones.
-const AT_LEAST: [(&str, u32); 2] = [("max_wal_senders", 10), ("max_replication_slots", 10)];
+pub const AT_LEAST: [(&str, u32); 2] = [("max_wal_senders", 10), ("max_replication_slots", 10)];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rendered {
@@ -225,8 +225,9 @@ fn conninfo(
         // Only `sync_replication_slots` uses it.
         parts.push(("dbname", "postgres".to_owned()));
     }
-    if let Some(tls) = &follow.tls {
-        parts.extend(tls::conninfo_options(tls, &follow.host, settings.major)?);
+    match &follow.tls {
+        Some(tls) => parts.extend(tls::conninfo_options(tls, &follow.host, settings.major)?),
+        None => parts.extend(settings.connection_options.clone()),
     }
     let last_address = settings.addresses.unresolved.get(&follow.host).copied();
     let parts = [host_options(&follow.host, last_address), parts].concat();

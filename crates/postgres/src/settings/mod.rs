@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use howdah_core::{DataId, MemberName, Timeline};
 use howdah_pki::Paths;
 
-pub use conf::{Rendered, render_conf};
+pub use conf::{AT_LEAST, Rendered, render_conf};
 pub use sync_names::{parse_sync_names, sync_names};
 pub use text::{boolean, clean_auto_conf, conninfo_value, host_options, quote, with_include};
 pub use tls::replaces_tls;
@@ -38,7 +38,7 @@ const MAX_NAME: usize = 63;
 const DATA_ID_SUFFIX: usize = 17;
 
 /// Names of the PostgreSQL roles that Howdah uses.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoleNames {
     /// Role of the local agent.
     pub superuser: String,
@@ -59,7 +59,7 @@ pub struct MemberAddresses {
 }
 
 /// The part of the configuration that does not depend on the server's role.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PgSettings {
     pub data_dir: PathBuf,
     /// Comma-separated, as in `listen_addresses`.
@@ -89,6 +89,12 @@ pub struct PgSettings {
     pub tls: Option<Paths>,
     /// Whether the cluster uses synchronous replication.
     pub synchronous: bool,
+    /// The user's directories for sockets.
+    pub more_socket_dirs: Vec<String>,
+    /// libpq's options for connections to other members that do not use Howdah's certificates.
+    pub connection_options: Vec<(&'static str, String)>,
+    /// Whether standbys synchronize logical slots.
+    pub syncs_slots: bool,
 }
 
 /// Where a server receives WAL from.
@@ -192,10 +198,14 @@ impl PgSettings {
     /// They do not change while the server runs.
     pub fn pinned(&self) -> Vec<(&'static str, String)> {
         let in_data = |name: &str| self.data_dir.join(name).display().to_string();
+        let own = self.socket_dir.display().to_string();
+        let others = self.more_socket_dirs.iter().filter(|dir| **dir != own);
+        let sockets: Vec<String> =
+            [&own].into_iter().chain(others).map(|it| socket_list_entry(it)).collect();
         let mut pinned = vec![
             ("listen_addresses", self.listen.clone()),
             ("port", self.port.to_string()),
-            ("unix_socket_directories", socket_list_entry(&self.socket_dir.display().to_string())),
+            ("unix_socket_directories", sockets.join(",")),
             ("hba_file", in_data(crate::hba::HBA_FILE)),
             ("ident_file", in_data(crate::hba::IDENT_FILE)),
             ("cluster_name", self.cluster_name.clone()),

@@ -71,18 +71,13 @@ fn settings() -> PgSettings {
         cluster_name: "demo".into(),
         major: 15,
         parameters: BTreeMap::new(),
-        hba: Vec::new(),
-        ident: Vec::new(),
-        addresses: MemberAddresses::default(),
-        wal_volume_mb: None,
         roles: RoleNames {
             superuser: "postgres".into(),
             replication: "replicator".into(),
             rewind: "rewinder".into(),
         },
         os_user: "postgres".into(),
-        tls: None,
-        synchronous: false,
+        ..PgSettings::default()
     }
 }
 

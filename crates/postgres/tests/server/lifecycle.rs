@@ -1,6 +1,5 @@
 //! The life cycle of two servers: create, promote, copy, diverge and rewind.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::{DataId, Lsn, MemberName, Position, Timeline};
@@ -28,6 +27,7 @@ fn source(of: &Server, user: &str, reader: &Server) -> Source {
         user: user.into(),
         passfile: Some(passfile::path(reader.data())),
         tls: None,
+        options: Vec::new(),
     }
 }
 
@@ -79,8 +79,15 @@ async fn check_client_access(a: &Server) {
     let (host, port) = ("127.0.0.1", a.settings.port);
     let check = async || {
         let user = "replicator".into();
-        let source =
-            Source { host: host.into(), last_address: None, port, user, passfile: None, tls: None };
+        let source = Source {
+            host: host.into(),
+            last_address: None,
+            port,
+            user,
+            passfile: None,
+            tls: None,
+            options: Vec::new(),
+        };
         rewind::check_source(&source, &Secret::new(PASSWORD), ANSWER).await
     };
     // The replication role may not read files. The resulting error shows that it was able to log in.
@@ -112,7 +119,7 @@ async fn check_client_access(a: &Server) {
 
 /// Creates a standby of `a`, and checks that its data id is in its `application_name`.
 async fn add_standby(dir: &TestDir, a: &Server) -> Server {
-    let others = BTreeSet::from([MemberName::from("b")]);
+    let others = ["howdah_b".to_owned()];
     let session = a.session().await;
     let changes = slots::on_primary(&others, &session.probe().await.unwrap().slots);
     slots::change(&session, &changes).await.unwrap();
@@ -122,7 +129,7 @@ async fn add_standby(dir: &TestDir, a: &Server) -> Server {
     let mut last = None;
     let from = source(a, "replicator", &b);
     let to = clone::Destination::new(b.data(), b.install.major, Vec::new()).unwrap();
-    clone::base_backup(&b.install, &to, &from, Some("howdah_b"), |at| last = Some(at))
+    clone::base_backup(&b.install, &to, &from, &["--slot=howdah_b".into()], |at| last = Some(at))
         .await
         .unwrap();
     let last = last.expect("a copy reports its progress");
@@ -237,7 +244,7 @@ async fn rejoin(dir: &TestDir, a: &mut Server, b: &Server, fork: Position, end: 
     rewind::finish_rewind(&a.settings, &follow, HbaMode::Open).unwrap();
     Marker::Rewinding.clear(a.data()).unwrap();
     let session = b.session().await;
-    let others = BTreeSet::from([MemberName::from("a")]);
+    let others = ["howdah_a".to_owned()];
     let changes = slots::on_primary(&others, &session.probe().await.unwrap().slots);
     slots::change(&session, &changes).await.unwrap();
     a.start(&follow).await;

@@ -105,21 +105,17 @@ impl Server {
             cluster_name: "demo".into(),
             major: install().major,
             parameters: BTreeMap::from([("shared_buffers".into(), "16MB".into())]),
-            hba: Vec::new(),
-            ident: Vec::new(),
             addresses: MemberAddresses {
                 sources: [[127, 0, 0, 1].into()].into(),
                 unresolved: BTreeMap::new(),
             },
-            wal_volume_mb: None,
             roles: RoleNames {
                 superuser: "postgres".into(),
                 replication: "replicator".into(),
                 rewind: "rewinder".into(),
             },
             os_user,
-            tls: None,
-            synchronous: false,
+            ..PgSettings::default()
         };
         Self { settings, install: install(), child: None }
     }

@@ -40,7 +40,7 @@ pub(crate) enum Fault {
 }
 
 impl Sim {
-    fn any_member(&mut self) -> MemberName {
+    pub(super) fn any_member(&mut self) -> MemberName {
         let index = self.chance.between(0, self.machines.len() as u64 - 1);
         let index = usize::try_from(index).unwrap_or(0);
         self.machines.keys().nth(index).cloned().unwrap_or_default()
@@ -48,6 +48,7 @@ impl Sim {
 
     /// Injects a fault every 1.5 seconds on average.
     pub(super) fn fault(&mut self) {
+        self.change_settings();
         if !self.chance.once_in(30) {
             return;
         }
@@ -195,6 +196,7 @@ impl Sim {
         if !self.chance.once_in(20) {
             return;
         }
+        self.restore_settings();
         if self.state.pause_wanted {
             self.commit(Command::SetPause { paused: false, at });
         }

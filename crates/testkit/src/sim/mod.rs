@@ -17,6 +17,7 @@ mod log;
 mod postgres;
 mod requests;
 pub(crate) mod script;
+mod settings;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -84,6 +85,8 @@ pub struct Sim {
     failure: Option<String>,
     report: Report,
     script: script::Script,
+    /// `None` unless an operator changes the settings.
+    first_settings: Option<Settings>,
 }
 
 impl Sim {
@@ -108,6 +111,7 @@ impl Sim {
             failure: None,
             report: Report::default(),
             script: script::Script::default(),
+            first_settings: None,
         };
         sim.commit(Command::FoundGroup { cluster_id: ClusterId(1), scope: "sim".into(), settings });
         ["n1", "n2", "n3"].into_iter().for_each(|name| sim.add_member(name.into()));

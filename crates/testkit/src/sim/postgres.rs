@@ -3,7 +3,6 @@
 use howdah_core::member::host::{Answer, Start};
 use howdah_core::reason::Diagnostic;
 use howdah_core::sync::CommitQuorum;
-use howdah_core::sync::choose::Mode;
 use howdah_core::{Ballot, Epoch, MemberName, Position, Timeline};
 
 use super::Sim;
@@ -26,7 +25,7 @@ impl Sim {
     }
 
     pub(super) fn start(&mut self, name: &MemberName, start: &Start) -> Result {
-        let (now, off) = (self.now, self.state.settings.synchronous_mode == Mode::Off);
+        let (now, off) = (self.now, !self.state.may_be_synchronous());
         let Some(machine) = self.machines.get_mut(name) else { return Ok(Answer::Done) };
         if machine.server.is_some() {
             return Err(refused("PostgreSQL is already running"));

@@ -325,7 +325,8 @@ pub(super) fn answer_with_end(machine: &Machine) -> Answer {
 fn arm(machine: &mut Machine, arming: &Arming, now: howdah_core::BootInstant) -> Result {
     let Arming { epoch, renewals, deadline, first, .. } = *arming;
     let lease = &mut machine.guard.lease;
-    match lease.arm(Armed { epoch, renewals, deadline }, false, reading(now)) {
+    let cut = lease.armed().is_some_and(|armed| arming.must_cut(armed.deadline, now));
+    match lease.arm(Armed { epoch, renewals, deadline }, cut, reading(now)) {
         // An earlier attempt has set the first deadline.
         Err(_) if first && lease.armed().is_some_and(|armed| armed.epoch == epoch) => {}
         answer => answer.map_err(refused)?,

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use axum::http::HeaderValue;
 
 use super::*;
-use crate::config::Secret;
+use howdah_config::Secret;
 
 struct TestTokens;
 

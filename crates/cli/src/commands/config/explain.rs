@@ -4,11 +4,14 @@
 //! determine only the values of a new cluster. For all other keys, the order is: environment variable, file, the
 //! replicated log (only for PostgreSQL parameters), default. If no member answers, the command shows the local values.
 
-use howdah_agent::config::{Config, Explanation, Layer, Place, Sources, keys};
+use std::collections::BTreeMap;
+
+use howdah_config::{Config, Explanation, Layer, Place, Sources, keys};
+use howdah_core::access_control::plain;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{cluster_settings, position};
+use super::{cluster_settings, overrides, position};
 use crate::args::Global;
 use crate::client::{self, Endpoints};
 use crate::commands::agent::config_file;
@@ -32,11 +35,15 @@ pub struct View {
     seed: Option<String>,
     /// Why the value in the replicated log is unknown.
     unasked: Option<String>,
+    /// The members that override the cluster's value, and their values.
+    members: BTreeMap<String, String>,
     default: &'static str,
     /// `reload`, `restart` or `new cluster`.
     change_takes: &'static str,
     needs_postgresql_restart: bool,
     meaning: &'static str,
+    #[serde(skip)]
+    is_cluster_wide: bool,
 }
 
 impl View {
@@ -59,7 +66,20 @@ pub(in crate::commands) async fn explain(global: &Global, key: &str) -> Result<u
         Some(name) if log_can_apply(&found) => Some(value_in_log(global, &sources, name).await),
         _ => None,
     };
-    let view = view(&found, log);
+    show(global, view(&found, log)).await
+}
+
+async fn show(global: &Global, mut view: View) -> Result<u8, Failure> {
+    let key = view.key.strip_prefix("bootstrap.dcs.").unwrap_or(&view.key).to_ascii_lowercase();
+    let can_be_overridden = key.starts_with("postgresql.parameters.") || key == "postgresql.pg_hba";
+    if let Some(endpoints) =
+        client::endpoints(global).ok().filter(|_| can_be_overridden && view.unasked.is_none())
+        && let Ok(reached) = client::reach(&endpoints).await
+    {
+        let all = overrides(&reached.status, &endpoints).await.into_iter();
+        view.members =
+            all.filter_map(|(member, mut own)| Some((member, own.remove(&key)?))).collect();
+    }
     output::print(&output::render(global.output, &view, || for_people(&view))?)?;
     Ok(DONE)
 }
@@ -85,9 +105,7 @@ async fn without_a_file(global: &Global, key: &str) -> Result<u8, Failure> {
     };
     let name = found.cluster_wide.as_deref().unwrap_or_default();
     let value = request_value(&client::endpoints(global)?, name).await?;
-    let view = view(&found, Some(Ok(value)));
-    output::print(&output::render(global.output, &view, || for_people(&view))?)?;
-    Ok(DONE)
+    show(global, view(&found, Some(Ok(value)))).await
 }
 
 /// Whether a value in the replicated log would apply. A PostgreSQL parameter that is set on this member overrides it.
@@ -119,18 +137,9 @@ async fn request_value(endpoints: &Endpoints, name: &str) -> Result<Option<Strin
 
 /// Finds a key in the cluster-wide configuration. The name of a PostgreSQL parameter can contain a dot.
 fn value_at(config: &Value, name: &str) -> Option<String> {
-    let value = match name.strip_prefix("postgresql.parameters.") {
-        Some(parameter) => config.get("postgresql")?.get("parameters")?.get(parameter)?,
-        None => name.split('.').try_fold(config, |at, step| at.get(step))?,
-    };
-    Some(match value {
-        Value::String(text) => text.clone(),
-        Value::Array(lines) => {
-            let text = |line: &Value| line.as_str().map_or_else(|| line.to_string(), str::to_owned);
-            lines.iter().map(text).collect::<Vec<_>>().join("\n")
-        }
-        other => other.to_string(),
-    })
+    let mut values = howdah_config::cluster::values(config);
+    // A slot is a section.
+    values.remove(name).or_else(|| values.remove(&format!("{name}.type")))
 }
 
 fn view(found: &Explanation, log: Option<Result<Option<String>, String>>) -> View {
@@ -163,6 +172,8 @@ fn view(found: &Explanation, log: Option<Result<Option<String>, String>>) -> Vie
         variable: variable.unwrap_or_else(|| found.variable.clone()),
         seed,
         unasked,
+        members: BTreeMap::new(),
+        is_cluster_wide: found.key.is_cluster_wide(),
         default: found.key.default,
         change_takes: found.key.change_requires.as_str(),
         needs_postgresql_restart: found.needs_postgresql_restart,
@@ -189,6 +200,10 @@ fn for_people(view: &View) -> String {
     if let Some(why) = &view.unasked {
         text += &format!("  cluster:  value unknown: {why}\n");
     }
+    for (member, value) in &view.members {
+        let value = value.split('\n').map(plain).collect::<Vec<_>>().join("\n            ");
+        text += &format!("  member:   {member} has its own value: {value}\n");
+    }
     if view.layer != "environment" {
         text += &format!("  variable: {}\n", view.variable);
     }
@@ -196,7 +211,9 @@ fn for_people(view: &View) -> String {
         ("reload", true) => "a reload, and a restart of PostgreSQL",
         ("reload", false) => "a reload",
         ("restart", _) => "a restart of howdah (`systemctl restart howdah`)",
-        _ => "a new Raft group (docs/recovery.md), because the value is in the replicated log",
+        (_, true) => "`howdah edit-config`, and a restart of PostgreSQL",
+        _ if view.is_cluster_wide => "`howdah edit-config`",
+        _ => "a new cluster",
     };
     text += &format!("  change:   requires {requires}\n  meaning:  {}\n", view.meaning);
     text

@@ -1,0 +1,84 @@
+//! `PATCH /config` and `PUT /config`.
+
+use howdah_config::Finding;
+use howdah_core::Rejection;
+use howdah_core::operation::OperationError;
+use howdah_pki::Role;
+use howdah_rpc::access::{AuthMethod, Caller, Principal};
+use howdah_rpc::control::EditConfigRequest;
+use serde_json::{Value, json};
+
+use super::answer::Answer;
+use super::body::Fields;
+use super::commands::ending;
+use crate::services::control::ApiState;
+use crate::services::settings::{self, EditError};
+
+/// Responds with the new configuration. As in Patroni, the key `pause` switches maintenance mode.
+pub(super) async fn edit(
+    api: &ApiState,
+    caller: &Caller,
+    replace: bool,
+    body: &[u8],
+) -> Result<Answer, Answer> {
+    let mut fields = Fields::read(body)?;
+    let pause = fields.has("pause").then(|| fields.flag("pause")).transpose()?;
+    let document = fields.rest();
+    if document.is_empty() && (replace || pause.is_none()) {
+        return Err(Answer::bad(
+            "the body contains no setting",
+            "send, for example, {\"ttl\": 10}",
+        ));
+    }
+    let mut warnings = Vec::new();
+    if !document.is_empty() {
+        check_permission(caller)?;
+        let json = Value::Object(document).to_string();
+        let request = EditConfigRequest { json, replace, ..EditConfigRequest::default() };
+        warnings = settings::edit(api, caller, request).await.map_err(refused)?.warnings;
+    }
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    if let Some(paused) = pause.filter(|paused| *paused != api.state().pause_wanted) {
+        let result = ending(api.set_pause(caller, paused)).await.result;
+        result.map_err(|error| refused(EditError::Failed(error)))?;
+    }
+    Ok(Answer::json(200, howdah_config::cluster::to_json(&api.state())))
+}
+
+/// Parameters such as `archive_command` run programs on all members. In Patroni, the password permits this.
+fn check_permission(caller: &Caller) -> Result<(), Answer> {
+    let has_password =
+        matches!(&caller.principal, Principal::Authenticated(it) if it.by == AuthMethod::Password);
+    if has_password || caller.has_role(Role::Admin) {
+        return Ok(());
+    }
+    let error = format!("{} lacks the permission to change the configuration", caller.name());
+    Err(Answer::error(403, &error, "use the role admin, or the password in restapi.authentication"))
+}
+
+fn refused(error: EditError) -> Answer {
+    match error {
+        EditError::Invalid(findings) => {
+            let all: Vec<String> = findings.iter().map(Finding::message).collect();
+            let first = findings.first().map(|it| (&it.what, &it.key, &it.remedy));
+            let (error, field, remedy) =
+                first.map_or_else(Default::default, |(a, b, c)| (a.clone(), b.clone(), c.clone()));
+            Answer::json(
+                422,
+                json!({ "error": error, "field": field, "remedy": remedy, "errors": all }),
+            )
+        }
+        EditError::Malformed(error) => Answer::bad(&error, "correct the body"),
+        EditError::Failed(error) => {
+            let is_conflict =
+                matches!(error, OperationError::Rejected(Rejection::OtherSettings(_)));
+            Answer::error(
+                if is_conflict { 409 } else { 503 },
+                &error.to_string(),
+                "check GET /config, and try again",
+            )
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Puts changed cluster-wide settings in force on the local PostgreSQL. The state machine itself follows changes of `ttl`
+//! and of synchronous replication.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use howdah_core::Settings;
+use howdah_postgres::local::RequestError;
+
+use crate::context::Context;
+use crate::local_postgres::local_config;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Runs until the agent ends. A new agent repeats the last change, because the previous one may not have completed it.
+pub async fn run(context: Arc<Context>) {
+    // Until the control loop has adopted a running server, files would be written that block its clients.
+    if context.peers.own().wait_for(|own| !own.state.is_empty()).await.is_err() {
+        return;
+    }
+    let (mut applied, mut old) =
+        (context.node.applied(), context.postgres.state().settings.clone());
+    loop {
+        let in_force = context.settings_version.load(Ordering::Relaxed);
+        let changed = applied.wait_for(|it| it.state.settings_history.version() > in_force).await;
+        let Ok(state) = changed.map(|it| it.state.clone()) else { return };
+        if let Err(why) = apply(&context, &old, &state.settings).await {
+            tracing::debug!(%why, "cannot put the cluster-wide settings in force yet");
+            tokio::time::sleep(RETRY_PAUSE).await;
+            continue;
+        }
+        let version = state.settings_history.version();
+        tracing::info!(version, "the cluster-wide settings are in force");
+        context.settings_version.store(version, Ordering::Relaxed);
+        // The probe publishes the version.
+        context.postgres.probe_soon();
+        old = state.settings.clone();
+    }
+}
+
+async fn apply(context: &Context, old: &Settings, new: &Settings) -> Result<(), RequestError> {
+    let (postgres, _one_at_a_time) = (&context.postgres, context.reloading.lock().await);
+    let config = local_config(&context.current_config.borrow(), postgres.install.major);
+    postgres.reconfigure(config).await?;
+    // Runs the callback for reloads.
+    context.current_config.send_modify(|_| ());
+    for name in old.slots.keys().filter(|name| !new.slots.contains_key(*name)) {
+        if let Err(why) = postgres.drop_slot(name).await {
+            tracing::warn!(slot = name, %why, "cannot drop a slot that is no longer permanent");
+        }
+    }
+    Ok(())
+}

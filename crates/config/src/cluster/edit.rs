@@ -1,0 +1,224 @@
+//! Checks a change of the cluster-wide settings, with the readers of `bootstrap.dcs`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use howdah_core::Settings;
+use howdah_core::settings::PermanentSlot;
+use serde_json::{Map, Value as Json, json};
+
+use super::{changes, document};
+use crate::reader::{Origin, Report, Section};
+use crate::secret::{NOT_SHOWN, shown_parameter, without_secrets};
+use crate::value::{Entry, Node, Place, Value};
+use crate::{Config, ConfigError, Finding, SourceFile, bootstrap, parameters, translate};
+
+const PREFIX: &str = "bootstrap.dcs.";
+const PARAMETERS: &str = "postgresql.parameters.";
+/// After a mistake such as 5000 for 5 s, a failover would take hours.
+const MAX_TTL: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Debug)]
+pub enum Edit {
+    /// Sections are merged, other values are replaced, and null removes a key (RFC 7386).
+    Patch(Json),
+    /// Keys that are missing get their defaults.
+    Replace(Json),
+    /// The settings of an earlier version.
+    Restore(Box<Settings>),
+}
+
+#[derive(Clone, Debug)]
+pub struct Edited {
+    pub settings: Settings,
+    pub warnings: Vec<Finding>,
+}
+
+/// Returns the settings after the change. `config` is that of this member, whose PostgreSQL judges the parameters;
+/// without it, only the rules that hold for all versions are checked.
+///
+/// # Errors
+/// The mistakes that the change introduces. Those that the current settings have, too, do not prevent it.
+pub fn edit(
+    current: &Settings,
+    edit: Edit,
+    config: Option<&Config>,
+) -> Result<Edited, Vec<Finding>> {
+    let mut wanted = match edit {
+        Edit::Patch(patch) => merged(document(current), with_lower_case_parameters(patch)),
+        Edit::Replace(new) => with_lower_case_parameters(new),
+        Edit::Restore(settings) => document(&settings),
+    };
+    restore_secrets(&mut wanted, current);
+    let (known, (settings, mut findings)) =
+        (read(&document(current), current, config).1, read(&wanted, current, config));
+    findings.retain(|finding| !known.contains(finding));
+    let (errors, warnings): (Vec<_>, Vec<_>) = findings.into_iter().partition(|it| it.fails_check);
+    if errors.is_empty() { Ok(Edited { settings, warnings }) } else { Err(errors) }
+}
+
+fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settings, Vec<Finding>) {
+    let mut report = Report::new(PathBuf::new(), BTreeMap::new());
+    report.origin.set(Origin::Edit);
+    let pg = config.map(|config| (&config.postgresql.bin_dir, &config.user));
+    report.server_parameters =
+        pg.and_then(|(dir, user)| howdah_postgres::judge::parameter_names(dir, user));
+    let mut root = node(&json!({ "bootstrap": { "dcs": document } }));
+    translate::cluster_wide(&mut root, &report);
+    let profile = current.profile;
+    let ttl_ms = u64::try_from(profile.ttl().as_millis()).unwrap_or(u64::MAX);
+    let mut settings = Settings { ttl_ms, profile, ..Settings::default() };
+    if let Some(section) = Section::root(&report, &root).section("bootstrap") {
+        section
+            .section("dcs")
+            .into_iter()
+            .for_each(|dcs| bootstrap::read_settings(dcs, &mut settings));
+        bootstrap::check_size(&section, &settings);
+    }
+    check_rules(&settings, &report);
+    let (errors, warnings) = report.into_findings();
+    let mut findings = [errors, warnings].concat();
+    if let Some(config) = config
+        .filter(|_| changes(current, &settings).iter().any(|it| it.key.starts_with(PARAMETERS)))
+    {
+        let is_changed = |name: &str| current.parameters.get(name) != settings.parameters.get(name);
+        let of_change =
+            |it: &Finding| it.key.rsplit_once(PARAMETERS).is_some_and(|(_, name)| is_changed(name));
+        findings.extend(config.check_parameters(&settings).into_iter().filter(of_change));
+    }
+    for finding in &mut findings {
+        finding.key = finding.key.strip_prefix(PREFIX).unwrap_or("").to_owned();
+        finding.remedy = finding.remedy.replace(PREFIX, "");
+    }
+    (settings, findings)
+}
+
+/// Rules that concern several keys, or only changes.
+fn check_rules(settings: &Settings, report: &Report) {
+    let error = |key: &str, what: String, remedy: &str| {
+        report.error(&Place::Whole, &format!("{PREFIX}{key}"), what, remedy)
+    };
+    if settings.ttl() > MAX_TTL {
+        error("ttl", "is longer than an hour".to_owned(), "write seconds, for example 5");
+    }
+    if let Err((what, remedy)) = parameters::check_reserved(&settings.parameters.iter().collect()) {
+        error(&format!("{PARAMETERS}max_connections"), what, &remedy);
+    }
+    let parameters =
+        settings.parameters.iter().map(|(name, value)| (format!("{PARAMETERS}{name}"), value));
+    let lines = settings.pg_hba.iter().map(|line| ("postgresql.pg_hba".to_owned(), line));
+    for (key, _) in parameters.chain(lines).filter(|(_, value)| value.contains(NOT_SHOWN)) {
+        error(&key, format!("contains `{NOT_SHOWN}`, but was changed"), "write the whole value");
+    }
+    let is_logical = |slot: &PermanentSlot| *slot != PermanentSlot::Physical;
+    let level = settings.parameters.get("wal_level");
+    if settings.slots.values().any(is_logical)
+        && !level.is_some_and(|it| it.eq_ignore_ascii_case("logical"))
+    {
+        let (key, what) = (format!("{PREFIX}slots"), "logical slots need `wal_level: logical`");
+        report.warn(&Place::Whole, &key, what, "set it, unless all members do");
+    }
+}
+
+/// Replaces what `show-config` prints for a secret by the current value.
+fn restore_secrets(wanted: &mut Json, current: &Settings) {
+    if let Some(Json::Object(parameters)) = wanted.pointer_mut("/postgresql/parameters") {
+        for (name, value) in &current.parameters {
+            if let Some(given) =
+                parameters.get_mut(name).filter(|it| **it == shown_parameter(name, value))
+            {
+                *given = json!(value);
+            }
+        }
+    }
+    if let Some(Json::Array(lines)) = wanted.pointer_mut("/postgresql/pg_hba") {
+        for line in current.pg_hba.iter().filter(|line| without_secrets(line) != **line) {
+            let shown = without_secrets(line);
+            lines.iter_mut().filter(|it| **it == shown).take(1).for_each(|it| *it = json!(line));
+        }
+    }
+}
+
+fn with_lower_case_parameters(mut document: Json) -> Json {
+    if let Some(Json::Object(parameters)) = document.pointer_mut("/postgresql/parameters") {
+        let all = std::mem::take(parameters).into_iter();
+        parameters.extend(all.map(|(name, value)| (name.to_ascii_lowercase(), value)));
+    }
+    document
+}
+
+fn merged(target: Json, patch: Json) -> Json {
+    let Json::Object(patch) = patch else { return patch };
+    let mut target = if let Json::Object(target) = target { target } else { Map::new() };
+    for (key, value) in patch {
+        let old = target.remove(&key).unwrap_or_default();
+        if !value.is_null() {
+            target.insert(key, merged(old, value));
+        }
+    }
+    Json::Object(target)
+}
+
+fn node(json: &Json) -> Node {
+    let entry = |(key, value): (&String, &Json)| Entry {
+        key: key.clone(),
+        place: Place::Whole,
+        node: node(value),
+    };
+    let value = match json {
+        Json::Null => Value::Null,
+        Json::Bool(value) => Value::Bool(*value),
+        Json::Number(number) => Value::Text(number.to_string()),
+        Json::String(text) => Value::Text(text.clone()),
+        Json::Array(items) => Value::List(items.iter().map(node).collect()),
+        Json::Object(entries) => Value::Map(entries.iter().map(entry).collect()),
+    };
+    Node { place: Place::Whole, value }
+}
+
+fn json(node: &Node) -> Json {
+    match &node.value {
+        Value::Null => Json::Null,
+        Value::Bool(value) => json!(value),
+        Value::Text(text) => json!(text),
+        Value::List(items) => items.iter().map(json).collect(),
+        Value::Map(entries) => entries.iter().map(|it| (it.key.clone(), json(&it.node))).collect(),
+    }
+}
+
+/// Parses YAML or JSON. Numbers become strings, because their spelling can matter. `name` is used in messages.
+///
+/// # Errors
+/// If the syntax is wrong, or if a key occurs twice.
+pub fn from_yaml(name: &Path, text: &str) -> Result<Json, ConfigError> {
+    let mut root = SourceFile { path: name.to_owned(), text: text.to_owned(), mode: 0 }.parse()?;
+    let (report, mut duplicates) = (Report::new(name.to_owned(), BTreeMap::new()), Vec::new());
+    root.remove_duplicates("", &mut duplicates);
+    for (key, place) in duplicates {
+        report.error(&place, &key, "duplicate key", "remove one of them");
+    }
+    match report.into_findings() {
+        (findings, _) if findings.is_empty() => Ok(json(&root)),
+        (findings, warnings) => {
+            Err(ConfigError::Invalid { file: name.to_owned(), findings, warnings })
+        }
+    }
+}
+
+/// Adds a value to a patch. `key` is a path such as `postgresql.parameters.auto_explain.log_format`.
+pub fn patch_for(patch: &mut Json, key: &str, value: Json) {
+    let key = key.strip_prefix(PREFIX).unwrap_or(key);
+    let steps: Vec<&str> =
+        key.splitn(if key.starts_with(PARAMETERS) { 3 } else { 8 }, '.').collect();
+    let place = steps.into_iter().fold(patch, |at, step| {
+        if !at.is_object() {
+            *at = json!({});
+        }
+        &mut at[step]
+    });
+    *place = value;
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,382 @@
+//! The configuration of a member: YAML with Patroni's names. Every key is checked.
+//!
+//! [`source`] merges the files into one tree, and `env` adds the environment variables. The readers of the sections
+//! convert the tree and report all errors at once, each with its position. `check` and `network` check this machine,
+//! and change nothing.
+//!
+//! A [`Config`] is always valid: it has passed the checks of the readers, including those of its timers
+//! ([`Timings::for_profile`]), and it names certificates unless it contains `insecure: true`. The cluster-wide values
+//! in `bootstrap.dcs` are only used for a new cluster; afterwards, those in the replicated log apply ([`cluster`]).
+
+mod addresses;
+mod bootstrap;
+mod check;
+pub mod cluster;
+mod effective;
+mod env;
+mod error;
+mod explain;
+mod hba;
+mod hooks;
+pub mod import;
+pub mod keys;
+mod log;
+mod network;
+mod options;
+mod parameters;
+mod password;
+mod paths;
+mod patroni_keys;
+mod pgbouncer;
+mod postgresql;
+mod proxy;
+mod reader;
+mod rest;
+mod secret;
+mod sections;
+mod slots;
+mod source;
+mod tags;
+mod tls;
+mod translate;
+mod units;
+mod value;
+mod vip;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub use addresses::{HostList, is_host};
+pub use error::{ConfigError, Finding, Warning};
+pub use explain::{Explanation, Layer};
+use howdah_core::{MemberName, Profile, Settings, Timings};
+use howdah_guard::vip::Vip;
+use howdah_pki::{CaError, CertificateRequest, Identity, Paths, Renewal, TlsStore, TlsStoreError};
+use howdah_postgres::hooks::Hooks;
+use howdah_rpc::access::Access;
+pub use log::{LogConfig, LogFiles, LogLevel};
+pub use parameters::missing_in;
+pub use pgbouncer::{PgbouncerConfig, parse_address as parse_pgbouncer_address};
+pub use proxy::ProxyConfig;
+pub use rest::{Allowed, Allowlist, Anonymous, BasicAuth, RestConfig};
+pub use secret::Secret;
+pub use source::{SourceFile, Sources};
+pub use value::Place;
+
+/// The default path of the configuration.
+pub const DEFAULT_PATH: &str = "/etc/howdah/howdah.yml";
+
+/// The configuration of a member.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The file or directory, as specified by the user.
+    pub file: PathBuf,
+    /// The files that were read.
+    pub files: Vec<PathBuf>,
+    pub scope: String,
+    pub name: MemberName,
+    /// The timers of Raft, and the default `ttl` of a new cluster.
+    pub profile: Profile,
+    pub log: LogConfig,
+    pub raft: RaftConfig,
+    pub restapi: RestConfig,
+    pub proxy: ProxyConfig,
+    /// PgBouncers that this member pauses during a switchover.
+    pub pgbouncer: PgbouncerConfig,
+    /// The files with the certificates. `None` is possible only with `insecure`.
+    pub tls: Option<Paths>,
+    /// The file with the key of a CA in `tls.ca`. With this key, the member renews its certificate itself.
+    pub ca_key: Option<PathBuf>,
+    /// The virtual address, which only the primary's machine has.
+    pub vip: Option<Vip>,
+    pub postgresql: PostgresqlConfig,
+    pub bootstrap: BootstrapConfig,
+    pub tags: Tags,
+    /// If root has started howdah, the agent and PostgreSQL run as this OS user.
+    pub user: String,
+    /// REST needs no authentication, and neither does gRPC if `tls` is `None`.
+    pub insecure: bool,
+    /// Time limit for an orderly stop of PostgreSQL, except in a switchover.
+    pub stop_timeout: Duration,
+    /// When Howdah stops on the leader, it can begin a switchover only within this time. The guard's time limit for an
+    /// orderly stop includes it.
+    pub handover_timeout: Duration,
+}
+
+#[derive(Clone, Debug)]
+pub struct RaftConfig {
+    pub data_dir: PathBuf,
+    /// HOST:PORT at which the other members reach this member.
+    pub self_addr: String,
+    pub bind_addr: SocketAddr,
+    /// HOST:PORT of the other members, in the order of the configuration.
+    pub partner_addrs: Vec<String>,
+    /// The secret from which the members derive their CA; `None` if `tls` names the certificates.
+    pub password: Option<Secret>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostPort {
+    /// A name or an address. An IPv6 address has no brackets.
+    pub host: String,
+    pub port: u16,
+}
+
+impl HostPort {
+    /// Parses HOST:PORT. An IPv6 address must be in brackets.
+    pub fn parse(text: &str) -> Option<Self> {
+        addresses::host_port(text)
+    }
+}
+
+impl std::fmt::Display for HostPort {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", addresses::bracketed(&self.host), self.port)
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct PostgresqlConfig {
+    /// The hosts in `listen_addresses`; `*` means all.
+    pub listen_hosts: Vec<String>,
+    pub port: u16,
+    /// The address at which clients and the other members connect.
+    pub connect_address: HostPort,
+    pub data_dir: PathBuf,
+    /// The directory of `postgres`, `initdb` and the other programs.
+    pub bin_dir: PathBuf,
+    pub authentication: Authentication,
+    /// Parameters of this member. The names are in lower case.
+    pub parameters: BTreeMap<String, String>,
+    /// Lines for this member's HBA file, in the format of pg_hba.conf.
+    pub pg_hba: Vec<String>,
+    /// Lines for this member's ident file, in the format of pg_ident.conf.
+    pub pg_ident: Vec<String>,
+    /// The directory from which the configuration of existing data is taken over.
+    pub config_dir: Option<PathBuf>,
+    /// Further arguments for pg_basebackup, for example `--max-rate=100M`.
+    pub basebackup: Vec<String>,
+    /// Where new data gets its `pg_wal`, if not in the data directory.
+    pub wal_dir: Option<PathBuf>,
+    pub hooks: Hooks,
+}
+
+/// PostgreSQL roles that howdah uses.
+#[derive(Clone, Debug, Default)]
+pub struct Authentication {
+    /// The superuser, which logs in through the local socket.
+    pub superuser: Role,
+    /// For streaming and base backups.
+    pub replication: Role,
+    /// For pg_rewind.
+    pub rewind: Role,
+    /// For programs that monitor PostgreSQL.
+    pub monitoring: Option<Role>,
+    /// libpq's options for connections to other members, such as `sslmode`, if Howdah's certificates are not used.
+    pub connection_options: Vec<(&'static str, String)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Role {
+    pub username: String,
+    pub password: Option<Secret>,
+}
+
+/// Settings for a new cluster.
+#[derive(Clone, Debug)]
+pub struct BootstrapConfig {
+    pub settings: Settings,
+    /// Arguments for initdb, for example `--encoding=UTF8`.
+    pub initdb: Vec<String>,
+    /// The HBA lines in `settings` are from `bootstrap.dcs`, so they also apply to existing data.
+    pub has_dcs_hba: bool,
+    /// The section `bootstrap.dcs` exists. A member that joins a cluster does not need it.
+    pub has_dcs: bool,
+}
+
+/// Tags with a field of their own in [`Tags`].
+pub const KNOWN_TAGS: [&str; 6] =
+    ["nofailover", "noloadbalance", "clonefrom", "nosync", "sync_priority", "failover_priority"];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tags {
+    /// The member never wins an election or a switchover. It can be the first leader of a new cluster.
+    pub nofailover: bool,
+    /// The member is not used for read-only connections.
+    pub noloadbalance: bool,
+    /// Has no effect, because members copy only the leader's data.
+    pub clonefrom: bool,
+    /// The member is never a synchronous standby.
+    pub nosync: bool,
+    /// Members with a higher value become synchronous standbys first. The default is 1; 0 means `nosync`,
+    /// unless that is set.
+    pub sync_priority: u32,
+    /// Among equal candidates, the one with the highest value becomes the leader. The default is 1; 0 means
+    /// `nofailover`, unless that is set.
+    pub failover_priority: i32,
+    /// All tags as strings, including those that howdah does not evaluate.
+    pub all: BTreeMap<String, String>,
+}
+
+impl Config {
+    /// Reads a file, or the `*.yml` files of a directory, and the `HOWDAH_*` variables and password files.
+    ///
+    /// # Errors
+    /// `ConfigError` with all errors if the configuration is invalid.
+    pub fn load(path: &Path) -> Result<(Config, Vec<Warning>), ConfigError> {
+        Self::from_sources(&Sources::read(path)?)
+    }
+
+    /// Reads a configuration from a string. `file` is used in messages. `mode` is needed to check whether other users
+    /// can read passwords.
+    ///
+    /// # Errors
+    /// See [`Config::load`].
+    pub fn from_text(
+        file: &Path,
+        text: &str,
+        mode: u32,
+        variables: &BTreeMap<String, String>,
+    ) -> Result<(Config, Vec<Warning>), ConfigError> {
+        Self::from_sources(&Sources {
+            named: file.to_owned(),
+            files: vec![SourceFile { path: file.to_owned(), text: text.to_owned(), mode }],
+            variables: variables.clone(),
+            ..Sources::default()
+        })
+    }
+
+    /// Reads a configuration from its sources.
+    ///
+    /// # Errors
+    /// See [`Config::load`].
+    pub fn from_sources(sources: &Sources) -> Result<(Config, Vec<Warning>), ConfigError> {
+        Self::read(sources).map(|(config, warnings, _)| (config, warnings))
+    }
+
+    /// Like [`Config::from_sources`], but also returns the merged tree, in which [`Config::explain`] finds the position
+    /// of a value.
+    fn read(sources: &Sources) -> Result<(Config, Vec<Warning>, value::Node), ConfigError> {
+        let read_with = |server_parameters, dynamic: Option<&value::Node>| {
+            let mut report = reader::Report::new(sources.named.clone(), sources.modes());
+            report.server_parameters = server_parameters;
+            let root = sources.complete_tree(dynamic, &report)?;
+            let config = sections::read(&sources.named, &root, &report);
+            Ok::<_, ConfigError>((config, report, root))
+        };
+        let (mut config, mut report, mut root) = read_with(None, None)?;
+        // Only now is it known where the data and the server are.
+        let dynamic = sources.settings_of_patroni(&config.postgresql.data_dir)?;
+        if dynamic.is_some() {
+            (config, report, root) = read_with(None, dynamic.as_ref())?;
+        }
+        // Minor releases and forks of PostgreSQL add parameters.
+        if sources.ask_postgres
+            && report.has_unknown_parameter.get()
+            && let Some(names) =
+                howdah_postgres::judge::parameter_names(&config.postgresql.bin_dir, &config.user)
+        {
+            (config, report, root) = read_with(Some(names), dynamic.as_ref())?;
+        }
+        config.files = sources.files.iter().map(|file| file.path.clone()).collect();
+        let (findings, warnings) = report.into_findings();
+        if findings.is_empty() {
+            Ok((config, warnings, root))
+        } else {
+            Err(ConfigError::Invalid { file: sources.named.clone(), findings, warnings })
+        }
+    }
+
+    /// Determines the value of a key, and where it is set.
+    ///
+    /// # Errors
+    /// See [`Config::load`]. Returns `Ok(None)` if the key does not exist.
+    pub fn explain(sources: &Sources, key: &str) -> Result<Option<Explanation>, ConfigError> {
+        let (config, _, root) = Self::read(sources)?;
+        Ok(explain::explain(&config, &root, key))
+    }
+
+    /// The time limits that follow from this configuration. In an existing cluster, those of its settings apply, except
+    /// the one for a switchover.
+    pub fn timings(&self) -> Timings {
+        let settings = &self.bootstrap.settings;
+        let timings = Timings::for_profile(settings.profile, settings.ttl())
+            .expect("checked when the configuration was read");
+        Timings { switchover: self.handover_timeout, ..timings }
+    }
+
+    /// Loads this member's certificates.
+    ///
+    /// # Errors
+    /// If they are invalid, or do not belong to this member.
+    pub fn access(&self) -> Result<Access, TlsStoreError> {
+        let Some(paths) = &self.tls else { return Ok(Access::Insecure) };
+        let tls_store = TlsStore::load(paths.clone(), Some(&self.scope))?;
+        let found = tls_store.current().identity.clone();
+        if found.role != howdah_pki::Role::Member || found.name != self.name.0 {
+            let wanted = format!("member {} of {}", self.name, self.scope);
+            return Err(TlsStoreError::WrongIdentity { path: paths.cert.clone(), found, wanted });
+        }
+        let host = &self.postgresql.connect_address.host;
+        if !tls_store.current().cert.covers(host) {
+            let (path, key) = (paths.cert.clone(), "postgresql.connect_address");
+            return Err(TlsStoreError::Host { path, host: host.clone(), key });
+        }
+        Ok(Access::Tls(tls_store))
+    }
+
+    /// With `raft.password`: creates the CA and this member's certificate, unless they exist and fit the configuration.
+    ///
+    /// # Errors
+    /// If a host is invalid, or if the files cannot be written.
+    pub fn derive_certificates(&self) -> Result<(), CaError> {
+        let (Some(password), Some(renewal)) = (&self.raft.password, self.renewal()) else {
+            return Ok(());
+        };
+        let named = [&self.raft.self_addr, &self.restapi.connect_address];
+        let named = named.into_iter().filter_map(|address| HostPort::parse(address));
+        let hosts = named.chain([self.postgresql.connect_address.clone()]).map(|at| at.host);
+        let request = CertificateRequest {
+            identity: Identity::new(&self.scope, howdah_pki::Role::Member, &self.name.0)?,
+            hosts: hosts.collect::<BTreeSet<_>>().into_iter().collect(),
+            lifetime: howdah_pki::ca::LIFETIME,
+        };
+        howdah_pki::derived::ensure(&self.scope, password.reveal(), &request, &renewal)
+    }
+
+    /// Returns how to renew the certificate, if this member does so itself.
+    pub fn renewal(&self) -> Option<Renewal> {
+        Some(Renewal { paths: self.tls.clone()?, ca_key: self.ca_key.clone()? })
+    }
+
+    /// Whether the passwords for replication or rewinding are in the configuration instead of the replicated log.
+    pub fn has_configured_passwords(&self) -> bool {
+        let roles = &self.postgresql.authentication;
+        roles.replication.password.is_some() || roles.rewind.password.is_some()
+    }
+
+    /// The socket through which root and howdah's own user connect to the agent on this machine.
+    pub fn control_socket(&self) -> PathBuf {
+        // Not beside the data directory: an open socket there would prevent an operator from unmounting the volume of
+        // the data for a repair. The volume of the Raft directory is in use anyway.
+        self.raft.data_dir.join(howdah_consensus::SOCKET)
+    }
+
+    /// The directory of PostgreSQL's socket. Other users cannot enter it.
+    pub fn socket_dir(&self) -> PathBuf {
+        let mut name = self.postgresql.data_dir.clone().into_os_string();
+        name.push(".sock");
+        name.into()
+    }
+
+    /// The gRPC addresses of all members. This member's is the first.
+    pub fn control_addresses(&self) -> Vec<String> {
+        let own = std::iter::once(self.raft.self_addr.clone());
+        own.chain(self.raft.partner_addrs.iter().cloned()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,85 @@
+//! Reads passwords, from the configuration or from files.
+
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use crate::Secret;
+use crate::reader::Section;
+
+/// Reads `password` or `password_file`.
+pub(super) fn read(section: &Section<'_>) -> Option<Secret> {
+    let inline = section.secret("password");
+    let file = section.text("password_file");
+    if inline.is_some() && file.is_some() {
+        section.error("password_file", "cannot be combined with `password`", "remove one of them");
+    }
+    if inline.is_some() && section.report.readable_by_all(&section.place("password")) {
+        let what = "is in a file that all users can read";
+        section.error("password", what, "run `chmod o-r` on the file, or use `password_file`");
+    }
+    let password = match (inline, file) {
+        (Some(text), _) => Some(text),
+        (None, Some(path)) => read_password_file(section, Path::new(&path)),
+        (None, None) => None,
+    };
+    if password.as_deref().is_some_and(|text| !is_password(text)) {
+        section.error("password", "is empty or contains a line break", "choose another password");
+    }
+    password.map(Secret::new)
+}
+
+fn is_password(text: &str) -> bool {
+    !text.is_empty() && !text.contains(['\0', '\n', '\r'])
+}
+
+fn read_password_file(section: &Section<'_>, path: &Path) -> Option<String> {
+    if path.is_relative() {
+        // It can be the password itself.
+        section.error("password_file", "is not an absolute path", "write the path of a file");
+        return None;
+    }
+    // Only regular files: reading from a pipe could block.
+    let read = std::fs::metadata(path).and_then(|meta| match meta.is_file() {
+        true => Ok((meta, read_limited(path)?)),
+        false => Err(std::io::Error::other("not a regular file")),
+    });
+    let (meta, bytes) = match read {
+        Ok(read) => read,
+        Err(error) => {
+            let what = format!("{} cannot be read ({error})", path.display());
+            section.error(
+                "password_file",
+                what,
+                "create the file, readable by the user that runs howdah",
+            );
+            return None;
+        }
+    };
+    if meta.permissions().mode() & 0o007 != 0 {
+        let what = format!("all users can access {}", path.display());
+        section.error("password_file", what, &format!("run `chmod 600 {}`", path.display()));
+    }
+    let text = howdah_pki::text::decode(&bytes);
+    let (what, remedy) = match text.as_deref().map(|text| text.trim_end_matches(['\n', '\r'])) {
+        Ok(password) if is_password(password) => return Some(password.to_owned()),
+        Ok("") => ("is empty", "write the password into it"),
+        Ok(_) => ("contains more than one line of text", "write only the password into it"),
+        Err(_) => ("is not valid UTF-8", "save it as UTF-8"),
+    };
+    section.error("password_file", format!("{} {what}", path.display()), remedy);
+    None
+}
+
+/// Maximum size of a password file, in bytes.
+const MAX_PASSWORD: u64 = 64 << 10;
+
+fn read_limited(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(MAX_PASSWORD + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_PASSWORD {
+        let why = format!("larger than {MAX_PASSWORD} bytes");
+        return Err(std::io::Error::other(why));
+    }
+    Ok(bytes)
+}

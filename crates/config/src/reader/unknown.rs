@@ -1,0 +1,64 @@
+//! Reports the keys that no reader has requested.
+
+use super::{Origin, Section, nearest};
+use crate::value::{Entry, Value};
+use crate::{keys, parameters, patroni_keys};
+
+/// In these sections, an unknown key is always an error, because they were written for Howdah.
+const OWN_SECTIONS: [&str; 5] = ["raft", "tls", "proxy", "pgbouncer", "vip"];
+
+impl Section<'_> {
+    pub(crate) fn finish(self) {
+        let asked = self.asked.borrow();
+        for entry in self.entries.iter().filter(|entry| !asked.contains(&entry.key.as_str())) {
+            let path = self.path(&entry.key);
+            match patroni_keys::advice(&path) {
+                Some(advice) => self.report.advise(entry, &path, &advice),
+                None => self.unknown(entry, &asked),
+            }
+        }
+    }
+
+    fn unknown(&self, entry: &Entry, known: &[&str]) {
+        let (report, place) = (self.report, &entry.place);
+        // In `{password: a,b}`, the end of the password becomes a key without a value.
+        let has_password = self.entries.iter().any(|entry| entry.key == "password");
+        let (path, what, remedy) = if has_password && matches!(entry.node.value, Value::Null) {
+            let remedy = "if the password contains a comma, put it in quotes".to_owned();
+            (
+                self.path("password"),
+                "an unknown key without a value is next to the password",
+                Some(remedy),
+            )
+        } else {
+            (self.path(&entry.key), "unknown key", self.intended(&entry.key, known))
+        };
+        let is_of_other_tool =
+            self.path == "bootstrap.dcs" && remedy.is_none() && report.origin.get() != Origin::Edit;
+        let remedy = remedy.as_deref().unwrap_or("remove it");
+        if is_of_other_tool {
+            report.warn(place, &path, "unknown key: it is not stored in the cluster", remedy);
+        } else if OWN_SECTIONS.contains(&self.path.as_str()) {
+            report.error(place, &path, what, remedy);
+        } else {
+            report.tolerated(place, &path, (what, "it is ignored"), remedy);
+        }
+    }
+
+    /// A remedy that names the key which the user probably meant.
+    fn intended(&self, key: &str, known: &[&str]) -> Option<String> {
+        let elsewhere = match (self.path.as_str(), key) {
+            ("", "pg_hba") => Some("bootstrap.pg_hba".to_owned()),
+            ("postgresql" | "bootstrap.dcs.postgresql", _) if parameters::exists(key) => {
+                Some(self.path(&format!("parameters.{key}")))
+            }
+            ("bootstrap.dcs", _) if parameters::exists(key) => {
+                Some(self.path(&format!("postgresql.parameters.{key}")))
+            }
+            _ => keys::in_another_section(key).map(str::to_owned),
+        };
+        let elsewhere =
+            elsewhere.map(|path| format!("this key belongs to another section: `{path}`"));
+        elsewhere.or_else(|| Some(format!("did you mean `{}`?", nearest(key, known)?)))
+    }
+}

@@ -1,0 +1,49 @@
+//! The permanent replication slots in `bootstrap.dcs.slots`.
+
+use std::collections::BTreeMap;
+
+use howdah_core::settings::PermanentSlot;
+use howdah_postgres::slots::is_free_name;
+
+use crate::reader::Section;
+use crate::value::{Entry, Node, Value};
+
+pub(super) fn read(dcs: &Section<'_>) -> BTreeMap<String, PermanentSlot> {
+    let mut slots = BTreeMap::new();
+    let Some(section) = dcs.section("slots") else { return slots };
+    section.report.asked.borrow_mut().insert(section.path("NAME"));
+    for entry in section.entries() {
+        match slot(entry) {
+            Ok(slot) => drop(slots.insert(entry.key.clone(), slot)),
+            Err((what, remedy)) => {
+                section.report.fail_check(&entry.place, &section.path(&entry.key), what, remedy);
+            }
+        }
+    }
+    slots
+}
+
+fn slot(entry: &Entry) -> Result<PermanentSlot, (&'static str, &'static str)> {
+    if !is_free_name(&entry.key) {
+        let remedy =
+            "use at most 63 lower-case letters, digits and underscores, not beginning with howdah_";
+        return Err(("invalid name of a slot", remedy));
+    }
+    let known = ["type", "database", "plugin", "cluster_type"];
+    if entry.node.entries().iter().any(|field| !known.contains(&field.key.as_str())) {
+        return Err(("has an unknown key", "use only type, database and plugin"));
+    }
+    let field = |name| entry.node.at(&[name]).and_then(Node::text);
+    let kind =
+        if let Value::Text(text) = &entry.node.value { Some(text.clone()) } else { field("type") };
+    match (kind.as_deref(), field("database"), field("plugin")) {
+        (None | Some("physical"), None, None) => Ok(PermanentSlot::Physical),
+        (None | Some("logical"), Some(database), Some(plugin)) => {
+            Ok(PermanentSlot::Logical { database, plugin })
+        }
+        _ => Err((
+            "is not a valid slot",
+            "write `type: physical`, or `type: logical` with database and plugin",
+        )),
+    }
+}

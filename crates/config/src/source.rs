@@ -1,0 +1,191 @@
+//! Reads the sources of a configuration: a file or a directory, and the environment.
+//!
+//! In a directory, the files that end in `.yml` are merged in alphabetical order. Later files override single keys of
+//! earlier ones. Environment variables override all files.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use howdah_postgres::hba::HBA_FILE;
+
+use super::error::{ConfigError, Finding};
+use super::reader::{Origin, Report};
+use super::value::{self, Node, Place, Value};
+use super::{env, translate};
+
+/// Maximum size in bytes. Some files, such as devices, never end.
+const MAX_SIZE: u64 = 1 << 20;
+
+#[derive(Clone, Debug)]
+pub struct SourceFile {
+    pub path: PathBuf,
+    pub text: String,
+    /// The mode, to check whether other users can read passwords.
+    pub mode: u32,
+}
+
+impl SourceFile {
+    pub(super) fn parse(&self) -> Result<Node, ConfigError> {
+        let path: Arc<Path> = Arc::from(self.path.as_path());
+        value::parse(&path, &self.text)
+            .map_err(|error| ConfigError::syntax(&path, &self.text, &error))
+    }
+}
+
+/// The sources of a configuration.
+#[derive(Clone, Debug, Default)]
+pub struct Sources {
+    /// The file or directory that the user has specified.
+    pub named: PathBuf,
+    /// The files in the order in which they are merged.
+    pub files: Vec<SourceFile>,
+    /// Environment variables. Only those that begin with `HOWDAH_` or `PATRONI_` are used.
+    pub variables: BTreeMap<String, String>,
+    /// The names of `HOWDAH_*` variables that are not valid UTF-8.
+    pub unreadable: Vec<String>,
+    /// Whether this machine's data directory may be read, and its `postgres` asked about unknown parameters.
+    pub ask_postgres: bool,
+}
+
+impl Sources {
+    /// Reads a file or a directory, and the environment of this process.
+    ///
+    /// # Errors
+    /// If something cannot be read.
+    pub fn read(path: &Path) -> Result<Self, ConfigError> {
+        let mut sources =
+            Sources { named: path.to_owned(), ask_postgres: true, ..Sources::default() };
+        for file in files(path)? {
+            sources.files.push(read_file(file)?);
+        }
+        sources.take_variables(std::env::vars_os());
+        Ok(sources)
+    }
+
+    /// Stores the variables that can set keys.
+    pub fn take_variables(&mut self, variables: impl Iterator<Item = (OsString, OsString)>) {
+        for (name, value) in variables {
+            let name = name.to_string_lossy().into_owned();
+            if !name.starts_with("HOWDAH_") && !name.starts_with("PATRONI_") {
+                continue;
+            }
+            match value.into_string() {
+                Ok(value) => {
+                    self.variables.insert(name, value);
+                }
+                Err(_) => self.unreadable.push(name),
+            }
+        }
+    }
+
+    /// Merges the files and the variables into one tree, with each key in its usual place. `dynamic` replaces
+    /// `bootstrap.dcs`.
+    pub(super) fn complete_tree(
+        &self,
+        dynamic: Option<&Node>,
+        report: &Report,
+    ) -> Result<Node, ConfigError> {
+        let (mut root, mut duplicates) =
+            (Node { place: Place::Whole, value: Value::Null }, Vec::new());
+        for file in &self.files {
+            let mut node = file.parse()?;
+            node.remove_duplicates("", &mut duplicates);
+            root.merge(node);
+        }
+        if let Some(dynamic) = dynamic {
+            root.put(&["bootstrap", "dcs"], dynamic.clone());
+            let what = "is replaced by the settings that Patroni has stored in the data directory";
+            report.warn(
+                &dynamic.place,
+                "bootstrap.dcs",
+                what,
+                "remove that file if they are outdated",
+            );
+        }
+        env::apply(&mut root, self, report);
+        let has_variables = self.variables.keys().any(|name| env::is_of_patroni(name));
+        if dynamic.is_some() || has_variables || translate::is_for_patroni(&root) {
+            report.origin.set(Origin::Patroni);
+        }
+        for (path, place) in duplicates {
+            report.tolerated(
+                &place,
+                &path,
+                ("duplicate key", "the last one applies"),
+                "remove one of them",
+            );
+        }
+        // A weaker sign, because many files for Howdah have kept this key. It does not excuse a duplicate.
+        if root.at(&["postgresql", "pgpass"]).is_some() {
+            report.origin.set(Origin::Patroni);
+        }
+        translate::apply(&mut root, report);
+        Ok(root)
+    }
+
+    /// The cluster-wide settings that Patroni has stored in a data directory, until Howdah has used this data.
+    pub(super) fn settings_of_patroni(&self, data_dir: &Path) -> Result<Option<Node>, ConfigError> {
+        let file = data_dir.join("patroni.dynamic.json");
+        if !self.ask_postgres || !file.is_file() || data_dir.join(HBA_FILE).exists() {
+            return Ok(None);
+        }
+        let mut settings = read_file(file)?.parse()?;
+        // Patroni is usually paused for the migration.
+        settings.remove(&["pause"]);
+        Ok(Some(settings))
+    }
+
+    /// Adds the position of its key to each finding that has no position.
+    pub fn locate(&self, findings: &mut [Finding]) {
+        let report = Report::new(self.named.clone(), BTreeMap::new());
+        let Ok(root) = self.complete_tree(None, &report) else { return };
+        for finding in findings.iter_mut().filter(|finding| finding.place == Place::Whole) {
+            if let Some(node) = root.find(&finding.key) {
+                finding.place = node.place.clone();
+            }
+        }
+    }
+
+    /// Returns the mode of each file.
+    pub(super) fn modes(&self) -> BTreeMap<Arc<Path>, u32> {
+        self.files.iter().map(|file| (Arc::from(file.path.as_path()), file.mode)).collect()
+    }
+}
+
+fn files(path: &Path) -> Result<Vec<PathBuf>, ConfigError> {
+    if !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let read = |source: std::io::Error| ConfigError::read(path, source);
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(path).map_err(read)? {
+        let file = entry.map_err(read)?.path();
+        // Editors create hidden copies.
+        let hidden = file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+        if file.extension().is_some_and(|extension| extension == "yml") && !hidden {
+            files.push(file);
+        }
+    }
+    files.sort();
+    if files.is_empty() {
+        return Err(ConfigError::Empty { file: path.to_owned() });
+    }
+    Ok(files)
+}
+
+fn read_file(path: PathBuf) -> Result<SourceFile, ConfigError> {
+    let failed = |source: std::io::Error| ConfigError::read(&path, source);
+    let file = std::fs::File::open(&path).map_err(failed)?;
+    let mode = file.metadata().map_err(failed)?.permissions().mode();
+    let mut bytes = Vec::new();
+    file.take(MAX_SIZE + 1).read_to_end(&mut bytes).map_err(failed)?;
+    if bytes.len() as u64 > MAX_SIZE {
+        return Err(ConfigError::Large { file: path, limit: MAX_SIZE });
+    }
+    let text = howdah_pki::text::decode(&bytes).map_err(|at| ConfigError::encoding(&path, at))?;
+    Ok(SourceFile { path, text, mode })
+}

@@ -1,0 +1,98 @@
+//! Changes of the cluster-wide settings.
+//!
+//! Only the settings change here. The holder of the lease then changes its `ttl` and the synchronous standbys, in the
+//! order that rules S2 and S8 require.
+
+use super::Entry;
+use crate::access_control::clip;
+use crate::command::{Command, Rejection};
+use crate::event::EventDetail;
+use crate::ids::MemberName;
+use crate::settings::Timings;
+use crate::settings_history::SettingsVersion;
+use crate::state::ClusterState;
+
+pub(super) fn apply(
+    state: &mut ClusterState,
+    entry: Entry,
+    command: Command,
+) -> Result<(), Rejection> {
+    let Command::ChangeSettings { seen, settings, mut keys, mut by, at } = command else {
+        return Ok(());
+    };
+    let current = state.settings_history.version();
+    let number = seen.checked_add(1).filter(|_| seen == current);
+    let number = number.ok_or(Rejection::OtherSettings(current))?;
+    // The timers of Raft follow from the profile, and cannot change while it runs.
+    if settings.profile != state.settings.profile
+        || Timings::for_profile(settings.profile, settings.ttl()).is_err()
+    {
+        return Err(Rejection::InvalidTimings);
+    }
+    clip(&mut by);
+    clip(&mut keys);
+    let (old, epoch) = (std::mem::replace(&mut state.settings, settings.clone()), state.epoch());
+    state.settings_history.add(
+        &old,
+        SettingsVersion { number, at, by: by.clone(), settings },
+        epoch,
+    );
+    let event = EventDetail::SettingsChanged { version: number, keys, by };
+    entry.record(state, at, &MemberName::default(), event);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::Outcome;
+    use crate::ids::{Epoch, WallTime};
+    use crate::record::LeaderRecord;
+    use crate::settings::{PermanentSlot, Settings};
+    use crate::settings_history::VERSIONS_KEPT;
+
+    fn change(state: &mut ClusterState, seen: u64, settings: Settings) -> Outcome {
+        let (keys, by) = (String::new(), "ann".to_owned());
+        state.apply(seen, Command::ChangeSettings { seen, settings, keys, by, at: WallTime(0) })
+    }
+
+    fn with_ttl(ttl_ms: u64) -> Settings {
+        Settings { ttl_ms, ..Settings::default() }
+    }
+
+    #[test]
+    fn a_change_needs_the_current_version_and_a_safe_ttl() {
+        let mut state = ClusterState::default();
+        assert_eq!(change(&mut state, 1, with_ttl(6000)), Outcome::Applied);
+        let before = state.clone();
+        let stale = Outcome::Rejected(Rejection::OtherSettings(2));
+        assert_eq!(change(&mut state, 1, with_ttl(7000)), stale);
+        let unsafe_ttl = Outcome::Rejected(Rejection::InvalidTimings);
+        assert_eq!(change(&mut state, 2, with_ttl(3000)), unsafe_ttl);
+        assert_eq!(state, before);
+    }
+
+    #[test]
+    fn the_first_and_the_latest_versions_are_kept() {
+        let mut state = ClusterState::default();
+        for seen in 1..=30 {
+            change(&mut state, seen, with_ttl(5000 + seen));
+        }
+        let all = state.settings_history.all(&state.settings);
+        assert_eq!((all.len(), all[0].number, all[1].number), (VERSIONS_KEPT, 1, 13));
+        assert_eq!((all[0].settings.ttl_ms, state.settings.ttl_ms), (5000, 5030));
+    }
+
+    #[test]
+    fn a_slot_is_new_only_in_the_epoch_of_its_definition() {
+        let leader = Some(LeaderRecord { epoch: Epoch(4), ..LeaderRecord::default() });
+        let mut state = ClusterState { leader, ..ClusterState::default() };
+        state.settings.slots.insert("first".into(), PermanentSlot::Physical);
+        let mut settings = state.settings.clone();
+        settings.slots.insert("later".into(), PermanentSlot::Physical);
+        change(&mut state, 1, settings);
+        let is_new = |name, epoch| state.settings_history.slot_is_new(name, Epoch(epoch));
+        assert!(is_new("first", 1) && !is_new("first", 4));
+        assert!(is_new("later", 4) && !is_new("later", 5));
+    }
+}

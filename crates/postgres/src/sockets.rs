@@ -1,0 +1,68 @@
+//! The user's `unix_socket_directories`. PostgreSQL does not start if it cannot use one of them, so those are left out.
+
+use std::path::{Path, PathBuf};
+
+use howdah_core::problem::Refusal;
+use howdah_core::reason::Diagnostic;
+use nix::unistd::{AccessFlags, access};
+
+use crate::settings::max_socket_dir;
+
+/// Splits the list into the directories that the server can use, and the reasons for the others.
+pub fn usable(list: &str, data_dir: &Path, port: u16) -> (Vec<String>, Vec<Refusal>) {
+    let (mut dirs, mut refusals) = (Vec::<String>::new(), Vec::new());
+    for dir in list.split(',').map(|dir| dir.trim().trim_matches('"')).filter(|dir| !dir.is_empty())
+    {
+        let path = data_dir.join(dir);
+        let cause = match access(&path, AccessFlags::W_OK | AccessFlags::X_OK) {
+            // A name in the abstract namespace is not a file.
+            _ if dir.starts_with('@') => None,
+            _ if dir.len() > max_socket_dir(port) => Some("the path is too long"),
+            Err(errno) => Some(errno.desc()),
+            Ok(()) if is_taken(dir, data_dir, port) => Some("another server has a socket there"),
+            Ok(()) => None,
+        };
+        match cause {
+            Some(cause) => {
+                let place = format!("`{dir}` in the parameter unix_socket_directories");
+                refusals.push(Refusal { place, cause: Diagnostic(cause.to_owned()) });
+            }
+            None if dirs.iter().any(|known| data_dir.join(known) == path) => {}
+            None => dirs.push(dir.to_owned()),
+        }
+    }
+    (dirs, refusals)
+}
+
+pub fn lock_file(dir: &Path, port: u16) -> PathBuf {
+    dir.join(format!(".s.PGSQL.{port}.lock"))
+}
+
+/// Whether the lock file belongs to a running server with other data. In the data directory, it comes from a copy.
+fn is_taken(dir: &str, data_dir: &Path, port: u16) -> bool {
+    let dir = data_dir.join(dir);
+    let text = std::fs::read_to_string(lock_file(&dir, port)).unwrap_or_default();
+    let mut lines = text.lines();
+    let runs = lines.next().is_some_and(|pid| Path::new("/proc").join(pid).exists());
+    runs && dir != data_dir && lines.next().is_some_and(|data| Path::new(data) != data_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_that_would_prevent_the_start_are_left_out() {
+        let root = tempfile::tempdir().unwrap();
+        let [data, taken, stale] = ["data", "taken", "stale"].map(|name| root.path().join(name));
+        for (dir, owner) in [(&data, &taken), (&taken, &taken), (&stale, &data)] {
+            std::fs::create_dir(dir).unwrap();
+            let lock = format!("{}\n{}\n", std::process::id(), owner.display());
+            std::fs::write(lock_file(dir, 5432), lock).unwrap();
+        }
+        let (dirs, refusals) = usable("., ../missing, ../taken, \"../stale\", ./", &data, 5432);
+        assert_eq!(dirs, [".", "../stale"]);
+        let causes: Vec<&str> = refusals.iter().map(|it| it.cause.0.as_str()).collect();
+        assert_eq!(causes, ["No such file or directory", "another server has a socket there"]);
+    }
+}

@@ -1,0 +1,50 @@
+//! An operator who changes the cluster-wide settings during the faults.
+
+use howdah_core::sync::choose::Mode;
+use howdah_core::{Command, Settings, WallTime};
+
+use super::Sim;
+
+impl Sim {
+    /// Lets an operator change `ttl` and the settings of synchronous replication during the faults.
+    #[must_use]
+    pub fn with_changing_settings(mut self) -> Self {
+        self.first_settings = Some(self.state.settings.clone());
+        self
+    }
+
+    /// Changes the settings every five seconds on average.
+    pub(super) fn change_settings(&mut self) {
+        if self.first_settings.is_none() || !self.chance.once_in(100) {
+            return;
+        }
+        let mut settings = self.state.settings.clone();
+        match self.chance.between(0, 7) {
+            0 => settings.synchronous_mode = Mode::Off,
+            1 => settings.synchronous_mode = Mode::On,
+            2 => settings.synchronous_mode = Mode::Quorum,
+            3 => settings.synchronous_mode_strict ^= true,
+            4 => settings.synchronous_node_count = 3 - settings.synchronous_node_count,
+            5 => settings.ttl_ms = self.chance.between(6_000, 20_000),
+            _ => settings.ttl_ms = 5_000,
+        }
+        let (name, command) = (self.any_member(), self.change_to(settings));
+        self.propose(&name, None, command);
+    }
+
+    /// After the faults, the operator returns to the first settings.
+    pub(super) fn restore_settings(&mut self) {
+        if let Some(first) = self.first_settings.clone().filter(|it| *it != self.state.settings) {
+            self.commit(self.change_to(first));
+        }
+    }
+
+    fn change_to(&self, settings: Settings) -> Command {
+        let (seen, by) = (self.state.settings_history.version(), "an operator".to_owned());
+        let Settings { ttl_ms, synchronous_mode, synchronous_mode_strict, .. } = &settings;
+        let count = settings.synchronous_node_count;
+        let keys =
+            format!("ttl {ttl_ms}, {synchronous_mode} {count}, strict {synchronous_mode_strict}");
+        Command::ChangeSettings { seen, settings, keys, by, at: WallTime(0) }
+    }
+}
