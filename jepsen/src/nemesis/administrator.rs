@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use howdah_rpc::control::RestartRequest;
 use howdah_tests::cluster::printed;
 use howdah_tests::seeded_rng::SeededRng;
@@ -160,7 +160,7 @@ pub(super) async fn intervene(fault: Nemesis, member: &Member, length: Duration)
     let pg_ctl = |arguments: &[&str]| member.pg_ctl_command(arguments);
     match fault {
         Nemesis::RestartedByHand => run(pg_ctl(&["restart", "--mode=fast", "--timeout=10"])?).await,
-        Nemesis::PromotedByHand => run(pg_ctl(&["promote", "--no-wait"])?).await,
+        Nemesis::PromotedByHand => promote(member).await,
         Nemesis::StoppedByHand => run(pg_ctl(&["stop", "--mode=immediate", "--no-wait"])?).await,
         _ => {
             for sql in UNSAFE_SETTINGS {
@@ -171,6 +171,17 @@ pub(super) async fn intervene(fault: Nemesis, member: &Member, length: Duration)
             run(member.psql_command("SELECT pg_reload_conf()")).await
         }
     }
+}
+
+/// Lasts until Howdah has ended the server. Until then, the cluster can seem healthy.
+async fn promote(member: &Member) -> Result<()> {
+    let postmaster = member.postmaster()?;
+    run(member.pg_ctl_command(&["promote", "--no-wait"])?).await?;
+    wait_for("Howdah ends the promoted server", RECOVERY_LIMIT, || async {
+        ensure!(member.postmaster().ok() != Some(postmaster), "it is still running");
+        Ok(())
+    })
+    .await
 }
 
 async fn run(mut command: Command) -> Result<()> {
