@@ -268,7 +268,11 @@ impl Config {
         };
         let (mut config, mut report, mut root) = read_with(None, None)?;
         // Only now is it known where the data and the server are.
-        let dynamic = sources.settings_of_patroni(&config.postgresql.data_dir)?;
+        // A file that was written or converted for Howdah keeps its own cluster-wide settings.
+        let is_outdated =
+            report.origin.get() == reader::Origin::Patroni || !config.bootstrap.has_dcs;
+        let dynamic = is_outdated.then(|| sources.settings_of_patroni(&config.postgresql.data_dir));
+        let dynamic = dynamic.transpose()?.flatten();
         if dynamic.is_some() {
             (config, report, root) = read_with(None, dynamic.as_ref())?;
         }

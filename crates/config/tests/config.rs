@@ -8,6 +8,8 @@
 
 #[path = "config/corpus.rs"]
 mod corpus;
+#[path = "config/import.rs"]
+mod import;
 #[path = "config/inputs.rs"]
 mod inputs;
 #[path = "config/page.rs"]

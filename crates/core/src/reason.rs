@@ -58,6 +58,8 @@ pub enum Reason {
     },
     /// The contents of the member's data directory are not known yet, or cannot be used.
     BootstrapAwaitsReport(MemberName),
+    /// See `DataView::InUse`.
+    AwaitsOtherServer,
     /// Members have data of different clusters, or data that has diverged.
     BootstrapConflict,
     BootstrapRequested,

@@ -133,6 +133,8 @@ pub enum DataView {
     Incomplete,
     /// Not a data directory of this PostgreSQL version, or one that cannot be read. It is left unchanged.
     Unusable(Diagnostic),
+    /// The cluster has no data yet, and a server that Howdah has not started runs in this directory.
+    InUse,
     /// A data directory that can be used. PostgreSQL's manual calls its contents a database cluster.
     Cluster(ClusterData),
 }

@@ -9,6 +9,7 @@ mod slots;
 mod slow;
 mod standbys;
 mod storage;
+mod takeover;
 
 use std::time::Duration;
 

@@ -190,6 +190,10 @@ pub(super) fn reclaim(view: &View<'_>) -> Option<Decision> {
 pub(super) fn disk_lsn(view: &View<'_>) -> Option<Lsn> {
     match &view.local.data {
         DataView::Cluster(data) => data.shutdown_end.or(data.disk_end.map(|end| end.lsn)),
-        DataView::Unknown | DataView::Empty | DataView::Incomplete | DataView::Unusable(_) => None,
+        DataView::Unknown
+        | DataView::Empty
+        | DataView::Incomplete
+        | DataView::Unusable(_)
+        | DataView::InUse => None,
     }
 }

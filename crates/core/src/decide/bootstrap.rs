@@ -126,7 +126,9 @@ fn report<'a>(view: &'a View<'_>, name: &MemberName) -> Option<Report<'a>> {
                 ancestors: newest_ancestors(&data.history),
                 was_writable: data.was_writable,
             })),
-            DataView::Incomplete | DataView::Unusable(_) => Some(Report::Unusable),
+            DataView::Incomplete | DataView::Unusable(_) | DataView::InUse => {
+                Some(Report::Unusable)
+            }
             DataView::Unknown => None,
         };
     }
@@ -168,6 +170,8 @@ fn granted_to_me(view: &View<'_>, attempt: u64) -> Decision {
             }
             None => Decision::wait(Reason::Probing),
         },
-        DataView::Unusable(_) | DataView::Unknown => Decision::wait(Reason::Probing),
+        DataView::Unusable(_) | DataView::InUse | DataView::Unknown => {
+            Decision::wait(Reason::Probing)
+        }
     }
 }

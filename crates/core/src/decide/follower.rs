@@ -29,7 +29,9 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
             PgView::Running(pg) => running(view, data, pg, leader),
             PgView::Starting | PgView::Hung => Decision::wait(Reason::Probing),
         },
-        DataView::Unknown | DataView::Unusable(_) => Decision::wait(Reason::Probing),
+        DataView::Unknown | DataView::Unusable(_) | DataView::InUse => {
+            Decision::wait(Reason::Probing)
+        }
     }
 }
 

@@ -67,6 +67,9 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
     if view.agent.stopping != Stopping::No {
         return shutdown::decide(view);
     }
+    if view.local.data == DataView::InUse {
+        return Decision::wait(Reason::AwaitsOtherServer).until(view.now + IN_USE_PAUSE);
+    }
     if view.state.system_identifier().is_none() {
         return bootstrap::decide(view);
     }
@@ -180,6 +183,8 @@ fn min_duration_of(failures: u32) -> Duration {
     (1..failures).map(pause_after).sum()
 }
 
+/// Pause between inspections of data that another server uses. Clients cannot connect from the moment it stops.
+pub(crate) const IN_USE_PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause before a job that has failed is repeated.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 

@@ -80,7 +80,11 @@ impl Member {
             return;
         }
         self.postgres.inspected_at = self.now;
-        self.postgres.inspect_again = found.is_err().then(|| self.now + INSPECTION_PAUSE);
+        self.postgres.inspect_again = match found {
+            Ok(Some(DataView::InUse)) => Some(self.now + crate::decide::IN_USE_PAUSE),
+            Ok(_) => None,
+            Err(_) => Some(self.now + INSPECTION_PAUSE),
+        };
         self.postgres.data = match found {
             Ok(data) => data.unwrap_or_default(),
             Err(why) => DataView::Unusable(why),

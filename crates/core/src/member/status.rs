@@ -90,7 +90,7 @@ impl Member {
                 // left of the cluster.
                 DataView::Incomplete if is_new => Some(PeerData::Unusable),
                 DataView::Empty | DataView::Incomplete => Some(PeerData::Empty),
-                DataView::Unusable(_) => Some(PeerData::Unusable),
+                DataView::Unusable(_) | DataView::InUse => Some(PeerData::Unusable),
                 DataView::Cluster(data) => Some(PeerData::Cluster(data.system_identifier)),
             },
             running,

@@ -39,6 +39,7 @@ impl Display for Reason {
             | Self::StopsAndReleases(_)
             | Self::Stopped
             | Self::UnusableData(_)
+            | Self::AwaitsOtherServer
             | Self::OtherSystem { .. }
             | Self::Paused
             | Self::LeavesPause
@@ -118,6 +119,9 @@ fn local(reason: &Reason, f: &mut Formatter<'_>) -> Result {
             write!(f, "stopping: releasing the lease of epoch {epoch}")
         }
         Reason::Stopped => f.write_str("stopped"),
+        Reason::AwaitsOtherServer => {
+            f.write_str("waiting to take over the data: stop the PostgreSQL server that uses it, with `pg_ctl stop`")
+        }
         Reason::UnusableData(cause) => write!(f, "the data directory cannot be used: {cause}"),
         Reason::OtherSystem { found, expected } => write!(
             f,

@@ -149,6 +149,10 @@ impl LocalPostgres {
                 self.install.major
             ))));
         }
+        // Its clients are still writing, so the end of its WAL is not known yet.
+        if !running && !self.has_used_data() && self.server_runs().await? {
+            return Ok(DataView::InUse);
+        }
         if cluster.marker == Some(Marker::Rewinding) {
             return Ok(DataView::Incomplete);
         }
@@ -165,6 +169,11 @@ impl LocalPostgres {
             other => other?,
         };
         self.describe(&control, running, cluster.has_backup_label).await.map(DataView::Cluster)
+    }
+
+    /// Whether Howdah may have started a server with this data. If not, a server that uses it belongs to someone else.
+    pub(super) fn has_used_data(&self) -> bool {
+        !matches!(crate::files::exists(&self.data_dir().join(crate::hba::HBA_FILE)), Ok(false))
     }
 
     /// Whether the data directory has contained this cluster's data. If so, a copy may replace what is left of it.

@@ -42,7 +42,7 @@ impl LocalPostgres {
     pub async fn adopt(&self) -> Result<Adopted, RequestError> {
         let status = self.guard_status().await?;
         let postmaster = status.postmaster;
-        if postmaster.is_none() {
+        if postmaster.is_none() && self.has_used_data() {
             // `decide` releases the lease of an earlier incarnation, because it assumes that the
             // PostgreSQL server of that time has ended. If it is still running, it is killed first.
             self.kill_foreign_server().await?;
