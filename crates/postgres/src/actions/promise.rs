@@ -13,8 +13,12 @@ use howdah_core::member::host::Answer;
 use super::block_clients;
 use crate::hba::HbaMode;
 use crate::local::{LocalPostgres, RequestError};
+use crate::settings::Upstream;
 
 const PROOF_LIMIT: Duration = Duration::from_secs(2);
+/// For a server without a source of WAL, such as one that was restarted after a failed proof. On an overloaded machine,
+/// it would otherwise be killed again and again.
+const ISOLATED_PROOF_LIMIT: Duration = Duration::from_secs(10);
 
 /// Ends the WAL receiver, and proves that none is running. `epoch` is the epoch of the promise.
 pub async fn end_walreceiver(
@@ -27,7 +31,9 @@ pub async fn end_walreceiver(
     if postgres.guard_hangs().await {
         return kill_without_guard(postgres).await;
     }
-    let proven = tokio::time::timeout(PROOF_LIMIT, prove(postgres, epoch)).await;
+    let is_isolated = postgres.last_written().0.upstream == Upstream::Isolated;
+    let limit = if is_isolated { ISOLATED_PROOF_LIMIT } else { PROOF_LIMIT };
+    let proven = tokio::time::timeout(limit, prove(postgres, epoch, limit)).await;
     let proven =
         proven.unwrap_or_else(|_| Err(RequestError::Failed("the proof took too long".into())));
     match proven {
@@ -47,7 +53,11 @@ async fn kill_without_guard(postgres: &LocalPostgres) -> Result<Answer, RequestE
     Ok(Answer::KilledWithoutGuard)
 }
 
-async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestError> {
+async fn prove(
+    postgres: &LocalPostgres,
+    epoch: Epoch,
+    limit: Duration,
+) -> Result<(), RequestError> {
     let (role_settings, mode) = postgres.last_written();
     // During an election, a standby continues to serve clients until it wins. The target of a
     // switchover already has the lease, so its clients are blocked now: the reloads below prove
@@ -60,13 +70,13 @@ async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestErro
     postgres.write_files(role_settings.promised(), mode)?;
     let postmaster = postgres.postmaster().await?;
     // The proof that clients are blocked needs a session from before each reload.
-    let mut before = if has_lease { Some(postgres.session(PROOF_LIMIT).await?) } else { None };
+    let mut before = if has_lease { Some(postgres.session(limit).await?) } else { None };
     for check in 1.. {
         let (session, processes) = if let Some(before) = before.take() {
             block_clients::reload_and_end_sessions(postgres, postmaster, before).await?
         } else {
             postgres.reload().await?;
-            let session = postgres.session(PROOF_LIMIT).await?;
+            let session = postgres.session(limit).await?;
             (session, postgres.processes().await?)
         };
         let children = processes.children();
