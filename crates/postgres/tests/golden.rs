@@ -197,6 +197,18 @@ fn standby_uses_the_last_address_of_a_name_that_cannot_be_resolved() {
 }
 
 #[test]
+fn wal_is_kept_for_rewinds_unless_the_user_limits_it() {
+    let main = |settings| render_conf(&settings, &follow()).unwrap().main;
+    assert!(main(settings()).contains("wal_keep_size = '128MB'\ninclude "));
+    assert!(
+        main(PgSettings { wal_volume_mb: Some(320), ..settings() })
+            .contains("wal_keep_size = '20MB'")
+    );
+    let parameters = BTreeMap::from([("max_slot_wal_keep_size".into(), "32MB".into())]);
+    assert!(!main(PgSettings { parameters, ..settings() }).contains("wal_keep_size"));
+}
+
+#[test]
 fn slots_cannot_fill_a_small_volume() {
     for (wal_volume_mb, limit) in
         [(Some(600), "150MB"), (Some(1 << 20), "8192MB"), (None, "8192MB")]

@@ -32,6 +32,9 @@ const DEFAULTS: [(&str, &str); 12] = [
 const MEMBER_TIMEOUT: &str = "5s";
 /// The default of `max_slot_wal_keep_size`. On a small volume, it is a quarter of the volume.
 const SLOT_WAL_MB: u64 = 8192;
+/// The default of `wal_keep_size`, as in Patroni. On a small volume, it is a sixteenth of the volume. A rewind needs the
+/// WAL since the last checkpoint before the fork point, which a later checkpoint would remove.
+const KEPT_WAL_MB: u64 = 128;
 
 /// Connections reserved for the agent: each probe can open one while an action uses another.
 const SUPERUSER_RESERVED: &str = "5";
@@ -102,7 +105,7 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
         }
     }
     text.push_str("\n# Parameters controlled by Howdah\n");
-    let mut main = main_file_head(settings)?;
+    let mut main = main_file_head(settings, user.contains_key("max_slot_wal_keep_size"))?;
     for (name, value) in &forced {
         let names_upstream = UPSTREAM.contains(name);
         line(&mut text, name, if names_upstream { "" } else { value })?;
@@ -118,10 +121,17 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
     Ok(Rendered { text, main, warnings, forced })
 }
 
-fn main_file_head(settings: &PgSettings) -> Result<String, SettingsError> {
+/// With `limits_wal`, the user has chosen how much WAL is retained.
+fn main_file_head(settings: &PgSettings, limits_wal: bool) -> Result<String, SettingsError> {
     let of_user = settings.data_dir.join("postgresql.conf").display().to_string();
     let of_user = quote("data_dir", &of_user)?;
-    Ok(format!("# Written by Howdah. Changes to this file are overwritten.\ninclude {of_user}\n"))
+    let mut text = String::from("# Written by Howdah. Changes to this file are overwritten.\n");
+    // Before the user's file, because adopted data may rely on a higher value.
+    if !limits_wal {
+        let kept_mb = settings.wal_volume_mb.map_or(KEPT_WAL_MB, |mb| KEPT_WAL_MB.min(mb / 16));
+        line(&mut text, "wal_keep_size", &format!("{kept_mb}MB"))?;
+    }
+    Ok(format!("{text}include {of_user}\n"))
 }
 
 fn line(text: &mut String, name: &str, value: &str) -> Result<(), SettingsError> {
