@@ -185,7 +185,7 @@ fn command(
     Ok(())
 }
 
-/// `data n1 [empty|incomplete|unusable|primary] [at=2@0/3000000] [fork=1@0/2000000] [promise=40] [system=42] [writer=1]
+/// `data n1 [empty|incomplete|unusable|in-use|primary] [at=2@0/3000000] [fork=1@0/2000000] [promise=40] [system=42] [writer=1]
 /// [identity=missing]`
 fn contents(args: &mut Args<'_>) -> Result<Contents, Box<dyn Error>> {
     let kind = args.word();
@@ -201,5 +201,6 @@ fn contents(args: &mut Args<'_>) -> Result<Contents, Box<dyn Error>> {
         is_new: args.text("identity") == Some("missing"),
         incomplete: kind == Some("incomplete"),
         unusable: kind == Some("unusable"),
+        in_use: kind == Some("in-use"),
     })
 }

@@ -27,6 +27,8 @@ pub(super) struct Disk {
     pub wal: Wal,
     /// The data belongs to another version of PostgreSQL.
     pub unusable: bool,
+    /// A server of someone else uses the data.
+    pub in_use: bool,
     /// `initdb` or a rewind has begun and has not succeeded.
     pub incomplete: bool,
     /// A primary was shut down cleanly, and no server has been started since.
@@ -275,6 +277,9 @@ impl Machine {
     pub fn data(&self) -> DataView {
         if self.disk.unusable {
             return DataView::Unusable(Diagnostic("it belongs to PostgreSQL 9.6".into()));
+        }
+        if self.disk.in_use {
+            return DataView::InUse;
         }
         if self.disk.incomplete {
             return DataView::Incomplete;

@@ -71,6 +71,7 @@ pub(crate) struct Contents {
     pub is_new: bool,
     pub incomplete: bool,
     pub unusable: bool,
+    pub in_use: bool,
 }
 
 impl Sim {
@@ -222,6 +223,7 @@ impl Sim {
             system: contents.system,
             incomplete: contents.incomplete,
             unusable: contents.unusable,
+            in_use: contents.in_use,
             was_writable: contents.was_writable,
             identity,
             ..Disk::default()
