@@ -6,16 +6,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::{FailoverRequest, LostRequest};
 use howdah_tests::{Cluster, Member, Options, wait_for};
+use nix::sys::signal::Signal;
 
 const SETTLE: Duration = Duration::from_secs(60);
 
 /// Lets the leader write WAL that no standby receives, and kills the leader. Returns the old and the new leader.
 async fn diverge(cluster: &mut Cluster) -> Result<(usize, usize)> {
     let old = cluster.leader().await?;
-    // Disconnect the standbys, so that they do not receive the WAL that follows.
-    for index in (0..3).filter(|index| *index != old) {
-        cluster.members[index].psql("ALTER SYSTEM SET primary_conninfo = ''")?;
-        cluster.members[index].psql("SELECT pg_reload_conf()")?;
+    // The standbys must not receive the WAL that follows. Howdah would soon undo a change of their settings.
+    for pid in cluster.members[old].psql("SELECT pid FROM pg_stat_replication")?.lines() {
+        cluster.members[old].signal(pid.parse()?, Signal::SIGSTOP)?;
     }
     cluster.members[old].psql("INSERT INTO t SELECT generate_series(900000, 901000)")?;
     cluster.members[old].kill_processes();
@@ -56,7 +56,7 @@ async fn leader_that_fails_before_its_first_checkpoint_is_rewound() -> Result<()
         (&cluster.members[(cluster.leader().await? + 1) % 3], cluster.copies());
     let checkpointer =
         promoted.psql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")?;
-    promoted.signal(checkpointer.parse()?, nix::sys::signal::Signal::SIGSTOP)?;
+    promoted.signal(checkpointer.parse()?, Signal::SIGSTOP)?;
     cluster.switchover(&promoted.name).await?;
     cluster.settle(SETTLE).await?;
     ensure!(promoted.psql("SELECT timeline_id FROM pg_control_checkpoint()")? == "1");
