@@ -21,7 +21,7 @@ build:
 # cluster or let it recover from a failure.
 CORE := package(howdah-postgres) & binary(server) | package(howdah-guard) & binary(guard) | \
   package(howdah-tests) & (test(a_crash_of_postgresql) | test(the_death_of_the_leaders_node) | \
-  test(a_switchover_loses_nothing) | test(whose_wal_is_gone_is_copied) | test(scram_and_roles))
+  test(a_switchover_loses_nothing) | test(whose_wal_is_gone_is_copied) | test(scram_and_roles) | test(permanent_slots))
 
 # Switches off one safety rule after another; the simulation or the model checker must notice. Needs a build of its own.
 FAULT_INJECTION := cargo nextest run --locked -p howdah-core -p howdah-model \

@@ -51,8 +51,11 @@ impl LocalPostgres {
         parameters.remove("restore_command");
         let sockets = parameters.remove("unix_socket_directories").unwrap_or_default();
         let is_logical = |slot: &PermanentSlot| *slot != PermanentSlot::Physical;
-        let syncs_slots = versions::has_slot_sync(self.install.major)
-            && state.settings.slots.values().any(is_logical);
+        // Only the synchronization can drop a standby's copy of a slot, so it continues after the last one was removed.
+        let previous = state.settings_history.versions.iter().rev().nth(1).map(|it| &it.settings);
+        let mut slots =
+            previous.into_iter().chain([&state.settings]).flat_map(|it| it.slots.values());
+        let syncs_slots = versions::has_slot_sync(self.install.major) && slots.any(is_logical);
         for name in
             ["sync_replication_slots", "hot_standby_feedback"].into_iter().filter(|_| syncs_slots)
         {
