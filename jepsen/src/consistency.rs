@@ -28,7 +28,7 @@ const DISK_ERRORS: &[Nemesis] = &[Nemesis::FsyncFails, Nemesis::WritesTorn];
 
 const OUTDATED_LOG: &[Nemesis] = &[Nemesis::LogOlder];
 
-const EXPECTED_ERRORS: [ExpectedError; 11] = [
+const EXPECTED_ERRORS: [ExpectedError; 12] = [
     // The leader did not renew its lease in time, for example because it was cut off.
     ExpectedError { text: "the lease has expired: the guard killed PostgreSQL", after: &[] },
     // openraft reports these errors when it is stopped, for example because the guard was killed.
@@ -39,6 +39,11 @@ const EXPECTED_ERRORS: [ExpectedError; 11] = [
     ExpectedError { text: "No space left on device", after: &[Nemesis::LogFull] },
     ExpectedError { text: "the replicated log failed; PostgreSQL is killed", after: STORE_FAULTS },
     ExpectedError { text: "failed to receive from RaftCore", after: STORE_FAULTS },
+    // A reload by SIGHUP has no client to answer, so the log names what PostgreSQL refuses.
+    ExpectedError {
+        text: "cannot reload the configuration: PostgreSQL refuses",
+        after: &[Nemesis::LinesRefused],
+    },
     // A member that lacks entries which it had acknowledged is removed from the group.
     ExpectedError { text: "a node lacks entries that it had acknowledged", after: OUTDATED_LOG },
     ExpectedError { text: "this Raft node cannot continue why=node", after: OUTDATED_LOG },
