@@ -47,7 +47,7 @@ async fn rest_operations_return_the_responses_of_patroni() -> Result<()> {
         (("POST", "/switchover", "{\"leader\": \"n9\"}"), 412, "leader name does not match"),
         (
             ("POST", "/switchover", "{\"leader\": \"n1\", \"scheduled_at\": \"x\"}"),
-            501,
+            422,
             "scheduled_at",
         ),
         (("DELETE", "/switchover", ""), 404, "no switchover is scheduled"),

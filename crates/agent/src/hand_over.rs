@@ -38,7 +38,9 @@ pub async fn run(
     let pid = postgres.postmaster().await?;
     let session = postgres.session(context.timings().ttl).await?;
     shorten_shutdown(&session, must_stop).await?;
-    let dispensable = stop::other_walsenders(&session, |member| member == to).await?;
+    let between = howdah_core::cascade::upstreams(&postgres.state(), to);
+    let is_needed = |member: &MemberName| member == to || between.contains(member);
+    let dispensable = stop::other_walsenders(&session, is_needed).await?;
     drop(session);
     // The proxies of all members hold new connections until the job `SwitchOver` ends.
     context.peers.update_proxy(|report| report.handing_over = true);

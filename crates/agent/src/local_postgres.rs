@@ -63,6 +63,11 @@ impl Cluster for KnownCluster {
         (oldest > 0).then_some(Lsn(oldest))
     }
 
+    fn streamed_to(&self, member: &MemberName) -> Option<Lsn> {
+        let status = self.peers.all().remove(member)?.status;
+        (status.streaming_epoch == self.state().epoch().0).then_some(Lsn(status.receive_lsn))
+    }
+
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>> {
         let status = self.peers.all().remove(member)?.status;
         (status.running && !status.in_recovery)

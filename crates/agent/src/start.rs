@@ -214,6 +214,7 @@ impl Agent {
         tasks.push(tokio::spawn(maintain_member_record(context.clone())));
         tasks.push(tokio::spawn(passwords::run(context.clone())));
         tasks.push(tokio::spawn(crate::settings::run(context.clone())));
+        tasks.push(tokio::spawn(crate::services::schedule::run(api.clone())));
         tasks.extend(client_access.begin(&context));
         if let Access::Tls(tls_store) = &context.access {
             tasks.push(tokio::spawn(certificates::run(tls_store.clone(), context.clone())));
@@ -403,8 +404,6 @@ async fn maintain_member_record(context: Arc<Context>) {
 fn member_record(context: &Context, node_id: howdah_core::NodeId) -> Member {
     let config = context.current_config.borrow().clone();
     let tags = &config.tags;
-    let other =
-        tags.all.iter().filter(|(key, _)| !howdah_config::KNOWN_TAGS.contains(&key.as_str()));
     Member {
         node_id,
         control_address: config.raft.self_addr.clone(),
@@ -421,7 +420,7 @@ fn member_record(context: &Context, node_id: howdah_core::NodeId) -> Member {
             nosync: tags.nosync,
             sync_priority: tags.sync_priority,
             failover_priority: tags.failover_priority,
-            other: other.map(|(key, value)| (key.clone(), value.clone())).collect(),
+            other: tags.written(),
         },
         postgres_major: context.postgres.install.major,
         feature_level: howdah_core::FEATURE_LEVEL,

@@ -12,7 +12,7 @@ use howdah_core::sync::Standby;
 use howdah_core::sync::choose::Mode;
 use howdah_core::view::PeerView;
 use howdah_core::{
-    BootInstant, ClusterState, DataId, LeaseState, Lsn, Member, MemberName, SyncState,
+    BootInstant, ClusterState, DataId, LeaseState, Lsn, Member, MemberName, Reason, SyncState,
 };
 use howdah_postgres::settings::parse_application_name;
 use howdah_rpc::control;
@@ -20,7 +20,8 @@ use howdah_rpc::peer::Status;
 
 use crate::metrics::Metrics;
 use crate::peer_status::ReceivedStatus;
-use crate::status_facts::StatusTexts;
+use crate::services::schedule;
+use crate::status_facts::{StatusTexts, reason_of};
 
 /// The state of a member whose PostgreSQL is running on a volume that does not complete writes.
 pub const STALLED: &str = "stalled";
@@ -125,6 +126,7 @@ impl ClusterView<'_> {
             paused: record.is_some_and(|record| record.paused),
             not_writable_because: self.why_not_writable().unwrap_or_default(),
             pause_wanted: self.state.pause_wanted,
+            scheduled: self.state.schedule.iter().map(schedule::shown).collect(),
         }
     }
 
@@ -244,6 +246,9 @@ impl ClusterView<'_> {
             shown.open_for_clients = status.open_for_clients;
             shown.pending_restart.clone_from(&status.pending_restart);
             shown.replication_state.clone_from(&status.replication_state);
+            if let Some(Reason::StreamsFromStandby(upstream)) = reason_of(status) {
+                shown.upstream = upstream.0;
+            }
         } else {
             shown.reason = format!("no status received for {:.1} s", age.as_secs_f64());
         }
@@ -268,7 +273,7 @@ impl ClusterView<'_> {
     }
 }
 
-/// The tags that differ from their defaults, and all tags that Howdah does not use.
+/// The tags that differ from their defaults, and those that are published as they are written.
 fn tags(member: &Member) -> std::collections::HashMap<String, String> {
     let tags = &member.tags;
     let mut shown: std::collections::HashMap<String, String> =
@@ -284,7 +289,7 @@ fn tags(member: &Member) -> std::collections::HashMap<String, String> {
         }
     }
     if tags.sync_priority != 1 {
-        shown.insert("sync_priority".into(), tags.sync_priority.to_string());
+        shown.entry("sync_priority".into()).or_insert(tags.sync_priority.to_string());
     }
     if tags.failover_priority != 1 {
         shown.insert("failover_priority".into(), tags.failover_priority.to_string());

@@ -21,8 +21,8 @@ pub use config::{CheckArgs, ConfigCommand, EditConfigArgs, ImportArgs, ReviewArg
 pub use external_proxies::{HaproxyArgs, HaproxyCommand, PgbouncerArgs, PgbouncerCommand};
 pub use init::InitArgs;
 pub use operate::{
-    CompletionsArgs, DsnArgs, DsnFormat, FenceArgs, ManArgs, PsqlArgs, ReloadArgs, RestartArgs,
-    Role, TargetArgs, WaitArgs,
+    CompletionsArgs, DsnArgs, DsnFormat, FenceArgs, FlushArgs, ManArgs, PsqlArgs, ReloadArgs,
+    RestartArgs, Role, ScheduledKind, TargetArgs, WaitArgs, When,
 };
 pub use pki::{
     CertificateRole, PkiCommand, PkiInitArgs, PkiIssueArgs, PkiRenewArgs, PkiStatusArgs, days,
@@ -143,6 +143,9 @@ pub enum Command {
                                  howdah restart --rolling --yes   # the standbys, a switchover, the old leader"
     )]
     Restart(RestartArgs),
+    /// Cancel a scheduled switchover, or scheduled restarts
+    #[command(after_long_help = "Examples:\n  howdah flush switchover\n  howdah flush restart n2")]
+    Flush(FlushArgs),
     /// Reload the configuration of members
     #[command(after_long_help = "Examples:\n  howdah reload\n  howdah reload n2 -o json")]
     Reload(ReloadArgs),
@@ -358,6 +361,9 @@ pub struct SwitchoverArgs {
     /// Show every precondition and change nothing
     #[arg(long)]
     pub dry_run: bool,
+    /// Switch over at this time, such as 2030-05-01T02:00 (local time) or 2030-05-01T02:00Z
+    #[arg(long, value_name = "TIME", conflicts_with = "dry_run")]
+    pub scheduled: Option<When>,
     /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force")]
     pub yes: bool,
@@ -389,6 +395,12 @@ pub struct ReinitArgs {
     /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force")]
     pub yes: bool,
+    /// Accepted for compatibility with patronictl: the command always waits
+    #[arg(long, hide = true)]
+    pub wait: bool,
+    /// Accepted for compatibility with patronictl: the copy is always from the leader
+    #[arg(long, hide = true)]
+    pub from_leader: bool,
 }
 
 /// Parses a number of seconds, or a number with the unit `s` or `ms`.

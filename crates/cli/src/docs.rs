@@ -51,7 +51,7 @@ To update it, run `UPDATE_DOCS=1 cargo nextest run -p howdah-cli docs`.
 | 2 | error |
 | 64 | invalid command line or configuration |
 | 70 | only `howdah run`: internal error, or writing to disk failed |
-| 78 | only `howdah run`: a directory is damaged or belongs to another cluster, or this member was removed from the cluster |
+| 78 | only `howdah run`: a directory is damaged or belongs to another cluster, this member was removed from the cluster, or its name is in use |
 ";
 
 pub fn markdown() -> String {

@@ -42,6 +42,7 @@ pub(super) fn read(
         section.warn("pg_hba", what, "write all lines into one list");
     }
     check_size(&section, &settings);
+    pg.hooks.bootstrap = crate::methods::of_bootstrap(&section);
     section.finish();
     BootstrapConfig { settings, initdb, has_dcs_hba, has_dcs }
 }

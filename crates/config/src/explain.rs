@@ -33,7 +33,7 @@ pub struct Explanation {
 impl Explanation {
     /// Explains a cluster-wide key on a machine without a configuration. Returns `None` if the key is not cluster-wide.
     pub fn for_cluster_setting(asked: &str) -> Option<Self> {
-        let name = asked.trim();
+        let name = &with_section(asked);
         let name = name.strip_prefix(BOOTSTRAP).unwrap_or(name);
         let path = format!("{BOOTSTRAP}{name}");
         let key = keys::find(&path)?;
@@ -59,7 +59,7 @@ const PARAMETERS: &str = "postgresql.parameters.";
 
 /// Returns `None` if the key does not exist. `bootstrap.dcs.` can be omitted from the names of cluster-wide keys.
 pub(super) fn explain(config: &Config, root: &Node, asked: &str) -> Option<Explanation> {
-    let asked = asked.trim();
+    let asked = &with_section(asked);
     let with_prefix = format!("{BOOTSTRAP}{asked}");
     let path = if keys::find(asked).is_some() { asked } else { with_prefix.as_str() };
     let key = keys::find(path)?;
@@ -86,6 +86,13 @@ pub(super) fn explain(config: &Config, root: &Node, asked: &str) -> Option<Expla
         needs_postgresql_restart: needs_postgresql_restart(path),
         cluster_wide: cluster_wide.map(str::to_owned),
     })
+}
+
+/// The name of a PostgreSQL parameter stands for its key.
+fn with_section(asked: &str) -> String {
+    let name = asked.trim();
+    let is_parameter = parameters::exists(name) && keys::find(name).is_none();
+    format!("{}{name}", if is_parameter { PARAMETERS } else { "" })
 }
 
 fn as_text(node: &Node) -> String {

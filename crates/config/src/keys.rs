@@ -26,6 +26,26 @@ impl Key {
         self.default == "none" && !is_secret(self.path)
     }
 
+    /// Whether Patroni has a key with this name and meaning.
+    pub fn is_in_patroni(&self) -> bool {
+        const OWN: [&str; 12] = [
+            "profile",
+            "user",
+            "insecure",
+            "handover_timeout",
+            "restapi.tls",
+            "restapi.anonymous",
+            "proxy.",
+            "pgbouncer.",
+            "tls.",
+            "vip.",
+            "postgresql.authentication.monitoring.",
+            "stop_timeout",
+        ];
+        let is_own = OWN.iter().any(|start| self.path.starts_with(start));
+        !is_own && !self.path.ends_with("password_file")
+    }
+
     /// Whether `howdah edit-config` changes the key in an existing cluster.
     pub fn is_cluster_wide(&self) -> bool {
         self.path.starts_with("bootstrap.dcs.") || self.path == "bootstrap.pg_hba"
@@ -123,9 +143,6 @@ pub(super) fn steps(path: &str) -> Vec<String> {
 pub fn suggestion(asked: &str) -> Option<&'static str> {
     let paths: Vec<&str> = KEYS.iter().map(|key| key.path).collect();
     let last = |path: &'static str| path.rsplit('.').next().unwrap_or(path);
-    if super::parameters::exists(asked) {
-        return Some("postgresql.parameters.NAME");
-    }
     in_another_section(asked).or_else(|| super::reader::nearest(asked, &paths)).or_else(|| {
         let names: Vec<&str> = paths.iter().map(|path| last(path)).collect();
         let name = super::reader::nearest(asked, &names)?;

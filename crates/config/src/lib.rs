@@ -21,6 +21,7 @@ mod hooks;
 pub mod import;
 pub mod keys;
 mod log;
+mod methods;
 mod network;
 mod options;
 mod parameters;
@@ -206,7 +207,7 @@ pub struct Tags {
     pub nofailover: bool,
     /// The member is not used for read-only connections.
     pub noloadbalance: bool,
-    /// Has no effect, because members copy only the leader's data.
+    /// Other members copy this member's data instead of the leader's.
     pub clonefrom: bool,
     /// The member is never a synchronous standby.
     pub nosync: bool,
@@ -218,6 +219,21 @@ pub struct Tags {
     pub failover_priority: i32,
     /// All tags as strings, including those that howdah does not evaluate.
     pub all: BTreeMap<String, String>,
+}
+
+impl Tags {
+    /// The tags that are published as they are written. As in Patroni, these include priorities, and the tags that may
+    /// contradict them.
+    pub fn written(&self) -> BTreeMap<String, String> {
+        let is_published = |name: &str| match name {
+            "nofailover" => self.all.contains_key("failover_priority"),
+            "nosync" => self.all.contains_key("sync_priority"),
+            name => name.ends_with("_priority") || !KNOWN_TAGS.contains(&name),
+        };
+        let mut tags = self.all.clone();
+        tags.retain(|name, _| is_published(name));
+        tags
+    }
 }
 
 impl Config {

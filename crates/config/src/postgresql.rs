@@ -67,7 +67,8 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
         section.warn("config_dir", what, "afterwards, edit postgresql.conf in the data directory");
     }
     let (basebackup, wal_dir) = options::basebackup(&section);
-    let hooks = hooks::read(&section);
+    let mut hooks = hooks::read(&section);
+    hooks.replica_methods = crate::methods::for_replicas(&section);
     warn_about_limits(&section, &parameters);
     section.finish();
     PostgresqlConfig {

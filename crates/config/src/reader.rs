@@ -27,7 +27,7 @@ pub(super) struct Section<'a> {
     place: Place,
     entries: &'a [Entry],
     /// The keys that the reader of the section has requested.
-    asked: RefCell<Vec<&'static str>>,
+    asked: RefCell<Vec<&'a str>>,
 }
 
 impl<'a> Section<'a> {
@@ -92,6 +92,19 @@ impl<'a> Section<'a> {
     /// Returns a subsection, or `None` if it is missing.
     pub(super) fn section(&self, key: &'static str) -> Option<Section<'a>> {
         self.take(key).map(|node| Section::of(self.report, self.path(key), node))
+    }
+
+    /// Returns a subsection whose name the user has chosen.
+    pub(super) fn named_section(&self, name: &str) -> Option<Section<'a>> {
+        let entry = self.find(name).filter(|it| !self.asked.borrow().contains(&it.key.as_str()))?;
+        self.asked.borrow_mut().push(&entry.key);
+        Some(Section::of(self.report, self.path(name), &entry.node))
+    }
+
+    /// The entries that no reader has requested.
+    pub(super) fn other_entries(&self) -> Vec<&'a Entry> {
+        let asked = self.asked.borrow();
+        self.entries.iter().filter(|entry| !asked.contains(&entry.key.as_str())).collect()
     }
 
     /// Reports an error about a key.

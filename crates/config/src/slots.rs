@@ -37,7 +37,8 @@ fn slot(entry: &Entry) -> Result<PermanentSlot, (&'static str, &'static str)> {
     let kind =
         if let Value::Text(text) = &entry.node.value { Some(text.clone()) } else { field("type") };
     match (kind.as_deref(), field("database"), field("plugin")) {
-        (None | Some("physical"), None, None) => Ok(PermanentSlot::Physical),
+        // In Patroni, any false value stands for a physical slot.
+        (None | Some("physical" | "0" | ""), None, None) => Ok(PermanentSlot::Physical),
         (None | Some("logical"), Some(database), Some(plugin)) => {
             Ok(PermanentSlot::Logical { database, plugin })
         }

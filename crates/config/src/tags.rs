@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::Tags;
 use super::reader::{Section, boolean, nearest};
 use super::value::Value;
-use super::{Tags, patroni_keys};
 
 /// Maximum size of a member's tags, as JSON. They must fit into one command of the replicated log, with its addresses.
 const MAX_TAGS_BYTES: usize = howdah_consensus::MAX_COMMAND_BYTES - 2048;
@@ -42,6 +42,17 @@ pub(super) fn read(top: &Section<'_>) -> Tags {
         tags.sync_priority = tags.sync_priority.max(1);
     }
     tags.all = all_tags(&section);
+    // Each spelling of a boolean becomes `true` or `false`.
+    let booleans =
+        [("nofailover", nofailover), ("nosync", nosync), ("nostream", section.boolean("nostream"))];
+    for (name, value) in booleans {
+        tags.all.extend(value.map(|value| (name.to_owned(), value.to_string())));
+    }
+    if section.take("replicatefrom").is_some()
+        && tags.all.get("nostream").is_some_and(|it| it == "true")
+    {
+        section.warn("replicatefrom", "has no effect with `nostream: true`", "remove one of them");
+    }
     let size = serde_json::to_string(&tags.all).map_or(0, |text| text.len());
     if size > MAX_TAGS_BYTES {
         let what = format!("has {size} bytes, but the limit is {MAX_TAGS_BYTES}");
@@ -66,15 +77,13 @@ fn exclusion(
     Some(excluded)
 }
 
-/// Returns all tags as strings. Checks the user's own tags, and reports Patroni's tags that have no effect here.
+/// Returns all tags as strings. Checks the user's own tags.
 fn all_tags(section: &Section<'_>) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     section.report.asked.borrow_mut().insert(section.path("NAME"));
     for entry in section.entries() {
         let (key, path) = (entry.key.as_str(), section.path(&entry.key));
-        if let Some(advice) = patroni_keys::advice(&path) {
-            section.report.advise(entry, &path, &advice);
-        } else if let Some(known) = nearest(key, &super::KNOWN_TAGS).filter(|known| *known != key)
+        if let Some(known) = nearest(key, &super::KNOWN_TAGS).filter(|known| *known != key)
             && boolean(&entry.node.text().unwrap_or_default()).is_some()
         {
             // Any name is allowed, so this is only a warning.

@@ -60,7 +60,6 @@ pub(super) fn apply(root: &mut Node, report: &Report) {
     }
     tree.rest_auth();
     tree.replica_methods();
-    tree.bootstrap_method();
     for section in ["postgresql", CLUSTER] {
         tree.recovery_conf(section);
         tree.standby_names(section);
@@ -118,41 +117,12 @@ impl Tree<'_> {
         self.rename("restapi.auth", "restapi.authentication");
     }
 
-    /// Removes the sections of the methods, because the warning about the list covers them.
+    /// Moves the sections of methods, which have a `command`, from the cluster-wide keys to those of the member.
     fn replica_methods(&mut self) {
-        const KEY: &str = "postgresql.create_replica_methods";
-        let mut methods: Vec<String> = match self.get(KEY).map(|node| &node.value) {
-            Some(Value::List(items)) => items.iter().filter_map(Node::text).collect(),
-            Some(Value::Map(entries)) => entries.iter().map(|entry| entry.key.clone()).collect(),
-            _ => return,
-        };
-        methods.retain(|method| method != "basebackup");
-        if methods.is_empty() {
-            self.remove(KEY);
-        }
-        for section in ["postgresql", CLUSTER] {
-            methods.iter().for_each(|method| self.remove_method(section, method));
-        }
-    }
-
-    fn remove_method(&mut self, section: &str, method: &str) {
-        let path = format!("{section}.{method}");
-        if self.get(&format!("{path}.command")).is_some() {
-            self.remove(&path);
-        }
-    }
-
-    fn bootstrap_method(&mut self) {
-        const KEY: &str = "bootstrap.method";
-        let Some(node) = self.get(KEY).cloned() else { return };
-        let method = node.text().unwrap_or_default();
-        self.remove_method("bootstrap", &method);
-        if method == "pg_createcluster" {
-            let what = "howdah runs initdb instead, so Debian's tools will not list a new cluster";
-            self.report.warn(&node.place, KEY, what, "remove it");
-        }
-        if matches!(method.as_str(), "initdb" | "pg_createcluster") {
-            self.remove(KEY);
+        let Some(Value::Map(entries)) = self.get(CLUSTER).map(|node| &node.value) else { return };
+        let methods = entries.iter().filter(|entry| entry.node.at(&["command"]).is_some());
+        for name in methods.map(|entry| entry.key.clone()).collect::<Vec<_>>() {
+            self.rename(&format!("{CLUSTER}.{name}"), &format!("postgresql.{name}"));
         }
     }
 

@@ -110,9 +110,17 @@ async fn try_run(core: &NodeCore) -> io::Result<()> {
         warn_about_other_clusters(&identity, &answers);
         match decide(&identity, &answers) {
             Next::Join(addresses) => {
-                if let Some(cluster_id) = ask_to_join(core, addresses).await {
-                    let joined = Identity { cluster_id, founding: false, ..identity };
-                    return context.save_identity(joined).await;
+                match ask_to_join(core, addresses).await {
+                    Ok(cluster_id) => {
+                        let joined = Identity { cluster_id, founding: false, ..identity };
+                        return context.save_identity(joined).await;
+                    }
+                    // Waiting would let this node take the member's place as soon as that one restarts.
+                    Err(Some(refusal)) => {
+                        context.fail(Fatal::NameInUse(refusal));
+                        return Ok(());
+                    }
+                    Err(None) => {}
                 }
             }
             Next::Claim => {
@@ -168,8 +176,11 @@ async fn initialize(core: &NodeCore) -> io::Result<()> {
 }
 
 /// Asks the leader to add this node to the group. Follows the leader's address in the responses. Returns the group's id
-/// if the request was accepted.
-pub(crate) async fn ask_to_join(core: &NodeCore, addresses: Vec<String>) -> Option<u64> {
+/// if the request was accepted. The error contains the refusal if another node has this member's name.
+pub(crate) async fn ask_to_join(
+    core: &NodeCore,
+    addresses: Vec<String>,
+) -> Result<u64, Option<JoinRefusal>> {
     let mut addresses = addresses.into_iter();
     let mut next = addresses.next();
     let mut requests = 0;
@@ -178,7 +189,7 @@ pub(crate) async fn ask_to_join(core: &NodeCore, addresses: Vec<String>) -> Opti
         match ask(core, &address).await {
             Some(answer) if answer.accepted && answer.cluster_id != 0 => {
                 tracing::info!(address, cluster_id = answer.cluster_id, "Raft group joined");
-                return Some(answer.cluster_id);
+                return Ok(answer.cluster_id);
             }
             Some(answer) => {
                 tracing::warn!(
@@ -186,6 +197,11 @@ pub(crate) async fn ask_to_join(core: &NodeCore, addresses: Vec<String>) -> Opti
                     reason = refusal_text(&answer),
                     "the request to join the Raft group was rejected"
                 );
+                if let Ok(refusal @ JoinRefusal::NameInUse { .. }) =
+                    serde_json::from_slice(&answer.refusal)
+                {
+                    return Err(Some(refusal));
+                }
                 let names_other =
                     !answer.leader_address.is_empty() && answer.leader_address != address;
                 if names_other && requests < MAX_FOLLOWED {
@@ -197,7 +213,7 @@ pub(crate) async fn ask_to_join(core: &NodeCore, addresses: Vec<String>) -> Opti
         }
         next = addresses.next();
     }
-    None
+    Err(None)
 }
 
 /// Why the request was refused. Version 0.1.0 sends a text.

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use howdah_core::membership::JoinRefusal;
 use howdah_rpc::channel::{BadAddress, lazy};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, HelloRequest, HelloResponse};
@@ -34,6 +35,9 @@ pub enum Fatal {
         "{0}; to add the member again as a new node, move its Raft directory away and restart the member"
     )]
     Removed(String),
+    /// Another running node has this member's name.
+    #[error("{0}")]
+    NameInUse(JoinRefusal),
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -157,7 +157,8 @@ pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
             // The other nodes still have the old address, and cannot reach this node. Joining again updates it.
             let mut addresses: Vec<String> = status.leader_address.into_iter().collect();
             addresses.extend(other_addresses(&core));
-            bootstrap::ask_to_join(&core, addresses).await;
+            // A refusal is logged, and the request is repeated later.
+            let _ = bootstrap::ask_to_join(&core, addresses).await;
         } else if last_quorum.elapsed() > ask_after {
             ask_if_removed(&core).await;
             last_quorum = Instant::now();

@@ -5,6 +5,7 @@
 //! lease of this epoch is valid. Each action can be repeated after a crash at any point. The actions of one decision
 //! begin in their order.
 
+use crate::cascade::WalSource;
 use crate::command::Command;
 use crate::eligibility::Ineligible;
 use crate::ids::{BootInstant, Epoch, Incarnation, MemberName, Position, Timeline};
@@ -55,10 +56,11 @@ pub enum Action {
         epoch: Epoch,
         timeline: Timeline,
     },
-    /// Stream from this leader.
+    /// Get the WAL of this leader.
     Follow {
         leader: MemberName,
         epoch: Epoch,
+        source: WalSource,
     },
     /// Remove the WAL that the leader does not have.
     Rewind {
@@ -150,7 +152,7 @@ impl std::fmt::Display for Action {
             Action::Promote { epoch, timeline } => {
                 write!(f, "promote epoch={epoch} timeline={timeline}")
             }
-            Action::Follow { leader, epoch } => write!(f, "follow {leader} epoch={epoch}"),
+            Action::Follow { leader, epoch, .. } => write!(f, "follow {leader} epoch={epoch}"),
             Action::Rewind { source, epoch, fork } => {
                 write!(f, "rewind from={source} epoch={epoch} to {fork}")
             }
@@ -218,6 +220,8 @@ fn brief(command: &Command) -> String {
         Command::BeginAudit { audit } => format!("begin-audit {}", audit.operation),
         Command::EndAudit { end, .. } => format!("end-audit done={}", end.done),
         Command::ChangeSettings { seen, .. } => format!("change-settings {seen}"),
+        Command::Schedule(entry) => format!("schedule {}", entry.operation()),
+        Command::Unschedule(entry) => format!("unschedule {}", entry.operation()),
         Command::RecordIncident { member, .. } => format!("incident of {member}"),
         Command::SetFence { member, fenced, .. } => format!("set-fence {member} {fenced}"),
     }

@@ -18,6 +18,7 @@ use crate::incident::Incident;
 use crate::lineage::{HistoryConflict, LogPosition};
 use crate::operation::AuditEnd;
 use crate::record::{Ballot, LeaseState, Member, OpenReason, Secrets};
+use crate::schedule::Scheduled;
 use crate::settings::Settings;
 use crate::sync::{CommitQuorum, ElectionQuorum};
 
@@ -178,6 +179,9 @@ pub enum Command {
         by: String,
         at: WallTime,
     },
+    Schedule(Scheduled),
+    /// Cancels a scheduled operation, or claims it to carry it out.
+    Unschedule(Scheduled),
     RecordIncident {
         member: MemberName,
         incident: Incident,
@@ -266,6 +270,8 @@ pub enum Rejection {
     OtherSettings(u64),
     /// The settings have another profile, or a `ttl` that is too short for it.
     InvalidTimings,
+    AlreadyScheduled,
+    NotScheduled,
     TokenThere(String),
     UnknownToken(String),
     TooManyTokens,
@@ -434,7 +440,10 @@ impl Command {
             | Command::CancelSwitchover { .. }
             | Command::TransferLease { .. }
             | Command::Reclaim { .. } => 1,
-            Command::RecordIncident { .. } | Command::ChangeSettings { .. } => TYPED_FACTS,
+            Command::RecordIncident { .. }
+            | Command::ChangeSettings { .. }
+            | Command::Schedule(_)
+            | Command::Unschedule(_) => TYPED_FACTS,
         }
     }
 
@@ -469,6 +478,8 @@ impl Command {
             | Command::RetireNode { .. }
             | Command::SetSecrets { .. }
             | Command::RecordIncident { .. }
+            | Command::Schedule(_)
+            | Command::Unschedule(_)
             | Command::Renew { .. } => {}
         }
         self

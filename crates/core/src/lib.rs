@@ -11,6 +11,7 @@
 pub mod access_control;
 pub mod action;
 mod apply;
+pub mod cascade;
 pub mod command;
 pub mod decide;
 pub mod election;
@@ -28,6 +29,7 @@ pub mod problem;
 pub mod reason;
 pub mod record;
 pub mod safety_rules;
+pub mod schedule;
 pub mod settings;
 pub mod settings_history;
 pub mod state;

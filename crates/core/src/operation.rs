@@ -47,6 +47,12 @@ pub enum Operation {
     },
     ReplacePasswords,
     EditConfig,
+    Schedule {
+        operation: Box<Operation>,
+        /// In the format of RFC 3339.
+        at: String,
+    },
+    CancelScheduled(Box<Operation>),
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -70,6 +76,9 @@ impl Operation {
             | Self::Unfence { member } => vec![member],
             Self::CreateToken { name, role } => vec![name, role],
             Self::RevokeToken { name } => vec![name],
+            Self::Schedule { operation, .. } | Self::CancelScheduled(operation) => {
+                operation.names_mut()
+            }
             Self::Format1(text) => vec![&mut text.0],
             Self::Pause | Self::Resume | Self::ReplacePasswords | Self::EditConfig => Vec::new(),
         }
@@ -128,6 +137,8 @@ pub enum Success {
     TokenRevoked,
     PasswordsReplaced,
     SettingsInForce { version: u64 },
+    Scheduled { at: String },
+    Cancelled,
 }
 
 /// What a reload of the configuration changed: names of settings.
@@ -186,6 +197,9 @@ pub enum OperationError {
     /// Not all members run a version that supports the command.
     MembersTooOld,
     InvalidRequest,
+    TimeHasPassed,
+    /// Operations are neither scheduled nor carried out on schedule in maintenance mode.
+    InMaintenanceMode,
     PasswordsInConfiguration,
     NoPasswords,
     NoChange(Unchanged),
@@ -346,6 +360,8 @@ impl OperationError {
             | Self::InvalidConfiguration
             | Self::MembersTooOld
             | Self::InvalidRequest
+            | Self::TimeHasPassed
+            | Self::InMaintenanceMode
             | Self::ClientDisconnected
             | Self::Interrupted => "refused",
         }

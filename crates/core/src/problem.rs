@@ -46,6 +46,12 @@ pub enum Problem {
     FileErrors(Refusals),
     /// A standby is configured to stream, but does not.
     NotStreaming(Diagnostic),
+    /// The tag `replicatefrom` names no member.
+    UnknownUpstream(String),
+    /// The tags `replicatefrom` of these members form a loop.
+    ReplicationLoop(Vec<MemberName>),
+    /// The tag `nostream` is set, but no `restore_command`.
+    NoRestoreCommand,
     ReplayPaused,
     /// `archive_command` fails for a file that this standby has left from its time as the primary.
     NotArchived {

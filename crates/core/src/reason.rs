@@ -144,4 +144,11 @@ pub enum Reason {
     Follows(MemberName),
     Streams(MemberName),
     AwaitsStream(MemberName),
+    /// The member has the tag `replicatefrom`.
+    StreamsFromStandby(MemberName),
+    AwaitsStandbyStream(MemberName),
+    /// The member has the tag `nostream`.
+    RestoresFromArchive,
+    /// See `RunningPg::has_unloaded_slot`.
+    RestartsToLoadSlot,
 }

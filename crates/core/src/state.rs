@@ -21,6 +21,7 @@ use crate::record::{
     Switchover, Transfer,
 };
 use crate::safety_rules::safety_rules;
+use crate::schedule::Scheduled;
 use crate::settings::{Settings, Timings};
 use crate::settings_history::SettingsHistory;
 use crate::sync::choose::Mode;
@@ -115,6 +116,8 @@ pub struct ClusterState {
     pub timelines: Timelines,
     pub sync: SyncState,
     pub switchover: Option<Switchover>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub schedule: Vec<Scheduled>,
     pub transfer: Option<Transfer>,
     pub failover: Option<FailoverRequest>,
     /// Maintenance mode is requested. `LeaderRecord::paused` shows whether it is on.

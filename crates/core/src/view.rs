@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cascade::WalSource;
 use crate::event::ReleaseReason;
 use crate::ids::{
     BootInstant, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline,
@@ -102,6 +103,8 @@ pub struct LocalView {
     pub job: Option<Job>,
     /// The last failure, unless a later success has cleared it.
     pub failed: Option<Failure>,
+    /// When this member last gave up waiting for WAL from another standby.
+    pub upstream_failed: Option<BootInstant>,
     /// The epoch of the last lease that this member gave up, and why.
     pub gives_up: Option<(Epoch, ReleaseReason)>,
     /// When each copy of this epoch ended that has not led to streaming, although it put load on the leader.
@@ -133,7 +136,7 @@ pub enum DataView {
     Incomplete,
     /// Not a data directory of this PostgreSQL version, or one that cannot be read. It is left unchanged.
     Unusable(Diagnostic),
-    /// The cluster has no data yet, and a server that Howdah has not started runs in this directory.
+    /// Howdah has never used this data, and a server that it has not started runs in this directory.
     InUse,
     /// A data directory that can be used. PostgreSQL's manual calls its contents a database cluster.
     Cluster(ClusterData),
@@ -175,8 +178,9 @@ pub enum PgView {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunningPg {
     pub in_recovery: bool,
-    /// The leader and epoch to which `primary_conninfo` refers.
+    /// The leader whose WAL it gets, and the epoch.
     pub following: Option<(MemberName, Epoch)>,
+    pub source: WalSource,
     /// `primary_conninfo` is set, whichever server it names.
     pub has_upstream: bool,
     /// The WAL receiver is streaming.
@@ -196,6 +200,8 @@ pub struct RunningPg {
     pub replayed_by: BTreeMap<Standby, Lsn>,
     /// A volume of the data does not complete writes.
     pub stalled: bool,
+    /// A copy of a logical slot is on disk. PostgreSQL reads it only when it starts.
+    pub has_unloaded_slot: bool,
     /// On a primary: the synchronous standbys.
     pub sync: SyncView,
 }
@@ -322,7 +328,7 @@ pub struct PeerView {
     /// PostgreSQL accepts connections.
     pub running: bool,
     pub in_recovery: bool,
-    /// The epoch of the leader from which it streams.
+    /// The epoch of the leader from which it streams, directly or through other standbys.
     pub streaming_epoch: Epoch,
     /// The end of its WAL.
     pub position: Position,

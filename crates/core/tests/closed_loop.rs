@@ -143,3 +143,10 @@ fn changes_of_the_settings_lose_no_acknowledged_commit() {
     let acknowledged = run_all(&settings, Sim::with_changing_settings).acknowledged;
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
+
+#[test]
+fn cascading_loses_no_acknowledged_commit() {
+    let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+    let acknowledged = run_all(&settings, Sim::with_cascading).acknowledged;
+    assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
+}

@@ -20,6 +20,8 @@ pub enum Marker {
     Rewinding,
     /// New data is being written to its stage; the present data is unchanged.
     Cloning,
+    /// A command of the user fills the directory, which was empty; see [`crate::restored`].
+    Restoring,
 }
 
 impl Marker {
@@ -29,6 +31,7 @@ impl Marker {
             match self {
                 Self::Rewinding => ".rewinding",
                 Self::Cloning => ".cloning",
+                Self::Restoring => ".restoring",
             },
         )
     }

@@ -63,12 +63,32 @@ impl Callback {
     }
 }
 
+/// A command that fills an empty data directory, usually from a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Method {
+    /// The name of its section in the configuration.
+    pub name: String,
+    pub script: Script,
+    /// The other keys of this section, as `--KEY=VALUE`.
+    pub options: Vec<String>,
+    /// It does not get the options that Howdah adds, such as `--datadir`.
+    pub no_params: bool,
+    /// For a new cluster: the parameters of the recovery.
+    pub recovery: BTreeMap<String, String>,
+    /// For a new cluster: the parameters of the recovery that the command has written apply.
+    pub keeps_recovery: bool,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hooks {
     pub callbacks: BTreeMap<Callback, Script>,
     pub pre_promote: Option<Script>,
     pub before_stop: Option<Script>,
     pub post_bootstrap: Option<Script>,
+    /// Replaces initdb.
+    pub bootstrap: Option<Method>,
+    /// Tried before pg_basebackup.
+    pub replica_methods: Vec<Method>,
 }
 
 impl Hooks {
@@ -82,6 +102,10 @@ impl Hooks {
         let others =
             others.into_iter().filter_map(|(key, it)| Some((key.to_owned(), it.as_ref()?)));
         let key = |callback: &Callback| format!("postgresql.callbacks.{}", callback.name());
-        self.callbacks.iter().map(|(callback, it)| (key(callback), it)).chain(others).collect()
+        let methods = self.replica_methods.iter().map(|it| ("postgresql", it));
+        let methods = methods.chain(self.bootstrap.iter().map(|it| ("bootstrap", it)));
+        let methods = methods.map(|(section, it)| (format!("{section}.{}", it.name), &it.script));
+        let callbacks = self.callbacks.iter().map(|(callback, it)| (key(callback), it));
+        callbacks.chain(others).chain(methods).collect()
     }
 }

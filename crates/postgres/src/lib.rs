@@ -40,6 +40,7 @@ pub mod pgbouncer;
 pub mod prepare;
 pub mod problems;
 pub mod procs;
+pub mod restored;
 pub mod rewind;
 mod rewind_timeline;
 pub mod roles;

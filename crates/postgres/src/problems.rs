@@ -7,7 +7,7 @@
 //! are detected again after a restart.
 
 mod archive;
-mod replication;
+pub(crate) mod replication;
 mod server;
 mod volumes;
 mod watch;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use howdah_core::cascade;
 use howdah_core::settings::PermanentSlot;
 use howdah_core::{ClusterState, Lsn, MemberName};
 
@@ -54,7 +55,9 @@ fn fits(c: char) -> bool {
 
 /// The physical slots that the member `me` has as the primary, those of the members first.
 pub fn wanted(state: &ClusterState, me: &MemberName) -> Vec<String> {
-    let others = state.members.keys().filter(|name| *name != me && state.settings.has_slots());
+    let others = state.members.iter().filter(|(name, member)| {
+        *name != me && state.settings.has_slots() && !member.tags.nostream()
+    });
     // In Patroni, such a slot is that of the member. Here, nothing would use it.
     let of_member = |slot: &str| {
         state
@@ -65,7 +68,28 @@ pub fn wanted(state: &ClusterState, me: &MemberName) -> Vec<String> {
     let permanent = state.settings.slots.iter();
     let permanent =
         permanent.filter(|(name, slot)| **slot == PermanentSlot::Physical && !of_member(name));
-    others.map(slot_name).chain(permanent.map(|(name, _)| name.clone())).collect()
+    let others = others.map(|(name, _)| slot_name(name));
+    others.chain(permanent.map(|(name, _)| name.clone())).collect()
+}
+
+/// Whether the standby `me` has copies of all the leader's slots: it may lead, and its feedback reaches the leader.
+pub fn has_copies(state: &ClusterState, me: &MemberName) -> bool {
+    let chain = cascade::upstreams(state, me);
+    let tags = |name| state.members.get(name).map(|member| &member.tags);
+    tags(me).is_some_and(|tags| !tags.nofailover)
+        && !chain.iter().chain([me]).filter_map(tags).any(|tags| tags.nostream())
+}
+
+/// The physical slots that the member `me` has as a standby.
+pub fn wanted_on_standby(state: &ClusterState, me: &MemberName) -> Vec<String> {
+    let mut names = wanted(state, me);
+    if !has_copies(state, me) {
+        let downstream =
+            state.members.keys().filter(|it| cascade::upstreams(state, it).contains(me));
+        let needed: Vec<String> = downstream.map(slot_name).collect();
+        names.retain(|name| needed.contains(name));
+    }
+    names
 }
 
 /// Changes on a primary: the `wanted` slots exist, and the other slots of members are dropped unless they are in use.
@@ -74,9 +98,9 @@ pub fn on_primary(wanted: &[String], present: &[Slot]) -> Vec<SlotChange> {
     to_have(wanted, present, Slot::is_lost)
 }
 
-/// Changes on a standby: it has the slots at the leader's `positions`.
-pub fn on_standby(positions: &BTreeMap<String, Lsn>, present: &[Slot]) -> Vec<SlotChange> {
-    // A slot from this server's time as the primary would keep dead rows on the new primary, too.
+/// Changes with which the slots that no consumer uses follow these `positions`.
+pub fn following(positions: &BTreeMap<String, Lsn>, present: &[Slot]) -> Vec<SlotChange> {
+    // A slot that a standby has used keeps dead rows, even on a new primary.
     let is_useless = |slot: &Slot| slot.is_lost() || slot.holds_rows || slot.restart.is_none();
     let wanted: Vec<String> = positions.keys().cloned().collect();
     let mut changes = to_have(&wanted, present, is_useless);
@@ -112,9 +136,10 @@ pub async fn change(session: &Session, changes: &[SlotChange]) -> Result<(), Ses
                 session.query(sql, &[name]).await?;
             }
             SlotChange::Advance(name, to) => {
-                let sql = "SELECT pg_replication_slot_advance(slot_name, least($2::text::pg_lsn, replayed))::text
-                    FROM pg_replication_slots, pg_last_wal_replay_lsn() AS replayed
-                    WHERE slot_name = $1 AND NOT active AND restart_lsn < replayed AND pg_is_in_recovery()";
+                let sql = "SELECT pg_replication_slot_advance(slot_name, least($2::text::pg_lsn, wal.reached))::text
+                    FROM pg_replication_slots, (SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+                                                            ELSE pg_current_wal_flush_lsn() END AS reached) AS wal
+                    WHERE slot_name = $1 AND NOT active AND coalesce(confirmed_flush_lsn, restart_lsn) < wal.reached";
                 session.query(sql, &[name, &to.to_string()]).await?;
             }
             SlotChange::Drop(name) => {
@@ -153,7 +178,7 @@ mod tests {
             active,
             restart: Some(Lsn(5)),
             wal_status: Some(status.to_owned()),
-            holds_rows: false,
+            ..Slot::default()
         };
         let mut present = vec![
             slot("howdah_n2", true, "reserved"),
@@ -170,17 +195,14 @@ mod tests {
             on_primary(&others, &present),
             [drop("howdah_n3"), drop("howdah_gone"), create("howdah_n3"), create("howdah_n4")]
         );
-        assert_eq!(
-            on_standby(&BTreeMap::new(), &present),
-            [drop("howdah_n3"), drop("howdah_gone")]
-        );
+        assert_eq!(following(&BTreeMap::new(), &present), [drop("howdah_n3"), drop("howdah_gone")]);
 
         let [behind, ahead, old] =
             ["behind", "ahead", "old"].map(|name| slot(name, false, "reserved"));
         let positions =
             [("behind", 9), ("ahead", 4), ("old", 9)].map(|(name, at)| (name.to_owned(), Lsn(at)));
         assert_eq!(
-            on_standby(&positions.into(), &[behind, ahead, Slot { holds_rows: true, ..old }]),
+            following(&positions.into(), &[behind, ahead, Slot { holds_rows: true, ..old }]),
             [drop("old"), create("old"), SlotChange::Advance("behind".to_owned(), Lsn(9))]
         );
     }

@@ -29,6 +29,8 @@ pub enum AuthMethod {
     Password,
     /// A local socket: the kernel reports that the caller is root or the user that runs Howdah.
     Socket,
+    /// A member carries out what an authenticated operator has scheduled.
+    Schedule,
 }
 
 impl fmt::Display for AuthMethod {
@@ -38,6 +40,7 @@ impl fmt::Display for AuthMethod {
             Self::Token => "token",
             Self::Password => "password",
             Self::Socket => "socket",
+            Self::Schedule => "schedule",
         })
     }
 }

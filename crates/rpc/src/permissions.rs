@@ -7,7 +7,7 @@ use howdah_pki::Role;
 
 /// The path of a method, or of a service if it ends with `/`, and the lowest role that can call it. The roles are, from
 /// the lowest to the highest: viewer, operator, admin, member.
-const REQUIRED_ROLES: [(&str, Role); 28] = [
+const REQUIRED_ROLES: [(&str, Role); 30] = [
     ("/howdah.raft.v1.Raft/", Role::Member),
     ("/howdah.peer.v1.Peer/", Role::Member),
     ("/howdah.control.v1.Control/Status", Role::Viewer),
@@ -23,6 +23,8 @@ const REQUIRED_ROLES: [(&str, Role); 28] = [
     ("/howdah.control.v1.Control/Failover", Role::Operator),
     ("/howdah.control.v1.Control/Reinit", Role::Operator),
     ("/howdah.control.v1.Control/Restart", Role::Operator),
+    ("/howdah.control.v1.Control/Schedule", Role::Operator),
+    ("/howdah.control.v1.Control/Flush", Role::Operator),
     ("/howdah.control.v1.Control/Reload", Role::Operator),
     ("/howdah.control.v1.Control/Pause", Role::Operator),
     ("/howdah.control.v1.Control/Resume", Role::Operator),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use howdah_agent::fuzzing::peer;
+use howdah_core::cascade::WalSource;
 use howdah_core::event::ReleaseReason;
 use howdah_core::reason::Diagnostic;
 use howdah_core::sync::{CommitQuorum, Standby};
@@ -165,6 +166,7 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
         promise_proven: draw.flag().then(|| epoch(draw, situation)),
         pg: server(draw, situation),
         pg_since: instant(draw),
+        upstream_failed: None,
         job: draw.byte().is_multiple_of(5).then(|| job(draw)),
         failed: draw.byte().is_multiple_of(3).then(|| Failure {
             job: job(draw),
@@ -224,6 +226,8 @@ fn server(draw: &mut Draw<'_>, situation: &Situation) -> PgView {
             },
             replayed_by: Default::default(),
             stalled: false,
+            has_unloaded_slot: other == 10,
+            source: if other == 11 { WalSource::Archive } else { WalSource::Leader },
             in_recovery: draw.flag(),
             following: draw.flag().then(|| (member_name(draw, situation), epoch(draw, situation))),
             has_upstream: draw.flag(),

@@ -23,7 +23,11 @@ async fn permanent_slots_follow_the_leader() -> Result<()> {
     let cluster = Cluster::healthy("slots", Options { dcs, ..Options::default() }).await?;
     let leader = cluster.leader().await?;
     let [old, new, third] = [0, 1, 2].map(|nth| &cluster.members[(leader + nth) % 3]);
-    superuser_gets(new, NAMES, &format!("backup howdah_{}", third.name)).await?;
+    let slots_except = |member: &Member| {
+        let others = cluster.members.iter().filter(|it| it.name != member.name);
+        others.map(|it| format!("howdah_{}", it.name)).collect::<Vec<_>>().join(" ")
+    };
+    superuser_gets(new, NAMES, &format!("backup {}", slots_except(new))).await?;
     let position = old.psql("INSERT INTO t VALUES (1); SELECT pg_current_wal_flush_lsn()")?;
     old.psql(&format!("SELECT pg_replication_slot_advance('backup', '{position}')"))?;
     slot_is_past(new, "backup", &position).await?;
@@ -44,22 +48,25 @@ async fn permanent_slots_follow_the_leader() -> Result<()> {
             Ok(())
         })
         .await?;
+    } else {
+        wait_for("the standby has a copy", LIMIT, || async {
+            old.psql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_flush_lsn())")?;
+            ensure!(new.psql(count)? == "1");
+            Ok(())
+        })
+        .await?;
+        cluster.settle(LIMIT).await?;
     }
 
     switch_over(&cluster, (leader + 1) % 3).await?;
     let sql = "SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = 'backup'";
     ensure!(new.psql(sql)? == position, "the slot has moved without its consumer");
-    if is_synchronized {
-        new.psql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_flush_lsn())")?;
-    } else {
-        cluster
-            .wait_for_problem((leader + 1) % 3, "cdc does not exist on this leader", LIMIT)
-            .await?;
-    }
+    new.psql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_flush_lsn())")?;
     cluster.settle(LIMIT).await?;
     edit_config(&cluster, &["--set", "slots=null"])?;
-    superuser_gets(third, NAMES, &format!("howdah_{}", old.name)).await?;
-    superuser_gets(old, NAMES, &format!("howdah_{}", third.name)).await?;
+    for member in [old, third] {
+        superuser_gets(member, NAMES, &slots_except(member)).await?;
+    }
     cluster.check_logs()
 }
 

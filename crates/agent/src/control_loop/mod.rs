@@ -59,7 +59,7 @@ pub enum End {
     Internal,
     /// The data directory cannot be used, or belongs to another cluster.
     Foreign,
-    /// The Raft group has removed this node, and PostgreSQL was killed.
+    /// The Raft group has removed or refused this node, and PostgreSQL was killed.
     Removed,
     /// The guard is gone, or this agent could not take over from the previous one. PostgreSQL was
     /// killed.
@@ -141,11 +141,10 @@ impl ControlLoop {
                 why = failure(&mut fatal) => {
                     // The agent of a removed node must not be restarted, because the group would
                     // reject the node again.
-                    let removed = matches!(why, Some(Fatal::Removed(_)));
-                    let (what, end) = if removed {
-                        ("this node was removed from the group", End::Removed)
-                    } else {
-                        ("the replicated log failed", End::Internal)
+                    let (what, end) = match why {
+                        Some(Fatal::Removed(_)) => ("this node was removed from the group", End::Removed),
+                        Some(Fatal::NameInUse(_)) => ("this node cannot join the group", End::Removed),
+                        _ => ("the replicated log failed", End::Internal),
                     };
                     tracing::error!("{what}; PostgreSQL is killed");
                     return self.finish(end).await;

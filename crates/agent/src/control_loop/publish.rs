@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use howdah_core::format1::TYPED_FACTS;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::view::{Job, PeerData, PgView};
-use howdah_core::{ClusterState, HistoryEntry};
+use howdah_core::{ClusterState, HistoryEntry, Problem, cascade};
 use howdah_postgres::problems::ProblemKind;
 use howdah_postgres::session::Replication;
 use howdah_rpc::peer::{Ancestor, Standby, Status};
@@ -25,7 +25,7 @@ impl ControlLoop {
         let (progress, waits) = (postgres.progress(), member.waiting_commits());
         let facts = StatusFacts {
             reason: member.decision().reason.clone(),
-            problems: postgres.problems.all(),
+            problems: self.problems(state),
             waiting_commits: waits.clone().map(|(waiting, _)| waiting),
             logical_slots: details.logical_slots,
             slot_positions: details.slot_positions,
@@ -90,6 +90,11 @@ impl ControlLoop {
         let lease = member.lease();
         self.context.peers.publish_lease(OwnLease { armed: lease.armed, deadline: lease.deadline });
         self.context.peers.publish(status);
+    }
+
+    fn problems(&self, state: &ClusterState) -> Vec<Problem> {
+        let of_tags = cascade::problem(state, &self.context.me);
+        self.context.postgres.problems.all().into_iter().chain(of_tags).collect()
     }
 }
 

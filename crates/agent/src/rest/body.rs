@@ -1,6 +1,7 @@
 //! The bodies of commands, which are validated before anything is changed. This module performs no
 //! I/O.
 
+use howdah_core::WallTime;
 use serde_json::{Map, Value};
 
 use super::answer::Answer;
@@ -43,6 +44,8 @@ impl Fields {
         match self.0.remove(name) {
             None | Some(Value::Null) => Ok(false),
             Some(Value::Bool(flag)) => Ok(flag),
+            // Patroni's clients send this, too.
+            Some(Value::String(text)) if text.eq_ignore_ascii_case("true") => Ok(true),
             Some(other) => Err(Answer::field(
                 name,
                 &format!("{other} is not a boolean"),
@@ -75,17 +78,14 @@ impl Fields {
         }
     }
 
-    /// Rejects a field that schedules the command for later, which is not supported yet.
-    pub fn reject_scheduling(&mut self, name: &str) -> Result<(), Answer> {
-        match self.0.remove(name) {
-            None | Some(Value::Null) => Ok(()),
-            Some(_) => {
-                let error = format!("{name}: scheduled commands are not supported");
-                let remedy = "omit it to run the command now, or send the request from cron";
-                let body = serde_json::json!({ "error": error, "field": name, "remedy": remedy });
-                Err(Answer::json(501, body))
-            }
-        }
+    /// Reads a time with its offset from UTC.
+    pub fn time(&mut self, name: &str) -> Result<Option<WallTime>, Answer> {
+        let Some(text) = self.text(name)? else { return Ok(None) };
+        let Ok(time) = text.parse::<jiff::Timestamp>() else {
+            let remedy = "write a time with its zone, such as 2030-05-01T02:00+02:00";
+            return Err(Answer::field(name, &format!("{text} is not a time"), remedy));
+        };
+        Ok(Some(WallTime(time.as_millisecond().try_into().unwrap_or(0))))
     }
 
     pub fn has(&self, name: &str) -> bool {

@@ -2,7 +2,9 @@
 
 use axum::http::Method;
 use howdah_core::operation::{Operation, OperationError, Success};
+use howdah_core::{Rejection, WallTime};
 use howdah_rpc::access::Caller;
+use howdah_rpc::control::schedule_request::Operation as Later;
 use howdah_rpc::control::{FailoverRequest, RestartRequest, SwitchoverRequest};
 
 use super::answer::Answer;
@@ -11,7 +13,9 @@ use super::{OTHER_METHODS, respond_to_get};
 use crate::local_commands::{LocalCommand, ReloadError};
 use crate::services::audit::{self, OperationScope};
 use crate::services::control::ApiState;
+use crate::services::maintenance::RESTART_ROLES;
 use crate::services::progress::{Ending, Progress, ProgressReceiver};
+use crate::services::schedule;
 
 /// Carries out a command, and responds when it has ended. Only `reinitialize` responds when it has
 /// started.
@@ -24,10 +28,10 @@ pub(super) async fn execute(
 ) -> Answer {
     let result = match (method.as_str(), path) {
         ("POST", "switchover") => switchover(api, caller, body).await,
-        ("DELETE", "switchover") => Ok(delete_switchover(api)),
+        ("DELETE", "switchover") => Ok(cancel(api, caller, None).await),
         ("POST", "failover") => failover(api, caller, body).await,
         ("POST", "restart") => restart(api, caller, body).await,
-        ("DELETE", "restart") => Ok(Answer::message(404, "no restarts are scheduled")),
+        ("DELETE", "restart") => Ok(cancel(api, caller, Some(api.me.0.clone())).await),
         ("POST", "reload") => reload(api, caller).await,
         ("POST", "reinitialize") => reinitialize(api, caller, body).await,
         (method @ ("PATCH" | "PUT"), "config") => {
@@ -62,25 +66,50 @@ pub(super) async fn ending(mut progress: ProgressReceiver) -> Ending {
     Ending { result: Err(OperationError::Interrupted), leader: None }
 }
 
-/// The response to `DELETE /switchover`. In Patroni, this request cancels a scheduled switchover;
-/// Howdah does not support scheduling.
-fn delete_switchover(api: &ApiState) -> Answer {
-    match api.state().switchover {
-        Some(_) => Answer::message(409, "the switchover is under way"),
-        None => Answer::message(404, "no switchover is scheduled"),
+async fn cancel(api: &ApiState, caller: &Caller, restart_of: Option<String>) -> Answer {
+    let what = if restart_of.is_some() { "restart" } else { "switchover" };
+    match (schedule::find(api, restart_of.as_deref()), &restart_of, &api.state().switchover) {
+        (None, Some(_), _) => return Answer::message(404, "no restarts are scheduled"),
+        (None, None, Some(_)) => return Answer::message(409, "the switchover is under way"),
+        (None, None, None) => return Answer::message(404, "no switchover is scheduled"),
+        (Some(_), ..) => {}
     }
+    match ending(schedule::cancel(api, caller, restart_of)).await.result {
+        Ok(_) => Answer::message(200, format!("scheduled {what} deleted")),
+        Err(error) => Answer::message(503, error.to_string()),
+    }
+}
+
+async fn add_to_schedule(api: &ApiState, caller: &Caller, at: WallTime, request: Later) -> Answer {
+    let title = if matches!(request, Later::Restart(_)) { "Restart" } else { "Switchover" };
+    let what = title.to_lowercase();
+    let (code, text) = match ending(schedule::add(api, caller, at, request)).await.result {
+        Ok(_) => (202, format!("{title} scheduled")),
+        Err(OperationError::TimeHasPassed) => (422, format!("Cannot schedule {what} in the past")),
+        Err(OperationError::InMaintenanceMode) => {
+            (400, format!("Can't schedule {what} in the paused state"))
+        }
+        Err(OperationError::Rejected(Rejection::AlreadyScheduled)) => {
+            (409, format!("Another {what} is already scheduled"))
+        }
+        Err(error @ (OperationError::Rejected(_) | OperationError::OtherLeader { .. })) => {
+            (412, error.to_string())
+        }
+        Err(error) => (503, error.to_string()),
+    };
+    Answer::message(code, text)
 }
 
 async fn switchover(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer, Answer> {
     let mut fields = Fields::read(body)?;
     let (leader, candidate) = (fields.text("leader")?, fields.text("candidate")?);
-    fields.reject_scheduling("scheduled_at")?;
+    let at = fields.time("scheduled_at")?;
     fields.end()?;
     let Some(leader) = leader else {
         let text = "Switchover could be performed only from a specific leader";
         return Err(Answer::message(400, text));
     };
-    Ok(hand_over(api, caller, leader, candidate).await)
+    Ok(hand_over(api, caller, leader, candidate, at).await)
 }
 
 /// A switchover, which Patroni's clients can also request with `POST /failover`.
@@ -89,6 +118,7 @@ async fn hand_over(
     caller: &Caller,
     leader: String,
     candidate: Option<String>,
+    at: Option<WallTime>,
 ) -> Answer {
     if candidate.as_ref() == Some(&leader) {
         return Answer::message(400, "Switchover target and source are the same");
@@ -104,6 +134,9 @@ async fn hand_over(
     }
     let wanted = candidate.clone().unwrap_or_default();
     let request = SwitchoverRequest { leader, candidate: wanted, dry_run: false };
+    if let Some(at) = at {
+        return add_to_schedule(api, caller, at, Later::Switchover(request)).await;
+    }
     leader_change(ending(api.switchover(caller, request)).await, "Switchover", "switched over")
 }
 
@@ -123,10 +156,10 @@ fn leader_change(ending: Ending, what: &str, did: &str) -> Answer {
         }
         Err(OperationError::NoSuchMember { .. }) => impossible("candidate does not exists"),
         Err(
-            error @ (OperationError::NoCandidate
+            OperationError::NoCandidate
             | OperationError::CandidateNotReady { .. }
-            | OperationError::IsLeader { .. }),
-        ) => impossible(&format!("no good candidates have been found ({error})")),
+            | OperationError::IsLeader { .. },
+        ) => impossible("no good candidates have been found"),
         Err(error @ OperationError::TimedOut { .. }) => {
             Answer::message(503, format!("{what} status unknown: {error}"))
         }
@@ -138,7 +171,6 @@ async fn failover(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer
     let mut fields = Fields::read(body)?;
     let (leader, candidate) = (fields.text("leader")?, fields.text("candidate")?);
     let scheduled = fields.text("scheduled_at")?;
-    fields.end()?;
     if scheduled.is_some() {
         return Err(Answer::message(400, "Failover can't be scheduled"));
     }
@@ -146,8 +178,9 @@ async fn failover(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer
         let text = "Failover could be performed only to a specific candidate";
         return Err(Answer::message(400, text));
     };
+    fields.end()?;
     if let Some(leader) = leader {
-        return Ok(hand_over(api, caller, leader, Some(candidate)).await);
+        return Ok(hand_over(api, caller, leader, Some(candidate), None).await);
     }
     let request = FailoverRequest { candidate, ..FailoverRequest::default() };
     Ok(leader_change(ending(api.failover(caller, request)).await, "Failover", "failed over"))
@@ -155,22 +188,21 @@ async fn failover(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer
 
 async fn restart(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer, Answer> {
     let mut fields = Fields::read(body)?;
-    fields.reject_scheduling("schedule")?;
+    let at = fields.time("schedule")?;
     let role = fields.text("role")?.unwrap_or_default();
     let version = fields.text("postgres_version")?.unwrap_or_default();
     let timeout_ms = fields.milliseconds("timeout")?.unwrap_or(0);
     let only_if_pending = fields.flag("restart_pending")?;
     fields.end()?;
-    let roles = ["", "any", "primary", "master", "leader", "replica", "standby", "standby_leader"];
-    if !roles.contains(&role.as_str()) {
+    if role == "standby_leader" {
+        return Err(Answer::message(503, "restart conditions are not satisfied"));
+    }
+    if !RESTART_ROLES.contains(&role.as_str()) {
         return Err(Answer::field(
             "role",
             &format!("{role} is not a role"),
             "write primary or replica",
         ));
-    }
-    if role == "standby_leader" {
-        return Err(Answer::message(503, "restart conditions are not satisfied"));
     }
     let number = |part: &str| part.parse::<u32>().is_ok();
     if !version.is_empty() && !version.splitn(2, '.').all(number) {
@@ -184,6 +216,9 @@ async fn restart(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer,
         postgres_version_below: version,
         timeout_ms,
     };
+    if let Some(at) = at {
+        return Ok(add_to_schedule(api, caller, at, Later::Restart(request)).await);
+    }
     Ok(match ending(api.restart(caller, request)).await.result {
         Ok(_) => Answer::message(200, "restarted successfully"),
         Err(OperationError::RestartCondition(_)) => {
@@ -212,7 +247,7 @@ async fn reload(api: &ApiState, caller: &Caller) -> Result<Answer, Answer> {
 async fn reinitialize(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer, Answer> {
     let mut fields = Fields::read(body)?;
     // These fields have no effect: the copy is made next to the old data, so there is nothing to
-    // force, and howdah chooses the source.
+    // force, and it is always from the leader.
     fields.flag("force")?;
     fields.flag("from_leader")?;
     fields.flag("from-leader")?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use howdah_core::sync::choose::Mode;
 use howdah_core::{ChangeKind, ClusterState, Epoch};
+use howdah_rpc::control::ClusterStatus;
 use howdah_rpc::peer::Standby;
 use serde_json::{Value, json};
 
@@ -11,7 +12,7 @@ use super::answer::Answer;
 use crate::clock::rfc3339;
 use crate::explain as explanation;
 use crate::status::ClusterView;
-use crate::status_facts::StatusTexts;
+use crate::status_facts::{StatusTexts, slot_positions};
 use howdah_config::{HostPort, KNOWN_TAGS};
 
 fn lsn(value: u64) -> String {
@@ -73,6 +74,9 @@ pub(super) fn member(view: &ClusterView<'_>) -> Value {
         let quorum = view.state.settings.synchronous_mode == Mode::Quorum;
         body[if quorum { "quorum_standby" } else { "sync_standby" }] = json!(true);
     }
+    if let Some(restart) = scheduled_restart(view.state, &view.me.0) {
+        body["scheduled_restart"] = restart;
+    }
     if view.leader().is_none() {
         body["cluster_unlocked"] = json!(true);
     }
@@ -82,12 +86,17 @@ pub(super) fn member(view: &ClusterView<'_>) -> Value {
     body
 }
 
+fn scheduled_restart(state: &ClusterState, member: &str) -> Option<Value> {
+    let entry = state.schedule.iter().find(|it| !it.is_switchover() && it.member.0 == member)?;
+    Some(json!({ "schedule": rfc3339(entry.at.0) }))
+}
+
 /// The tags that Howdah uses are booleans or numbers, as in Patroni. The types of the others are not
 /// in the replicated log.
 fn tags(tags: &HashMap<String, String>) -> Value {
     let typed = |(name, text): (&String, &String)| {
-        let parsed =
-            serde_json::from_str(text).ok().filter(|_| KNOWN_TAGS.contains(&name.as_str()));
+        let is_typed = KNOWN_TAGS.contains(&name.as_str()) || name == "nostream";
+        let parsed = serde_json::from_str(text).ok().filter(|_| is_typed);
         (name.clone(), parsed.unwrap_or_else(|| json!(text)))
     };
     tags.iter().map(typed).collect()
@@ -123,6 +132,9 @@ pub(super) fn cluster(view: &ClusterView<'_>) -> Value {
                 body["pending_restart"] = json!(true);
                 body["pending_restart_reason"] = pending_restart_reason(&member.pending_restart);
             }
+            if let Some(restart) = scheduled_restart(view.state, &member.name) {
+                body["scheduled_restart"] = restart;
+            }
             if member.fenced {
                 body["fenced"] = json!(true);
             }
@@ -147,10 +159,23 @@ pub(super) fn cluster(view: &ClusterView<'_>) -> Value {
     if shown.paused {
         body["pause"] = json!(true);
     }
-    if let Some(pending) = shown.switchover {
-        body["scheduled_switchover"] = json!({ "from": pending.from, "to": pending.to });
+    if let Some(switchover) = scheduled_switchover(&shown) {
+        body["scheduled_switchover"] = switchover;
     }
+    let of_leader = view.leader().and_then(|leader| view.status_of(leader));
+    let slots = of_leader.into_iter().flat_map(|(status, _)| slot_positions(status));
+    body["slots"] = slots.map(|(name, position)| (name, position.to_string())).collect();
     body
+}
+
+/// The switchover that is in progress, or else the one that is scheduled.
+fn scheduled_switchover(shown: &ClusterStatus) -> Option<Value> {
+    if let Some(pending) = &shown.switchover {
+        return Some(json!({ "from": pending.from, "to": pending.to }));
+    }
+    let entry = shown.scheduled.iter().find(|it| it.operation == "switchover")?;
+    let to = Some(&entry.candidate).filter(|name| !name.is_empty());
+    Some(json!({ "at": rfc3339(entry.at_ms), "from": entry.member, "to": to }))
 }
 
 /// The parameters whose change takes effect only after a restart of PostgreSQL, with the old and

@@ -301,8 +301,8 @@ const INVALID: [(&str, u16, &str); 28] = [
     ("{\"span\": \"99999999999999999999s\"}", 422, "span"),
     ("{\"span\": \"10 parsecs\"}", 422, "span"),
     ("{\"span\": true}", 422, "span"),
-    ("{\"later\": \"2026-01-01T00:00:00Z\"}", 501, "later"),
-    ("{\"later\": 7}", 501, "later"),
+    ("{\"later\": \"2026-01-01T00:00:00\"}", 422, "later"),
+    ("{\"later\": 7}", 422, "later"),
     ("{\"laeder\": \"n1\"}", 422, "laeder"),
     ("{\"\": 1}", 422, "field"),
     ("{\"text\": \"a\", \"more\": null}", 422, "more"),
@@ -315,7 +315,7 @@ fn invalid_bodies_are_rejected_with_a_reason_and_a_remedy() {
         fields.text("text")?;
         fields.flag("flag")?;
         fields.milliseconds("span")?;
-        fields.reject_scheduling("later")?;
+        fields.time("later")?;
         fields.end()
     };
     for (body, code, part) in INVALID {

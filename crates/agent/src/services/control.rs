@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use howdah_consensus::{Applied, Node};
 use howdah_core::operation::{Operation, OperationError, Success};
-use howdah_core::{ClusterState, Epoch, MemberName, Timings};
+use howdah_core::{ClusterState, Epoch, MemberName, Timings, WallTime};
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::control_server::Control;
 use howdah_rpc::control::{
     AuditRequest, AuditResponse, ClusterStatus, ConfigHistoryRequest, ConfigHistoryResponse,
     CreateTokenRequest, CreateTokenResponse, EditConfigRequest, EditConfigResponse, Event,
-    EventsRequest, ExplainRequest, ExplainResponse, FailoverRequest, FenceRequest,
+    EventsRequest, ExplainRequest, ExplainResponse, FailoverRequest, FenceRequest, FlushRequest,
     GetConfigRequest, GetConfigResponse, HistoryRequest, HistoryResponse, ListTokensRequest,
     ListTokensResponse, LogRequest, LogResponse, LostRequest, LostResponse, PauseRequest, Progress,
     ReinitRequest, ReloadRequest, ReloadResponse, RestartRequest, ResumeRequest,
-    RevokeTokenRequest, RevokeTokenResponse, RotateSecretsRequest, StatusRequest,
+    RevokeTokenRequest, RevokeTokenResponse, RotateSecretsRequest, ScheduleRequest, StatusRequest,
     SwitchoverRequest, UnfenceRequest,
 };
 use howdah_rpc::error_reason::ErrorReason;
@@ -32,7 +32,7 @@ use tonic::{Request, Response, Status};
 use super::access_control::Failure;
 use super::audit::OperationScope;
 use super::progress::{ProgressReceiver, ProgressSender};
-use super::{access_control, audit, log, lost, maintenance, operations, settings};
+use super::{access_control, audit, log, lost, maintenance, operations, schedule, settings};
 use crate::clock;
 use crate::explain;
 use crate::local_commands::{LocalCommands, ReloadError};
@@ -218,6 +218,8 @@ impl Control for ApiState {
     type FailoverStream = Streaming<Progress>;
     type ReinitStream = Streaming<Progress>;
     type RestartStream = Streaming<Progress>;
+    type ScheduleStream = Streaming<Progress>;
+    type FlushStream = Streaming<Progress>;
     type PauseStream = Streaming<Progress>;
     type ResumeStream = Streaming<Progress>;
     type FenceStream = Streaming<Progress>;
@@ -353,6 +355,24 @@ impl Control for ApiState {
     ) -> Result<Response<Self::RestartStream>, Status> {
         let (caller, request) = (Caller::from_request(&request), request.into_inner());
         Ok(progress(self.restart(&caller, request)))
+    }
+
+    async fn schedule(
+        &self,
+        request: Request<ScheduleRequest>,
+    ) -> Result<Response<Self::ScheduleStream>, Status> {
+        let (caller, request) = (Caller::from_request(&request), request.into_inner());
+        let missing = || Status::invalid_argument("the request contains no operation");
+        let operation = request.operation.ok_or_else(missing)?;
+        Ok(progress(schedule::add(self, &caller, WallTime(request.at_ms), operation)))
+    }
+
+    async fn flush(
+        &self,
+        request: Request<FlushRequest>,
+    ) -> Result<Response<Self::FlushStream>, Status> {
+        let (caller, request) = (Caller::from_request(&request), request.into_inner());
+        Ok(progress(schedule::cancel(self, &caller, named(&request.restart_of))))
     }
 
     async fn reload(

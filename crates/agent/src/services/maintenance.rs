@@ -27,6 +27,10 @@ use crate::status_facts::{failing_job, reason_of};
 /// After this number of failed starts, a restart is reported as failed. The member continues to try.
 const FAILED_STARTS: u32 = 3;
 
+/// The roles that a restart can have as its condition.
+pub(crate) const RESTART_ROLES: [&str; 7] =
+    ["", "any", "primary", "master", "leader", "replica", "standby"];
+
 type Outcome = Result<Success, OperationError>;
 
 /// Replaces the data of one standby.
@@ -104,7 +108,9 @@ async fn follow_reinit(
                 to.step(step.clone()).await;
                 (last_step, deadline) = (Some(step), tokio::time::Instant::now() + limit);
             }
-            if status.data_id != old_data_id && status.streaming_epoch != 0 {
+            let gets_wal = status.streaming_epoch != 0
+                || reason_of(&status) == Some(Reason::RestoresFromArchive);
+            if status.data_id != old_data_id && gets_wal {
                 return Ok(Success::Rebuilt { member: name });
             }
             if let Some((Job::Clone, _, cause)) = failing_job(&status).filter(|_| has_begun) {

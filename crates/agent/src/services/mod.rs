@@ -9,4 +9,5 @@ pub mod maintenance;
 pub mod operations;
 pub mod peer;
 pub(crate) mod progress;
+pub(crate) mod schedule;
 pub(crate) mod settings;

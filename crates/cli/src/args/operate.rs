@@ -58,9 +58,54 @@ pub struct RestartArgs {
     /// End a rolling restart with a switchover back to the old leader
     #[arg(long, requires = "rolling")]
     pub switch_back: bool,
+    /// Restart these members together at this time, such as 2030-05-01T02:00 (local time) or 2030-05-01T02:00Z
+    #[arg(long, value_name = "TIME", conflicts_with = "rolling")]
+    pub scheduled: Option<When>,
     /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force")]
     pub yes: bool,
+}
+
+/// A time in milliseconds since 1970; `None` for `now`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct When(pub Option<u64>);
+
+impl std::str::FromStr for When {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "now" {
+            return Ok(Self(None));
+        }
+        let time = text.parse::<jiff::Timestamp>().or_else(|_| {
+            let local = text.parse::<jiff::civil::DateTime>()?;
+            // A time that a change of the clocks skips or repeats is refused.
+            jiff::tz::TimeZone::try_system()?.to_ambiguous_timestamp(local).unambiguous()
+        });
+        let time = time.map_err(|why| format!("{why}; an example is 2030-05-01T02:00+02:00"))?;
+        Ok(Self(Some(time.as_millisecond().try_into().unwrap_or(0))))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum ScheduledKind {
+    /// The scheduled switchover.
+    Switchover,
+    /// Scheduled restarts.
+    Restart,
+}
+
+#[derive(Debug, Args)]
+pub struct FlushArgs {
+    /// What to cancel
+    #[arg(value_enum)]
+    pub operation: ScheduledKind,
+    /// Only if these members would restart or hand over (default: all)
+    #[arg(value_name = "MEMBER")]
+    pub members: Vec<String>,
+    /// Accepted for compatibility with patronictl: the command never asks
+    #[arg(long, hide = true)]
+    pub force: bool,
 }
 
 #[derive(Debug, Args)]

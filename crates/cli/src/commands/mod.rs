@@ -22,6 +22,7 @@ mod reinit;
 pub(crate) mod reload;
 mod restart;
 mod run;
+mod schedule;
 mod shell;
 mod show_config;
 mod switchover;
@@ -55,6 +56,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::EditConfig(args) => block_on(edit_config::run(&global, &args)),
         Command::Import(args) => import::run(&args),
         Command::Restart(args) => block_on(restart::run(&global, &args)),
+        Command::Flush(args) => block_on(schedule::flush(&global, &args)),
         Command::Reload(args) => block_on(reload::run(&global, &args)),
         Command::Pause(_) => block_on(pause::run(&global, true)),
         Command::Resume(_) => block_on(pause::run(&global, false)),

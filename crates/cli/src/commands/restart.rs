@@ -2,27 +2,41 @@
 
 mod plan;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_rpc::control::schedule_request::Operation;
 use howdah_rpc::control::{ClusterStatus, RestartRequest, SwitchoverRequest};
 
 use self::plan::Plan;
 use super::act::{Confirm, confirm, follow, show_cluster};
-use crate::args::{Global, RestartArgs};
+use super::schedule;
+use crate::args::{Global, RestartArgs, When};
 use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
+use crate::output::status::gets_wal;
 
 /// Time for a standby to catch up, before the next member is restarted.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
-    let reached = client::reach(&endpoints).await?;
+    let mut reached = client::reach(&endpoints).await?;
     show_cluster(global.output, &reached)?;
     let plan = Plan::new(&reached.status, args)?;
     confirm(&plan.question(), &Confirm::Yes, args.yes)?;
     let restarts = Restarts { global, args, endpoints };
     let (mut worst, mut leader_was_restarted) = (DONE, false);
+    if let Some(When(Some(at_ms))) = args.scheduled {
+        let role = format!("{:?}", args.role).to_lowercase();
+        for name in plan.order.iter().collect::<BTreeSet<_>>() {
+            let request =
+                RestartRequest { role: role.clone(), ..restarts.request(name, args.pending) };
+            let adding = schedule::add(global, &mut reached, at_ms, Operation::Restart(request));
+            worst = worst.max(adding.await?);
+        }
+        return Ok(worst);
+    }
     let mut former_leader = None;
     for name in &plan.order {
         let status = restarts.status().await?;
@@ -70,15 +84,19 @@ impl Restarts<'_> {
         Ok(client::reach(&self.endpoints).await?.status)
     }
 
-    async fn restart(&self, name: &str, pending: bool) -> Result<u8, Failure> {
+    fn request(&self, name: &str, pending: bool) -> RestartRequest {
         let timeout = self.args.timeout.map_or(0, |limit| limit.as_millis());
-        let request = RestartRequest {
+        RestartRequest {
             member: name.to_owned(),
             pending,
             postgres_version_below: self.args.pg_version.clone(),
             timeout_ms: u64::try_from(timeout).unwrap_or(u64::MAX),
             ..RestartRequest::default()
-        };
+        }
+    }
+
+    async fn restart(&self, name: &str, pending: bool) -> Result<u8, Failure> {
+        let request = self.request(name, pending);
         let stream = client::reach(&self.endpoints).await?.client.restart(request).await?;
         follow(self.global.output, false, stream.into_inner()).await
     }
@@ -97,7 +115,7 @@ impl Restarts<'_> {
     async fn wait_until_streaming(&self, name: &str, lsn: u64) -> Result<(), Failure> {
         wait_until(&format!("{name} is not streaming, or lags behind,"), async || {
             let status = self.status().await?;
-            let mut streaming = status.members.iter().filter(|it| it.state == "streaming");
+            let mut streaming = status.members.iter().filter(|it| gets_wal(it));
             Ok(status.leader == name || streaming.any(|it| it.name == name && it.replay_lsn >= lsn))
         })
         .await

@@ -1,9 +1,11 @@
 //! `howdah switchover`: makes another member the leader, without losing a write.
 
 use howdah_rpc::control::SwitchoverRequest;
+use howdah_rpc::control::schedule_request::Operation;
 
 use super::act::{Confirm, confirm, follow, show_cluster};
-use crate::args::{Global, SwitchoverArgs};
+use super::schedule;
+use crate::args::{Global, SwitchoverArgs, When};
 use crate::client;
 use crate::failure::{DONE, Failure};
 
@@ -24,6 +26,9 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
         candidate: args.candidate.clone(),
         dry_run: args.dry_run,
     };
+    if let Some(When(Some(at_ms))) = args.scheduled {
+        return schedule::add(global, &mut reached, at_ms, Operation::Switchover(request)).await;
+    }
     let stream = reached.client.switchover(request).await?.into_inner();
     let code = follow(global.output, args.dry_run, stream).await?;
     if code == DONE && !args.dry_run {

@@ -127,7 +127,7 @@ fn member_findings(status: &ClusterStatus, member: &Member) -> Vec<Finding> {
             "fenced: PostgreSQL is kept stopped".into(),
             &format!("run `howdah unfence {}` to start it", member.name),
         );
-    } else if !leads && member.state != "streaming" && status.not_writable_because.is_empty() {
+    } else if !leads && !super::status::gets_wal(member) && status.not_writable_because.is_empty() {
         // Only while writes are possible: otherwise, the leader is usually the cause.
         if member.state == "creating replica" {
             let what = format!("being copied from the leader ({}%)", member.progress_percent);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use howdah_rpc::control::{ClusterStatus, Member};
+use howdah_rpc::control::{ClusterStatus, Member, ScheduledOperation};
 use serde::Serialize;
 
 use super::{bytes, lsn, push_line, table};
@@ -29,6 +29,7 @@ pub struct StatusView {
     answered_by: String,
     open_election: Option<u64>,
     switchover: Option<SwitchoverView>,
+    scheduled: Vec<ScheduledView>,
     synchronous_mode: String,
     pause: bool,
     pause_wanted: bool,
@@ -40,6 +41,20 @@ pub struct StatusView {
 struct SwitchoverView {
     from: String,
     to: String,
+}
+
+#[derive(Debug, Serialize)]
+struct ScheduledView {
+    operation: String,
+    at: String,
+    member: String,
+    candidate: Option<String>,
+}
+
+/// Whether a standby gets WAL in the way that its tags call for.
+pub fn gets_wal(member: &Member) -> bool {
+    let nostream = member.tags.get("nostream").is_some_and(|value| value == "true");
+    member.state == "streaming" || nostream && member.open_for_clients
 }
 
 /// A member, for programs. [`Member`] describes the fields.
@@ -71,6 +86,7 @@ struct MemberView {
     /// Parameters that need a restart, as `old->new`.
     pending_restart: BTreeMap<String, String>,
     replication_state: Option<String>,
+    upstream: Option<String>,
     /// Problems that need attention, with their remedies.
     troubles: Vec<String>,
 }
@@ -82,6 +98,12 @@ fn non_empty(text: &str) -> Option<String> {
 impl From<&ClusterStatus> for StatusView {
     fn from(status: &ClusterStatus) -> Self {
         let pending = status.switchover.as_ref();
+        let scheduled = |it: &ScheduledOperation| ScheduledView {
+            operation: it.operation.clone(),
+            at: super::time(it.at_ms),
+            member: it.member.clone(),
+            candidate: non_empty(&it.candidate),
+        };
         StatusView {
             scope: status.scope.clone(),
             system_identifier: status.system_identifier.to_string(),
@@ -100,6 +122,7 @@ impl From<&ClusterStatus> for StatusView {
             open_election: (status.open_election != 0).then_some(status.open_election),
             switchover: pending
                 .map(|it| SwitchoverView { from: it.from.clone(), to: it.to.clone() }),
+            scheduled: status.scheduled.iter().map(scheduled).collect(),
             synchronous_mode: status.synchronous_mode.clone(),
             pause: status.paused,
             pause_wanted: status.pause_wanted,
@@ -136,6 +159,7 @@ impl From<&Member> for MemberView {
             fenced: member.fenced,
             pending_restart: member.pending_restart.clone().into_iter().collect(),
             replication_state: non_empty(&member.replication_state),
+            upstream: non_empty(&member.upstream),
             troubles: member.troubles.clone(),
         }
     }
@@ -147,27 +171,33 @@ const RIGHT: &[usize] = &[4, 5, 6, 7, 8];
 
 /// The table of `list`. With `extended`, it includes reasons, tags and pending restarts.
 pub fn list(status: &ClusterStatus, extended: bool) -> String {
-    format_cluster(status, &status.members.iter().collect::<Vec<_>>(), extended, false)
+    let members: Vec<_> = status.members.iter().map(|member| (member, 0)).collect();
+    format_cluster(status, &members, extended)
 }
 
-/// The table of `topology`: the leader first, then the members that follow it.
+/// The table of `topology`: each member is followed by those that stream from it.
 pub fn topology(status: &ClusterStatus, extended: bool) -> String {
-    let (mut members, rest): (Vec<&Member>, Vec<&Member>) =
-        status.members.iter().partition(|member| member.role == "Leader");
-    members.extend(rest);
-    format_cluster(status, &members, extended, true)
+    let upstream = |member: &&Member| status.members.iter().find(|it| it.name == member.upstream);
+    let path = |member| {
+        // The limit ends a loop, which statuses of different ages can form.
+        let chain = std::iter::successors(Some(member), upstream).take(status.members.len());
+        let mut path: Vec<&str> =
+            chain.filter(|it| it.role != "Leader").map(|it| &*it.name).collect();
+        path.reverse();
+        path
+    };
+    let mut members: Vec<_> = status.members.iter().map(|it| (it, path(it).len())).collect();
+    members.sort_by_key(|(member, _)| path(member));
+    format_cluster(status, &members, extended)
 }
 
-fn format_cluster(
-    status: &ClusterStatus,
-    members: &[&Member],
-    extended: bool,
-    tree: bool,
-) -> String {
-    let rows: Vec<Vec<String>> = members.iter().map(|member| row(member, tree)).collect();
+/// Each member has its depth in the tree.
+fn format_cluster(status: &ClusterStatus, members: &[(&Member, usize)], extended: bool) -> String {
+    let rows: Vec<Vec<String>> =
+        members.iter().map(|(member, depth)| row(member, *depth)).collect();
     let mut text = title(status) + "\n" + &table(HEADER, &rows, RIGHT);
     text += &footer(status);
-    for member in members {
+    for (member, _) in members {
         for trouble in &member.troubles {
             push_line(&mut text, format_args!(" Problem of {}: {trouble}", member.name));
         }
@@ -215,9 +245,10 @@ fn title(status: &ClusterStatus) -> String {
     )
 }
 
-fn row(member: &Member, tree: bool) -> Vec<String> {
+fn row(member: &Member, depth: usize) -> Vec<String> {
     let leads = member.role == "Leader";
-    let name = if tree && !leads { format!("+ {}", member.name) } else { member.name.clone() };
+    let indent = depth.checked_sub(1).map_or(String::new(), |above| "  ".repeat(above) + "+ ");
+    let name = indent + &member.name;
     let fenced = if member.fenced { " (fenced)" } else { "" };
     let pending = if member.pending_restart.is_empty() { "" } else { " *" };
     let state = if member.in_progress {
@@ -254,6 +285,11 @@ fn footer(status: &ClusterStatus) -> String {
     }
     if let Some(pending) = &status.switchover {
         let _ = writeln!(text, " Switchover in progress from {} to {}", pending.from, pending.to);
+    }
+    for ScheduledOperation { operation, at_ms, member, candidate } in &status.scheduled {
+        let to = non_empty(candidate).map_or(String::new(), |name| format!(" to {name}"));
+        let (of, at) = (if operation == "restart" { "of" } else { "from" }, super::time(*at_ms));
+        push_line(&mut text, format_args!(" Scheduled {operation} {of} {member}{to}: {at}"));
     }
     if status.open_election != 0 {
         let _ = writeln!(text, " Election in progress for epoch {}", status.open_election);

@@ -16,6 +16,7 @@ open_election: 2
 switchover:
   from: n1
   to: n2
+scheduled: []
 synchronous_mode: "off"
 pause: true
 pause_wanted: false
@@ -45,6 +46,7 @@ members:
   fenced: false
   pending_restart: {}
   replication_state: null
+  upstream: null
   troubles: []
 - name: n2
   host: 127.0.0.1:5502
@@ -70,6 +72,7 @@ members:
   fenced: false
   pending_restart: {}
   replication_state: null
+  upstream: null
   troubles: []
 - name: n3
   host: 127.0.0.1:5503
@@ -95,4 +98,5 @@ members:
   fenced: false
   pending_restart: {}
   replication_state: null
+  upstream: null
   troubles: []

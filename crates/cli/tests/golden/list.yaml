@@ -14,6 +14,7 @@ quorum_size: 3
 answered_by: n3
 open_election: null
 switchover: null
+scheduled: []
 synchronous_mode: "off"
 pause: false
 pause_wanted: false
@@ -43,6 +44,7 @@ members:
   fenced: false
   pending_restart: {}
   replication_state: null
+  upstream: null
   troubles: []
 - name: n2
   host: 127.0.0.1:5502
@@ -68,6 +70,7 @@ members:
   fenced: false
   pending_restart: {}
   replication_state: null
+  upstream: null
   troubles: []
 - name: n3
   host: 127.0.0.1:5503
@@ -93,4 +96,5 @@ members:
   fenced: false
   pending_restart: {}
   replication_state: null
+  upstream: null
   troubles: []

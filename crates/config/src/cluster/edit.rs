@@ -46,8 +46,8 @@ pub fn edit(
     config: Option<&Config>,
 ) -> Result<Edited, Vec<Finding>> {
     let mut wanted = match edit {
-        Edit::Patch(patch) => merged(document(current), with_lower_case_parameters(patch)),
-        Edit::Replace(new) => with_lower_case_parameters(new),
+        Edit::Patch(patch) => merged(document(current), with_usual_names(patch)),
+        Edit::Replace(new) => with_usual_names(new),
         Edit::Restore(settings) => document(&settings),
     };
     restore_secrets(&mut wanted, current);
@@ -140,7 +140,13 @@ fn restore_secrets(wanted: &mut Json, current: &Settings) {
     }
 }
 
-fn with_lower_case_parameters(mut document: Json) -> Json {
+/// Otherwise, the current value would remain beside the new one.
+fn with_usual_names(mut document: Json) -> Json {
+    if let Json::Object(keys) = &mut document
+        && let Some(value) = keys.remove("master_start_timeout")
+    {
+        keys.entry("primary_start_timeout").or_insert(value);
+    }
     if let Some(Json::Object(parameters)) = document.pointer_mut("/postgresql/parameters") {
         let all = std::mem::take(parameters).into_iter();
         parameters.extend(all.map(|(name, value)| (name.to_ascii_lowercase(), value)));

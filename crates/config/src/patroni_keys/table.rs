@@ -71,7 +71,6 @@ pub(super) const TABLE: &[(&str, Advice)] = &[
     ("postgresql.authentication.ROLE.sslnegotiation", ROLE_OPTION),
     ("postgresql.authentication.ROLE.gssencmode", ROLE_OPTION),
     ("postgresql.authentication.ROLE.channel_binding", ROLE_OPTION),
-    ("postgresql.create_replica_methods", warn("howdah always copies the leader's data with pg_basebackup", "remove it")),
     ("postgresql.rewind", warn("the options of pg_rewind cannot be changed", "remove it")),
     ("postgresql.pg_ctl_timeout", STOP_TIMEOUT),
     ("postgresql.use_unix_socket", not_needed("the local socket is always used")),
@@ -89,10 +88,6 @@ pub(super) const TABLE: &[(&str, Advice)] = &[
         "is not supported, and was also removed from Patroni 4",
         "create the roles in `bootstrap.post_bootstrap`",
     )),
-    ("bootstrap.method", refuse(
-        "is not supported: without existing data, howdah would create an empty cluster",
-        "remove it, and restore the data to postgresql.data_dir before the first start",
-    )),
     ("bootstrap.dcs.loop_wait", not_needed("the lease is always renewed every ttl/5")),
     ("bootstrap.dcs.retry_timeout", not_needed("there is no store to retry")),
     ("bootstrap.dcs.check_timeline", not_needed("timelines are always checked")),
@@ -108,6 +103,4 @@ pub(super) const TABLE: &[(&str, Advice)] = &[
     ("bootstrap.dcs.ignore_slots", not_needed("howdah drops only its own slots")),
     ("bootstrap.dcs.member_slots_ttl", not_needed("`max_slot_wal_keep_size` limits the slot of a member that is down")),
     ("bootstrap.dcs.pause", refuse("maintenance mode is not a setting", "remove it, and use `howdah pause`")),
-    ("tags.replicatefrom", warn("this member streams from the leader instead", "remove it")),
-    ("tags.nostream", warn("this member streams from the leader nevertheless", "remove it")),
 ];

@@ -10,7 +10,7 @@ const OWN_SECTIONS: [&str; 5] = ["raft", "tls", "proxy", "pgbouncer", "vip"];
 impl Section<'_> {
     pub(crate) fn finish(self) {
         let asked = self.asked.borrow();
-        for entry in self.entries.iter().filter(|entry| !asked.contains(&entry.key.as_str())) {
+        for entry in self.other_entries() {
             let path = self.path(&entry.key);
             match patroni_keys::advice(&path) {
                 Some(advice) => self.report.advise(entry, &path, &advice),

@@ -19,16 +19,22 @@ fn tables() -> String {
             if !key_section.is_empty() {
                 writeln!(out, "\n### {key_section}").unwrap();
             }
-            writeln!(out, "\n| key | type | default | change requires | description |").unwrap();
-            writeln!(out, "|---|---|---|---|---|").unwrap();
+            writeln!(
+                out,
+                "\n| key | type | default | layer | change requires | in Patroni | description |"
+            )
+            .unwrap();
+            writeln!(out, "|---|---|---|---|---|---|---|").unwrap();
         }
         let name = key.path.strip_prefix(key_section).unwrap_or(key.path).trim_start_matches('.');
         let row = [
             format!("`{name}`<br>`{}`", variable(key.path)),
             key.kind.to_owned(),
             key.default.to_owned(),
+            if key.is_cluster_wide() { "cluster" } else { "member" }.to_owned(),
             if key.is_cluster_wide() { "`edit-config`" } else { key.change_requires.as_str() }
                 .to_owned(),
+            if key.is_in_patroni() { "same name" } else { "no" }.to_owned(),
             key.meaning.to_owned(),
         ];
         writeln!(out, "| {} |", row.join(" | ")).unwrap();

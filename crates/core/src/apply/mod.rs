@@ -55,6 +55,8 @@ impl ClusterState {
                 Ok(())
             }
             Command::ChangeSettings { .. } => settings::apply(self, entry, command),
+            Command::Schedule(scheduled) => self.add_to_schedule(scheduled),
+            Command::Unschedule(scheduled) => self.remove_from_schedule(&scheduled),
             Command::SetPause { .. } | Command::SetFence { .. } => {
                 maintenance::apply(self, entry, command)
             }

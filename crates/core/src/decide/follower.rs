@@ -8,8 +8,9 @@
 
 use std::time::Duration;
 
-use super::PAUSE_MAX;
+use super::{PAUSE_MAX, UPSTREAM_PATIENCE, source};
 use crate::action::{Action, Decision};
+use crate::cascade::WalSource;
 use crate::ids::{MemberName, Position};
 use crate::reason::{CloneCause, Reason};
 use crate::record::LeaderRecord;
@@ -41,7 +42,7 @@ pub(super) fn leader<'a>(view: &View<'a>) -> Option<&'a LeaderRecord> {
     view.state.followable().filter(|record| record.epoch >= view.local.promise)
 }
 
-/// Copies the data from the leader as soon as it is the primary and has completed its first checkpoint.
+/// Copies the data as soon as the leader is the primary and has completed its first checkpoint.
 fn clone(view: &View<'_>, why: impl FnOnce(MemberName) -> Reason) -> Decision {
     let Some(record) = leader(view) else {
         return Decision::wait(Reason::AwaitsLeader(view.state.epoch()));
@@ -52,12 +53,15 @@ fn clone(view: &View<'_>, why: impl FnOnce(MemberName) -> Reason) -> Decision {
     if let Some(again) = again.filter(|again| view.now < *again) {
         return Decision::wait(Reason::CopiesDoNotHelp(copies.len())).until(again);
     }
-    let source = record.holder.clone();
     // The roles and slots for copies exist when the leader has completed its first checkpoint. Copies and
     // rewinds need not wait until clients are admitted.
     if !primary_status(view, record).is_some_and(|peer| peer.checkpointed) {
-        return Decision::wait(Reason::CloneAwaits(source));
+        return Decision::wait(Reason::CloneAwaits(record.holder.clone()));
     }
+    if let Some((standby, until)) = source::awaited_for_copy(view) {
+        return Decision::wait(Reason::CloneAwaits(standby.clone())).until(until);
+    }
+    let source = source::standby_to_copy(view).unwrap_or(&record.holder).clone();
     let action = Action::Clone { source: source.clone(), epoch: record.epoch };
     view.unless_failed(Job::Clone, Decision::act(action, why(source)))
 }
@@ -139,8 +143,8 @@ fn running(
     if view.local.reinit {
         return clone(view, Reason::ClonesOnRequest);
     }
-    let leader = record.holder.clone();
-    if pg.following == Some((leader.clone(), record.epoch)) {
+    let (leader, source) = (record.holder.clone(), source::of_wal(view, pg));
+    if pg.following == Some((leader.clone(), record.epoch)) && pg.source == source {
         return following(view, data, pg, record);
     }
     let end = data.disk_end.unwrap_or(Position { timeline: pg.timeline, lsn: pg.received });
@@ -153,8 +157,29 @@ fn running(
     if let Some(fork) = fork {
         return Decision::act(Action::Stop, Reason::StopsToRewind(fork));
     }
-    let follow = Action::Follow { leader: leader.clone(), epoch: record.epoch };
-    view.unless_failed(Job::Follow, Decision::act(follow, Reason::Follows(leader)))
+    let reason = match &source {
+        WalSource::Leader => Reason::Follows(leader.clone()),
+        other => activity(other, false, &leader),
+    };
+    let follow = Action::Follow { leader, epoch: record.epoch, source };
+    view.unless_failed(Job::Follow, Decision::act(follow, reason))
+}
+
+fn activity(source: &WalSource, streaming: bool, leader: &MemberName) -> Reason {
+    match (source, streaming) {
+        (WalSource::Leader, true) => Reason::Streams(leader.clone()),
+        (WalSource::Leader, false) => Reason::AwaitsStream(leader.clone()),
+        (WalSource::Standby(name), true) => Reason::StreamsFromStandby(name.clone()),
+        (WalSource::Standby(name), false) => Reason::AwaitsStandbyStream(name.clone()),
+        (WalSource::Archive, _) => Reason::RestoresFromArchive,
+    }
+}
+
+/// Whether a restart of this standby would leave the others available.
+fn others_run(view: &View<'_>) -> bool {
+    let others = view.state.members.keys().filter(|name| !view.state.fenced.contains(name));
+    view.state.switchover.is_none()
+        && others.filter_map(|name| view.recent_peer(name)).all(|peer| peer.admits_clients)
 }
 
 fn following(
@@ -163,29 +188,34 @@ fn following(
     pg: &RunningPg,
     record: &LeaderRecord,
 ) -> Decision {
-    let leader = record.holder.clone();
-    let reason = if pg.streaming { Reason::Streams(leader) } else { Reason::AwaitsStream(leader) };
+    let reason = activity(&pg.source, pg.streaming, &record.holder);
     // A standby that is behind on purpose may not stream for hours, but its data is what clients want to read.
-    if pg.streaming || pg.replay == Replay::Held {
-        if pg.admits_clients {
-            return Decision::wait(reason);
-        }
+    let is_settled = pg.streaming || pg.replay == Replay::Held;
+    if (is_settled || pg.source == WalSource::Archive) && !pg.admits_clients {
         let admit = Action::AdmitClients { epoch: record.epoch };
         return view.unless_failed(Job::AdmitClients, Decision::act(admit, reason));
     }
-    if pg.replay == Replay::FromArchive {
+    if pg.streaming && pg.has_unloaded_slot && !view.state.paused() && others_run(view) {
+        return Decision::act(Action::Stop, Reason::RestartsToLoadSlot);
+    }
+    if is_settled || pg.replay == Replay::FromArchive {
         return Decision::wait(reason);
+    }
+    // Only the leader's answer shows whether the data is at fault.
+    if let WalSource::Standby(_) = pg.source {
+        return Decision::wait(reason).until(view.local.pg_since + UPSTREAM_PATIENCE);
     }
     // A standby that has just started reports a lower position than the end of the WAL on its disk.
     let end = data.disk_end.map_or(pg.received, |end| end.lsn.max(pg.received));
     let source = primary_status(view, record);
-    if source.and_then(|peer| peer.oldest_wal).is_some_and(|oldest| oldest > end) {
+    let oldest = source.and_then(|peer| peer.oldest_wal).filter(|_| pg.source == WalSource::Leader);
+    if oldest.is_some_and(|oldest| oldest > end) {
         return clone_because(view, CloneCause::WalRemoved { from: end });
     }
     // Shortly after a change of leader, PostgreSQL can report errors that pass.
     let wait_until = view.local.pg_since + (view.timings.ttl * 3).max(PAUSE_MAX);
     if view.now >= wait_until && source.is_some() {
-        // The former leader may have sent more WAL after this member had compared the histories.
+        // The former leader may have sent or archived more WAL after this member had compared the histories.
         if let Some(fork) = data.disk_end.and_then(|end| diverged_at(view, data, end)) {
             return Decision::act(Action::Stop, Reason::StopsToRewind(fork));
         }

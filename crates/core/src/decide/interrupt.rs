@@ -23,7 +23,7 @@ fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
     let moment = view.timings.ttl / 2;
     let (stopping, since) = (view.agent.stopping != Stopping::No, view.agent.stopping_since);
     match job {
-        Job::Start | Job::StartInPlace | Job::Clone if stopping => {
+        Job::Start | Job::StartInPlace | Job::Clone | Job::Initdb if stopping => {
             Some((since + moment, Reason::StopsPostgres))
         }
         // After an interrupted rewind, all data must be copied, so it gets more time.

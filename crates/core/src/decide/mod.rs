@@ -13,6 +13,7 @@ mod holder;
 mod interrupt;
 mod maintenance;
 mod shutdown;
+mod source;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ mod tests;
 use std::time::Duration;
 
 pub(crate) use bootstrap::newest_ancestors;
+pub(crate) use source::UPSTREAM_PATIENCE;
 
 use crate::action::{Action, Decision};
 use crate::command::Command;

@@ -6,8 +6,9 @@
 //! quorum for which the lower one is sufficient (rule S8). If the agent is killed between two steps, the next
 //! agent continues from the state that it finds.
 
-use super::holder;
+use super::{holder, source};
 use crate::action::{Action, Decision};
+use crate::cascade::WalSource;
 use crate::command::Command;
 use crate::event::{AsyncReason, ReleaseReason};
 use crate::ids::{BootInstant, Lsn, MemberName, WallTime};
@@ -351,7 +352,7 @@ fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Ca
     Candidate {
         streaming: true,
         may_lead: !tags.nofailover && !view.state.fenced.contains(&standby.member),
-        nosync: tags.nosync,
+        nosync: tags.nosync || source::preferred(view, &standby.member) != WalSource::Leader,
         priority: tags.sync_priority,
         flushed,
         standby,

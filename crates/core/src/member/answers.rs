@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::host::{Answer, Effect, Request, Start, TaskId, Upstream};
+use super::host::{Answer, Effect, Request, Start, TaskId};
 use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
@@ -239,9 +239,7 @@ impl Member {
                 let following = upstream.map(|upstream| (upstream.leader, upstream.epoch));
                 return self.postgres.started(pid, primary_epoch, following, now);
             }
-            (Request::Follow(Upstream { leader, epoch, .. }), _) => {
-                self.postgres.followed(leader, epoch, now);
-            }
+            (Request::Follow(upstream), _) => self.postgres.followed(upstream, now),
             (Request::Promote { epoch, .. }, Answer::Status(status)) => {
                 self.postgres.promoted(epoch, *status, now);
             }

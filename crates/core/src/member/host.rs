@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::identity::Identity;
+use crate::cascade::WalSource;
 use crate::command::Command;
 use crate::ids::{
     BootInstant, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Timeline,
@@ -171,6 +172,8 @@ pub struct ServerStatus {
     pub replayed_by: BTreeMap<Standby, Lsn>,
     /// A volume of the data does not complete writes.
     pub stalled: bool,
+    /// See `RunningPg::has_unloaded_slot`.
+    pub has_unloaded_slot: bool,
     /// The parsed `synchronous_standby_names`; `None` if Howdah did not write the setting.
     pub commit_quorum: Option<CommitQuorum>,
 }
@@ -221,7 +224,7 @@ pub enum Request {
         /// Where the data has left the cluster's history; `None` if it has not.
         fork: Option<Position>,
     },
-    /// Stream from this leader.
+    /// Get the WAL of this leader.
     Follow(Upstream),
     Initdb,
     /// Stop the server cleanly, and save the WAL that only this member has.
@@ -290,13 +293,25 @@ pub struct Start {
     pub holds_lease: bool,
 }
 
-/// The leader from which a standby streams.
+/// The leader that a standby follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upstream {
     pub leader: MemberName,
     pub epoch: Epoch,
+    pub source: WalSource,
     /// Identifies the standby's data to the leader.
     pub data_id: crate::ids::DataId,
+}
+
+impl Upstream {
+    /// The member to which the WAL receiver connects.
+    pub fn server(&self) -> Option<&MemberName> {
+        match &self.source {
+            WalSource::Leader => Some(&self.leader),
+            WalSource::Standby(name) => Some(name),
+            WalSource::Archive => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -5,8 +5,10 @@ mod probe;
 use std::time::Duration;
 
 use super::copies::Copies;
-use super::host::{Adopted, ServerStatus};
+use super::host::{Adopted, ServerStatus, Upstream};
 use super::identity::Identity;
+use crate::cascade::WalSource;
+use crate::decide::UPSTREAM_PATIENCE;
 use crate::event::ReleaseReason;
 use crate::ids::{BootInstant, Epoch, Lsn, MemberName};
 use crate::reason::Diagnostic;
@@ -27,6 +29,9 @@ struct Server {
     /// The end of a primary's WAL that was last found on disk, while no session was possible.
     wal_found: Lsn,
     following: Option<(MemberName, Epoch)>,
+    source: WalSource,
+    /// It has replayed WAL from the archive, which is its only source.
+    has_restored: bool,
     admits_clients: bool,
     /// The commit quorum that is proven to be in force for all commits after the WAL position.
     proven_quorum: Option<(CommitQuorum, Lsn)>,
@@ -51,6 +56,7 @@ pub(super) struct Postgres {
     pub data: DataView,
     promise_proven: Option<Epoch>,
     failed: Option<Failure>,
+    upstream_failed: Option<BootInstant>,
     pub copies: Copies,
     /// The WAL before the fork point cannot be compared with the leader's, so a rewind is not safe.
     pub cannot_rewind: bool,
@@ -87,6 +93,7 @@ impl Postgres {
             data: DataView::Unknown,
             promise_proven: None,
             failed: None,
+            upstream_failed: None,
             copies: Copies::default(),
             cannot_rewind: false,
             gives_up: None,
@@ -199,9 +206,16 @@ impl Postgres {
         }
     }
 
-    pub fn followed(&mut self, leader: MemberName, epoch: Epoch, now: BootInstant) {
+    pub fn followed(&mut self, upstream: Upstream, now: BootInstant) {
+        let has_waited = self.streaming_epoch() == Epoch(0)
+            && self.server.following.is_some()
+            && now.since(self.since) >= UPSTREAM_PATIENCE;
+        if has_waited && matches!(self.server.source, WalSource::Standby(_)) {
+            self.upstream_failed = Some(now);
+        }
         self.promise_proven = None;
-        self.server.following = Some((leader, epoch));
+        self.server.following = Some((upstream.leader, upstream.epoch));
+        self.server.source = upstream.source;
         self.since = now;
         if let Some(status) = &mut self.server.status {
             // The stream was that of the previous leader.
@@ -332,6 +346,7 @@ impl Postgres {
             pg_since: self.since,
             job,
             failed: self.failed.clone(),
+            upstream_failed: self.upstream_failed,
             gives_up: self.gives_up.clone(),
             useless_copies: self.copies.useless.clone(),
             reinit: self.reinit,
@@ -355,6 +370,7 @@ impl Postgres {
         PgView::Running(RunningPg {
             in_recovery: status.in_recovery,
             following: server.following.clone(),
+            source: server.source.clone(),
             has_upstream: status.has_upstream,
             streaming: status.streaming,
             timeline: status.timeline,
@@ -366,6 +382,7 @@ impl Postgres {
             standbys: status.standbys.clone(),
             replayed_by: status.replayed_by.clone(),
             stalled: status.stalled,
+            has_unloaded_slot: status.has_unloaded_slot,
             sync: SyncView {
                 commits: status.commit_quorum.clone(),
                 proven_at: server.proven_quorum.as_ref().map(|(_, since)| *since),
@@ -430,7 +447,9 @@ mod tests {
     fn stream_from_the_previous_leader_is_not_attributed_to_the_new_one() {
         let mut postgres = standby();
         assert!(probe(&mut postgres, true));
-        postgres.followed(MemberName::from("n2"), Epoch(2), BootInstant(0));
+        let (leader, source) = (MemberName::from("n2"), WalSource::Leader);
+        let upstream = Upstream { leader, epoch: Epoch(2), source, data_id: DataId(1) };
+        postgres.followed(upstream, BootInstant(0));
         assert!(!probe(&mut postgres, false), "the new leader has not sent anything yet");
         assert!(probe(&mut postgres, true));
     }

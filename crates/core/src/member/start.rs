@@ -4,6 +4,7 @@ use super::Member;
 use super::host::{Request, Start, TaskId, Upstream};
 use super::identity::Change;
 use super::task::Step;
+use crate::cascade::WalSource;
 use crate::ids::Lsn;
 use crate::reason::Diagnostic;
 use crate::view::Job;
@@ -29,7 +30,8 @@ impl Member {
             }
             _ => return Ok(()),
         };
-        let upstream = Some(Upstream { leader, epoch, data_id: self.identity().data_id });
+        let (source, data_id) = (WalSource::Leader, self.identity().data_id);
+        let upstream = Some(Upstream { leader, epoch, source, data_id });
         let start = Request::Start(Start { upstream, ..Start::default() });
         if let Some(task) = self.tasks.get_mut(&id) {
             task.steps = [Step::Record(Change::Promise(epoch)), Step::Ask(start)].into();

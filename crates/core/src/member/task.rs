@@ -180,9 +180,9 @@ pub(super) fn job(
             let promote = Step::Promote { epoch, timeline };
             (Job::Promote, vec![Ask(Request::BlockClients), primary, promote])
         }
-        Action::Follow { leader, epoch } => {
+        Action::Follow { leader, epoch, source } => {
             let check = Step::CheckOrigin { source: leader.clone(), fork: None };
-            let upstream = Upstream { leader, epoch, data_id };
+            let upstream = Upstream { leader, epoch, source, data_id };
             (Job::Follow, vec![promise(epoch), check, Ask(Request::Follow(upstream))])
         }
         Action::Rewind { source, epoch, fork } => {

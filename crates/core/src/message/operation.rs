@@ -28,6 +28,8 @@ impl Display for Operation {
             Self::CreateToken { name, role } => write!(f, "make token {name} for {role}"),
             Self::RevokeToken { name } => write!(f, "revoke token {name}"),
             Self::EditConfig => f.write_str("edit the cluster-wide settings"),
+            Self::Schedule { operation, at } => write!(f, "{operation} at {at}"),
+            Self::CancelScheduled(operation) => write!(f, "cancel: {operation}"),
             Self::ReplacePasswords => {
                 f.write_str("replace the passwords of replication and rewinding")
             }
@@ -82,6 +84,8 @@ impl Display for Success {
             Self::TokenCreated => f.write_str("the token was created and shown once"),
             Self::TokenRevoked => f.write_str("the token is no longer valid"),
             Self::SettingsInForce { version } => write!(f, "the settings have version {version}"),
+            Self::Scheduled { at } => write!(f, "scheduled for {at}"),
+            Self::Cancelled => f.write_str("the scheduled operation was cancelled"),
             Self::PasswordsReplaced => {
                 f.write_str("the passwords for replication and pg_rewind were replaced")
             }
@@ -170,6 +174,10 @@ impl Display for OperationError {
                 f.write_str("refused: the configuration file has errors; nothing was changed")
             }
             Self::InvalidRequest => f.write_str("refused: invalid name or role"),
+            Self::TimeHasPassed => f.write_str("refused: the scheduled time has passed"),
+            Self::InMaintenanceMode => f.write_str(
+                "refused: maintenance mode does not permit scheduled operations; see `howdah resume`",
+            ),
             Self::PasswordsInConfiguration => f.write_str(
                 "refused: the configuration sets the passwords; change them there on every member, then run `howdah reload`",
             ),

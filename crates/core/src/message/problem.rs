@@ -62,6 +62,7 @@ impl Display for Problem {
                  for errors in pg_file_settings",
                 names.join(", ")
             ),
+            Self::UnknownUpstream(_) | Self::ReplicationLoop(_) | Self::NoRestoreCommand => tags(self, f),
             Self::NotStreaming(_)
             | Self::ReplayPaused
             | Self::NotArchived { .. }
@@ -190,6 +191,27 @@ fn certificates(problem: &Problem, f: &mut Formatter<'_>) -> Result {
 }
 
 /// Writes only the problems that `Problem::fmt` passes to it.
+fn tags(problem: &Problem, f: &mut Formatter<'_>) -> Result {
+    match problem {
+        Problem::UnknownUpstream(name) => write!(
+            f,
+            "the tag replicatefrom names {name}, which is not a member: correct the tag; until then, this member \
+             streams from the leader"
+        ),
+        Problem::ReplicationLoop(members) => write!(
+            f,
+            "the tag replicatefrom forms a loop through {}: remove it from one member; until then, they stream \
+             from the leader",
+            list(members)
+        ),
+        Problem::NoRestoreCommand => f.write_str(
+            "this member gets no WAL, because it has the tag nostream: set the parameter restore_command, or remove \
+             the tag",
+        ),
+        _ => Ok(()),
+    }
+}
+
 fn replication(problem: &Problem, f: &mut Formatter<'_>) -> Result {
     match problem {
         Problem::NotStreaming(cause) => write!(

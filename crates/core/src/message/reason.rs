@@ -76,6 +76,10 @@ impl Display for Reason {
             | Self::StartsStandby
             | Self::Follows(_)
             | Self::Streams(_)
+            | Self::StreamsFromStandby(_)
+            | Self::AwaitsStandbyStream(_)
+            | Self::RestoresFromArchive
+            | Self::RestartsToLoadSlot
             | Self::AwaitsStream(_) => standby(self, f),
             Self::SetsSynchronousStandbys(_)
             | Self::InvalidatesSyncProposals
@@ -224,6 +228,12 @@ fn standby(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::StartsStandby => f.write_str("starting PostgreSQL as a standby"),
         Reason::Follows(leader) => write!(f, "connecting to the leader {leader}"),
         Reason::Streams(leader) => write!(f, "streaming from the leader {leader}"),
+        Reason::StreamsFromStandby(name) => write!(f, "streaming from the standby {name}"),
+        Reason::AwaitsStandbyStream(name) => write!(f, "waiting for WAL from the standby {name}"),
+        Reason::RestoresFromArchive => f.write_str("restoring WAL from the archive (nostream)"),
+        Reason::RestartsToLoadSlot => {
+            f.write_str("restarting PostgreSQL to load the copy of a logical slot")
+        }
         Reason::AwaitsStream(leader) => write!(f, "waiting for WAL from the leader {leader}"),
         _ => Ok(()),
     }

@@ -14,6 +14,10 @@ impl Display for Rejection {
             Self::OtherSettings(version) => {
                 write!(f, "the settings have changed meanwhile, to version {version}; try again")
             }
+            Self::AlreadyScheduled => {
+                f.write_str("such an operation is already scheduled; `howdah flush` cancels it")
+            }
+            Self::NotScheduled => f.write_str("no such operation is scheduled"),
             Self::InvalidTimings => f.write_str("this ttl or profile is not safe for the cluster"),
             Self::OtherSecrets(version) => {
                 write!(f, "the passwords were changed at the same time, to version {version}")

@@ -1,4 +1,4 @@
-//! Replaces a member's data with a copy of the leader's. The present data is unchanged until the copy is complete.
+//! Replaces a member's data with a copy of another member's. The present data is unchanged until the copy is complete.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,20 +12,25 @@ use nix::sys::statvfs::statvfs;
 use super::rebuild::{link_wal_dir, rewind_source, save_diverged_before_copy};
 use super::until_epoch_ends;
 use crate::clone::{self, Destination};
+use crate::datadir::Marker;
 use crate::local::{LocalPostgres, RequestError};
-use crate::slots::slot_name;
+use crate::slots::{self, slot_name};
 use crate::{install, kept_wal, rewind, swap};
 
 /// A copy leaves this many bytes free, because the replicated log may be on the same volume.
 const MIN_FREE: u64 = 16 << 20;
 const QUERY_LIMIT: Duration = Duration::from_secs(5);
 
-/// Copies the leader's data beside the present data.
+/// Copies the source's data beside the present data.
 pub async fn copy(
     postgres: &LocalPostgres,
     source: &MemberName,
     epoch: Epoch,
 ) -> Result<Answer, RequestError> {
+    // A backup does not depend on the leader, so a change of leader does not interrupt its restore.
+    if super::restore::standby(postgres, source).await? {
+        return Ok(Answer::Copied { wal_saved: true });
+    }
     let wal_saved = save_diverged_before_copy(postgres, epoch).await?;
     let leader = ask_leader(postgres, source).await.unwrap_or_else(|why| {
         // The copy does not need the rewind role otherwise.
@@ -38,9 +43,12 @@ pub async fn copy(
     // A copy advances its slot. If it fails, the present data needs the WAL that this member's slot retains, so
     // pg_basebackup gets a temporary one.
     let spares_slot = leader.has_free_slot && install::data_major(&postgres.data_dir()).is_some();
-    let slot = (postgres.state().settings.has_slots() && !spares_slot)
-        .then(|| slot_name(&postgres.config.name));
-    tracing::info!(%source, %epoch, "copying the leader's data");
+    let (state, me) = (postgres.state(), &postgres.config.name);
+    let is_leader = state.held().is_some_and(|record| record.holder == *source);
+    let has_slot = is_leader && slots::wanted(&state, source).contains(&slot_name(me));
+    let slot = (has_slot && !spares_slot).then(|| slot_name(me));
+    let whose = if is_leader { "the leader's" } else { "a standby's" };
+    tracing::info!(%source, %epoch, "copying {whose} data");
     let has_begun = AtomicBool::new(false);
     let mut args = postgres.config.basebackup.clone();
     args.extend(slot.map(|slot| format!("--slot={slot}")));
@@ -107,6 +115,10 @@ async fn until_nearly_full(to: &Destination) -> RequestError {
 pub async fn use_copy(postgres: &LocalPostgres, keep_old: bool) -> Result<(), RequestError> {
     let data_dir = postgres.data_dir();
     postgres.forget_damage();
+    if Marker::Restoring.is_set(&data_dir)? {
+        Marker::Rewinding.clear(&data_dir)?;
+        return Ok(Marker::Restoring.clear(&data_dir)?);
+    }
     // This can delete the data that an earlier copy has replaced, which may take minutes.
     Ok(tokio::task::spawn_blocking(move || swap::swap_in(&data_dir, keep_old)).await??)
 }

@@ -1,9 +1,9 @@
-//! Makes a standby stream from the leader.
+//! Makes a standby get the leader's WAL.
 
 use howdah_core::member::host::Upstream;
 
 use crate::local::{LocalPostgres, RequestError};
-use crate::settings::{Dynamic, Follow, application_name};
+use crate::settings::{self, Dynamic, Follow, application_name};
 
 /// Changes the upstream server of the running standby.
 pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(), RequestError> {
@@ -13,14 +13,18 @@ pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(),
     postgres.reload().await
 }
 
-/// The settings with which this member streams from the leader. Its replication slot is added when the files are
+/// The settings with which this member gets WAL. Its replication slot is added when the files are
 /// written.
 pub(super) fn settings(
     postgres: &LocalPostgres,
     upstream: &Upstream,
 ) -> Result<Dynamic, RequestError> {
-    let user = postgres.config.replication.username.clone();
-    let source = postgres.source(&upstream.leader, &user)?;
+    let synchronous_standby_names = postgres.initial_sync_names()?;
+    let Some(server) = upstream.server() else {
+        let upstream = settings::Upstream::Archive;
+        return Ok(Dynamic { upstream, synchronous_standby_names, ..super::start::isolation() });
+    };
+    let source = postgres.source(server, &postgres.config.replication.username)?;
     let follow = Follow {
         host: source.host,
         port: source.port,
@@ -30,6 +34,5 @@ pub(super) fn settings(
         passfile: source.passfile,
         tls: source.tls.map(|(paths, _)| paths),
     };
-    let synchronous_standby_names = postgres.initial_sync_names()?;
     Ok(Dynamic { synchronous_standby_names, ..Dynamic::follow(follow, None) })
 }

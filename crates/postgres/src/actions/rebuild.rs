@@ -32,6 +32,9 @@ const LOST_WAL_BYTES_MAX: u64 = 1 << 30;
 
 /// Creates the first data of a new cluster.
 pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    if let Some(method) = &postgres.current_config().hooks.bootstrap {
+        return super::restore::bootstrap(postgres, method).await;
+    }
     let data_dir = postgres.data_dir();
     link_wal_dir(postgres)?;
     let options = initdb_options(&postgres.config.initdb);

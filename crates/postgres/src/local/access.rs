@@ -55,10 +55,11 @@ impl LocalPostgres {
         let previous = state.settings_history.versions.iter().rev().nth(1).map(|it| &it.settings);
         let mut slots =
             previous.into_iter().chain([&state.settings]).flat_map(|it| it.slots.values());
-        let syncs_slots = versions::has_slot_sync(self.install.major) && slots.any(is_logical);
-        for name in
-            ["sync_replication_slots", "hot_standby_feedback"].into_iter().filter(|_| syncs_slots)
-        {
+        let has_logical = slots.any(is_logical);
+        let syncs_slots = has_logical && versions::has_slot_sync(self.install.major);
+        let needed =
+            [("sync_replication_slots", syncs_slots), ("hot_standby_feedback", has_logical)];
+        for (name, _) in needed.into_iter().filter(|(_, is_needed)| *is_needed) {
             parameters.entry(name.to_owned()).or_insert_with(|| "on".to_owned());
         }
         let wal_volume = nix::sys::statvfs::statvfs(&pg.data_dir.join("pg_wal")).ok();

@@ -9,6 +9,7 @@ use howdah_core::{Lsn, WallTime};
 
 use super::{LocalPostgres, RequestError, lock};
 use crate::session::{Probe, WalReceiver};
+use crate::settings::Upstream;
 
 /// If the replay makes no progress for this time, the archive lacks the WAL, too.
 const IDLE_LIMIT: Duration = Duration::from_secs(30);
@@ -26,8 +27,13 @@ fn lacks_stream(probe: &Probe) -> bool {
 }
 
 impl LocalPostgres {
-    fn restore_command(&self) -> Option<String> {
+    pub(crate) fn restore_command(&self) -> Option<String> {
         self.parameters().remove("restore_command").filter(|command| !command.is_empty())
+    }
+
+    /// Whether this standby follows its tag `nostream`.
+    pub(crate) fn uses_only_archive(&self) -> bool {
+        lock(&self.last_written).0.upstream == Upstream::Archive
     }
 
     pub(super) fn restore_command_in_use(&self) -> Option<String> {
@@ -37,11 +43,12 @@ impl LocalPostgres {
 
     /// Whether the archive may still provide the WAL that this standby does not get from the leader.
     pub(super) fn may_catch_up(&self, probe: &Probe) -> bool {
+        // The first decision after `Follow` can be based on a probe from before it.
+        let is_isolated =
+            probe.in_recovery && probe.upstream.is_empty() && !self.uses_only_archive();
         let (waits, position) =
             (&mut lock(&self.catch_up).waits, (probe.started, probe.replay_lsn));
         *waits = waits.filter(|(known, _)| *known == position && lacks_stream(probe));
-        // The first decision after `Follow` can be based on a probe from before it.
-        let is_isolated = probe.in_recovery && probe.upstream.is_empty();
         let mut is_recent =
             || waits.get_or_insert_with(|| (position, Instant::now())).1.elapsed() < IDLE_LIMIT;
         (is_isolated || lacks_stream(probe) && is_recent()) && self.restore_command().is_some()

@@ -64,6 +64,8 @@ pub trait Cluster: Send + Sync {
     fn state(&self) -> Arc<ClusterState>;
     /// Start of the oldest WAL that another member, a primary, still has; `None` if unknown.
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn>;
+    /// The end of the WAL of another member, if it streams in the present epoch.
+    fn streamed_to(&self, member: &MemberName) -> Option<Lsn>;
     /// The positions of the slots of another member, a primary; `None` if unknown.
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>>;
 }

@@ -123,6 +123,13 @@ impl LocalPostgres {
             let data_dir = data_dir.clone();
             tokio::task::spawn_blocking(move || swap::finish(&data_dir)).await??;
         }
+        if !running {
+            let data_dir = data_dir.clone();
+            tokio::task::spawn_blocking(move || {
+                crate::restored::discard_unfinished(&data_dir, true)
+            })
+            .await??;
+        }
         let cluster = match datadir::inspect(&data_dir)? {
             DataDir::NoControlFile if self.has_data_of_cluster()? => {
                 return Ok(DataView::Incomplete);

@@ -61,6 +61,7 @@ failed_from!(
     crate::clone::CloneError,
     crate::control::ControlError,
     crate::files::FileError,
+    crate::tool::ToolError,
     crate::history::HistoryError,
     crate::initdb::InitdbError,
     crate::passfile::PassfileError,

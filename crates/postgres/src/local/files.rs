@@ -85,9 +85,13 @@ impl LocalPostgres {
         lock(&self.refused).leave_out(&mut settings);
         let mut role_settings = role_settings.clone();
         // These can change while a standby follows the same leader.
-        if let Upstream::Follow(follow) = &mut role_settings.upstream {
-            follow.slot = self.state().settings.has_slots().then(|| slot_name(&config.name));
-            role_settings.restore_command = self.restore_command_in_use();
+        match &mut role_settings.upstream {
+            Upstream::Follow(follow) => {
+                follow.slot = self.state().settings.has_slots().then(|| slot_name(&config.name));
+                role_settings.restore_command = self.restore_command_in_use();
+            }
+            Upstream::Archive => role_settings.restore_command = self.restore_command(),
+            Upstream::Isolated => {}
         }
         for warning in prepare::prepare(&settings, &role_settings, mode)?.warnings {
             tracing::warn!("{warning}");

@@ -17,6 +17,7 @@ mod disk;
 mod error;
 mod files;
 mod first_start;
+mod logical_slots;
 mod login;
 mod overrides;
 mod probe;

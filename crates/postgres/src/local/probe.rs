@@ -190,6 +190,7 @@ impl LocalPostgres {
                 BTreeMap::new()
             },
             stalled: self.problems.has(ProblemKind::Stalled),
+            has_unloaded_slot: probe.in_recovery && !self.unloaded_slots(probe).is_empty(),
             in_recovery: probe.in_recovery,
             timeline,
             history: history.unwrap_or_default(),

@@ -1,22 +1,18 @@
-//! Keeps the replication slots as [`slots`] and docs/slots.md describe them.
+//! Keeps the physical replication slots as [`slots`] and docs/slots.md describe them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::reason::Diagnostic;
-use howdah_core::settings::PermanentSlot;
-use howdah_core::{Lsn, Problem};
+use howdah_core::{Lsn, Problem, cascade};
 
 use super::{LocalPostgres, RequestError};
 use crate::problems::ProblemKind;
-use crate::session::{self, Account, Probe, Session, SessionError};
+use crate::session::{Probe, Session, SessionError, Slot};
 use crate::slots::{self, SlotChange};
-use crate::versions;
 
 /// How many logical slots a status names.
 const NAMED_SLOTS: usize = 10;
-/// The creation of a logical slot waits for the transactions that are running.
-const CREATION_LIMIT: Duration = Duration::from_secs(4);
+const DROP_LIMIT: Duration = Duration::from_secs(4);
 
 impl LocalPostgres {
     /// On a primary, creates missing and lost physical slots, and drops those of former members.
@@ -39,100 +35,75 @@ impl LocalPostgres {
         slots::change(session, &slots::on_primary(&wanted, &probe.slots)).await
     }
 
+    /// On a primary, the positions that the standbys' copies follow. They include one for this member, which needs
+    /// WAL from the next leader.
     pub(super) fn slot_positions(&self, probe: &Probe) -> BTreeMap<String, Lsn> {
-        let state = self.state();
-        let is_kept = |slot: &&session::Slot| {
+        let (state, Some(end)) = (self.state(), probe.flush_lsn) else { return BTreeMap::new() };
+        let is_kept = |slot: &&Slot| {
             slots::is_of_member(slot) || state.settings.slots.contains_key(&slot.name)
         };
-        let kept = probe.slots.iter().filter(is_kept).filter(|_| !probe.in_recovery);
-        kept.filter_map(|slot| Some((slot.name.clone(), slot.restart?))).collect()
+        let position = |slot: &Slot| if slot.physical { slot.restart } else { slot.confirmed };
+        let kept = probe.slots.iter().filter(is_kept);
+        let own = state.settings.has_slots().then(|| (slots::slot_name(&self.config.name), end));
+        kept.filter_map(|slot| Some((slot.name.clone(), position(slot)?))).chain(own).collect()
     }
 
     pub(super) fn slots_left_behind(&self, probe: &Probe) -> Vec<String> {
-        let is_synchronized = |name| {
-            versions::has_slot_sync(self.install.major)
-                && self.state().settings.slots.contains_key(name)
-        };
-        let logical =
-            probe.slots.iter().filter(|slot| !slot.physical && !is_synchronized(&slot.name));
-        logical.map(|slot| slot.name.clone()).take(NAMED_SLOTS).collect()
+        let state = self.state();
+        let is_left =
+            |slot: &&Slot| !slot.physical && !state.settings.slots.contains_key(&slot.name);
+        probe.slots.iter().filter(is_left).map(|slot| slot.name.clone()).take(NAMED_SLOTS).collect()
     }
 
-    /// On a standby, follows the leader's physical slots, and drops its own former copy of a permanent logical slot.
-    pub(crate) async fn copy_slots(
+    /// On a standby, the positions of the leader's slots, if they are known.
+    pub(super) fn leaders_slots(&self, probe: &Probe) -> Option<BTreeMap<String, Lsn>> {
+        let state = self.state();
+        self.cluster.slot_positions(&state.held().filter(|_| probe.in_recovery)?.holder)
+    }
+
+    /// Advances the physical slots whose consumers are connected to another server.
+    pub(crate) async fn follow_slots(
         &self,
         session: &Session,
         probe: &Probe,
     ) -> Result<(), SessionError> {
-        let state = self.state();
-        let leader = state.held().filter(|_| probe.in_recovery);
-        let Some(mut positions) = leader.and_then(|it| self.cluster.slot_positions(&it.holder))
-        else {
-            return Ok(());
-        };
-        for slot in probe.slots.iter().filter(|it| !it.physical && positions.contains_key(&it.name))
-        {
-            // Only newer versions have the column `synced`.
-            let sql = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots s \
-                       WHERE slot_name = $1 AND NOT active AND to_jsonb(s) ->> 'synced' IS DISTINCT FROM 'true'";
-            session.query(sql, &[&slot.name]).await?;
+        let (state, me) = (self.state(), &self.config.name);
+        if !probe.in_recovery {
+            return slots::change(session, &self.follow_cascading_members(probe)).await;
         }
-        let wanted = slots::wanted(&state, &self.config.name);
+        let Some(mut positions) = self.leaders_slots(probe) else { return Ok(()) };
+        let wanted = slots::wanted_on_standby(&state, me);
         positions.retain(|name, _| wanted.contains(name));
-        slots::change(session, &slots::on_standby(&positions, &probe.slots)).await
-    }
-
-    /// On a primary, creates the permanent logical slots. One that was lost in a change of leader is only reported: with a
-    /// new slot, its consumer would not notice that it misses changes.
-    pub(crate) async fn create_logical_slots(&self, probe: &Probe) -> Option<Problem> {
-        let (state, mut problem) = (self.state(), None);
-        let is_missing =
-            |name: &str| !probe.in_recovery && probe.slots.iter().all(|it| it.name != name);
-        for (name, slot) in state.settings.slots.iter().filter(|(name, _)| is_missing(name)) {
-            let PermanentSlot::Logical { database, plugin } = slot else { continue };
-            let cause = if state.settings_history.slot_is_new(name, state.epoch()) {
-                let Err(why) = self.create_logical_slot(name, database, plugin).await else {
-                    continue;
-                };
-                Some(Diagnostic(why.to_string()))
-            } else {
-                None
-            };
-            problem = problem.or(Some(Problem::PermanentSlotMissing { slot: name.clone(), cause }));
-        }
-        problem
-    }
-
-    async fn create_logical_slot(
-        &self,
-        name: &str,
-        database: &str,
-        plugin: &str,
-    ) -> Result<(), SessionError> {
-        let (config, major) = (&self.config, self.install.major);
-        let account = Account {
-            user: &config.superuser,
-            database: session::DATABASES[0],
-            is_superuser: true,
-            major,
+        let mut changes = slots::following(&positions, &probe.slots);
+        let is_surplus = |slot: &&Slot| {
+            slot.physical
+                && state.settings.slots.contains_key(&slot.name)
+                && !slots::has_copies(&state, me)
         };
-        let session = session::connect_to_database(
-            &config.socket_dir,
-            config.port,
-            (account, database),
-            CREATION_LIMIT,
-        )
-        .await?;
-        let failover = if versions::has_slot_sync(major) { ", failover => true" } else { "" };
-        let sql = format!(
-            "SELECT pg_create_logical_replication_slot($1::text::name, $2::text::name{failover})::text"
+        changes.extend(
+            probe.slots.iter().filter(is_surplus).map(|it| SlotChange::Drop(it.name.clone())),
         );
-        session.query(&sql, &[&name, &plugin]).await.map(drop)
+        slots::change(session, &changes).await
+    }
+
+    /// The primary keeps the slot of a member that streams from a standby, because it may have to return.
+    fn follow_cascading_members(&self, probe: &Probe) -> Vec<SlotChange> {
+        let state = self.state();
+        let cascading =
+            state.members.keys().filter(|it| !cascade::upstreams(&state, it).is_empty());
+        let mut positions: BTreeMap<String, Lsn> = cascading
+            .filter_map(|name| Some((slots::slot_name(name), self.cluster.streamed_to(name)?)))
+            .collect();
+        let mut present = probe.slots.clone();
+        present.retain(|slot| positions.contains_key(&slot.name));
+        positions.retain(|name, _| present.iter().any(|slot| slot.name == *name));
+        slots::following(&positions, &present)
     }
 
     /// Drops a slot that is no longer permanent, unless it is in use.
     pub async fn drop_slot(&self, name: &str) -> Result<(), RequestError> {
-        let session = self.session(CREATION_LIMIT).await?;
-        Ok(slots::change(&session, &[SlotChange::Drop(name.to_owned())]).await?)
+        let session = self.session(DROP_LIMIT).await?;
+        slots::change(&session, &[SlotChange::Drop(name.to_owned())]).await?;
+        self.remove_if_unloaded(name, &session.probe().await?)
     }
 }

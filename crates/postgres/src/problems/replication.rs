@@ -10,7 +10,7 @@ use super::ProblemKind;
 use crate::local::{LocalPostgres, RequestError};
 use crate::saved_wal::segment_of;
 use crate::server_log::LogEnd;
-use crate::session::{Probe, Session, WalReceiver};
+use crate::session::{Probe, Session, Slot, WalReceiver};
 use crate::slots::{self, SlotChange};
 
 /// A slot that retains less WAL than this, in bytes, is harmless.
@@ -30,7 +30,9 @@ pub(super) async fn check_stream(
     if streams || !probe.in_recovery || probe.upstream.is_empty() {
         *since = None;
         postgres.set_wal_does_not_fit(None);
-        return postgres.problems.set(ProblemKind::NotStreaming, None);
+        let gets_none = postgres.uses_only_archive() && postgres.restore_command().is_none();
+        let problem = gets_none.then_some(Problem::NoRestoreCommand);
+        return postgres.problems.set(ProblemKind::NotStreaming, problem);
     }
     let (data_dir, before) = (postgres.data_dir(), since.take());
     let read = move || {
@@ -93,27 +95,16 @@ pub(super) async fn check_retained_wal(
 }
 
 /// Finds a logical slot that has lost its WAL, or that has remained on a standby when the leader changed.
-pub(super) async fn logical_slot(
-    session: &Session,
-    probe: &Probe,
-) -> Result<Option<Problem>, RequestError> {
-    if probe.slots.iter().all(|slot| slot.physical) {
-        return Ok(None);
-    }
-    // Only newer versions have the column `synced`.
-    let sql = "SELECT slot_name FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT active \
-               AND (wal_status = 'lost' OR pg_is_in_recovery() AND to_jsonb(s) ->> 'synced' IS DISTINCT FROM 'true') \
-               ORDER BY 1 LIMIT 1";
-    let rows = session.rows(sql).await?.concat();
-    let slot = rows.first().map(|row| row.text(0, "a slot")).transpose()?;
-    Ok(slot.map(|slot| Problem::LogicalSlotUnusable {
-        slot: slot.to_owned(),
-        on_standby: probe.in_recovery,
-    }))
+pub(super) fn logical_slot(postgres: &LocalPostgres, probe: &Probe) -> Option<Problem> {
+    let state = postgres.state();
+    let is_copy = |slot: &Slot| slot.synced || state.settings.slots.contains_key(&slot.name);
+    let mut unused = probe.slots.iter().filter(|slot| !slot.physical && !slot.active);
+    let slot = unused.find(|slot| slot.is_lost() || probe.in_recovery && !is_copy(slot))?;
+    Some(Problem::LogicalSlotUnusable { slot: slot.name.clone(), on_standby: probe.in_recovery })
 }
 
 /// Start of the oldest segment in pg_wal.
-pub(super) async fn oldest_wal(postgres: &LocalPostgres) -> Option<Lsn> {
+pub(crate) async fn oldest_wal(postgres: &LocalPostgres) -> Option<Lsn> {
     let segment_size = postgres.segment_size().await?;
     let dir = postgres.data_dir().join("pg_wal");
     let oldest = tokio::task::spawn_blocking(move || {

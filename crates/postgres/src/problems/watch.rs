@@ -114,9 +114,10 @@ async fn check_server(
     log_failure(postgres.check_access_rules(session).await);
     replication::check_stream(postgres, probe, not_streaming_since).await;
     log_failure(postgres.choose_wal_source(probe).await);
-    log_failure(postgres.copy_slots(session, probe).await.map_err(Into::into));
+    log_failure(postgres.follow_slots(session, probe).await.map_err(Into::into));
+    log_failure(postgres.follow_logical_slots(session, probe).await);
     postgres.problems.set(ProblemKind::PermanentSlot, postgres.create_logical_slots(probe).await);
-    set(ProblemKind::LogicalSlot, replication::logical_slot(session, probe).await);
+    postgres.problems.set(ProblemKind::LogicalSlot, replication::logical_slot(postgres, probe));
     if primary {
         log_failure(postgres.restore_roles(session).await);
     }

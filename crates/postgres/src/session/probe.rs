@@ -102,6 +102,10 @@ pub struct Slot {
     pub wal_status: Option<String>,
     /// Whether it prevents vacuum from removing rows.
     pub holds_rows: bool,
+    /// Logical slot: its consumer has confirmed the changes before this position.
+    pub confirmed: Option<Lsn>,
+    /// Whether it is a copy that PostgreSQL synchronizes.
+    pub synced: bool,
 }
 
 impl Slot {
@@ -139,9 +143,11 @@ const SENDERS: &str = "SELECT pid, coalesce(usename::text, ''), coalesce(applica
   host(client_addr), coalesce(state, ''), sent_lsn::text, flush_lsn::text, replay_lsn::text,
   coalesce(sync_state, '') FROM pg_stat_replication ORDER BY pid";
 
+// Only newer versions have the column `synced`.
 const SLOTS: &str = "SELECT slot_name::text, slot_type = 'physical', active, restart_lsn::text,
-  wal_status, coalesce(xmin, catalog_xmin) IS NOT NULL
-FROM pg_replication_slots WHERE NOT temporary ORDER BY slot_name";
+  wal_status, coalesce(xmin, catalog_xmin) IS NOT NULL, confirmed_flush_lsn::text,
+  slot_type = 'logical' AND to_jsonb(s) ->> 'synced' IS NOT DISTINCT FROM 'true'
+FROM pg_replication_slots s WHERE NOT temporary ORDER BY slot_name";
 
 /// SQLSTATE of a function that is not available in the server's current role.
 const WRONG_ROLE: &str = "55000";
@@ -245,5 +251,7 @@ fn slot_row(row: &TextRow) -> Result<Slot, SessionError> {
         restart: lsn(row, 3)?,
         wal_status: row.maybe(4, WHAT)?,
         holds_rows: row.flag(5, WHAT)?,
+        confirmed: lsn(row, 6)?,
+        synced: row.flag(7, WHAT)?,
     })
 }

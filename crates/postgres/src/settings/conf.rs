@@ -44,7 +44,7 @@ const REWIND_RESERVED: &str = "2";
 /// Parameters that end recovery early. A standby must not have a recovery target, so they are
 /// empty. For a restore, the `recovery_target*` lines must be removed from `howdah.conf`: until
 /// then, PostgreSQL refuses a target on the command line.
-const RECOVERY_TARGETS: [&str; 5] = [
+pub(crate) const RECOVERY_TARGETS: [&str; 5] = [
     "recovery_target",
     "recovery_target_lsn",
     "recovery_target_name",
@@ -184,10 +184,11 @@ fn forced(
         // It would change the names of the agent's roles.
         forced.push(("db_user_namespace", "off".to_owned()));
     }
+    let restore = now.restore_command.clone().unwrap_or_default();
     let (conninfo, slot, restore) = match &now.upstream {
         Upstream::Isolated => Default::default(),
+        Upstream::Archive => (String::new(), String::new(), restore),
         Upstream::Follow(follow) => {
-            let restore = now.restore_command.clone().unwrap_or_default();
             (conninfo(follow, settings, user)?, follow.slot.clone().unwrap_or_default(), restore)
         }
     };

@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use howdah_core::{DataId, MemberName, Timeline};
 use howdah_pki::Paths;
 
+pub(crate) use conf::RECOVERY_TARGETS;
 pub use conf::{AT_LEAST, Rendered, render_conf};
 pub use sync_names::{parse_sync_names, sync_names};
 pub use text::{boolean, clean_auto_conf, conninfo_value, host_options, quote, with_include};
@@ -103,6 +104,8 @@ pub enum Upstream {
     #[default]
     Isolated,
     Follow(Follow),
+    /// Only `restore_command`.
+    Archive,
 }
 
 /// The server that a standby streams from.

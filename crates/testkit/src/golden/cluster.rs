@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use howdah_core::reason::Diagnostic;
 use howdah_core::view::Replay;
-use howdah_core::{Command, MemberName, Position, Timeline, WallTime};
+use howdah_core::{Command, MemberName, Position, Tags, Timeline, WallTime};
 
 use super::commands::{SYSTEM, settings};
 use super::parse::{Args, position, span};
@@ -156,9 +156,10 @@ fn command(
         "freeze" | "thaw" => sim.set_stalled(&member, name == "freeze"),
         "replay" => sim.set_replay(&member, replay(args)?),
         "data" => sim.set_contents(&member, &contents(args)?),
+        "copy-slot" => sim.copy_slot(&member),
         "tag" => {
-            let nofailover = args.word() == Some("nofailover");
-            sim.tag(&member, |tags| tags.nofailover = nofailover);
+            let tags = tags(args);
+            sim.tag(&member, |old| *old = tags);
         }
         "switchover" => {
             let to = args.member()?;
@@ -203,4 +204,17 @@ fn contents(args: &mut Args<'_>) -> Result<Contents, Box<dyn Error>> {
         unusable: kind == Some("unusable"),
         in_use: kind == Some("in-use"),
     })
+}
+
+/// `nofailover`, `clonefrom`, `nostream` or `replicatefrom=MEMBER`.
+fn tags(args: &mut Args<'_>) -> Tags {
+    let (upstream, word) = (args.text("replicatefrom").map(str::to_owned), args.word());
+    let nostream = (word == Some("nostream")).then(|| ("nostream".into(), "true".into()));
+    let upstream = upstream.map(|name| ("replicatefrom".into(), name));
+    Tags {
+        nofailover: word == Some("nofailover"),
+        clonefrom: word == Some("clonefrom"),
+        other: upstream.into_iter().chain(nostream).collect(),
+        ..Tags::default()
+    }
 }

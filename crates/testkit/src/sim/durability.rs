@@ -59,7 +59,8 @@ impl Sim {
             .iter()
             .filter_map(|(other, machine)| {
                 let server = machine.server.as_ref().filter(|server| server.streaming)?;
-                let upstream = server.files.upstream.as_ref().filter(|one| one.leader == *name)?;
+                let upstream =
+                    server.files.upstream.as_ref().filter(|one| one.server() == Some(name))?;
                 Some((standby(other, upstream), machine.disk.wal.end.lsn))
             })
             .collect();

@@ -49,6 +49,7 @@ impl Sim {
     /// Injects a fault every 1.5 seconds on average.
     pub(super) fn fault(&mut self) {
         self.change_settings();
+        self.change_tags();
         if !self.chance.once_in(30) {
             return;
         }

@@ -64,6 +64,7 @@ pub(super) struct Server {
     pub streaming: bool,
     pub replay: Replay,
     pub stalled: bool,
+    pub has_unloaded_slot: bool,
     /// The server received more WAL from its old upstream after the member had decided to follow the new one. If this
     /// WAL extends beyond the fork point, PostgreSQL refuses to stream, and the member detects this later.
     pub received_past_fork: bool,
@@ -203,7 +204,12 @@ impl Machine {
 
     /// Whether PostgreSQL is a primary that other members can reach.
     pub fn serves(&self, now: BootInstant) -> bool {
-        self.is_primary() && !self.is_cut(now) && now >= self.port_blocked_until
+        self.is_primary() && self.is_reachable(now)
+    }
+
+    /// Whether other members can reach its PostgreSQL.
+    pub fn is_reachable(&self, now: BootInstant) -> bool {
+        self.server.is_some() && !self.is_cut(now) && now >= self.port_blocked_until
     }
 
     pub fn is_frozen(&self, now: BootInstant) -> bool {
@@ -213,7 +219,11 @@ impl Machine {
     pub fn streams_from(&self, upstream: &MemberName) -> bool {
         self.server.as_ref().is_some_and(|server| {
             server.streaming
-                && server.files.upstream.as_ref().is_some_and(|one| one.leader == *upstream)
+                && server
+                    .files
+                    .upstream
+                    .as_ref()
+                    .is_some_and(|one| one.leader == *upstream && one.server().is_some())
         })
     }
 
@@ -309,6 +319,7 @@ impl Machine {
             replay: server.replay.clone(),
             replayed_by: BTreeMap::new(),
             stalled: server.stalled,
+            has_unloaded_slot: server.has_unloaded_slot,
             streaming: server.streaming,
             has_upstream: server.files.upstream.is_some(),
             standbys: standbys.collect(),

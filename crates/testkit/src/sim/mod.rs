@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::cascade::WalSource;
 use howdah_core::member::host::{Event, PeerReport};
 use howdah_core::member::{Config, Random};
 use howdah_core::reason::Reason;
@@ -87,6 +88,7 @@ pub struct Sim {
     script: script::Script,
     /// `None` unless an operator changes the settings.
     first_settings: Option<Settings>,
+    changes_tags: bool,
 }
 
 impl Sim {
@@ -112,6 +114,7 @@ impl Sim {
             report: Report::default(),
             script: script::Script::default(),
             first_settings: None,
+            changes_tags: false,
         };
         sim.commit(Command::FoundGroup { cluster_id: ClusterId(1), scope: "sim".into(), settings });
         ["n1", "n2", "n3"].into_iter().for_each(|name| sim.add_member(name.into()));
@@ -295,11 +298,14 @@ impl Sim {
                 continue;
             };
             let Some(upstream) = &server.files.upstream else { continue };
-            let source = &self.machines[&upstream.leader];
+            // The archive has the leader's WAL.
+            let source = &self.machines[upstream.server().unwrap_or(&upstream.leader)];
             if source.is_frozen(now) {
                 continue;
             }
-            let serves = source.serves(now) && !machine.is_cut(now);
+            let cascades = matches!(upstream.source, WalSource::Standby(_));
+            let serves = (source.serves(now) || cascades && source.is_reachable(now))
+                && !machine.is_cut(now);
             let (wal, known_epoch) =
                 (&source.disk.wal, source.server.as_ref().and_then(|server| server.primary_epoch));
             let streams = serves && machine.disk.wal.is_prefix_of(wal);
@@ -319,7 +325,8 @@ impl Sim {
         let Some(machine) = self.machines.get_mut(name) else { return };
         let lag = late || now < machine.lags_until;
         let Some(server) = machine.server.as_mut() else { return };
-        server.streaming = streams;
+        server.streaming =
+            streams && server.files.upstream.as_ref().is_some_and(|one| one.server().is_some());
         if let Some(wal) = new.filter(|_| !lag) {
             machine.disk.wal = wal;
         }

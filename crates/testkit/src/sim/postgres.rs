@@ -118,7 +118,11 @@ impl Sim {
     }
 
     pub(super) fn copy(&mut self, name: &MemberName, source: &MemberName) -> Result {
-        self.serves(source, name)?;
+        // A standby can be copied, too.
+        let (from, now) = (&self.machines[source], self.now);
+        if !from.is_reachable(now) || from.is_frozen(now) || self.machines[name].is_cut(now) {
+            return Err(refused("the source is unavailable"));
+        }
         if self.script.fails_kind(name, "Transfer") {
             return Ok(Answer::CopyBroke(refused("simulated")));
         }

@@ -185,6 +185,13 @@ impl Sim {
         }
     }
 
+    /// The agent has copied a logical slot, which the next server loads.
+    pub(crate) fn copy_slot(&mut self, name: &MemberName) {
+        if let Some(server) = self.server(name) {
+            server.has_unloaded_slot = true;
+        }
+    }
+
     /// Sets the state of the replay until the server ends.
     pub(crate) fn set_replay(&mut self, name: &MemberName, replay: Replay) {
         if let Some(server) = self.server(name) {

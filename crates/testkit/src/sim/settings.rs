@@ -1,4 +1,4 @@
-//! An operator who changes the cluster-wide settings during the faults.
+//! An operator who changes the cluster-wide settings or the tags during the faults.
 
 use howdah_core::sync::choose::Mode;
 use howdah_core::{Command, Settings, WallTime};
@@ -30,6 +30,26 @@ impl Sim {
         }
         let (name, command) = (self.any_member(), self.change_to(settings));
         self.propose(&name, None, command);
+    }
+
+    /// Lets an operator change the tags `replicatefrom` and `clonefrom` during the faults. Loops occur, too.
+    #[must_use]
+    pub fn with_cascading(mut self) -> Self {
+        self.changes_tags = true;
+        self
+    }
+
+    pub(super) fn change_tags(&mut self) {
+        if !self.changes_tags || !self.chance.once_in(100) {
+            return;
+        }
+        let (name, upstream, clonefrom) =
+            (self.any_member(), self.any_member(), self.chance.once_in(2));
+        self.record(format!("{name}: replicatefrom {upstream}, clonefrom {clonefrom}"));
+        self.tag(&name, |tags| {
+            tags.clonefrom = clonefrom;
+            tags.other.insert("replicatefrom".to_owned(), upstream.0);
+        });
     }
 
     /// After the faults, the operator returns to the first settings.

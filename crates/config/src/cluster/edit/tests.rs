@@ -20,6 +20,14 @@ fn a_patch_changes_only_its_keys_and_null_restores_the_default() {
 }
 
 #[test]
+fn a_patch_can_use_the_spellings_of_patroni() {
+    let first = patched(&Settings::default(), "{master_start_timeout: 0, slots: {a: 0}}").unwrap();
+    assert_eq!((first.settings.primary_start_timeout_ms, first.settings.slots.len()), (0, 1));
+    let second = patched(&first.settings, "{master_start_timeout: null}").unwrap();
+    assert_eq!(second.settings.primary_start_timeout_ms, 300_000);
+}
+
+#[test]
 fn mistakes_name_their_key() {
     for (yaml, expected) in [
         ("{tll: 6}", "tll: unknown key; did you mean `ttl`?"),

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use super::super::host::{Probe, ProbeResult, ServerStatus};
 use super::Postgres;
+use crate::cascade::WalSource;
 use crate::ids::{BootInstant, Lsn, MemberName, Position};
 use crate::problem::WaitingCommits;
 use crate::sync::CommitQuorum;
 use crate::view::{DataView, Job};
 
 impl Postgres {
-    /// Processes the result of a probe. The result for an earlier postmaster is ignored. Returns whether streaming has
-    /// just begun.
+    /// Processes the result of a probe. The result for an earlier postmaster is ignored. Returns whether the standby
+    /// has just begun to get WAL.
     pub fn probed(&mut self, probe: Probe, now: BootInstant) -> bool {
         if self.server.pid != Some(probe.pid) {
             return false;
@@ -58,13 +59,16 @@ impl Postgres {
         }
         self.raise_disk_end(&status);
         self.server.unresponsive_since = None;
-        if status.streaming || !status.in_recovery {
+        let restores = self.server.source == WalSource::Archive
+            && before.is_some_and(|before| before.replayed < status.replayed);
+        if status.streaming || restores || !status.in_recovery {
             // Earlier failures of starting or following are irrelevant now.
             self.copies.forget();
             let of_start = |job| matches!(job, Job::Start | Job::StartInPlace | Job::Follow);
             self.failed = self.failed.take().filter(|failed| !of_start(failed.job));
         }
-        let begins = status.streaming && !streamed;
+        let begins = status.streaming && !streamed || restores && !self.server.has_restored;
+        self.server.has_restored |= restores;
         self.set_status(status, now);
         begins
     }

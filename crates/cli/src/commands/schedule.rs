@@ -1,0 +1,41 @@
+//! `--scheduled`, and `howdah flush`.
+
+use howdah_rpc::control::{FlushRequest, ScheduleRequest, schedule_request};
+
+use super::act::{follow, members_exist};
+use crate::args::{FlushArgs, Global, ScheduledKind};
+use crate::client::{self, Reached};
+use crate::failure::{DONE, Failure};
+
+pub(super) async fn add(
+    global: &Global,
+    reached: &mut Reached,
+    at_ms: u64,
+    operation: schedule_request::Operation,
+) -> Result<u8, Failure> {
+    let stream = reached.client.schedule(ScheduleRequest { at_ms, operation: Some(operation) });
+    follow(global.output, false, stream.await?.into_inner()).await
+}
+
+pub(super) async fn flush(global: &Global, args: &FlushArgs) -> Result<u8, Failure> {
+    let mut reached = client::reach(&client::endpoints(global)?).await?;
+    members_exist(&reached.status, &args.members)?;
+    let is_restart = args.operation == ScheduledKind::Restart;
+    let operation = if is_restart { "restart" } else { "switchover" };
+    let mut entries = std::mem::take(&mut reached.status.scheduled);
+    entries.retain(|it| {
+        it.operation == operation && (args.members.is_empty() || args.members.contains(&it.member))
+    });
+    if entries.is_empty() {
+        return Err(Failure::Refused(format!(
+            "no such {operation} is scheduled; see `howdah list`"
+        )));
+    }
+    let mut worst = DONE;
+    for entry in entries {
+        let restart_of = if is_restart { entry.member } else { String::new() };
+        let stream = reached.client.flush(FlushRequest { restart_of }).await?;
+        worst = worst.max(follow(global.output, false, stream.into_inner()).await?);
+    }
+    Ok(worst)
+}

@@ -1,0 +1,192 @@
+//! Creates the permanent logical slots on the primary, and keeps copies of them on the standbys.
+//!
+//! From version 17 on, PostgreSQL synchronizes the copies. Before, Howdah does what Patroni does: it copies the slot's file
+//! from the primary, restarts the standby, and then advances the copy.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use howdah_core::reason::Diagnostic;
+use howdah_core::settings::PermanentSlot;
+use howdah_core::{Lsn, Problem};
+
+use super::{LocalPostgres, RequestError};
+use crate::files::{self, IoContext as _};
+use crate::problems::replication::oldest_wal;
+use crate::session::{self, Account, Probe, Session, SessionError, Slot};
+use crate::slots::{self, SlotChange};
+use crate::{rewind, versions};
+
+/// The creation of a slot waits for the transactions that are running, and advancing it reads WAL.
+const LIMIT: Duration = Duration::from_secs(4);
+/// The SQLSTATE if the WAL of a slot was removed.
+const NO_SUCH_FILE: &str = "58P01";
+
+/// A permanent logical slot.
+struct Definition {
+    name: String,
+    database: String,
+    plugin: String,
+}
+
+fn find<'a>(probe: &'a Probe, name: &str) -> Option<&'a Slot> {
+    probe.slots.iter().find(|slot| slot.name == name)
+}
+
+impl LocalPostgres {
+    fn definitions(&self) -> Vec<Definition> {
+        let logical = |(name, slot): (&String, &PermanentSlot)| match slot.clone() {
+            PermanentSlot::Logical { database, plugin } => {
+                Some(Definition { name: name.clone(), database, plugin })
+            }
+            PermanentSlot::Physical => None,
+        };
+        self.state().settings.slots.iter().filter_map(logical).collect()
+    }
+
+    fn slot_dir(&self, name: &str) -> PathBuf {
+        self.data_dir().join("pg_replslot").join(name)
+    }
+
+    /// The copies on disk that the running server does not know.
+    pub(super) fn unloaded_slots(&self, probe: &Probe) -> Vec<String> {
+        let names = self.definitions().into_iter().map(|slot| slot.name);
+        let is_copied = |name: &str| {
+            !versions::has_slot_sync(self.install.major) && self.slot_dir(name).exists()
+        };
+        names.filter(|name| find(probe, name).is_none() && is_copied(name)).collect()
+    }
+
+    /// A later start would load an outdated slot.
+    pub(super) fn remove_if_unloaded(&self, name: &str, probe: &Probe) -> Result<(), RequestError> {
+        if find(probe, name).is_none() && !versions::has_slot_sync(self.install.major) {
+            files::remove_tree(&self.slot_dir(name))?;
+        }
+        Ok(())
+    }
+
+    async fn session_in(&self, database: &str) -> Result<Session, SessionError> {
+        let config = &self.config;
+        let account = Account {
+            user: &config.superuser,
+            database: session::DATABASES[0],
+            is_superuser: true,
+            major: self.install.major,
+        };
+        session::connect_to_database(&config.socket_dir, config.port, (account, database), LIMIT)
+            .await
+    }
+
+    /// On a primary, creates the slots. One that was lost in a change of leader is only reported: with a new slot, its
+    /// consumer would not notice that it misses changes.
+    pub(crate) async fn create_logical_slots(&self, probe: &Probe) -> Option<Problem> {
+        let (state, mut problem) = (self.state(), None);
+        let is_missing =
+            |slot: &Definition| !probe.in_recovery && find(probe, &slot.name).is_none();
+        for slot in self.definitions().into_iter().filter(is_missing) {
+            let cause = if state.settings_history.slot_is_new(&slot.name, state.epoch()) {
+                let Err(why) = self.create_logical_slot(&slot).await else { continue };
+                Some(Diagnostic(why.to_string()))
+            } else {
+                None
+            };
+            problem = problem.or(Some(Problem::PermanentSlotMissing { slot: slot.name, cause }));
+        }
+        problem
+    }
+
+    async fn create_logical_slot(&self, slot: &Definition) -> Result<(), SessionError> {
+        let has_sync = versions::has_slot_sync(self.install.major);
+        let failover = if has_sync { ", failover => true" } else { "" };
+        let sql = format!(
+            "SELECT pg_create_logical_replication_slot($1::text::name, $2::text::name{failover})::text"
+        );
+        let session = self.session_in(&slot.database).await?;
+        session.query(&sql, &[&slot.name, &slot.plugin]).await.map(drop)
+    }
+
+    /// On a standby, creates, advances and drops the copies.
+    pub(crate) async fn follow_logical_slots(
+        &self,
+        session: &Session,
+        probe: &Probe,
+    ) -> Result<(), RequestError> {
+        let Some(positions) = self.leaders_slots(probe) else {
+            // This standby was promoted before its restart.
+            for name in self.unloaded_slots(probe).iter().filter(|_| !probe.in_recovery) {
+                self.remove_if_unloaded(name, &session.probe().await?)?;
+            }
+            return Ok(());
+        };
+        let copies = !versions::has_slot_sync(self.install.major)
+            && slots::has_copies(&self.state(), &self.config.name);
+        for slot in self.definitions() {
+            let Some(target) = positions.get(&slot.name) else { continue };
+            let is_useful = match find(probe, &slot.name) {
+                None if copies => {
+                    self.copy_slot(session, probe, &slot.name).await.map(|()| true)?
+                }
+                Some(own) if copies => !own.is_lost() && self.advance(&slot, own, *target).await?,
+                // A slot from this server's time as the primary would prevent the synchronization.
+                own => own.is_none_or(|own| own.synced),
+            };
+            if !is_useful {
+                slots::change(session, &[SlotChange::Drop(slot.name)]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if the copy can never be advanced.
+    async fn advance(&self, slot: &Definition, own: &Slot, to: Lsn) -> Result<bool, SessionError> {
+        if own.confirmed >= Some(to) {
+            return Ok(true);
+        }
+        let session = self.session_in(&slot.database).await?;
+        match slots::change(&session, &[SlotChange::Advance(slot.name.clone(), to)]).await {
+            Err(SessionError::Statement { code, .. }) if code == NO_SUCH_FILE => Ok(false),
+            other => other.map(|()| true),
+        }
+    }
+
+    /// Copies the slot's file, as soon as this standby has the WAL that the slot needs.
+    async fn copy_slot(
+        &self,
+        session: &Session,
+        probe: &Probe,
+        name: &str,
+    ) -> Result<(), RequestError> {
+        // Otherwise, PostgreSQL would not start with the copy.
+        let unloaded = self.unloaded_slots(probe).len();
+        let can_load = format!(
+            "SELECT current_setting('wal_level') = 'logical' AND count(*) + {unloaded} < \
+             current_setting('max_replication_slots')::int FROM pg_replication_slots"
+        );
+        let is_pending = self.pending_restart().contains_key("wal_level");
+        if self.slot_dir(name).exists()
+            || is_pending
+            || !session.row(&can_load).await?.flag(0, "free slots")?
+        {
+            return Ok(());
+        }
+        let (state, Some(oldest), Some(replayed)) =
+            (self.state(), oldest_wal(self).await, probe.replay_lsn)
+        else {
+            return Ok(());
+        };
+        let Some(leader) = state.held() else { return Ok(()) };
+        let source = self.source(&leader.holder, &self.config.rewind.username)?;
+        let leader = rewind::connect(&source, &self.passwords()?.1, LIMIT).await?;
+        let sql = "SELECT pg_read_binary_file('pg_replslot/' || slot_name || '/state') FROM pg_replication_slots
+            WHERE slot_name = $1 AND restart_lsn >= $2::text::pg_lsn AND confirmed_flush_lsn <= $3::text::pg_lsn";
+        let rows = leader.query(sql, &[&name, &oldest.to_string(), &replayed.to_string()]).await?;
+        let Some(row) = rows.first() else { return Ok(()) };
+        // PostgreSQL removes a directory with this suffix when it starts.
+        let unfinished = self.slot_dir(&format!("{name}.tmp"));
+        std::fs::create_dir_all(&unfinished).context("create", &unfinished)?;
+        files::write_atomic(&unfinished.join("state"), session::get(row, 0, "a slot")?, 0o600)?;
+        std::fs::rename(&unfinished, self.slot_dir(name)).context("rename", &unfinished)?;
+        tracing::info!(slot = name, "copied a logical slot from the leader");
+        Ok(files::sync_parent(&unfinished)?)
+    }
+}

@@ -1,0 +1,203 @@
+//! Data that a command of the user creates: `bootstrap.method` and `postgresql.create_replica_methods`.
+//!
+//! Such a command often has the path of the data directory in its own configuration, so it cannot write to a stage. It
+//! therefore runs only while the directory is empty, and [`Marker::Restoring`] is set until the data is complete.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::control::ControlData;
+use crate::datadir::{self, DataDir, Marker};
+use crate::files::{self, FileError, IoContext as _};
+use crate::hooks::Method;
+use crate::install::{self, Install};
+use crate::layout::{Layout, Stage, WORK_DIR, entries, is_volume};
+use crate::local::RequestError;
+use crate::prepare::{bytes_of, read_text};
+use crate::settings::{RECOVERY_TARGETS, clean_auto_conf, quote};
+use crate::signals;
+use crate::tool::Tool;
+
+/// The exit code of a server that has stopped at its recovery target.
+const TARGET_REACHED: i32 = 3;
+
+pub fn is_empty(data_dir: &Path) -> Result<bool, FileError> {
+    Ok(matches!(datadir::inspect(data_dir)?, DataDir::Missing | DataDir::Empty))
+}
+
+/// Runs the method's command. `params` are Howdah's options for it.
+pub async fn run(
+    install: &Install,
+    data_dir: &Path,
+    (method, params): (&Method, &[String]),
+    passfile: Option<&Path>,
+) -> Result<(), RequestError> {
+    let name = &method.name;
+    if !is_empty(data_dir)? {
+        return Err(RequestError::Failed(format!("{} is not empty", data_dir.display())));
+    }
+    Marker::Restoring.set(data_dir)?;
+    let params = params.iter().filter(|_| !method.no_params);
+    let mut tool = params.chain(&method.options).fold(method.script.tool(), Tool::arg);
+    if let Some(passfile) = passfile {
+        tool = tool.env("PGPASSFILE", passfile);
+    }
+    tracing::info!("running the method {name}");
+    let finished = tool.run_unchecked(|line| tracing::info!(line, "{name}")).await;
+    let cause = match finished {
+        Ok(it) if !it.status.success() => format!("{}: {}", it.status, it.message),
+        Ok(_) if install::data_major(data_dir) == Some(install.major) => return Ok(()),
+        Ok(_) => format!("it has not created data of PostgreSQL {}", install.major),
+        Err(why) => std::error::Error::source(&why).map_or(String::new(), ToString::to_string),
+    };
+    Err(RequestError::Failed(format!("the method {name} failed ({cause})")))
+}
+
+/// Recovers the data up to the method's target, and ends the recovery.
+pub async fn recover_for_new_cluster(
+    install: &Install,
+    data_dir: &Path,
+    method: &Method,
+) -> Result<(), RequestError> {
+    let is_requested = method.keeps_recovery && signals::has_recovery_signal(data_dir)?;
+    let uses_archive =
+        is_requested || !method.recovery.is_empty() || signals::has_backup_label(data_dir)?;
+    let mut parameters = method.recovery.clone();
+    parameters.insert("recovery_target_action".to_owned(), "promote".to_owned());
+    recover(install, data_dir, uses_archive, &parameters, method.keeps_recovery).await
+}
+
+/// If the backup contains no WAL, fetches as much from the archive as a standby needs to start.
+pub async fn make_consistent(
+    install: &Install,
+    data_dir: &Path,
+    restore_command: Option<String>,
+) -> Result<(), RequestError> {
+    let is_segment = |path: &PathBuf| path.file_name().is_some_and(|name| name.len() == 24);
+    if entries(&data_dir.join("pg_wal"))?.iter().any(is_segment) {
+        return Ok(());
+    }
+    let target = [("recovery_target", "immediate"), ("recovery_target_action", "shutdown")];
+    let target = target.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let command = restore_command.map(|command| ("restore_command".to_owned(), command));
+    recover(install, data_dir, true, &target.into_iter().chain(command).collect(), true).await
+}
+
+/// Runs the recovery in single-user mode, in which neither clients nor other servers can connect.
+async fn recover(
+    install: &Install,
+    data_dir: &Path,
+    uses_archive: bool,
+    parameters: &BTreeMap<String, String>,
+    keeps_parameters: bool,
+) -> Result<(), RequestError> {
+    // In a backup of a member, this file sets empty targets, which conflict with any other.
+    without_recovery_parameters(&data_dir.join("howdah.conf"))?;
+    let auto = data_dir.join("postgresql.auto.conf");
+    if !keeps_parameters {
+        without_recovery_parameters(&auto)?;
+    }
+    // Not on the command line, because `restore_command` can contain secrets. Without an archive, the WAL in the backup
+    // must suffice.
+    let mut text = format!("restore_command = 'false'\n{}\n", read_text(&auto)?);
+    for (name, value) in parameters {
+        let line = format!("{name} = {}", quote(name, value)?);
+        let _ = writeln!(text, "{}", line.bytes().map(char::from).collect::<String>());
+    }
+    files::write_atomic(&auto, &bytes_of(&text), 0o600)?;
+    for name in ["standby.signal", "recovery.signal", "postmaster.pid"] {
+        files::remove_if_there(&data_dir.join(name))?;
+    }
+    if uses_archive {
+        files::write_atomic(&data_dir.join("recovery.signal"), b"", 0o600)?;
+    }
+    let prepared = ControlData::read(install, data_dir).await?.max_prepared_transactions;
+    let server = Tool::new(install, "postgres").with_environment().arg("--single").arg("-D");
+    let server = server.arg(data_dir).path_arg("--data_directory", data_dir);
+    let server = server.arg(format!("--max_prepared_transactions={prepared}"));
+    let server = server.arg("--hot_standby=off").arg("template1");
+    let ended = server.run_unchecked(|line| tracing::info!(line, "recovery")).await?;
+    without_recovery_parameters(&auto)?;
+    let may_stop = parameters.get("recovery_target_action").is_some_and(|it| it == "shutdown");
+    if ended.status.success() && !may_stop
+        || may_stop && ended.status.code() == Some(TARGET_REACHED)
+    {
+        return Ok(());
+    }
+    Err(RequestError::Failed(format!("the recovery failed ({}): {}", ended.status, ended.message)))
+}
+
+fn without_recovery_parameters(file: &Path) -> Result<(), FileError> {
+    let others = ["restore_command", "recovery_target_action", "recovery_target_timeline"];
+    let names = [&RECOVERY_TARGETS[..], &others].concat();
+    let (kept, removed) = clean_auto_conf(&read_text(file)?, &names);
+    if removed.is_empty() { Ok(()) } else { files::write_atomic(file, &bytes_of(&kept), 0o600) }
+}
+
+/// Makes the data that of a standby, and durable.
+pub async fn complete(install: &Install, data_dir: &Path) -> Result<(), RequestError> {
+    files::remove_if_there(&data_dir.join("recovery.signal"))?;
+    signals::write_standby_signal(data_dir)?;
+    Tool::new(install, "initdb").arg("--sync-only").arg(data_dir).run(|_| ()).await?;
+    Ok(())
+}
+
+/// Empties the data directory if a command has not completed it. After a crash, an operator may have put other data
+/// there, so with `keeps`, the contents are moved to [`Stage::Diverged`].
+pub fn discard_unfinished(data_dir: &Path, keeps: bool) -> Result<(), FileError> {
+    if !Marker::Restoring.is_set(data_dir)? {
+        return Ok(());
+    }
+    let layout = Layout::of(data_dir)?;
+    // The WAL first, because it is found through a link in the data directory.
+    for place in layout.wal.iter().chain([&layout.data]) {
+        let mut contents = entries(&place.dir)?;
+        contents.retain(|entry| {
+            let is_link = entry.ends_with("pg_wal") && entry.is_symlink();
+            !is_link && !entry.ends_with("lost+found") && !entry.ends_with(WORK_DIR)
+        });
+        let stage = if keeps { Stage::Diverged } else { Stage::Removed };
+        let to = place.stage(stage);
+        // Data that is kept there already may be the only one with some transactions.
+        let to = if keeps { to.join("unfinished_restore") } else { to };
+        for (nth, entry) in contents.iter().enumerate() {
+            if nth == 0 {
+                files::remove_tree(&to)?;
+                fs::create_dir_all(&to).context("create", &to)?;
+            }
+            if !is_volume(entry)? {
+                let name = entry.file_name().unwrap_or_default();
+                fs::rename(entry, to.join(name)).context("rename", entry)?;
+            }
+        }
+        if !contents.is_empty() {
+            files::sync_dir(&place.dir)?;
+        }
+        place.remove(Stage::Removed)?;
+    }
+    Marker::Restoring.clear(data_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unfinished_data_is_discarded_and_it_is_kept_after_a_crash() {
+        for (is_unfinished, keeps) in [(false, false), (true, false), (true, true)] {
+            let parent = tempfile::tempdir().unwrap();
+            let dir = parent.path().join("data");
+            fs::create_dir_all(dir.join("base/1")).unwrap();
+            if is_unfinished {
+                Marker::Restoring.set(&dir).unwrap();
+            }
+            discard_unfinished(&dir, keeps).unwrap();
+            assert_eq!(is_empty(&dir).unwrap(), is_unfinished);
+            let kept = parent.path().join("data.diverged/unfinished_restore/base/1");
+            assert_eq!(kept.exists(), keeps);
+            assert!(!Marker::Restoring.is_set(&dir).unwrap());
+        }
+    }
+}
