@@ -4,7 +4,7 @@
 SHELL := /bin/bash
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: demo tour build release check test compat lint supply sbom verify fix doc fault-injection sim model soak kills takeover \
+.PHONY: demo tour build release check test compat lint supply sbom verify fix doc fault-injection sim model soak kills takeover specs patroni-files \
   settings durable promises deaths jepsen jepsen-fault-injection fuzz perf idle commit-latency proxy-throughput pg-16 pg-18
 
 demo: build ## start a local cluster of three PostgreSQL servers; Ctrl-C stops it
@@ -118,6 +118,12 @@ kills: build ## kill random processes of a cluster; SEED, COUNT (200)
 takeover: build ## take over a cluster of Patroni and hand it back, while clients write
 	@tools/needs patroni
 	tools/with-test-root cargo run --locked -p howdah-tests --example takeover
+
+specs: build ## run the scenarios in tests/specs; SPECS selects some files
+	tools/with-test-root cargo run --locked -p howdah-tests --example specs -- $(SPECS)
+
+patroni-files: build ## start a cluster with each of the FILES, and compare the servers with it
+	tools/with-test-root cargo run --locked -p howdah-tests --example patroni_files -- $(abspath $(FILES))
 
 settings: build ## change random settings of a running cluster, ten at a time; SEED, COUNT (200)
 	COUNT=$${COUNT:-200} tools/with-test-root cargo nextest run --locked -p howdah-tests --profile long --no-capture \

@@ -1,19 +1,20 @@
-//! Takes over a cluster of Patroni and hands it back, as docs/coming-from-patroni.md describes, while clients write.
-//! Prints each interruption of writes, and fails if a write is lost.
+//! Takes over a cluster of Patroni and hands it back, as docs/coming-from-patroni.md describes, under pgbench.
+//! Another client records its writes. Prints each interruption of writes, and fails if a write is lost.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{start_writer, wait_for_ack_after};
 use howdah_tests::cluster::{PASSWORD, printed};
 use howdah_tests::member::KillOnDrop;
 use howdah_tests::writer::{Writer, longest_gap};
 use howdah_tests::{Cluster, Member, Options, wait_for};
 use nix::sys::signal::Signal;
+use tokio::task::JoinHandle;
 
 /// Where `tools/needs patroni` installs it.
 const PATRONI: &str = "/var/tmp/howdah-patroni/bin";
@@ -175,6 +176,31 @@ async fn hand_back(cluster: &mut Cluster) -> Result<Vec<KillOnDrop>> {
     start_patroni(cluster, leader).await
 }
 
+/// Runs pgbench until the task is aborted. Its clients end with their connections, so it is started again and again.
+fn run_pgbench(cluster: &Cluster) -> Result<JoinHandle<Result<()>>> {
+    let ports: Vec<String> = cluster.members.iter().map(|it| it.pg_port.to_string()).collect();
+    let dsn = format!(
+        "host=127.0.0.1,127.0.0.1,127.0.0.1 port={} user=postgres target_session_attrs=read-write",
+        ports.join(",")
+    );
+    let env = cluster.test_env.clone();
+    let pgbench = move |options: &[&str]| {
+        let mut command = env.postgres_command("pgbench");
+        command.args(options).arg(&dsn).env("PGPASSWORD", "one");
+        command
+    };
+    printed(&mut pgbench(&["--initialize", "--scale=2"]))?;
+    Ok(tokio::spawn(async move {
+        loop {
+            let mut command = pgbench(&["--no-vacuum", "--client=4", "--rate=200", "--time=3600"]);
+            let mut run = KillOnDrop(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+            while run.0.try_wait()?.is_none() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }))
+}
+
 async fn measured<T>(
     what: &str,
     writer: &Writer,
@@ -207,6 +233,7 @@ async fn main() -> Result<()> {
     )?;
     psql(&cluster, 0, "GRANT ALL ON t TO tester")?;
     patronictl(&cluster, &["edit-config", "--force", "--pg", "work_mem=7MB"])?;
+    let pgbench = run_pgbench(&cluster)?;
     let writer = start_writer(&cluster, 100).await?;
 
     let switchover =
@@ -227,6 +254,11 @@ async fn main() -> Result<()> {
     cluster.settle(LIMIT).await?;
     let mut patroni = measured("return to Patroni", &writer, hand_back(&mut cluster)).await?;
 
+    pgbench.abort();
+    let balances = "SELECT count(*), sum(delta) = (SELECT sum(abalance) FROM pgbench_accounts) FROM pgbench_history";
+    let balances = psql(&cluster, 2, balances)?;
+    let transactions = balances.strip_suffix("|t").context("pgbench's balances are wrong")?;
+    println!("pgbench has committed {transactions} transactions");
     let acks = writer.finish().await;
     let rows = psql(&cluster, 2, "SELECT id FROM t")?;
     let rows: std::collections::BTreeSet<&str> = rows.lines().collect();

@@ -22,6 +22,7 @@ pub mod power;
 pub mod proxy_clients;
 pub mod rest;
 pub mod seeded_rng;
+pub mod spec;
 pub mod suspended_leader;
 pub mod systemd_machine;
 pub mod test_env;

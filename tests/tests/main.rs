@@ -19,6 +19,7 @@ mod proxy;
 mod rejoin;
 mod rest;
 mod secrets;
+mod specs;
 mod sync;
 mod tls;
 mod tour;

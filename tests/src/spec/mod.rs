@@ -1,0 +1,104 @@
+//! Runs the scenario files in `tests/specs`, whose README describes the steps.
+
+mod checks;
+mod members;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+
+use crate::cluster::printed;
+use crate::{Cluster, Options};
+
+/// The members are called `n1` to `n5`.
+const MEMBERS: u16 = 5;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+struct Run {
+    cluster: Cluster,
+    /// The members that were started first. The others join them.
+    founders: Vec<usize>,
+    /// What the steps have added to the file of each member.
+    additions: BTreeMap<usize, members::Additions>,
+    /// The number of the line that is running.
+    line: usize,
+}
+
+pub fn dir() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("specs")
+}
+
+/// Runs the scenarios of a file on one cluster, and returns their number.
+pub async fn run(name: &str) -> Result<usize> {
+    let text = std::fs::read_to_string(dir().join(format!("{name}.spec")))?;
+    let cluster = Cluster::new(name, Options { members: MEMBERS, ..Options::default() })?;
+    let mut run = Run { cluster, founders: Vec::new(), additions: BTreeMap::new(), line: 0 };
+    let (mut scenarios, began) = (0, Instant::now());
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        if let Some(title) = line.strip_prefix("Scenario: ") {
+            println!("{:>4} s  {name}: {title}", began.elapsed().as_secs());
+            scenarios += 1;
+        } else if !line.is_empty() && !line.starts_with('#') {
+            run.line = number;
+            run.timed(line).await.with_context(|| format!("{name}.spec:{number}: {line}"))?;
+        }
+    }
+    run.cluster.check_logs()?;
+    Ok(scenarios)
+}
+
+impl Run {
+    /// `within N s: STEP` must succeed once, and `for N s: STEP` each time.
+    async fn timed(&mut self, line: &str) -> Result<()> {
+        let prefix = line.split_once(" s: ").and_then(|(prefix, step)| {
+            let (word, seconds) = prefix.split_once(' ')?;
+            Some((word, seconds.parse().ok()?, step))
+        });
+        let Some((word @ ("within" | "for"), seconds, step)) = prefix else {
+            return self.step(line).await;
+        };
+        let deadline = Instant::now() + Duration::from_secs(seconds);
+        loop {
+            let result = self.step(step).await;
+            if result.is_ok() == (word == "within") || Instant::now() >= deadline {
+                return result;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn step(&mut self, line: &str) -> Result<()> {
+        let line = self.expanded(line)?;
+        let (step, expected) = line.split_once(" => ").unwrap_or((&line, ""));
+        if self.change_members(step).await? {
+            return Ok(());
+        }
+        self.check(step, expected).await
+    }
+
+    fn expanded(&self, line: &str) -> Result<String> {
+        let env = &self.cluster.test_env;
+        let mut line = line
+            .replace("<root>", &env.dir.display().to_string())
+            .replace("<bin>", &env.bin_dir.display().to_string());
+        for member in &self.cluster.members {
+            let name = &member.name;
+            let options = format!("-h {}.sock -p {}", member.data.display(), member.pg_port);
+            let tls = member.dir.join("tls").display().to_string();
+            let replication = format!(
+                "host={} port={} user=replicator sslcert={tls}/tls.crt sslkey={tls}/tls.key",
+                member.host, member.pg_port
+            );
+            line = line.replace(&format!("<{name}>"), &options);
+            line = line.replace(&format!("<{name} replication>"), &replication);
+        }
+        if line.contains("<soon>") {
+            let time = printed(Command::new("date").args(["-u", "-d", "4 seconds", "+%FT%TZ"]))?;
+            line = line.replace("<soon>", &time);
+        }
+        Ok(line)
+    }
+}
