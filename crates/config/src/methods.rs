@@ -34,7 +34,12 @@ fn recovery(section: &Section<'_>) -> BTreeMap<String, String> {
     let parameter = |entry: &Entry| {
         let name = entry.key.to_ascii_lowercase();
         if crate::parameters::exists(&name) {
-            return Some((name, single_value(section, entry)?));
+            let value = single_value(section, entry)?.trim().to_owned();
+            if howdah_postgres::settings::quote(&name, &value).is_err() {
+                let what = "contains a line break, or ends with a backslash";
+                section.error(&entry.key, what, "write it on one line");
+            }
+            return Some((name, value));
         }
         if name != "standby_mode" {
             section.error(&entry.key, "is not a parameter of PostgreSQL", "correct or remove it");

@@ -27,6 +27,11 @@ pub fn is_empty(data_dir: &Path) -> Result<bool, FileError> {
     Ok(matches!(datadir::inspect(data_dir)?, DataDir::Missing | DataDir::Empty))
 }
 
+/// The target of the link `pg_wal`; empty if there is none. The marker records the one that was prepared in advance.
+fn wal_link(data_dir: &Path) -> Vec<u8> {
+    fs::read_link(data_dir.join("pg_wal")).unwrap_or_default().into_os_string().into_encoded_bytes()
+}
+
 /// Runs the method's command. `params` are Howdah's options for it.
 pub async fn run(
     install: &Install,
@@ -38,7 +43,7 @@ pub async fn run(
     if !is_empty(data_dir)? {
         return Err(RequestError::Failed(format!("{} is not empty", data_dir.display())));
     }
-    Marker::Restoring.set(data_dir)?;
+    files::write_atomic(&Marker::Restoring.path(data_dir), &wal_link(data_dir), 0o600)?;
     let params = params.iter().filter(|_| !method.no_params);
     let mut tool = params.chain(&method.options).fold(method.script.tool(), Tool::arg);
     if let Some(passfile) = passfile {
@@ -94,10 +99,10 @@ async fn recover(
     keeps_parameters: bool,
 ) -> Result<(), RequestError> {
     // In a backup of a member, this file sets empty targets, which conflict with any other.
-    without_recovery_parameters(&data_dir.join("howdah.conf"))?;
+    without_recovery_parameters(&data_dir.join("howdah.conf"), [])?;
     let auto = data_dir.join("postgresql.auto.conf");
     if !keeps_parameters {
-        without_recovery_parameters(&auto)?;
+        without_recovery_parameters(&auto, [])?;
     }
     // Not on the command line, because `restore_command` can contain secrets. Without an archive, the WAL in the backup
     // must suffice.
@@ -119,7 +124,7 @@ async fn recover(
     let server = server.arg(format!("--max_prepared_transactions={prepared}"));
     let server = server.arg("--hot_standby=off").arg("template1");
     let ended = server.run_unchecked(|line| tracing::info!(line, "recovery")).await?;
-    without_recovery_parameters(&auto)?;
+    without_recovery_parameters(&auto, parameters.keys().map(String::as_str))?;
     let may_stop = parameters.get("recovery_target_action").is_some_and(|it| it == "shutdown");
     if ended.status.success() && !may_stop
         || may_stop && ended.status.code() == Some(TARGET_REACHED)
@@ -129,9 +134,12 @@ async fn recover(
     Err(RequestError::Failed(format!("the recovery failed ({}): {}", ended.status, ended.message)))
 }
 
-fn without_recovery_parameters(file: &Path) -> Result<(), FileError> {
+fn without_recovery_parameters<'a>(
+    file: &Path,
+    more: impl IntoIterator<Item = &'a str>,
+) -> Result<(), FileError> {
     let others = ["restore_command", "recovery_target_action", "recovery_target_timeline"];
-    let names = [&RECOVERY_TARGETS[..], &others].concat();
+    let names: Vec<&str> = more.into_iter().chain(RECOVERY_TARGETS).chain(others).collect();
     let (kept, removed) = clean_auto_conf(&read_text(file)?, &names);
     if removed.is_empty() { Ok(()) } else { files::write_atomic(file, &bytes_of(&kept), 0o600) }
 }
@@ -147,8 +155,12 @@ pub async fn complete(install: &Install, data_dir: &Path) -> Result<(), RequestE
 /// Empties the data directory if a command has not completed it. After a crash, an operator may have put other data
 /// there, so with `keeps`, the contents are moved to [`Stage::Diverged`].
 pub fn discard_unfinished(data_dir: &Path, keeps: bool) -> Result<(), FileError> {
-    if !Marker::Restoring.is_set(data_dir)? {
+    let Some(prepared) = files::read_if_there(&Marker::Restoring.path(data_dir))? else {
         return Ok(());
+    };
+    // A link from the backup can lead to the WAL of another server.
+    if ![&[][..], &prepared].contains(&&*wal_link(data_dir)) {
+        files::remove_durably(&data_dir.join("pg_wal"))?;
     }
     let layout = Layout::of(data_dir)?;
     // The WAL first, because it is found through a link in the data directory.
@@ -190,6 +202,9 @@ mod tests {
             let parent = tempfile::tempdir().unwrap();
             let dir = parent.path().join("data");
             fs::create_dir_all(dir.join("base/1")).unwrap();
+            let of_other_server = parent.path().join("wal/archive_status");
+            fs::create_dir_all(&of_other_server).unwrap();
+            std::os::unix::fs::symlink("../wal", dir.join("pg_wal")).unwrap();
             if is_unfinished {
                 Marker::Restoring.set(&dir).unwrap();
             }
@@ -197,7 +212,7 @@ mod tests {
             assert_eq!(is_empty(&dir).unwrap(), is_unfinished);
             let kept = parent.path().join("data.diverged/unfinished_restore/base/1");
             assert_eq!(kept.exists(), keeps);
-            assert!(!Marker::Restoring.is_set(&dir).unwrap());
+            assert!(of_other_server.exists() && !Marker::Restoring.is_set(&dir).unwrap());
         }
     }
 }

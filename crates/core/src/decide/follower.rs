@@ -14,7 +14,9 @@ use crate::cascade::WalSource;
 use crate::ids::{MemberName, Position};
 use crate::reason::{CloneCause, Reason};
 use crate::record::LeaderRecord;
-use crate::view::{ClusterData, DataView, Job, PeerView, PgView, Replay, RunningPg, View};
+use crate::view::{
+    ClusterData, DataView, Job, PeerData, PeerView, PgView, Replay, RunningPg, View,
+};
 
 /// After this number of copies that have not helped, each further one waits for `COPY_PAUSE`.
 const USELESS_COPIES_MAX: usize = 3;
@@ -179,7 +181,9 @@ fn activity(source: &WalSource, streaming: bool, leader: &MemberName) -> Reason 
 fn others_run(view: &View<'_>) -> bool {
     let others = view.state.members.keys().filter(|name| !view.state.fenced.contains(name));
     view.state.switchover.is_none()
-        && others.filter_map(|name| view.recent_peer(name)).all(|peer| peer.admits_clients)
+        && others
+            .filter_map(|name| view.recent_peer(name))
+            .all(|peer| peer.admits_clients || !matches!(peer.data, Some(PeerData::Cluster(_))))
 }
 
 fn following(

@@ -25,7 +25,12 @@ pub(super) fn of_wal(view: &View<'_>, pg: &RunningPg) -> WalSource {
         && pg.following.is_some()
         && !pg.streaming
         && view.now >= view.local.pg_since + UPSTREAM_PATIENCE;
-    let has_failed = view.local.upstream_failed.is_some_and(|at| view.now < at + UPSTREAM_PAUSE);
+    // If the leader sends nothing either, the data may be at fault, and finding that out takes longer.
+    let awaits_leader = pg.source == WalSource::Leader && pg.following.is_some() && !pg.streaming;
+    let has_failed = view
+        .local
+        .upstream_failed
+        .is_some_and(|at| view.now < at + UPSTREAM_PAUSE || awaits_leader);
     match wanted {
         _ if is_needed => WalSource::Leader,
         WalSource::Standby(_) if is_stuck || has_failed => WalSource::Leader,

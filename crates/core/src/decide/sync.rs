@@ -319,7 +319,7 @@ fn wanted(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
         })
         .collect();
     let present = current_quorum(view, pg);
-    let chosen = choose(&view.state.settings.sync_policy(), &candidates, pg.received, &present)?;
+    let chosen = choose_preferring_direct(view, pg, &candidates, &present)?;
     // After a start and after a change of the quorum, the standbys connect one after the other. As long as enough of
     // them are connected, the quorum is kept, so that it does not change with each connection.
     let connecting_since = view.local.pg_since.max(pg.sync.changed);
@@ -345,14 +345,29 @@ fn expected(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
                 .then(|| candidate(view, &member.tags, peer.standby(name), peer.position.lsn))
         })
         .collect();
-    choose(&view.state.settings.sync_policy(), &candidates, pg.received, &CommitQuorum::none())
+    choose_preferring_direct(view, pg, &candidates, &CommitQuorum::none())
+}
+
+/// A standby whose tags call for another source of WAL is chosen only if there is no other.
+fn choose_preferring_direct(
+    view: &View<'_>,
+    pg: &RunningPg,
+    candidates: &[Candidate],
+    present: &CommitQuorum,
+) -> Option<CommitQuorum> {
+    let policy = view.state.settings.sync_policy();
+    let stays =
+        |one: &&Candidate| source::preferred(view, &one.standby.member) == WalSource::Leader;
+    let direct: Vec<Candidate> = candidates.iter().filter(stays).cloned().collect();
+    choose(&policy, &direct, pg.received, present)
+        .or_else(|| choose(&policy, candidates, pg.received, present))
 }
 
 fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Candidate {
     Candidate {
         streaming: true,
         may_lead: !tags.nofailover && !view.state.fenced.contains(&standby.member),
-        nosync: tags.nosync || source::preferred(view, &standby.member) != WalSource::Leader,
+        nosync: tags.nosync || tags.nostream(),
         priority: tags.sync_priority,
         flushed,
         standby,

@@ -100,7 +100,7 @@ impl Member {
             Step::Ask(request) => Next::Ask(request),
             Step::Record(change) => self.record(change),
             Step::CheckOrigin { source, fork } => self.check_origin(source, fork),
-            Step::UseCopy(data_id) => self.use_copy(id, data_id, found.wal_saved),
+            Step::UseCopy(data_id) => self.use_copy(id, data_id, &found),
             Step::CastBallot { epoch, ineligible, non_electable } => {
                 let ballot = self.ballot(found, ineligible, non_electable);
                 let member = self.config.me.clone();
@@ -275,6 +275,7 @@ impl Member {
             Answer::HandedOver { end, ballot } => found.handed_over = Some((end, *ballot)),
             Answer::Data(data) => found.data = Some(data),
             Answer::Copied { wal_saved } => found.wal_saved = wal_saved,
+            Answer::Restored => found.is_restored = true,
             _ => {}
         }
     }

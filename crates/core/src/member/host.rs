@@ -239,7 +239,7 @@ pub enum Request {
         fork: Position,
     },
     /// Save the WAL that only this member has, and copy the source's data into a new directory beside the present
-    /// data: `Answer::Copied` or `Answer::CopyBroke`.
+    /// data: `Answer::Copied`, `Answer::Restored` or `Answer::CopyBroke`.
     Copy {
         source: MemberName,
         epoch: Epoch,
@@ -335,6 +335,8 @@ pub enum Answer {
         /// All WAL that only this member has was saved.
         wal_saved: bool,
     },
+    /// A command of the user has created the data, so it is not known to descend from the cluster's.
+    Restored,
     /// The copy has failed after the source had begun to send data.
     CopyBroke(Diagnostic),
     Started {

@@ -5,7 +5,7 @@ use super::Member;
 use super::answers::Next;
 use super::host::{Request, TaskId};
 use super::identity::Change;
-use super::task::Step;
+use super::task::{Found, Step};
 use crate::ids::{DataId, MemberName, Position};
 use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
@@ -50,9 +50,11 @@ impl Member {
     }
 
     /// Adds the steps that replace the data. The origin is read first, because the new id resets it.
-    pub(super) fn use_copy(&mut self, id: TaskId, data_id: DataId, wal_saved: bool) -> Next {
-        let keep_old = !wal_saved || !self.has_data_of_cluster();
-        self.push_front(id, Step::Record(Change::SameWal));
+    pub(super) fn use_copy(&mut self, id: TaskId, data_id: DataId, found: &Found) -> Next {
+        let keep_old = !found.wal_saved || !self.has_data_of_cluster();
+        if !found.is_restored {
+            self.push_front(id, Step::Record(Change::SameWal));
+        }
         self.push_front(id, Step::Ask(Request::UseCopy { keep_old }));
         self.push_front(id, Step::Record(Change::OtherData(data_id)));
         Next::Done

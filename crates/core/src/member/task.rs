@@ -119,6 +119,8 @@ pub(super) struct Found {
     pub data: Option<DataView>,
     /// All WAL that only this member has was saved.
     pub wal_saved: bool,
+    /// See `Answer::Restored`.
+    pub is_restored: bool,
     /// The end of the shutdown checkpoint, and the target's ballot.
     pub handed_over: Option<(Lsn, Ballot)>,
 }

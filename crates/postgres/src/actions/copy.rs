@@ -29,7 +29,7 @@ pub async fn copy(
 ) -> Result<Answer, RequestError> {
     // A backup does not depend on the leader, so a change of leader does not interrupt its restore.
     if super::restore::standby(postgres, source).await? {
-        return Ok(Answer::Copied { wal_saved: true });
+        return Ok(Answer::Restored);
     }
     let wal_saved = save_diverged_before_copy(postgres, epoch).await?;
     let leader = ask_leader(postgres, source).await.unwrap_or_else(|why| {

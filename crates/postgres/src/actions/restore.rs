@@ -51,9 +51,12 @@ pub(super) async fn standby(
     if !restored::is_empty(&postgres.data_dir())? {
         return Ok(false);
     }
+    Marker::Restoring.clear(&postgres.data_dir())?;
     for method in &postgres.current_config().hooks.replica_methods {
         match discard_if_failed(postgres, create_standby(postgres, method, source).await).await {
             Ok(()) => return Ok(true),
+            // What the method has written could not be removed.
+            Err(why) if Marker::Restoring.is_set(&postgres.data_dir())? => return Err(why),
             Err(why) => tracing::warn!(%why, "trying the next way to create this standby"),
         }
     }

@@ -57,10 +57,14 @@ impl LocalPostgres {
             previous.into_iter().chain([&state.settings]).flat_map(|it| it.slots.values());
         let has_logical = slots.any(is_logical);
         let syncs_slots = has_logical && versions::has_slot_sync(self.install.major);
-        let needed =
-            [("sync_replication_slots", syncs_slots), ("hot_standby_feedback", has_logical)];
-        for (name, _) in needed.into_iter().filter(|(_, is_needed)| *is_needed) {
-            parameters.entry(name.to_owned()).or_insert_with(|| "on".to_owned());
+        if syncs_slots {
+            parameters
+                .entry("sync_replication_slots".to_owned())
+                .or_insert_with(|| "on".to_owned());
+        }
+        // Otherwise, vacuum would remove rows of the catalog that the copies need.
+        if has_logical {
+            parameters.insert("hot_standby_feedback".to_owned(), "on".to_owned());
         }
         let wal_volume = nix::sys::statvfs::statvfs(&pg.data_dir.join("pg_wal")).ok();
         PgSettings {

@@ -123,7 +123,10 @@ impl LocalPostgres {
             let data_dir = data_dir.clone();
             tokio::task::spawn_blocking(move || swap::finish(&data_dir)).await??;
         }
-        if !running {
+        if !running && Marker::Restoring.is_set(&data_dir)? {
+            if self.server_runs().await? {
+                return Ok(DataView::InUse);
+            }
             let data_dir = data_dir.clone();
             tokio::task::spawn_blocking(move || {
                 crate::restored::discard_unfinished(&data_dir, true)

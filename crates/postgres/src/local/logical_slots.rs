@@ -17,8 +17,10 @@ use crate::session::{self, Account, Probe, Session, SessionError, Slot};
 use crate::slots::{self, SlotChange};
 use crate::{rewind, versions};
 
-/// The creation of a slot waits for the transactions that are running, and advancing it reads WAL.
+/// The creation of a slot waits for the transactions that are running.
 const LIMIT: Duration = Duration::from_secs(4);
+/// Advancing a slot reads all WAL in between, and keeps no progress if it is cancelled.
+const ADVANCE_LIMIT: Duration = Duration::from_secs(3600);
 /// The SQLSTATE if the WAL of a slot was removed.
 const NO_SUCH_FILE: &str = "58P01";
 
@@ -65,7 +67,7 @@ impl LocalPostgres {
         Ok(())
     }
 
-    async fn session_in(&self, database: &str) -> Result<Session, SessionError> {
+    async fn session_in(&self, database: &str, limit: Duration) -> Result<Session, SessionError> {
         let config = &self.config;
         let account = Account {
             user: &config.superuser,
@@ -73,7 +75,7 @@ impl LocalPostgres {
             is_superuser: true,
             major: self.install.major,
         };
-        session::connect_to_database(&config.socket_dir, config.port, (account, database), LIMIT)
+        session::connect_to_database(&config.socket_dir, config.port, (account, database), limit)
             .await
     }
 
@@ -84,6 +86,10 @@ impl LocalPostgres {
         let is_missing =
             |slot: &Definition| !probe.in_recovery && find(probe, &slot.name).is_none();
         for slot in self.definitions().into_iter().filter(is_missing) {
+            // This server may have been promoted before it could load its copy.
+            if let Err(why) = self.remove_if_unloaded(&slot.name, probe) {
+                tracing::warn!(slot = slot.name, %why, "cannot remove an outdated copy of a slot");
+            }
             let cause = if state.settings_history.slot_is_new(&slot.name, state.epoch()) {
                 let Err(why) = self.create_logical_slot(&slot).await else { continue };
                 Some(Diagnostic(why.to_string()))
@@ -101,38 +107,39 @@ impl LocalPostgres {
         let sql = format!(
             "SELECT pg_create_logical_replication_slot($1::text::name, $2::text::name{failover})::text"
         );
-        let session = self.session_in(&slot.database).await?;
+        let session = self.session_in(&slot.database, LIMIT).await?;
         session.query(&sql, &[&slot.name, &slot.plugin]).await.map(drop)
     }
 
-    /// On a standby, creates, advances and drops the copies.
-    pub(crate) async fn follow_logical_slots(
-        &self,
-        session: &Session,
-        probe: &Probe,
-    ) -> Result<(), RequestError> {
-        let Some(positions) = self.leaders_slots(probe) else {
-            // This standby was promoted before its restart.
-            for name in self.unloaded_slots(probe).iter().filter(|_| !probe.in_recovery) {
-                self.remove_if_unloaded(name, &session.probe().await?)?;
-            }
+    /// On a standby, creates, advances and drops the copies. This can take minutes.
+    pub(crate) async fn follow_logical_slots(&self) -> Result<(), RequestError> {
+        let mut result = Ok(());
+        for slot in self.definitions() {
+            result = result.and(self.follow_logical_slot(&slot).await);
+        }
+        result
+    }
+
+    async fn follow_logical_slot(&self, slot: &Definition) -> Result<(), RequestError> {
+        let session = &self.session(LIMIT).await?;
+        let probe = &session.probe().await?;
+        if !probe.in_recovery {
+            return Ok(());
+        }
+        let Some(target) = self.leaders_slots(probe).and_then(|mut it| it.remove(&slot.name))
+        else {
             return Ok(());
         };
         let copies = !versions::has_slot_sync(self.install.major)
             && slots::has_copies(&self.state(), &self.config.name);
-        for slot in self.definitions() {
-            let Some(target) = positions.get(&slot.name) else { continue };
-            let is_useful = match find(probe, &slot.name) {
-                None if copies => {
-                    self.copy_slot(session, probe, &slot.name).await.map(|()| true)?
-                }
-                Some(own) if copies => !own.is_lost() && self.advance(&slot, own, *target).await?,
-                // A slot from this server's time as the primary would prevent the synchronization.
-                own => own.is_none_or(|own| own.synced),
-            };
-            if !is_useful {
-                slots::change(session, &[SlotChange::Drop(slot.name)]).await?;
-            }
+        let is_useful = match find(probe, &slot.name) {
+            None if copies => return self.copy_slot(session, probe, &slot.name).await,
+            Some(own) if copies => !own.is_lost() && self.advance(slot, own, target).await?,
+            // A slot from this server's time as the primary would prevent the synchronization.
+            own => own.is_none_or(|own| own.synced),
+        };
+        if !is_useful {
+            slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
         }
         Ok(())
     }
@@ -142,7 +149,7 @@ impl LocalPostgres {
         if own.confirmed >= Some(to) {
             return Ok(true);
         }
-        let session = self.session_in(&slot.database).await?;
+        let session = self.session_in(&slot.database, ADVANCE_LIMIT).await?;
         match slots::change(&session, &[SlotChange::Advance(slot.name.clone(), to)]).await {
             Err(SessionError::Statement { code, .. }) if code == NO_SUCH_FILE => Ok(false),
             other => other.map(|()| true),
@@ -156,11 +163,11 @@ impl LocalPostgres {
         probe: &Probe,
         name: &str,
     ) -> Result<(), RequestError> {
-        // Otherwise, PostgreSQL would not start with the copy.
+        // Otherwise, PostgreSQL would not start with the copy, or would invalidate it.
         let unloaded = self.unloaded_slots(probe).len();
         let can_load = format!(
-            "SELECT current_setting('wal_level') = 'logical' AND count(*) + {unloaded} < \
-             current_setting('max_replication_slots')::int FROM pg_replication_slots"
+            "SELECT current_setting('wal_level') = 'logical' AND current_setting('hot_standby_feedback')::bool \
+             AND count(*) + {unloaded} < current_setting('max_replication_slots')::int FROM pg_replication_slots"
         );
         let is_pending = self.pending_restart().contains_key("wal_level");
         if self.slot_dir(name).exists()

@@ -57,7 +57,13 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
             log_failure(archive::archive_remaining(&postgres).await);
         }
     };
-    tokio::join!(checks, writes, archiving);
+    let logical_slots = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            log_failure(postgres.follow_logical_slots().await);
+        }
+    };
+    tokio::join!(checks, writes, archiving, logical_slots);
 }
 
 async fn check(postgres: &LocalPostgres, not_streaming_since: &mut Option<LogEnd>) {
@@ -115,7 +121,6 @@ async fn check_server(
     replication::check_stream(postgres, probe, not_streaming_since).await;
     log_failure(postgres.choose_wal_source(probe).await);
     log_failure(postgres.follow_slots(session, probe).await.map_err(Into::into));
-    log_failure(postgres.follow_logical_slots(session, probe).await);
     postgres.problems.set(ProblemKind::PermanentSlot, postgres.create_logical_slots(probe).await);
     postgres.problems.set(ProblemKind::LogicalSlot, replication::logical_slot(postgres, probe));
     if primary {

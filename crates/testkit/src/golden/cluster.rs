@@ -206,13 +206,14 @@ fn contents(args: &mut Args<'_>) -> Result<Contents, Box<dyn Error>> {
     })
 }
 
-/// `nofailover`, `clonefrom`, `nostream` or `replicatefrom=MEMBER`.
+/// `nofailover`, `nosync`, `clonefrom`, `nostream` or `replicatefrom=MEMBER`.
 fn tags(args: &mut Args<'_>) -> Tags {
     let (upstream, word) = (args.text("replicatefrom").map(str::to_owned), args.word());
     let nostream = (word == Some("nostream")).then(|| ("nostream".into(), "true".into()));
     let upstream = upstream.map(|name| ("replicatefrom".into(), name));
     Tags {
         nofailover: word == Some("nofailover"),
+        nosync: word == Some("nosync"),
         clonefrom: word == Some("clonefrom"),
         other: upstream.into_iter().chain(nostream).collect(),
         ..Tags::default()
