@@ -52,7 +52,9 @@ impl File {
         let variables = variables.lines().filter_map(|line| line.split_once('='));
         let variables =
             variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        Ok(Self { yaml: serde_saphyr::from_str(&text)?, text, variables })
+        let options =
+            serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins };
+        Ok(Self { yaml: serde_saphyr::from_str_with_options(&text, options)?, text, variables })
     }
 
     /// The values of a key, in the order of their precedence.

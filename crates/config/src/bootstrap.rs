@@ -1,5 +1,6 @@
 //! The section `bootstrap`: settings for a new cluster.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use howdah_core::sync::choose::Mode;
@@ -42,6 +43,9 @@ pub(super) fn read(
         section.warn("pg_hba", what, "write all lines into one list");
     }
     check_size(&section, &settings);
+    if let Some(own) = top.section("postgresql") {
+        warn_about_weak_commits(&own, &pg.parameters, settings.synchronous_mode);
+    }
     pg.hooks.bootstrap = crate::methods::of_bootstrap(&section);
     section.finish();
     BootstrapConfig { settings, initdb, has_dcs_hba, has_dcs }
@@ -114,10 +118,27 @@ pub(super) fn read_settings(dcs: Section<'_>, settings: &mut Settings) {
             section.warn("use_slots", what, "remove it, or set synchronous_node_count to 1");
         }
         settings.parameters = parameters::read(section.section("parameters"));
+        warn_about_weak_commits(&section, &settings.parameters, settings.synchronous_mode);
         settings.pg_hba = hba::lines(&section, "pg_hba");
         section.finish();
     }
     dcs.finish();
+}
+
+fn warn_about_weak_commits(
+    postgresql: &Section<'_>,
+    parameters: &BTreeMap<String, String>,
+    mode: Mode,
+) {
+    const NAME: &str = "synchronous_commit";
+    let is_weak = |value: &String| {
+        boolean(value) != Some(true) && !value.eq_ignore_ascii_case("remote_apply")
+    };
+    if mode != Mode::Off && parameters.get(NAME).is_some_and(is_weak) {
+        let (place, key) = (postgresql.place_of("parameters", NAME), postgresql.path("parameters"));
+        let what = "is raised to `on` with synchronous_mode, because a failover could lose commits";
+        postgresql.report.warn(&place, &format!("{key}.{NAME}"), what, "write on or remote_apply");
+    }
 }
 
 /// Reads the keys for synchronous replication, which have Patroni's names.

@@ -106,6 +106,7 @@ fn machine(config: &Config) -> Vec<Finding> {
         checker.postgres(user, major);
     }
     checker.data_dir(user.as_ref(), major);
+    checker.wal_dir(user.as_ref());
     checker.raft_dir(user.as_ref());
     checker.certificates(user.as_ref());
     checker.rest_certificates();
@@ -272,6 +273,20 @@ impl Checker<'_> {
                 let finding = self.config.finding(&format!("{section}.{name}"), what, remedy);
                 self.findings.push(Finding { fails_check, ..finding });
             }
+        }
+    }
+
+    /// `waldir` applies only to new data.
+    fn wal_dir(&mut self, user: Option<&User>) {
+        const KEY: &str = "bootstrap.initdb";
+        let pg = &self.config.postgresql;
+        let Some(dir) = pg.wal_dir.as_ref().filter(|_| !pg.data_dir.join("PG_VERSION").exists())
+        else {
+            return;
+        };
+        match self.directory(KEY, dir) {
+            Some(meta) => self.owned(KEY, dir, &meta, user),
+            None => self.writable_parent(KEY, dir, user),
         }
     }
 
