@@ -7,14 +7,14 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use howdah_tests::checks::{start_writer, wait_for_ack_after};
+use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
 use howdah_tests::writer::longest_gap;
-use howdah_tests::{Cluster, Options};
+use howdah_tests::{Cluster, Options, Writer};
 use nix::sys::signal::Signal;
 
 const SETTLE: Duration = Duration::from_secs(60);
-/// Four clients may wait this much longer than one, because the measurements vary.
-const TOLERANCE: f64 = 1.25;
+/// Four clients may wait this much longer than one, because their attempts to log in use the server's CPU cores.
+const TOLERANCE: Duration = Duration::from_millis(200);
 const SWITCHOVER_LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
@@ -25,9 +25,15 @@ enum Event {
 
 async fn interruption(cluster: &Cluster, event: Event) -> Result<Duration> {
     let leader = cluster.settle(SETTLE).await?;
-    let mut writers = Vec::new();
-    for _ in 0..if let Event::Crash { clients } = event { clients } else { 1 } {
-        writers.push(start_writer(cluster, 100).await?);
+    // The same member restarts. Clients of the standbys would only log in again and again, and take its CPU time.
+    let writers: Vec<Writer> = match event {
+        Event::Crash { clients } => {
+            (0..clients).map(|_| Writer::on_member(cluster, leader)).collect()
+        }
+        Event::Switchover { .. } => vec![Writer::start(cluster)],
+    };
+    for writer in &writers {
+        wait_for_acks(writer, 100).await?;
     }
     let (began, primary) = (Instant::now(), &cluster.members[leader]);
     let hangs = cluster.test_env.dir.join("hangs");
@@ -47,11 +53,11 @@ async fn interruption(cluster: &Cluster, event: Event) -> Result<Duration> {
         }
     }
     cluster.settle(SETTLE).await?;
-    let (ended, mut longest) = (Instant::now(), Duration::ZERO);
+    let (ended, mut acks) = (Instant::now(), Vec::new());
     for writer in writers {
-        longest = longest.max(longest_gap(&writer.finish().await, began, ended));
+        acks.extend(writer.finish().await);
     }
-    Ok(longest)
+    Ok(longest_gap(&acks, began, ended))
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -84,6 +90,6 @@ async fn main() -> Result<ExitCode> {
         results.push((median, worst));
     }
     cluster.passed();
-    let passed = results[1].0 <= results[0].0.mul_f64(TOLERANCE) && results[3].1 < SWITCHOVER_LIMIT;
+    let passed = results[1].0 <= results[0].0 + TOLERANCE && results[3].1 < SWITCHOVER_LIMIT;
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

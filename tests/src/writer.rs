@@ -12,6 +12,8 @@ use crate::cluster::{Cluster, PASSWORD};
 /// The next value. Each value is written only once in a process.
 static NEXT: AtomicI64 = AtomicI64::new(1);
 
+const INSERT: &str = "INSERT INTO t VALUES ($1)";
+
 /// Maximum number of writes in a list.
 pub const LIST: i64 = 50;
 
@@ -34,7 +36,12 @@ impl Writer {
     /// Starts one client for each member, which writes to this member whenever it accepts writes. Each write is
     /// a row in `t`.
     pub fn start(cluster: &Cluster) -> Self {
-        Self::with_statement(cluster, "INSERT INTO t VALUES ($1)")
+        Self::with_statement(cluster, INSERT, None)
+    }
+
+    /// Like [`Self::start`], with a client for this member only.
+    pub fn on_member(cluster: &Cluster, index: usize) -> Self {
+        Self::with_statement(cluster, INSERT, Some(index))
     }
 
     /// Like [`Self::start`], but each write is appended to a list, so that the order of the writes can be checked. A
@@ -45,16 +52,18 @@ impl Writer {
             cluster,
             "INSERT INTO lists VALUES ($1::bigint / 50, ARRAY[$1::bigint]) \
              ON CONFLICT (k) DO UPDATE SET v = lists.v || excluded.v",
+            None,
         )
     }
 
-    fn with_statement(cluster: &Cluster, sql: &'static str) -> Self {
+    fn with_statement(cluster: &Cluster, sql: &'static str, only: Option<usize>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let acks: Arc<Mutex<Vec<Ack>>> = Arc::default();
         let tasks = cluster
             .members
             .iter()
             .enumerate()
+            .filter(|(index, _)| only.is_none_or(|only| only == *index))
             .map(|(index, member)| {
                 let mut config = Config::new();
                 config.host(&member.host).port(member.pg_port).user("tester").password(PASSWORD);

@@ -324,11 +324,16 @@ impl Checker<'_> {
             self.add(key, what, "choose a path below a directory".to_owned());
         } else if !may(&meta, user, 0o3) {
             let what = format!("{} cannot write to {}", user.name, parent.display());
-            let remedy = format!(
-                "run `chown {} {}`, or choose another directory",
-                user.name,
-                parent.display()
-            );
+            // A directory higher up, or `/`, belongs to the system.
+            let remedy = match dir.parent().filter(|own| own.parent().is_some()) {
+                Some(own) if own == parent => {
+                    format!("run `chown {} {}`", user.name, own.display())
+                }
+                own => {
+                    format!("run `install -d -o {} {}`", user.name, own.unwrap_or(dir).display())
+                }
+            };
+            let remedy = format!("{remedy}, or choose another directory");
             self.add(key, what, remedy);
         } else if let Some(closed) = parent.ancestors().find(|above| !can_enter(above, user)) {
             let what = format!("{} cannot enter {}", user.name, closed.display());

@@ -7,6 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, statfs};
 use nix::unistd::{AccessFlags, access};
 
 use crate::datadir::is_mount_point;
@@ -128,6 +129,16 @@ impl Layout {
     pub(crate) fn places(&self) -> impl Iterator<Item = &Place> {
         std::iter::once(&self.data).chain(&self.wal)
     }
+}
+
+/// Whether all data is on file systems on which `syncfs` makes it durable. With FUSE, for example, it does not.
+pub(crate) fn supports_syncfs(data_dir: &Path) -> bool {
+    let Ok(tablespaces) = tablespace_links(data_dir) else { return false };
+    let tablespaces = tablespaces.into_iter().map(|(link, _)| link);
+    // The second one is XFS, for which nix has no name with musl.
+    let known = [EXT4_SUPER_MAGIC, FsType(0x5846_5342), BTRFS_SUPER_MAGIC];
+    let mut dirs = tablespaces.chain([data_dir.to_owned(), data_dir.join("pg_wal")]);
+    dirs.all(|dir| statfs(&dir).is_ok_and(|it| known.contains(&it.filesystem_type())))
 }
 
 /// Whether `path` is a mount point, and not a link to one.

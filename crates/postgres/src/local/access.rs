@@ -66,6 +66,12 @@ impl LocalPostgres {
         if has_logical {
             parameters.insert("hot_standby_feedback".to_owned(), "on".to_owned());
         }
+        // After a crash, PostgreSQL otherwise syncs each file, which takes seconds while refused clients fill its log.
+        if crate::layout::supports_syncfs(&pg.data_dir) {
+            parameters
+                .entry("recovery_init_sync_method".to_owned())
+                .or_insert_with(|| "syncfs".to_owned());
+        }
         let wal_volume = nix::sys::statvfs::statvfs(&pg.data_dir.join("pg_wal")).ok();
         PgSettings {
             data_dir: pg.data_dir.clone(),
