@@ -222,13 +222,15 @@ pub struct Tags {
 }
 
 impl Tags {
-    /// The tags that are published as they are written. As in Patroni, these include priorities, and the tags that may
-    /// contradict them.
+    /// The tags that are published as they are written: custom tags, and the pairs that may contradict each other. A
+    /// priority that stands alone is shown only if it differs from the default, as in earlier versions.
     pub fn written(&self) -> BTreeMap<String, String> {
         let is_published = |name: &str| match name {
             "nofailover" => self.all.contains_key("failover_priority"),
+            "failover_priority" => self.all.contains_key("nofailover"),
             "nosync" => self.all.contains_key("sync_priority"),
-            name => name.ends_with("_priority") || !KNOWN_TAGS.contains(&name),
+            "sync_priority" => self.all.contains_key("nosync"),
+            name => !KNOWN_TAGS.contains(&name),
         };
         let mut tags = self.all.clone();
         tags.retain(|name, _| is_published(name));
