@@ -115,9 +115,9 @@ sim: ## run the simulation in each replication mode; SEEDS (100000), FROM (0)
 kills: build ## kill random processes of a cluster; SEED, COUNT (200)
 	COUNT=$${COUNT:-200} tools/with-test-root cargo nextest run --locked -p howdah-tests --no-capture -E 'test(/^kills::/)'
 
-takeover: build ## take over a cluster of Patroni and hand it back, while clients write
+takeover: release ## take over a cluster of Patroni and hand it back, while clients write
 	@tools/needs patroni
-	tools/with-test-root cargo run --locked -p howdah-tests --example takeover
+	HOWDAH_TEST_PROFILE=release tools/with-test-root cargo run --locked -p howdah-tests --example takeover
 
 specs: build ## run the scenarios in tests/specs; SPECS selects some files
 	tools/with-test-root cargo run --locked -p howdah-tests --example specs -- $(SPECS)
