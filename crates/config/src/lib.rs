@@ -223,7 +223,7 @@ pub struct Tags {
 
 impl Tags {
     /// The tags that are published as they are written: custom tags, and the pairs that may contradict each other. A
-    /// priority that stands alone is shown only if it differs from the default, as in earlier versions.
+    /// priority that stands alone is shown only if it differs from the default.
     pub fn written(&self) -> BTreeMap<String, String> {
         let is_published = |name: &str| match name {
             "nofailover" => self.all.contains_key("failover_priority"),

@@ -348,7 +348,7 @@ fn expected(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
     choose_preferring_direct(view, pg, &candidates, &CommitQuorum::none())
 }
 
-/// A standby whose tags call for another source of WAL is chosen only if there is no other.
+/// A standby whose tags select another source of WAL is chosen only if no other standby is available.
 fn choose_preferring_direct(
     view: &View<'_>,
     pg: &RunningPg,
