@@ -297,6 +297,26 @@ async fn failure_of_the_raft_leader_does_not_interrupt_writes() -> Result<()> {
     cluster.check_logs()
 }
 
+/// Raft may still name a leader or a candidate, so only the number of reachable voters can decide.
+async fn commands_agree_that_the_quorum_is_lost(cluster: &Cluster, survivor: usize) -> Result<()> {
+    wait_for("only one voter is reachable", Duration::from_secs(10), || async {
+        let status = cluster.status_of(survivor).await?;
+        ensure!(status.quorum_reached == 1, "{} voters are reachable", status.quorum_reached);
+        Ok(())
+    })
+    .await?;
+    for (args, expected) in [
+        (&["list"][..], "quorum 1/3 (lost)"),
+        (&["doctor"], "which is not a majority"),
+        (&["failover", "--dry-run"], "NOT MET"),
+    ] {
+        let output = cluster.howdah_command(args).output()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        ensure!(text.contains(expected), "{args:?}: {text}");
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn leader_without_a_quorum_stops_acknowledging_writes_in_time() -> Result<()> {
     let mut cluster = Cluster::healthy("quorum", Options::default()).await?;
@@ -318,6 +338,7 @@ async fn leader_without_a_quorum_stops_acknowledging_writes_in_time() -> Result<
         last.is_some_and(|last| last < HOLDER_LIMIT),
         "the leader acknowledged its last write {last:?} after the loss of the quorum"
     );
+    commands_agree_that_the_quorum_is_lost(&cluster, leader).await?;
     for index in others {
         cluster.start(index)?;
     }

@@ -105,3 +105,22 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is
     cluster.wait_for_problem(old, "logical slot consumer", LIMIT).await?;
     cluster.check_logs()
 }
+
+#[tokio::test]
+async fn switchover_that_waits_long_for_a_checkpoint_is_not_reported_as_failed() -> Result<()> {
+    let options = Options::default();
+    // The command gives up after 6 × ttl, unless the leader works on the switchover.
+    let longer_than_the_limit = Duration::from_secs(options.ttl * 6 + 1);
+    let cluster = Cluster::healthy("patient", options).await?;
+    let old = cluster.leader().await?;
+    let (primary, new) = (&cluster.members[old], (old + 1) % 3);
+    let checkpointer = process(primary, "checkpointer")?;
+    primary.signal(checkpointer, Signal::SIGSTOP)?;
+    let mut switchover = std::pin::pin!(cluster.switchover(&cluster.members[new].name));
+    let early = tokio::time::timeout(longer_than_the_limit, &mut switchover).await;
+    primary.signal(checkpointer, Signal::SIGCONT)?;
+    ensure!(early.is_err(), "the command ended during the checkpoint: {early:?}");
+    switchover.await?;
+    ensure!(cluster.leader().await? == new, "another member leads");
+    cluster.check_logs()
+}

@@ -1,10 +1,28 @@
 //! Standbys follow whatever the settings are, and are copied only if their data is damaged.
 
 use anyhow::{Result, ensure};
-use howdah_tests::{Cluster, Options};
+use howdah_tests::{Cluster, Member, Options, wait_for};
 use nix::sys::signal::Signal;
 
 use super::{LIMIT, client_gets, event};
+
+/// After a power cut, the lock file of the socket can name a process that has nothing to do with this server.
+async fn starts_despite_a_stale_socket_lock(
+    cluster: &Cluster,
+    member: &Member,
+    other_pid: i32,
+) -> Result<()> {
+    let lock = member.data.with_extension("sock").join(format!(".s.PGSQL.{}.lock", member.pg_port));
+    let (text, postmaster) = (std::fs::read_to_string(&lock)?, member.postmaster()?);
+    std::fs::write(&lock, text.replacen(&postmaster.to_string(), &other_pid.to_string(), 1))?;
+    member.signal(postmaster, Signal::SIGKILL)?;
+    wait_for("PostgreSQL starts again", LIMIT, || async {
+        ensure!(member.postmaster()? != postmaster, "the old postmaster still exists");
+        member.psql("SELECT 1")
+    })
+    .await?;
+    cluster.settle(LIMIT).await.map(drop)
+}
 
 #[tokio::test]
 async fn standbys_adopt_the_limits_of_the_primary_and_may_be_delayed() -> Result<()> {
@@ -28,6 +46,7 @@ async fn standbys_adopt_the_limits_of_the_primary_and_may_be_delayed() -> Result
     }
     standby.psql("ALTER SYSTEM SET max_locks_per_transaction = 32")?;
     restart(&standby.name)?;
+    starts_despite_a_stale_socket_lock(&cluster, standby, primary.postmaster()?).await?;
     ensure!(
         standby.psql("SHOW max_locks_per_transaction")?
             == primary.psql("SHOW max_locks_per_transaction")?
