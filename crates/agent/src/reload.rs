@@ -47,7 +47,7 @@ async fn reload(context: &Context) -> Result<Reloaded, String> {
     }
     let mut reloaded = Reloaded {
         applied: reloadable_changes(&old, &new),
-        needs_howdah_restart: other_changes(&old, &new),
+        needs_howdah_restart: old.values.changes_that_need_a_restart(&new.values),
         needs_restart: Vec::new(),
         ignored: new.bootstrap.ignored_keys(&howdah_config::cluster::to_json(&postgres.state())),
     };
@@ -120,51 +120,4 @@ fn reloadable_changes(old: &Config, new: &Config) -> Vec<String> {
     let tags = tags.into_iter().filter(|tag| old.tags.all.get(*tag) != new.tags.all.get(*tag));
     keys.extend(tags.map(|tag| format!("tags.{tag}")));
     keys
-}
-
-/// The role names and the superuser's credentials, which are read only at the start.
-fn users(config: &Config) -> String {
-    let roles = &config.postgresql.authentication;
-    let names = [&roles.superuser, &roles.replication, &roles.rewind].map(|role| &role.username);
-    format!("{names:?} {:?} {:?}", roles.superuser, roles.connection_options)
-}
-
-/// The changed keys that are read only at the start.
-fn other_changes(old: &Config, new: &Config) -> Vec<String> {
-    let sections = |config: &Config| {
-        [
-            ("scope", config.scope.clone()),
-            ("name", config.name.0.clone()),
-            ("user", config.user.clone()),
-            ("insecure", config.insecure.to_string()),
-            ("stop_timeout", format!("{:?}", config.stop_timeout)),
-            ("handover_timeout", format!("{:?}", config.handover_timeout)),
-            ("vip", format!("{:?}", config.vip)),
-            ("profile", format!("{:?}", config.profile)),
-            ("log", format!("{:?}", config.log)),
-            ("raft", format!("{:?}", config.raft)),
-            ("restapi", format!("{:?}", config.restapi)),
-            ("proxy", format!("{:?}", config.proxy)),
-            ("pgbouncer", format!("{:?}", config.pgbouncer)),
-            ("tls", format!("{:?} {:?}", config.tls, config.ca_key)),
-            ("postgresql.data_dir", format!("{:?}", config.postgresql.data_dir)),
-            ("postgresql.bin_dir", format!("{:?}", config.postgresql.bin_dir)),
-            (
-                "postgresql.listen",
-                format!("{:?} {}", config.postgresql.listen_hosts, config.postgresql.port),
-            ),
-            ("postgresql.connect_address", config.postgresql.connect_address.to_string()),
-            ("postgresql.config_dir", format!("{:?}", config.postgresql.config_dir)),
-            (
-                "postgresql.basebackup",
-                format!("{:?} {:?}", config.postgresql.basebackup, config.postgresql.wal_dir),
-            ),
-            ("postgresql.authentication", users(config)),
-        ]
-    };
-    let (before, after) = (sections(old), sections(new));
-    let changed = before.iter().zip(&after).filter(|(before, after)| before.1 != after.1);
-    // The texts above do not contain secrets.
-    let password = (old.raft.password != new.raft.password).then_some("raft.password");
-    changed.map(|(before, _)| before.0).chain(password).map(str::to_owned).collect()
 }

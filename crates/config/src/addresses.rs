@@ -130,7 +130,7 @@ pub(super) fn listen_ip(host: &str) -> Option<IpAddr> {
 }
 
 /// Parses an address to which others connect, and reports an invalid one. An empty address is not reported here: if it
-/// is required, [`Section::required`] has reported it; otherwise, the default applies.
+/// is required, [`Section::text`] has reported it; otherwise, the default applies.
 pub(super) fn parse_connect_address(
     section: &Section<'_>,
     key: &str,
@@ -154,11 +154,7 @@ pub(super) fn parse_connect_address(
 }
 
 /// Parses an address to listen on, and reports an invalid one.
-pub(super) fn parse_listen_address(
-    section: &Section<'_>,
-    key: &str,
-    text: &str,
-) -> Option<SocketAddr> {
+pub(super) fn listen_address(section: &Section<'_>, key: &str, text: &str) -> Option<SocketAddr> {
     let address =
         host_port(text).and_then(|at| Some(SocketAddr::new(listen_ip(&at.host)?, at.port)));
     if address.is_none() {

@@ -7,9 +7,7 @@ use howdah_core::sync::choose::Mode;
 use howdah_core::{Profile, Settings, Timings};
 
 use super::reader::{Section, boolean};
-use super::{
-    BootstrapConfig, PostgresqlConfig, cluster, hba, hooks, options, parameters, slots, units,
-};
+use super::{BootstrapConfig, PostgresqlConfig, cluster, hba, options, parameters, slots, units};
 
 /// Maximum size of the cluster-wide settings, as JSON. They must fit into one command of the replicated log.
 const MAX_SETTINGS_BYTES: usize = howdah_consensus::MAX_COMMAND_BYTES - 1024;
@@ -20,20 +18,10 @@ pub(super) fn read(
     profile: Profile,
     pg: &mut PostgresqlConfig,
 ) -> BootstrapConfig {
-    let ttl_ms = millis(profile.ttl());
-    let mut settings = Settings { ttl_ms, profile, ..Settings::default() };
-    let mut initdb = vec!["--encoding=UTF8".to_owned(), "--data-checksums".to_owned()];
-    let Some(section) = top.section("bootstrap") else {
-        return BootstrapConfig { settings, initdb, has_dcs_hba: false, has_dcs: false };
-    };
-    let has_dcs = section.take("dcs").is_some();
-    if let Some(dcs) = section.section("dcs") {
-        read_settings(dcs, &mut settings);
-    }
-    if let Some((arguments, wal_dir)) = options::initdb(&section) {
-        (initdb, pg.wal_dir) = (arguments, pg.wal_dir.take().or(wal_dir));
-    }
-    pg.hooks.post_bootstrap = hooks::script(&section, "post_bootstrap");
+    let section = top.section("bootstrap");
+    let mut settings = read_settings(&section.section("dcs"), profile);
+    let (initdb, wal_dir) = options::initdb(&section);
+    pg.wal_dir = pg.wal_dir.take().or(wal_dir);
     let lines = hba::lines(&section, "pg_hba");
     let has_dcs_hba = !settings.pg_hba.is_empty();
     if !has_dcs_hba {
@@ -42,13 +30,12 @@ pub(super) fn read(
         let what = "has no effect, because `bootstrap.dcs.postgresql.pg_hba` replaces it";
         section.warn("pg_hba", what, "write all lines into one list");
     }
-    check_size(&section, &settings);
-    if let Some(own) = top.section("postgresql") {
-        warn_about_weak_commits(&own, &pg.parameters, settings.synchronous_mode);
+    for lists in [&section, &section.section("dcs").section("postgresql")] {
+        lists.resolved("pg_hba", settings.pg_hba.join("\n"));
     }
-    pg.hooks.bootstrap = crate::methods::of_bootstrap(&section);
-    section.finish();
-    BootstrapConfig { settings, initdb, has_dcs_hba, has_dcs }
+    check_size(&section, &settings);
+    warn_about_weak_commits(&top.section("postgresql"), &pg.parameters, settings.synchronous_mode);
+    BootstrapConfig { settings, initdb, has_dcs_hba, has_dcs: section.has("dcs") }
 }
 
 pub(super) fn check_size(bootstrap: &Section<'_>, settings: &Settings) {
@@ -83,46 +70,53 @@ impl BootstrapConfig {
     }
 }
 
-pub(super) fn read_settings(dcs: Section<'_>, settings: &mut Settings) {
-    if let Some(ttl) = dcs.duration("ttl") {
-        settings.ttl_ms = millis(ttl);
-    }
+pub(super) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
+    const SYNC_LAG: &str = "maximum_lag_on_syncnode";
+    let (postgresql, ttl) = (dcs.section("postgresql"), dcs.get("ttl").unwrap_or(profile.ttl()));
+    dcs.resolved("ttl", units::written(ttl));
+    // As in Patroni, -1 means that any lag is accepted.
+    let limits_sync_lag = dcs.value::<String>(SYNC_LAG).trim() != "-1";
+    let settings = Settings {
+        ttl_ms: millis(ttl),
+        profile,
+        maximum_lag_on_failover_bytes: dcs.value("maximum_lag_on_failover"),
+        primary_start_timeout_ms: millis(dcs.value("primary_start_timeout")),
+        use_pg_rewind: postgresql.value("use_pg_rewind"),
+        use_slots: postgresql.value("use_slots"),
+        parameters: parameters::read(&postgresql.section("parameters")),
+        pg_hba: hba::lines(&postgresql, "pg_hba"),
+        synchronous_mode: match dcs.value::<String>("synchronous_mode").as_str() {
+            "quorum" => Mode::Quorum,
+            "on" => Mode::On,
+            _ => Mode::Off,
+        },
+        synchronous_mode_strict: dcs.value("synchronous_mode_strict"),
+        synchronous_node_count: dcs.value("synchronous_node_count"),
+        maximum_lag_on_syncnode_bytes: limits_sync_lag.then(|| dcs.size(SYNC_LAG)).flatten(),
+        slots: slots::read(dcs),
+    };
+    check_settings(dcs, &postgresql, &settings);
+    settings
+}
+
+fn check_settings(dcs: &Section<'_>, postgresql: &Section<'_>, settings: &Settings) {
     if let Err(error) = Timings::for_profile(settings.profile, settings.ttl()) {
         let remedy = "the default is 5 s with `profile: default`, and 2 s with `profile: fast`";
         dcs.error("ttl", error.to_string(), remedy);
     } else if settings.ttl() > Duration::from_secs(15) {
-        let what = format!(
-            "a failover begins only {} after the leader's last renewal",
-            units::show(settings.ttl())
-        );
+        let ttl = units::show(settings.ttl());
+        let what = format!("a failover begins only {ttl} after the leader's last renewal");
         dcs.warn("ttl", what, "the default, 5, is sufficient for most networks");
     }
-    if let Some(bytes) = dcs.bytes("maximum_lag_on_failover") {
-        settings.maximum_lag_on_failover_bytes = bytes;
+    if settings.synchronous_mode_strict && settings.synchronous_mode == Mode::Off {
+        let what = "has no effect without synchronous_mode";
+        dcs.warn("synchronous_mode_strict", what, "set synchronous_mode to on or quorum");
     }
-    for key in ["master_start_timeout", "primary_start_timeout"] {
-        if let Some(limit) = dcs.duration(key) {
-            settings.primary_start_timeout_ms = millis(limit);
-        }
+    if !settings.use_slots && settings.has_slots() {
+        let what = "has no effect, because commits wait for several standbys";
+        postgresql.warn("use_slots", what, "remove it, or set synchronous_node_count to 1");
     }
-    if dcs.take("master_start_timeout").is_some() {
-        dcs.warn("master_start_timeout", "is a deprecated name", "write `primary_start_timeout`");
-    }
-    read_sync(&dcs, settings);
-    settings.slots = slots::read(&dcs);
-    if let Some(section) = dcs.section("postgresql") {
-        settings.use_pg_rewind = section.boolean("use_pg_rewind").unwrap_or(settings.use_pg_rewind);
-        settings.use_slots = section.boolean("use_slots").unwrap_or(settings.use_slots);
-        if !settings.use_slots && settings.has_slots() {
-            let what = "has no effect, because commits wait for several standbys";
-            section.warn("use_slots", what, "remove it, or set synchronous_node_count to 1");
-        }
-        settings.parameters = parameters::read(section.section("parameters"));
-        warn_about_weak_commits(&section, &settings.parameters, settings.synchronous_mode);
-        settings.pg_hba = hba::lines(&section, "pg_hba");
-        section.finish();
-    }
-    dcs.finish();
+    warn_about_weak_commits(postgresql, &settings.parameters, settings.synchronous_mode);
 }
 
 fn warn_about_weak_commits(
@@ -135,48 +129,8 @@ fn warn_about_weak_commits(
         boolean(value) != Some(true) && !value.eq_ignore_ascii_case("remote_apply")
     };
     if mode != Mode::Off && parameters.get(NAME).is_some_and(is_weak) {
-        let (place, key) = (postgresql.place_of("parameters", NAME), postgresql.path("parameters"));
         let what = "is raised to `on` with synchronous_mode, because a failover could lose commits";
-        postgresql.report.warn(&place, &format!("{key}.{NAME}"), what, "write on or remote_apply");
-    }
-}
-
-/// Reads the keys for synchronous replication, which have Patroni's names.
-fn read_sync(dcs: &Section<'_>, settings: &mut Settings) {
-    if let Some(text) = dcs.text("synchronous_mode") {
-        match (text.as_str(), boolean(&text)) {
-            ("quorum", _) => settings.synchronous_mode = Mode::Quorum,
-            (_, Some(true)) => settings.synchronous_mode = Mode::On,
-            (_, Some(false)) => settings.synchronous_mode = Mode::Off,
-            _ => {
-                let what = format!("invalid mode `{text}`");
-                dcs.error("synchronous_mode", what, "write off, on or quorum");
-            }
-        }
-    }
-    if let Some(strict) = dcs.boolean("synchronous_mode_strict") {
-        settings.synchronous_mode_strict = strict;
-        if strict && settings.synchronous_mode == Mode::Off {
-            let what = "has no effect without synchronous_mode";
-            dcs.warn("synchronous_mode_strict", what, "set synchronous_mode to on or quorum");
-        }
-    }
-    if let Some(count) = dcs.integer("synchronous_node_count") {
-        match u32::try_from(count) {
-            Ok(count @ 1..) => settings.synchronous_node_count = count,
-            _ => {
-                let what = format!("{count} is out of range");
-                dcs.error(
-                    "synchronous_node_count",
-                    what,
-                    "write 1 or more; for asynchronous replication, set synchronous_mode to off",
-                );
-            }
-        }
-    }
-    // As in Patroni, -1 means that any lag is accepted.
-    if dcs.text("maximum_lag_on_syncnode").is_some_and(|text| text.trim() != "-1") {
-        settings.maximum_lag_on_syncnode_bytes = dcs.bytes("maximum_lag_on_syncnode");
+        postgresql.section("parameters").warn(NAME, what, "write on or remote_apply");
     }
 }
 

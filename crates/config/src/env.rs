@@ -3,8 +3,7 @@
 //! They are merged into the tree before any section is read, so that their values are checked in the same way as those
 //! in files. The name of a variable follows from the key ([`super::keys::variable`]).
 
-use super::keys::{self, VariableTarget};
-use super::patroni_keys;
+use super::keys::{self, patroni};
 use super::reader::{Report, nearest};
 use super::source::Sources;
 use super::value::{Node, Place};
@@ -65,10 +64,7 @@ pub(super) fn is_of_patroni(name: &str) -> bool {
 fn key_of(bare: &str) -> Option<Vec<String>> {
     let bare = ALIASES.iter().find(|(alias, _)| *alias == bare).map_or(bare, |(_, name)| name);
     let name = format!("{PREFIX}{bare}");
-    match keys::variable_target(&name) {
-        VariableTarget::Key(path) => Some(path),
-        VariableTarget::Unknown => patroni_keys::key_of_variable(&name),
-    }
+    keys::variable_target(&name).or_else(|| patroni::key_of_variable(&name))
 }
 
 fn remedy(bare: &str) -> String {

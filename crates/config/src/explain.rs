@@ -1,9 +1,50 @@
 //! Finds out where a key is set, for `howdah config explain`. Passwords are not shown.
 
+use std::collections::BTreeMap;
+
 use super::keys::{self, ChangeRequires, Key};
-use super::secret::without_secrets;
+use super::secret::{shown_parameter, without_secrets};
 use super::value::{Entry, Node, Place, Value};
-use super::{Config, effective, parameters};
+use super::{Config, parameters};
+
+/// The values that apply on this member, by the paths of their keys. They include passwords.
+#[derive(Clone)]
+pub struct Values(pub(super) BTreeMap<String, String>);
+
+impl std::fmt::Debug for Values {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Values(redacted)")
+    }
+}
+
+impl Values {
+    /// The sections, or the keys of `postgresql`, in which `new` differs, and which are read only at the start.
+    pub fn changes_that_need_a_restart(&self, new: &Values) -> Vec<String> {
+        let needs_restart = |key: &&Key| key.change_requires == ChangeRequires::Restart;
+        let differs = |key: &&Key| self.0.get(key.path) != new.0.get(key.path);
+        let group = |key: &Key| {
+            let parts = if key.path.starts_with("postgresql.") { 2 } else { 1 };
+            key.path.split('.').take(parts).collect::<Vec<_>>().join(".")
+        };
+        let mut groups: Vec<String> =
+            keys::KEYS.iter().filter(needs_restart).filter(differs).map(group).collect();
+        groups.dedup();
+        groups
+    }
+
+    fn shown(&self, path: &str) -> Option<String> {
+        if let Some((section, name)) = path.split_once(PARAMETERS) {
+            let value =
+                self.0.get(&format!("{section}{PARAMETERS}{}", name.to_ascii_lowercase()))?;
+            return Some(shown_parameter(name, value));
+        }
+        let value = self.0.get(path)?;
+        if keys::is_secret(path) {
+            return Some("(set; not shown)".to_owned());
+        }
+        Some(value.lines().map(without_secrets).collect::<Vec<_>>().join("\n"))
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Layer {
@@ -67,13 +108,9 @@ pub(super) fn explain(config: &Config, root: &Node, asked: &str) -> Option<Expla
     let steps: Vec<&str> = steps.iter().map(String::as_str).collect();
     let written = root.at(&steps).filter(|node| !matches!(node.value, Value::Null));
     let layer = written.map_or(Layer::Default, |node| Layer::Written(node.place.clone()));
-    let value = match (key.path.ends_with("password_file"), written) {
-        // `config` contains the password instead of the path.
-        (true, Some(node)) => node.text(),
-        _ => effective::value(config, key, path).or_else(|| {
-            written.filter(|_| key.is_used_as_written()).map(|node| without_secrets(&as_text(node)))
-        }),
-    };
+    // A slot is a section, so it has no single value.
+    let slot = written.filter(|_| path.starts_with("bootstrap.dcs.slots."));
+    let value = config.values.shown(path).or_else(|| slot.map(as_text));
     // A PostgreSQL parameter has the same name in the replicated log as on a member.
     let cluster_wide =
         path.strip_prefix(BOOTSTRAP).or_else(|| path.starts_with(PARAMETERS).then_some(path));

@@ -46,19 +46,23 @@ pub(super) fn lines(section: &Section<'_>, key: &'static str) -> Vec<String> {
         section.report.warn(&place, &section.path(key), what, "remove the mask");
         line.replacen(&address, &name, 1)
     };
-    checked(section, key, hba_line).into_iter().map(correct).collect()
+    let lines: Vec<String> = checked(section, key, hba_line).into_iter().map(correct).collect();
+    section.resolved(key, lines.join("\n"));
+    lines
 }
 
 /// Reads lines for pg_ident.conf.
 pub(super) fn ident_lines(section: &Section<'_>, key: &'static str) -> Vec<String> {
-    checked(section, key, ident_line).into_iter().map(|(line, _)| line).collect()
+    let lines: Vec<String> = checked(section, key, ident_line).into_iter().map(|it| it.0).collect();
+    section.resolved(key, lines.join("\n"));
+    lines
 }
 
 type Check = fn(&str) -> Result<(), Mistake>;
 
 fn checked(section: &Section<'_>, key: &'static str, check: Check) -> Vec<(String, Place)> {
     let mut lines = Vec::new();
-    for (line, place) in section.lines(key).unwrap_or_default() {
+    for (line, place) in section.lines(key) {
         let line = line.trim();
         if let Err(Mistake { what, remedy, prevents_start }) = with_spacing(line, check) {
             // A message quotes one part of the line, which can contain a password.

@@ -1,51 +1,30 @@
-//! The list of all configuration keys. The environment variables, `howdah config explain` and docs/configuration.md
-//! follow from it. Tests check that the readers of the sections, the module `effective` and docs/configuration.md have
-//! exactly the same keys.
+//! The schema: all keys with their types, ranges and defaults, and what happens to the other keys of Patroni.
+//!
+//! The parser, the environment variables, `howdah config explain`, the report of a reload and docs/configuration.md
+//! follow from it.
 
+mod kind;
+pub mod patroni;
 mod table;
 
-pub use table::{ChangeRequires, KEYS};
+pub use kind::{ChangeRequires, Kind, Unset};
+pub use table::KEYS;
 
 /// A key, or a group of keys with free names, such as `tags.NAME`.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
     /// For example `postgresql.listen`.
     pub path: &'static str,
-    /// The type of the value, for example `duration`.
-    pub kind: &'static str,
-    /// The default value, as docs/configuration.md and `howdah config explain` show it.
-    pub default: &'static str,
+    pub kind: Kind,
+    pub unset: Unset,
     pub change_requires: ChangeRequires,
+    /// Patroni has a key with this name and meaning.
+    pub is_in_patroni: bool,
     /// The description in docs/configuration.md and `howdah config explain`.
     pub meaning: &'static str,
 }
 
 impl Key {
-    /// Whether the key has neither a default nor a check that can replace its value.
-    pub(super) fn is_used_as_written(&self) -> bool {
-        self.default == "none" && !is_secret(self.path)
-    }
-
-    /// Whether Patroni has a key with this name and meaning.
-    pub fn is_in_patroni(&self) -> bool {
-        const OWN: [&str; 12] = [
-            "profile",
-            "user",
-            "insecure",
-            "handover_timeout",
-            "restapi.tls",
-            "restapi.anonymous",
-            "proxy.",
-            "pgbouncer.",
-            "tls.",
-            "vip.",
-            "postgresql.authentication.monitoring.",
-            "stop_timeout",
-        ];
-        let is_own = OWN.iter().any(|start| self.path.starts_with(start));
-        !is_own && !self.path.ends_with("password_file")
-    }
-
     /// Whether `howdah edit-config` changes the key in an existing cluster.
     pub fn is_cluster_wide(&self) -> bool {
         self.path.starts_with("bootstrap.dcs.") || self.path == "bootstrap.pg_hba"
@@ -55,12 +34,11 @@ impl Key {
 /// The end of the path of a group of keys with free names.
 const FREE_NAME: &str = ".NAME";
 
-/// What an environment variable sets.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum VariableTarget {
-    /// The path of a key.
-    Key(Vec<String>),
-    Unknown,
+/// The keys and subsections of a section. `NAME` stands for free names.
+pub(super) fn children(section: &str) -> Vec<&'static str> {
+    let prefix = crate::value::joined(section, "");
+    let below = KEYS.iter().filter_map(|key| key.path.strip_prefix(&prefix)?.split('.').next());
+    below.collect()
 }
 
 /// Returns the environment variable that sets a key. In the name of a parameter, `__` replaces the dot, which shells do
@@ -102,13 +80,13 @@ pub(super) fn variables() -> Vec<String> {
 }
 
 /// Returns the key that a variable sets.
-pub(super) fn variable_target(name: &str) -> VariableTarget {
+pub(super) fn variable_target(name: &str) -> Option<Vec<String>> {
     let parts = |path: &str| path.split('.').map(str::to_owned).collect::<Vec<_>>();
     let single_keys = KEYS.iter().filter(|key| !key.path.ends_with(FREE_NAME));
     for key in single_keys {
         let full_name = format!("HOWDAH_{}", key.path.replace('.', "_").to_ascii_uppercase());
         if name == full_name || name == variable(key.path) {
-            return VariableTarget::Key(parts(key.path));
+            return Some(parts(key.path));
         }
     }
     for group in groups() {
@@ -117,10 +95,10 @@ pub(super) fn variable_target(name: &str) -> VariableTarget {
         if let Some(free) = free {
             let mut path = parts(group);
             path.push(free.to_ascii_lowercase().replace("__", "."));
-            return VariableTarget::Key(path);
+            return Some(path);
         }
     }
-    VariableTarget::Unknown
+    None
 }
 
 /// Finds a key, or its group.
@@ -173,7 +151,7 @@ mod tests {
         for key in KEYS {
             let path = key.path.replace("NAME", "some_name");
             let steps: Vec<String> = path.split('.').map(str::to_owned).collect();
-            assert_eq!(variable_target(&variable(&path)), VariableTarget::Key(steps), "{path}");
+            assert_eq!(variable_target(&variable(&path)), Some(steps), "{path}");
             assert!(find(&path).is_some_and(|found| found.path == key.path), "{path}");
         }
         let mut names = variables();
@@ -192,10 +170,7 @@ mod tests {
         let dotted = "postgresql.parameters.pg_stat_statements.max";
         assert_eq!(variable(dotted), "HOWDAH_POSTGRESQL_PARAMETERS_PG_STAT_STATEMENTS__MAX");
         assert_eq!(steps(dotted), ["postgresql", "parameters", "pg_stat_statements.max"]);
-        assert_eq!(variable_target("HOWDAH_POSTGRESQL_PARAMETERS_"), VariableTarget::Unknown);
-        assert_eq!(
-            variable_target("HOWDAH_TAGS_NOFAILOVER"),
-            VariableTarget::Key(steps("tags.nofailover"))
-        );
+        assert_eq!(variable_target("HOWDAH_POSTGRESQL_PARAMETERS_"), None);
+        assert_eq!(variable_target("HOWDAH_TAGS_NOFAILOVER"), Some(steps("tags.nofailover")));
     }
 }

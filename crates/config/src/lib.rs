@@ -1,8 +1,8 @@
 //! The configuration of a member: YAML with Patroni's names. Every key is checked.
 //!
 //! [`source`] merges the files into one tree, and `env` adds the environment variables. The readers of the sections
-//! convert the tree and report all errors at once, each with its position. `check` and `network` check this machine,
-//! and change nothing.
+//! convert the tree with the schema in [`keys`], and report all errors at once, each with its position. `check` and
+//! `network` check this machine, and change nothing.
 //!
 //! A [`Config`] is always valid: it has passed the checks of the readers, including those of its timers
 //! ([`Timings::for_profile`]), and it names certificates unless it contains `insecure: true`. The cluster-wide values
@@ -12,7 +12,6 @@ mod addresses;
 mod bootstrap;
 mod check;
 pub mod cluster;
-mod effective;
 mod env;
 mod error;
 mod explain;
@@ -21,13 +20,11 @@ mod hooks;
 pub mod import;
 pub mod keys;
 mod log;
-mod methods;
 mod network;
 mod options;
 mod parameters;
 mod password;
 mod paths;
-mod patroni_keys;
 mod pgbouncer;
 mod postgresql;
 mod proxy;
@@ -51,19 +48,20 @@ use std::time::Duration;
 
 pub use addresses::{HostList, is_host};
 pub use error::{ConfigError, Finding, Warning};
-pub use explain::{Explanation, Layer};
+pub use explain::{Explanation, Layer, Values};
 use howdah_core::{MemberName, Profile, Settings, Timings};
 use howdah_guard::vip::Vip;
 use howdah_pki::{CaError, CertificateRequest, Identity, Paths, Renewal, TlsStore, TlsStoreError};
 use howdah_postgres::hooks::Hooks;
 use howdah_rpc::access::Access;
-pub use log::{LogConfig, LogFiles, LogLevel};
+pub use log::{LogConfig, LogFiles};
 pub use parameters::missing_in;
 pub use pgbouncer::{PgbouncerConfig, parse_address as parse_pgbouncer_address};
 pub use proxy::ProxyConfig;
 pub use rest::{Allowed, Allowlist, Anonymous, BasicAuth, RestConfig};
 pub use secret::Secret;
 pub use source::{SourceFile, Sources};
+pub use tags::{KNOWN_TAGS, Tags};
 pub use value::Place;
 
 /// The default path of the configuration.
@@ -104,6 +102,7 @@ pub struct Config {
     /// When Howdah stops on the leader, it can begin a switchover only within this time. The guard's time limit for an
     /// orderly stop includes it.
     pub handover_timeout: Duration,
+    pub values: Values,
 }
 
 #[derive(Clone, Debug)]
@@ -195,47 +194,6 @@ pub struct BootstrapConfig {
     pub has_dcs_hba: bool,
     /// The section `bootstrap.dcs` exists. A member that joins a cluster does not need it.
     pub has_dcs: bool,
-}
-
-/// Tags with a field of their own in [`Tags`].
-pub const KNOWN_TAGS: [&str; 6] =
-    ["nofailover", "noloadbalance", "clonefrom", "nosync", "sync_priority", "failover_priority"];
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tags {
-    /// The member never wins an election or a switchover. It can be the first leader of a new cluster.
-    pub nofailover: bool,
-    /// The member is not used for read-only connections.
-    pub noloadbalance: bool,
-    /// Other members copy this member's data instead of the leader's.
-    pub clonefrom: bool,
-    /// The member is never a synchronous standby.
-    pub nosync: bool,
-    /// Members with a higher value become synchronous standbys first. The default is 1; 0 means `nosync`,
-    /// unless that is set.
-    pub sync_priority: u32,
-    /// Among equal candidates, the one with the highest value becomes the leader. The default is 1; 0 means
-    /// `nofailover`, unless that is set.
-    pub failover_priority: i32,
-    /// All tags as strings, including those that howdah does not evaluate.
-    pub all: BTreeMap<String, String>,
-}
-
-impl Tags {
-    /// The tags that are published as they are written: custom tags, and the pairs that may contradict each other. A
-    /// priority that stands alone is shown only if it differs from the default.
-    pub fn written(&self) -> BTreeMap<String, String> {
-        let is_published = |name: &str| match name {
-            "nofailover" => self.all.contains_key("failover_priority"),
-            "failover_priority" => self.all.contains_key("nofailover"),
-            "nosync" => self.all.contains_key("sync_priority"),
-            "sync_priority" => self.all.contains_key("nosync"),
-            name => !KNOWN_TAGS.contains(&name),
-        };
-        let mut tags = self.all.clone();
-        tags.retain(|name, _| is_published(name));
-        tags
-    }
 }
 
 impl Config {

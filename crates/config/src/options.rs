@@ -24,14 +24,14 @@ const FOR_BASEBACKUP: [&str; 8] = [
 /// Arguments such as `--encoding=UTF8`, and the value of `waldir`.
 type Arguments = (Vec<String>, Option<PathBuf>);
 
-pub(super) fn initdb(bootstrap: &Section<'_>) -> Option<Arguments> {
+pub(super) fn initdb(bootstrap: &Section<'_>) -> Arguments {
     let is_own = |name: &str| ["D", "U"].contains(&name) || is_reserved(name);
     read(bootstrap, "initdb", "initdb", |name| INTERPRETED.contains(&name) || !is_own(name))
 }
 
 pub(super) fn basebackup(postgresql: &Section<'_>) -> Arguments {
     let is_passed = |name: &str| FOR_BASEBACKUP.contains(&name);
-    read(postgresql, "basebackup", "pg_basebackup", is_passed).unwrap_or_default()
+    read(postgresql, "basebackup", "pg_basebackup", is_passed)
 }
 
 fn read(
@@ -39,10 +39,10 @@ fn read(
     key: &'static str,
     program: &str,
     is_passed: impl Fn(&str) -> bool,
-) -> Option<Arguments> {
+) -> Arguments {
     let (report, path) = (section.report, section.path(key));
     let (mut arguments, mut wal_dir) = Arguments::default();
-    for (place, name, value) in options(section, key)? {
+    for (place, name, value) in options(section, key) {
         let name = name.trim_start_matches('-');
         let plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
         match (name, value) {
@@ -59,51 +59,38 @@ fn read(
             (_, None) => arguments.push(format!("--{name}")),
         }
     }
-    Some((arguments, wal_dir))
+    let wal_option = wal_dir.iter().map(|dir: &PathBuf| format!("--waldir={}", dir.display()));
+    let all: Vec<String> = arguments.iter().cloned().chain(wal_option).collect();
+    section.resolved(key, all.join("\n"));
+    (arguments, wal_dir)
 }
 
 /// The position, name and value of each option: `encoding: UTF8` or `data-checksums` in a file, and
 /// `encoding=UTF8,data-checksums` in a variable.
-fn options(
-    section: &Section<'_>,
-    key: &'static str,
-) -> Option<Vec<(Place, String, Option<String>)>> {
-    let node = section.take(key)?;
-    let of_entry = |entry: &Entry| {
-        if matches!(entry.node.value, Value::List(_) | Value::Map(_)) {
-            let what = format!("expected a single value, found {}", entry.node.kind());
-            section.report.error(
-                &entry.node.place,
-                &section.path(key),
-                what,
-                "write a single value",
-            );
-        }
-        (entry.place.clone(), entry.key.clone(), entry.node.text())
-    };
+fn options(section: &Section<'_>, key: &str) -> Vec<(Place, String, Option<String>)> {
+    let of_entry = |it: &Entry| (it.place.clone(), it.key.clone(), section.single(key, &it.node));
     let of_item = |item: &Node| match &item.value {
         Value::Map(entries) => entries.iter().map(of_entry).collect(),
         _ => vec![(item.place.clone(), item.text().unwrap_or_default(), None)],
     };
-    let of_text = |part: &str| {
+    let of_part = |part: &str| {
         let (name, value) =
             part.split_once('=').map_or((part, None), |(name, value)| (name, Some(value)));
-        (node.place.clone(), name.trim().to_owned(), value.map(|value| value.trim().to_owned()))
+        (section.place(key), name.trim().to_owned(), value.map(|value| value.trim().to_owned()))
     };
-    Some(match (&node.place, &node.value) {
-        // `howdah config explain` shows the options on separate lines, so line breaks are accepted, too.
-        (Place::Env(_), Value::Text(text)) => {
-            text.split([',', '\n']).filter(|part| !part.trim().is_empty()).map(of_text).collect()
-        }
-        (_, Value::List(items)) => items.iter().flat_map(of_item).collect(),
-        (_, Value::Map(_)) => of_item(node),
-        _ => {
-            section.error(
-                key,
-                "is not a list",
-                "write a list of options, each as `name` or `name: value`",
-            );
+    // `howdah config explain` shows the options on separate lines, so line breaks are accepted, too.
+    let of_text = |text: &str| {
+        text.split([',', '\n']).filter(|part| !part.trim().is_empty()).map(of_part).collect()
+    };
+    match section.node(key) {
+        None => of_text(section.default(key).unwrap_or_default()),
+        Some(Node { place: Place::Env(_), value: Value::Text(text) }) => of_text(text),
+        Some(Node { value: Value::List(items), .. }) => items.iter().flat_map(of_item).collect(),
+        Some(node @ Node { value: Value::Map(_), .. }) => of_item(node),
+        Some(_) => {
+            let remedy = "write a list of options, each as `name` or `name: value`";
+            section.error(key, "is not a list", remedy);
             Vec::new()
         }
-    })
+    }
 }

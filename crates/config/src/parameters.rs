@@ -66,20 +66,18 @@ const REQUIRED_VALUES: &[(&str, bool, &str)] = &[
 const ADDED_BY_MINOR_RELEASES: &[&str] = &["output_plugin_libraries"];
 
 /// Reads a section `parameters`.
-pub(super) fn read(section: Option<Section<'_>>) -> BTreeMap<String, String> {
+pub(super) fn read(section: &Section<'_>) -> BTreeMap<String, String> {
     let mut parameters = BTreeMap::new();
-    let Some(section) = section else { return parameters };
-    section.report.asked.borrow_mut().insert(section.path("NAME"));
     let mut seen: BTreeMap<String, &str> = BTreeMap::new();
-    for entry in section.entries() {
+    for entry in section.entries {
         let name = entry.key.to_ascii_lowercase();
         if let Some(before) = seen.insert(name, &entry.key) {
             let what = format!("is the same parameter as `{before}`");
             let path = section.path(&entry.key);
             section.report.error(&entry.place, &path, what, "remove one of them");
         }
-        if let Some((name, value)) = read_one(&section, entry) {
-            parameters.insert(name, value);
+        if let Some((name, value)) = read_one(section, entry) {
+            parameters.insert(name.clone(), section.resolved(&name, value));
         }
     }
     parameters

@@ -6,10 +6,16 @@ use std::path::Path;
 
 use crate::Secret;
 use crate::reader::Section;
+use crate::value::Value;
 
 /// Reads `password` or `password_file`.
 pub(super) fn read(section: &Section<'_>) -> Option<Secret> {
-    let inline = section.secret("password");
+    // The original spelling of a boolean is unknown.
+    if section.node("password").is_some_and(|node| matches!(node.value, Value::Bool(_))) {
+        section.error("password", "is a boolean", "write the password in quotes");
+        return None;
+    }
+    let inline = section.text("password");
     let file = section.text("password_file");
     if inline.is_some() && file.is_some() {
         section.error("password_file", "cannot be combined with `password`", "remove one of them");
@@ -26,7 +32,7 @@ pub(super) fn read(section: &Section<'_>) -> Option<Secret> {
     if password.as_deref().is_some_and(|text| !is_password(text)) {
         section.error("password", "is empty or contains a line break", "choose another password");
     }
-    password.map(Secret::new)
+    password.map(|text| Secret::new(section.resolved("password", text)))
 }
 
 fn is_password(text: &str) -> bool {

@@ -4,17 +4,21 @@ use std::path::{Component, Path, PathBuf};
 
 use super::reader::{Origin, Section};
 
-/// Reads a required absolute path.
-pub(super) fn required(section: &Section<'_>, key: &'static str, remedy: &str) -> PathBuf {
-    match section.required(key, remedy) {
-        text if text.is_empty() => PathBuf::new(),
-        text => absolute(section, key, text),
+/// Checks the path of a certificate or key. An empty one is not set.
+pub(super) fn pem_file(section: &Section<'_>, key: &str, text: &str) -> Option<PathBuf> {
+    if text.contains("-----BEGIN") {
+        section.error(key, "is the content of a file, not its path", "write an absolute path");
+    } else if text.starts_with('/') {
+        return Some(absolute(section, key, text));
+    } else if !text.is_empty() {
+        section.error(key, "is a relative path", "write an absolute path");
     }
+    None
 }
 
 /// Reports a path that is relative, or that names another file than the one that the user sees.
-pub(super) fn absolute(section: &Section<'_>, key: &str, text: String) -> PathBuf {
-    if Path::new(&text).is_relative() {
+pub(super) fn absolute(section: &Section<'_>, key: &str, text: &str) -> PathBuf {
+    if Path::new(text).is_relative() {
         if section.report.origin.get() == Origin::Patroni && !text.is_empty() {
             return from_working_dir(section, key, text);
         }
@@ -28,12 +32,12 @@ pub(super) fn absolute(section: &Section<'_>, key: &str, text: String) -> PathBu
 }
 
 /// Resolves a relative path as Patroni does, with a warning.
-pub(super) fn from_working_dir(section: &Section<'_>, key: &str, text: String) -> PathBuf {
-    if Path::new(&text).is_relative() {
+pub(super) fn from_working_dir(section: &Section<'_>, key: &str, text: &str) -> PathBuf {
+    if Path::new(text).is_relative() {
         let what = format!("`{text}` depends on the directory in which howdah is started");
         section.warn(key, what, "write an absolute path");
     }
-    std::path::absolute(&text).map_or_else(|_| text.into(), |path| normalized(&path))
+    std::path::absolute(text).map_or_else(|_| text.into(), |path| normalized(&path))
 }
 
 /// Whether one of the directories contains the other, or both are the same.

@@ -1,117 +1,91 @@
 //! The section `postgresql`. Also searches for PostgreSQL's programs.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use howdah_core::settings::STANDBY_LIMITS;
 use howdah_postgres::settings::max_socket_dir;
 
 use super::addresses::{self, HostList, host_port, parse_connect_address};
-use super::reader::{Origin, Section};
+use super::keys;
+use super::reader::Section;
 use super::{
-    Authentication, HostPort, PostgresqlConfig, RaftConfig, Role, hba, hooks, options, parameters,
-    password, paths,
+    Authentication, Config, HostPort, PostgresqlConfig, RaftConfig, Role, hba, hooks, options,
+    parameters, password,
 };
 
 const PORT: u16 = 5432;
-/// The options of libpq that the role for replication can have.
-const CONNECTION_OPTIONS: [&str; 9] = [
-    "sslmode",
-    "sslcert",
-    "sslkey",
-    "sslrootcert",
-    "sslcrl",
-    "sslcrldir",
-    "sslnegotiation",
-    "gssencmode",
-    "channel_binding",
-];
 
 pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
-    let Some(section) = top.section("postgresql") else {
+    if !top.has("postgresql") {
         top.error("postgresql", "is missing", "add `postgresql:` with data_dir");
-        return PostgresqlConfig::default();
-    };
-    let data_dir =
-        paths::required(&section, "data_dir", "write the path of PostgreSQL's data directory");
+    }
+    let section = top.section("postgresql");
+    let data_dir: PathBuf = section.value("data_dir");
     let (listen_hosts, port) = parse_listen_address(&section);
+    let bin_dir = section.get("bin_dir").or_else(find_bin_dir).unwrap_or_else(|| {
+        let remedy = "install it, or write the directory that contains `postgres`";
+        section.error("bin_dir", "cannot find PostgreSQL on this machine", remedy);
+        PathBuf::new()
+    });
+    section.resolved("bin_dir", bin_dir.display());
+    let (basebackup, wal_dir) = options::basebackup(&section);
+    PostgresqlConfig {
+        listen_hosts,
+        port,
+        connect_address: section.resolved("connect_address", connect_address(&section, raft, port)),
+        bin_dir,
+        authentication: authentication(&section),
+        parameters: parameters::read(&section.section("parameters")),
+        pg_hba: hba::lines(&section, "pg_hba"),
+        pg_ident: hba::ident_lines(&section, "pg_ident"),
+        config_dir: section.get("config_dir").filter(|dir| *dir != data_dir),
+        data_dir,
+        basebackup,
+        wal_dir,
+        hooks: hooks::read(&section, &top.section("bootstrap")),
+    }
+}
+
+/// Checks the rules that concern several keys.
+pub(super) fn check(section: &Section<'_>, config: &Config) {
+    let (pg, cluster) = (&config.postgresql, &config.bootstrap.settings);
     // PostgreSQL's socket is in `<data_dir>.sock`.
-    let (length, limit) = (data_dir.as_os_str().len(), max_socket_dir(port) - ".sock".len());
+    let (length, limit) = (pg.data_dir.as_os_str().len(), max_socket_dir(pg.port) - ".sock".len());
     if length > limit {
         let what =
             format!("is {length} bytes long; the paths of the sockets beside it would be too long");
         section.error("data_dir", what, &format!("choose a path of at most {limit} bytes"));
     }
-    let connect_address = connect_address(&section, raft, port);
-    let bin_dir = match section.text("bin_dir") {
-        Some(text) => paths::absolute(&section, "bin_dir", text),
-        None => find_bin_dir().unwrap_or_else(|| {
-            let what = "cannot find PostgreSQL on this machine";
-            section.error(
-                "bin_dir",
-                what,
-                "install it, or write the directory that contains `postgres`",
-            );
-            PathBuf::new()
-        }),
-    };
-    let authentication = authentication(&section);
-    let parameters = parameters::read(section.section("parameters"));
-    let pg_hba = hba::lines(&section, "pg_hba");
-    let pg_ident = hba::ident_lines(&section, "pg_ident");
-    let config_dir =
-        section.text("config_dir").map(|text| paths::absolute(&section, "config_dir", text));
-    let config_dir = config_dir.filter(|dir| *dir != data_dir);
-    if config_dir.is_some() {
+    if pg.config_dir.is_some() {
         let what = "the files there are read only once, when existing data is taken over";
         section.warn("config_dir", what, "afterwards, edit postgresql.conf in the data directory");
     }
-    let (basebackup, wal_dir) = options::basebackup(&section);
-    let mut hooks = hooks::read(&section);
-    hooks.replica_methods = crate::methods::for_replicas(&section);
-    warn_about_limits(&section, &parameters);
-    section.finish();
-    PostgresqlConfig {
-        listen_hosts,
-        port,
-        connect_address,
-        data_dir,
-        bin_dir,
-        authentication,
-        parameters,
-        pg_hba,
-        pg_ident,
-        config_dir,
-        basebackup,
-        wal_dir,
-        hooks,
+    if !pg.pg_hba.is_empty() && !cluster.pg_hba.is_empty() {
+        let remedy = "write all lines that this member needs into one of the lists";
+        section.warn("pg_hba", "replaces the cluster's list on this member", remedy);
     }
-}
-
-fn warn_about_limits(section: &Section<'_>, parameters: &BTreeMap<String, String>) {
-    let is_set = |name: &&str| parameters.contains_key(*name);
-    let for_patroni = section.report.origin.get() == Origin::Patroni;
-    for name in STANDBY_LIMITS.into_iter().filter(is_set).filter(|_| for_patroni) {
-        let what = "Patroni ignores this value, but howdah uses it instead of the cluster's";
-        let path = section.path(&format!("parameters.{name}"));
-        let remedy = "move it to `bootstrap.dcs.postgresql.parameters`";
-        section.report.warn(&section.place_of("parameters", name), &path, what, remedy);
+    for name in STANDBY_LIMITS.into_iter().filter(|name| pg.parameters.contains_key(*name)) {
+        let what =
+            "applies only to this member, although a standby needs at least its primary's value";
+        let remedy = format!("set it for all members, with `howdah edit-config -p {name}=VALUE`");
+        section.section("parameters").warn(name, what, &remedy);
     }
-}
-
-/// Reports libpq's options if Howdah's certificates replace them.
-pub(super) fn check_connection_options(top: &Section<'_>, pg: &PostgresqlConfig, has_tls: bool) {
-    for (name, _) in pg.authentication.connection_options.iter().filter(|_| has_tls) {
-        let path = format!("postgresql.authentication.replication.{name}");
+    let all = cluster.parameters.iter().chain(&pg.parameters);
+    if let Err((what, remedy)) = parameters::check_reserved(&all.collect()) {
+        let key = section.path("parameters.max_connections");
+        section.report.error(&section.place("parameters"), &key, what, &remedy);
+    }
+    for (name, _) in pg.authentication.connection_options.iter().filter(|_| config.tls.is_some()) {
+        let key = section.path(&format!("authentication.replication.{name}"));
         let what = "has no effect while the members use howdah's certificates for replication";
         let remedy = "remove it, unless `ssl_cert_file` names a certificate of your own";
-        top.report.not_needed(&top.place_of("postgresql", "authentication"), &path, what, remedy);
+        section.report.not_needed(&section.place("authentication"), &key, what, remedy);
     }
 }
 
 /// Reads `HOST,HOST:PORT`, as in Patroni. The port is optional.
 fn parse_listen_address(section: &Section<'_>) -> (Vec<String>, u16) {
-    let text = section.text("listen").unwrap_or_else(|| format!("127.0.0.1:{PORT}"));
+    let text = section.value::<String>("listen");
     let Some(HostList { hosts, port }) = HostList::parse(&text) else {
         let remedy = "write HOST:PORT or HOST,HOST:PORT; `*` means all addresses";
         let what = format!("invalid listen address `{text}`");
@@ -127,6 +101,8 @@ fn parse_listen_address(section: &Section<'_>) -> (Vec<String>, u16) {
         let what = format!("the end of `{last}` is read as port {port}");
         section.warn("listen", what, "write the IPv6 address in brackets");
     }
+    let written: Vec<String> = hosts.iter().map(|host| addresses::bracketed(host)).collect();
+    section.resolved("listen", format!("{}:{port}", written.join(",")));
     (hosts, port)
 }
 
@@ -155,32 +131,21 @@ fn connect_address(section: &Section<'_>, raft: &RaftConfig, port: u16) -> HostP
 
 fn authentication(section: &Section<'_>) -> Authentication {
     let auth = section.section("authentication");
-    let mut connection_options = Vec::new();
-    let mut role = |key, default: &str| match auth.as_ref().and_then(|auth| auth.section(key)) {
-        Some(section) => {
-            let names = CONNECTION_OPTIONS.into_iter().filter(|_| key == "replication");
-            connection_options.extend(names.filter_map(|name| Some((name, section.text(name)?))));
-            read_role(section, default)
-        }
-        None => Role { username: default.to_owned(), password: None },
-    };
+    let role = |key| read_role(&auth.section(key));
+    // All other keys of this role are options of libpq.
+    let mut options = keys::children(&auth.path("replication"));
+    options.retain(|name| *name != "username" && !name.starts_with("password"));
+    let option = |name| Some((name, auth.section("replication").text(name)?));
     let roles = Authentication {
-        superuser: role("superuser", "postgres"),
-        replication: role("replication", "replicator"),
-        rewind: role("rewind", "rewinder"),
-        monitoring: auth
-            .as_ref()
-            .and_then(|auth| auth.section("monitoring"))
-            .map(|section| read_role(section, "monitoring")),
-        connection_options,
+        superuser: role("superuser"),
+        replication: role("replication"),
+        rewind: role("rewind"),
+        monitoring: auth.has("monitoring").then(|| role("monitoring")),
+        connection_options: options.into_iter().filter_map(option).collect(),
     };
-    if roles.superuser.username.contains(['\'', '$', '\\'])
-        && let Some(auth) = &auth
-    {
-        let (place, key) =
-            (auth.place_of("superuser", "username"), auth.path("superuser.username"));
+    if roles.superuser.username.contains(['\'', '$', '\\']) {
         let what = "initdb does not accept a name that contains ', $ or \\";
-        section.report.fail_check(&place, &key, what, "choose another name");
+        auth.section("superuser").fail_check("username", what, "choose another name");
     }
     if let Some(monitoring) = &roles.monitoring {
         let others = [&roles.superuser, &roles.replication, &roles.rewind];
@@ -191,9 +156,6 @@ fn authentication(section: &Section<'_>) -> Authentication {
             );
             section.error("authentication", what, "use a separate role");
         }
-    }
-    if let Some(auth) = auth {
-        auth.finish();
     }
     let (replication, rewind) = (&roles.replication, &roles.rewind);
     if replication.username == rewind.username && replication.password != rewind.password {
@@ -207,8 +169,8 @@ fn authentication(section: &Section<'_>) -> Authentication {
 }
 
 /// Reads a section with `username`, and with `password` or `password_file`.
-pub(super) fn read_role(section: Section<'_>, default_name: &str) -> Role {
-    let username = section.text("username").unwrap_or_else(|| default_name.to_owned());
+pub(super) fn read_role(section: &Section<'_>) -> Role {
+    let username: String = section.value("username");
     // These characters have a special meaning in pg_hba.conf.
     let has_special_characters =
         username.starts_with(['+', '/', '@']) || username.contains(['"', ',', '\0', '\n', '\r']);
@@ -222,9 +184,7 @@ pub(super) fn read_role(section: Section<'_>, default_name: &str) -> Role {
         let remedy = "names that begin with pg_ are reserved for PostgreSQL; choose another";
         section.error("username", format!("invalid user name `{username}`"), remedy);
     }
-    let password = password::read(&section);
-    section.finish();
-    Role { username, password }
+    Role { username, password: password::read(section) }
 }
 
 /// Finds the newest PostgreSQL in the directories of Debian and Red Hat, or else in PATH.

@@ -7,9 +7,7 @@ use std::time::Duration;
 use howdah_proxy::route::PrimaryReads;
 use howdah_proxy::{Kind, Limits, Options};
 
-use super::addresses::parse_listen_address;
-use super::reader::Section;
-use super::units;
+use super::reader::{Section, defaults};
 
 /// Configuration of the proxy. A port that is not configured is closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,22 +26,7 @@ pub struct ProxyConfig {
 
 impl Default for ProxyConfig {
     fn default() -> Self {
-        let limits = Limits {
-            hold_timeout: Duration::from_secs(30),
-            hold_limit: 1000,
-            max_connections: 10_000,
-            idle_timeout: None,
-            accept_proxy_protocol: false,
-            send_proxy_protocol: false,
-        };
-        Self {
-            listen: BTreeMap::new(),
-            limits,
-            threads: None,
-            max_lag_bytes: 16 << 20,
-            primary_reads: PrimaryReads::Never,
-            agent_check: None,
-        }
+        defaults(read)
     }
 }
 
@@ -56,85 +39,36 @@ impl ProxyConfig {
     }
 }
 
-const PRIMARY_READS: [(&str, PrimaryReads); 3] = [
-    ("never", PrimaryReads::Never),
-    ("fallback", PrimaryReads::Fallback),
-    ("always", PrimaryReads::Always),
-];
-
 pub(super) fn read(top: &Section<'_>) -> ProxyConfig {
-    let mut config = ProxyConfig::default();
-    let Some(section) = top.section("proxy") else { return config };
-    for (key, kind) in [("read_write", Kind::Write), ("read_only", Kind::Read), ("any", Kind::Any)]
-    {
-        if let Some(text) = section.text(key)
-            && let Some(address) = parse_listen_address(&section, key, &text)
-        {
-            config.listen.insert(kind, address);
-        }
-    }
-    let limits = &mut config.limits;
-    if let Some(limit) = section.duration("hold_timeout") {
-        limits.hold_timeout = limit;
-    }
-    limits.hold_limit = number(&section, "hold_limit", 0).unwrap_or(limits.hold_limit);
-    let max_connections = number(&section, "max_connections", 1);
-    limits.max_connections = max_connections.unwrap_or(limits.max_connections);
-    if let Some(limit) = section.duration("idle_timeout") {
-        limits.idle_timeout = (!limit.is_zero()).then_some(limit);
-    }
-    limits.accept_proxy_protocol = section.boolean("accept_proxy_protocol").unwrap_or(false);
-    limits.send_proxy_protocol = section.boolean("send_proxy_protocol").unwrap_or(false);
-    if let Some(threads) = number(&section, "threads", 1) {
-        config.threads = Some(threads.min(64));
-    }
-    if let Some(lag) = section.bytes("max_lag") {
-        config.max_lag_bytes = lag;
-    }
-    let primary_reads = section.choice("primary_reads", "value", &PRIMARY_READS);
-    config.primary_reads = primary_reads.unwrap_or_default();
-    if let Some(text) = section.text("agent_check") {
-        config.agent_check = parse_listen_address(&section, "agent_check", &text);
-    }
-    section.finish();
-    config
-}
-
-/// Reads a whole number that must be at least `min`.
-fn number(section: &Section<'_>, key: &'static str, min: usize) -> Option<usize> {
-    let number = section.integer(key)?;
-    let fits = usize::try_from(number).ok().filter(|number| *number >= min);
-    if fits.is_none() {
-        section.error(key, format!("{number} is too low"), &format!("write {min} or more"));
-    }
-    fits
-}
-
-/// Returns the effective value of a key.
-pub(super) fn value(config: &ProxyConfig, key: &str) -> Option<String> {
-    let limits = &config.limits;
-    let listen_address = |kind| {
-        let address: Option<&SocketAddr> = config.listen.get(&kind);
-        address.map_or("off".to_owned(), SocketAddr::to_string)
+    let section = top.section("proxy");
+    let port = |key: &str| {
+        section.resolved(key, "off");
+        section.get::<SocketAddr>(key)
     };
-    Some(match key {
-        "read_write" => listen_address(Kind::Write),
-        "read_only" => listen_address(Kind::Read),
-        "any" => listen_address(Kind::Any),
-        "agent_check" => config.agent_check.map_or("off".to_owned(), |at| at.to_string()),
-        "hold_timeout" => units::written(limits.hold_timeout),
-        "hold_limit" => limits.hold_limit.to_string(),
-        "max_connections" => limits.max_connections.to_string(),
-        "idle_timeout" => limits.idle_timeout.map_or("off".to_owned(), units::written),
-        "accept_proxy_protocol" => limits.accept_proxy_protocol.to_string(),
-        "send_proxy_protocol" => limits.send_proxy_protocol.to_string(),
-        "threads" => config.threads.map_or("one per core".to_owned(), |count| count.to_string()),
-        "max_lag" => config.max_lag_bytes.to_string(),
-        "primary_reads" => {
-            let (name, _) =
-                PRIMARY_READS.iter().find(|(_, reads)| *reads == config.primary_reads)?;
-            (*name).to_owned()
-        }
-        _ => return None,
-    })
+    let ports = [(Kind::Write, "read_write"), (Kind::Read, "read_only"), (Kind::Any, "any")];
+    let idle_timeout = section.get::<Duration>("idle_timeout").filter(|limit| !limit.is_zero());
+    if idle_timeout.is_none() {
+        section.resolved("idle_timeout", "off");
+    }
+    section.resolved("threads", "one per core");
+    let threads = section.get::<usize>("threads");
+    ProxyConfig {
+        listen: ports.into_iter().filter_map(|(kind, key)| Some((kind, port(key)?))).collect(),
+        limits: Limits {
+            hold_timeout: section.value("hold_timeout"),
+            hold_limit: section.value("hold_limit"),
+            max_connections: section.value("max_connections"),
+            idle_timeout,
+            accept_proxy_protocol: section.value("accept_proxy_protocol"),
+            send_proxy_protocol: section.value("send_proxy_protocol"),
+        },
+        threads: threads.map(|count| section.resolved("threads", count.min(64))),
+        max_lag_bytes: section.value("max_lag"),
+        primary_reads: match section.value::<String>("primary_reads").as_str() {
+            "always" => PrimaryReads::Always,
+            "fallback" => PrimaryReads::Fallback,
+            _ => PrimaryReads::Never,
+        },
+        agent_check: port("agent_check"),
+    }
 }

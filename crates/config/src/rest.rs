@@ -3,16 +3,15 @@
 mod allowlist;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 pub use allowlist::{Allowed, Allowlist};
 use howdah_pki::foreign::{ClientCheck, ServerFiles};
 
-use super::addresses::{
-    host_port, is_host, listen_ip, parse_connect_address, parse_listen_address,
-};
+use super::addresses::{host_port, is_host, listen_address, listen_ip, parse_connect_address};
 use super::postgresql::read_role;
-use super::reader::Section;
-use super::{HostPort, RaftConfig, Secret, tls};
+use super::reader::{Section, defaults};
+use super::{HostPort, RaftConfig, Secret};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestConfig {
@@ -56,70 +55,56 @@ pub struct BasicAuth {
 
 impl Default for Anonymous {
     fn default() -> Self {
-        Self { health: true, metrics: true, questions: false }
+        defaults(|top| anonymous(&top.section("restapi")))
     }
 }
 
 const PORT: u16 = 8008;
 
 pub(super) fn read(top: &Section<'_>, raft: &RaftConfig, has_certificate: bool) -> RestConfig {
-    let own_host = host_port(&raft.self_addr).map(|own| own.host).unwrap_or_default();
-    let mut rest = RestConfig {
-        listen: SocketAddr::new(raft.bind_addr.ip(), PORT),
-        connect_address: String::new(),
-        listen_name: None,
-        tls: false,
-        certificates: None,
-        allowlist: None,
-        anonymous: Anonymous::default(),
-        authentication: None,
-    };
-    if let Some(section) = top.section("restapi") {
-        if let Some(text) = section.text("listen") {
-            listen(&section, &text, &mut rest);
-        }
-        if let Some(text) = section.text("connect_address") {
-            parse_connect_address(&section, "connect_address", &text);
-            rest.connect_address = text;
-        }
-        rest.tls = section.boolean("tls").unwrap_or(false);
-        rest.certificates = certificates(&section);
-        rest.allowlist = allowlist::read(&section);
-        if rest.tls && !has_certificate && rest.certificates.is_none() {
-            section.error(
-                "tls",
-                "requires a certificate",
-                "configure the member's certificate in `tls`",
-            );
-        }
-        rest.anonymous = anonymous(&section);
-        rest.authentication = authentication(&section);
-        section.finish();
+    let section = top.section("restapi");
+    let (listen, listen_name) = listen(&section, SocketAddr::new(raft.bind_addr.ip(), PORT));
+    let mut connect_address: String = section.value("connect_address");
+    if parse_connect_address(&section, "connect_address", &connect_address).is_none() {
+        let host = host_port(&raft.self_addr).unwrap_or_default().host;
+        connect_address = HostPort { host, port: listen.port() }.to_string();
     }
-    if rest.connect_address.is_empty() {
-        let own = HostPort { host: own_host, port: rest.listen.port() };
-        rest.connect_address = own.to_string();
+    let (tls, certificates) = (section.value("tls"), certificates(&section));
+    if tls && !has_certificate && certificates.is_none() {
+        let remedy = "configure the member's certificate in `tls`";
+        section.error("tls", "requires a certificate", remedy);
     }
-    rest
+    RestConfig {
+        listen,
+        listen_name,
+        connect_address: section.resolved("connect_address", connect_address),
+        tls,
+        certificates,
+        allowlist: allowlist::read(&section),
+        anonymous: anonymous(&section),
+        authentication: section.has("authentication").then(|| authentication(&section)).flatten(),
+    }
 }
 
-/// As in Patroni, the host can be a name, and an empty one means all addresses.
-fn listen(section: &Section<'_>, text: &str, rest: &mut RestConfig) {
-    let named = host_port(text).filter(|at| is_host(&at.host) && listen_ip(&at.host).is_none());
-    let text = match &named {
-        Some(at) => format!("*:{}", at.port),
-        None if text.starts_with(':') && !text.starts_with("::") => format!("*{text}"),
-        None => text.to_owned(),
+/// As in Patroni, the host can be a name, which is returned too, and an empty one means all addresses.
+fn listen(section: &Section<'_>, default: SocketAddr) -> (SocketAddr, Option<String>) {
+    let Some(text) = section.text("listen") else {
+        return (section.resolved("listen", default), None);
     };
-    rest.listen = parse_listen_address(section, "listen", &text).unwrap_or(rest.listen);
-    rest.listen_name = named.map(|at| at.host);
+    if let Some(at) =
+        host_port(&text).filter(|at| is_host(&at.host) && listen_ip(&at.host).is_none())
+    {
+        return (SocketAddr::from(([0; 4], at.port)), Some(at.host));
+    }
+    let star = if text.starts_with(':') && !text.starts_with("::") { "*" } else { "" };
+    let address = listen_address(section, "listen", &format!("{star}{text}"));
+    (section.resolved("listen", address.unwrap_or(default)), None)
 }
 
 fn certificates(section: &Section<'_>) -> Option<ServerFiles> {
-    let file = |key| tls::file(section, key, section.text(key)?);
-    let (cert, key, ca) = (file("certfile"), file("keyfile"), file("cafile"));
-    let words = [("none", None), ("optional", Some(false)), ("required", Some(true))];
-    let is_required = section.choice("verify_client", "mode", &words).flatten();
+    let [cert, key, ca] = ["certfile", "keyfile", "cafile"].map(|key| section.get::<PathBuf>(key));
+    let mode: String = section.value("verify_client");
+    let is_required = (mode != "none").then_some(mode == "required");
     if is_required.is_some() && (cert.is_none() || ca.is_none()) {
         let remedy = "set both; with the member's own certificate, use `anonymous` instead";
         section.error("verify_client", "requires `certfile` and `cafile`", remedy);
@@ -132,62 +117,28 @@ fn certificates(section: &Section<'_>) -> Option<ServerFiles> {
 }
 
 fn anonymous(section: &Section<'_>) -> Anonymous {
-    let Some(words) = section.list("anonymous") else { return Anonymous::default() };
-    let mut open = Anonymous { health: false, metrics: false, questions: false };
-    for (word, _) in words {
-        match word.as_str() {
-            "health" => open.health = true,
-            "metrics" => open.metrics = true,
-            "questions" => open = Anonymous { health: true, metrics: true, questions: true },
-            "none" => {}
-            other => {
-                let what = format!("invalid value `{other}`");
-                section.error(
-                    "anonymous",
-                    what,
-                    "write a list of health, metrics and questions (all GET requests), or none",
-                );
-            }
-        }
+    let words: Vec<String> = section.list("anonymous").into_iter().map(|(word, _)| word).collect();
+    let known = ["health", "metrics", "questions"];
+    for word in words.iter().filter(|word| *word != "none" && !known.contains(&word.as_str())) {
+        let remedy = "write a list of health, metrics and questions (all GET requests), or none";
+        section.error("anonymous", format!("invalid value `{word}`"), remedy);
     }
-    open
+    let is_open = |kind: &str| words.iter().any(|word| word == kind || word == "questions");
+    let open: Vec<&str> = known.into_iter().filter(|kind| is_open(kind)).collect();
+    section
+        .resolved("anonymous", if open.is_empty() { "none".to_owned() } else { open.join(", ") });
+    let [health, metrics, questions] = known.map(is_open);
+    Anonymous { health, metrics, questions }
 }
 
 fn authentication(section: &Section<'_>) -> Option<BasicAuth> {
-    let credentials = section.section("authentication")?;
-    let role = read_role(credentials, "");
-    let Some(password) = role.password else {
+    let role = read_role(&section.section("authentication"));
+    if role.password.is_none() {
         let remedy = "set password_file, for example to /etc/howdah/rest.password, or set password";
         section.error("authentication", "has no password", remedy);
-        return None;
-    };
-    if role.username.contains(':') {
-        section.error(
-            "authentication",
-            "the username contains a colon",
-            "remove the colon, which HTTP does not allow",
-        );
+    } else if role.username.contains(':') {
+        let remedy = "remove the colon, which HTTP does not allow";
+        section.error("authentication", "the username contains a colon", remedy);
     }
-    Some(BasicAuth { username: role.username, password })
-}
-
-/// Returns the effective value of a key.
-pub(super) fn value(rest: &RestConfig, key: &str) -> Option<String> {
-    Some(match key {
-        "listen" => match &rest.listen_name {
-            Some(name) => format!("{name}:{}", rest.listen.port()),
-            None => rest.listen.to_string(),
-        },
-        "connect_address" => rest.connect_address.clone(),
-        "tls" => rest.tls.to_string(),
-        "anonymous" => {
-            let Anonymous { health, metrics, questions } = rest.anonymous;
-            let words = [("health", health), ("metrics", metrics), ("questions", questions)];
-            let open: Vec<&str> =
-                words.iter().filter(|(_, open)| *open).map(|(word, _)| *word).collect();
-            if open.is_empty() { "none".to_owned() } else { open.join(", ") }
-        }
-        "authentication.username" => rest.authentication.as_ref()?.username.clone(),
-        _ => return None,
-    })
+    Some(BasicAuth { username: role.username, password: role.password? })
 }

@@ -10,9 +10,8 @@ use crate::value::{Entry, Node, Value};
 
 pub(super) fn read(dcs: &Section<'_>) -> BTreeMap<String, PermanentSlot> {
     let mut slots = BTreeMap::new();
-    let Some(section) = dcs.section("slots") else { return slots };
-    section.report.asked.borrow_mut().insert(section.path("NAME"));
-    for entry in section.entries() {
+    let section = dcs.section("slots");
+    for entry in section.entries {
         match slot(entry) {
             Ok(slot) => drop(slots.insert(entry.key.clone(), slot)),
             Err((what, remedy)) => {

@@ -2,55 +2,76 @@
 
 use std::collections::BTreeMap;
 
-use super::Tags;
 use super::reader::{Section, boolean, nearest};
 use super::value::Value;
 
 /// Maximum size of a member's tags, as JSON. They must fit into one command of the replicated log, with its addresses.
 const MAX_TAGS_BYTES: usize = howdah_consensus::MAX_COMMAND_BYTES - 2048;
 
+/// Tags with a field of their own in [`Tags`].
+pub const KNOWN_TAGS: [&str; 6] =
+    ["nofailover", "noloadbalance", "clonefrom", "nosync", "sync_priority", "failover_priority"];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tags {
+    /// The member never wins an election or a switchover. It can be the first leader of a new cluster.
+    pub nofailover: bool,
+    /// The member is not used for read-only connections.
+    pub noloadbalance: bool,
+    /// Other members copy this member's data instead of the leader's.
+    pub clonefrom: bool,
+    /// The member is never a synchronous standby.
+    pub nosync: bool,
+    /// Members with a higher value become synchronous standbys first. The default is 1; 0 means `nosync`,
+    /// unless that is set.
+    pub sync_priority: u32,
+    /// Among equal candidates, the one with the highest value becomes the leader. The default is 1; 0 means
+    /// `nofailover`, unless that is set.
+    pub failover_priority: i32,
+    /// All tags as strings, including those that howdah does not evaluate.
+    pub all: BTreeMap<String, String>,
+}
+
+impl Tags {
+    /// The tags that are published as they are written: custom tags, and the pairs that may contradict each other. A
+    /// priority that stands alone is shown only if it differs from the default.
+    pub fn written(&self) -> BTreeMap<String, String> {
+        let is_published = |name: &str| match name {
+            "nofailover" => self.all.contains_key("failover_priority"),
+            "failover_priority" => self.all.contains_key("nofailover"),
+            "nosync" => self.all.contains_key("sync_priority"),
+            "sync_priority" => self.all.contains_key("nosync"),
+            name => !KNOWN_TAGS.contains(&name),
+        };
+        let mut tags = self.all.clone();
+        tags.retain(|name, _| is_published(name));
+        tags
+    }
+}
+
 pub(super) fn read(top: &Section<'_>) -> Tags {
-    let mut tags = Tags { failover_priority: 1, sync_priority: 1, ..Tags::default() };
-    let Some(section) = top.section("tags") else { return tags };
-    tags.noloadbalance = section.boolean("noloadbalance").unwrap_or(false);
-    tags.clonefrom = section.boolean("clonefrom").unwrap_or(false);
-    if let Some(priority) = section.integer("failover_priority") {
-        match i32::try_from(priority) {
-            Ok(priority @ 0..) => tags.failover_priority = priority,
-            _ => {
-                let what = format!("{priority} is out of range");
-                section.error("failover_priority", what, "write 0 to 2147483647; 0 means never");
-            }
-        }
-    }
-    if let Some(priority) = section.integer("sync_priority") {
-        match u32::try_from(priority) {
-            Ok(priority) => tags.sync_priority = priority,
-            Err(_) => {
-                let what = format!("{priority} is out of range");
-                section.error("sync_priority", what, "write 0 to 4294967295; 0 means never");
-            }
-        }
-    }
-    let nofailover =
-        exclusion(&section, "nofailover", "failover_priority", tags.failover_priority == 0);
-    tags.nofailover = nofailover.unwrap_or(tags.failover_priority == 0);
-    let nosync = exclusion(&section, "nosync", "sync_priority", tags.sync_priority == 0);
-    tags.nosync = nosync.unwrap_or(false);
-    if nosync == Some(false) {
-        // The leader never chooses a standby with the priority 0.
-        tags.sync_priority = tags.sync_priority.max(1);
-    }
-    tags.all = all_tags(&section);
+    let section = top.section("tags");
+    let failover_priority: i32 = section.value("failover_priority");
+    let sync_priority: u32 = section.value("sync_priority");
+    let nofailover = exclusion(&section, "nofailover", "failover_priority", failover_priority == 0);
+    let nosync = exclusion(&section, "nosync", "sync_priority", sync_priority == 0);
+    // The leader never chooses a standby with the priority 0.
+    let sync_priority = sync_priority.max((nosync == Some(false)).into());
+    let mut tags = Tags {
+        all: all_tags(&section),
+        nofailover: section.resolved("nofailover", nofailover.unwrap_or(failover_priority == 0)),
+        noloadbalance: section.value("noloadbalance"),
+        clonefrom: section.value("clonefrom"),
+        nosync: section.value("nosync"),
+        sync_priority: section.resolved("sync_priority", sync_priority),
+        failover_priority,
+    };
     // Each spelling of a boolean becomes `true` or `false`.
-    let booleans =
-        [("nofailover", nofailover), ("nosync", nosync), ("nostream", section.boolean("nostream"))];
-    for (name, value) in booleans {
+    let nostream = section.get("nostream").filter(|_| section.has("nostream"));
+    for (name, value) in [("nofailover", nofailover), ("nosync", nosync), ("nostream", nostream)] {
         tags.all.extend(value.map(|value| (name.to_owned(), value.to_string())));
     }
-    if section.take("replicatefrom").is_some()
-        && tags.all.get("nostream").is_some_and(|it| it == "true")
-    {
+    if section.has("replicatefrom") && nostream == Some(true) {
         section.warn("replicatefrom", "has no effect with `nostream: true`", "remove one of them");
     }
     let size = serde_json::to_string(&tags.all).map_or(0, |text| text.len());
@@ -63,14 +84,9 @@ pub(super) fn read(top: &Section<'_>) -> Tags {
 
 /// Reads a tag that excludes this member, as the priority 0 does. If they contradict each other, the tag applies, as in
 /// Patroni.
-fn exclusion(
-    section: &Section<'_>,
-    tag: &'static str,
-    priority: &'static str,
-    is_zero: bool,
-) -> Option<bool> {
-    let excluded = section.boolean(tag)?;
-    if section.take(priority).is_some() && excluded != is_zero {
+fn exclusion(section: &Section<'_>, tag: &str, priority: &str, is_zero: bool) -> Option<bool> {
+    let excluded = section.get(tag).filter(|_| section.has(tag))?;
+    if section.has(priority) && excluded != is_zero {
         let what = format!("contradicts `{tag}: {excluded}`, which takes precedence");
         section.warn(priority, what, "remove one of them");
     }
@@ -80,10 +96,9 @@ fn exclusion(
 /// Returns all tags as strings. Checks the user's own tags.
 fn all_tags(section: &Section<'_>) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
-    section.report.asked.borrow_mut().insert(section.path("NAME"));
-    for entry in section.entries() {
+    for entry in section.entries {
         let (key, path) = (entry.key.as_str(), section.path(&entry.key));
-        if let Some(known) = nearest(key, &super::KNOWN_TAGS).filter(|known| *known != key)
+        if let Some(known) = nearest(key, &KNOWN_TAGS).filter(|known| *known != key)
             && boolean(&entry.node.text().unwrap_or_default()).is_some()
         {
             // Any name is allowed, so this is only a warning.
@@ -92,21 +107,11 @@ fn all_tags(section: &Section<'_>) -> BTreeMap<String, String> {
             );
             section.report.warn(&entry.place, &path, "this tag has no effect", &remedy);
         }
-        match &entry.node.value {
-            Value::Bool(value) => {
-                all.insert(entry.key.clone(), value.to_string());
-            }
-            Value::Text(text) => {
-                all.insert(entry.key.clone(), text.clone());
-            }
-            Value::Null => {}
-            Value::List(_) | Value::Map(_) => {
-                if !super::KNOWN_TAGS.contains(&key) {
-                    let what = format!("expected a single value, found {}", entry.node.kind());
-                    section.report.error(&entry.node.place, &path, what, "write a single value");
-                }
-            }
-        }
+        let text = match entry.node.value {
+            Value::Bool(value) => Some(value.to_string()),
+            _ => section.single(key, &entry.node),
+        };
+        all.extend(text.map(|text| (entry.key.clone(), section.resolved(key, text))));
     }
     all
 }

@@ -1,8 +1,7 @@
-//! Compares the readers of the sections with the list of keys.
-
-use std::collections::BTreeSet;
+//! Compares the readers of the sections with the schema.
 
 use super::*;
+use crate::keys::{KEYS, Unset};
 
 /// A document with every section, so that all readers run.
 const ALL_SECTIONS: &str = "
@@ -26,24 +25,54 @@ bootstrap:
 tags: {}
 ";
 
+fn read_all_sections(variables: &[(String, &str)]) -> Result<Config, ConfigError> {
+    let variables = variables.iter().map(|(name, value)| (name.clone(), (*value).to_owned()));
+    Ok(Config::from_text(Path::new("t.yml"), ALL_SECTIONS, 0o600, &variables.collect())?.0)
+}
+
 #[test]
-fn readers_use_exactly_the_listed_keys_and_each_has_a_value() {
-    let path = std::sync::Arc::from(Path::new("t.yml"));
-    let root = value::parse(&path, ALL_SECTIONS).unwrap();
-    let report = reader::Report::new("t.yml".into(), BTreeMap::new());
-    let config = sections::read(Path::new("t.yml"), &root, &report);
-    assert!(report.errors.borrow().is_empty(), "{:?}", report.errors);
-    let asked = report.asked.borrow();
-    // `asked` also contains sections. A key has nothing below it.
-    let leaf = |path: &&String| !asked.iter().any(|other| other.starts_with(&format!("{path}.")));
-    let mut read: BTreeSet<&str> = asked.iter().filter(leaf).map(String::as_str).collect();
-    assert!(read.remove("bootstrap.dcs.master_start_timeout"), "the deprecated name");
-    let listed: BTreeSet<&str> = keys::KEYS.iter().map(|key| key.path).collect();
-    assert_eq!(read, listed);
-    let unset = |path: &str| {
-        path.ends_with(".NAME") || path.ends_with("password") || path.ends_with("password_file")
-    };
-    for key in keys::KEYS.iter().filter(|key| !unset(key.path) && !key.is_used_as_written()) {
-        assert!(effective::value(&config, key, key.path).is_some(), "{}", key.path);
+fn each_key_of_the_schema_is_read() {
+    for key in KEYS {
+        let path = key.path.replace("NAME", "some.name");
+        // The value is either rejected, or recorded.
+        let is_read = match read_all_sections(&[(keys::variable(&path), "unusual")]) {
+            Ok(config) => config.values.0.get(&path).is_some_and(|it| it.contains("unusual")),
+            Err(error) => error.to_string().contains(&path),
+        };
+        let is_only_checked = ["log.mode", "bootstrap.dcs.slots.NAME", "postgresql.basebackup"];
+        assert!(is_read || is_only_checked.contains(&key.path), "{path}");
     }
+}
+
+#[test]
+fn a_written_default_changes_nothing() {
+    let plain = read_all_sections(&[]).unwrap();
+    for key in KEYS.iter().filter(|key| !key.path.starts_with("tags.")) {
+        let Unset::Fixed(value) = key.unset else { continue };
+        let config = read_all_sections(&[(keys::variable(key.path), value)]).unwrap();
+        assert_eq!(format!("{config:?}"), format!("{plain:?}"), "{}", key.path);
+        assert_eq!(config.values.0, plain.values.0, "{}", key.path);
+    }
+    assert_eq!(plain.bootstrap.settings, Settings::default());
+}
+
+#[test]
+fn changed_keys_that_need_a_restart_are_named() {
+    let old = read_all_sections(&[]).unwrap();
+    for (path, value, expected) in [
+        ("restapi.authentication.password", "other", &["restapi"][..]),
+        ("postgresql.listen", "*:5433", &["postgresql.listen", "postgresql.connect_address"]),
+        ("stop_timeout", "1min", &[]),
+        ("tags.nosync", "true", &[]),
+    ] {
+        let new = read_all_sections(&[(keys::variable(path), value)]).unwrap();
+        assert_eq!(old.values.changes_that_need_a_restart(&new.values), expected, "{path}");
+    }
+}
+
+#[test]
+fn only_similar_names_are_suggested() {
+    let known = ["listen", "connect_address", "data_dir", "bin_dir"];
+    let found = ["lsiten", "datadir", "watchdog", "x"].map(|name| reader::nearest(name, &known));
+    assert_eq!(found, [Some("listen"), Some("data_dir"), None, None]);
 }

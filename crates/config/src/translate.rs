@@ -1,5 +1,6 @@
 //! Moves the keys that Patroni accepts under several names, or in several places, to the ones that the readers know.
 
+use crate::keys::patroni::RENAMED;
 use crate::reader::{Report, boolean};
 use crate::value::{Node, Value};
 
@@ -12,17 +13,6 @@ const MARKS: [&str; 7] = [
     "bootstrap.users",
     "bootstrap.dcs.loop_wait",
     "bootstrap.dcs.retry_timeout",
-];
-
-/// Other names of keys. If both are set, the usual one applies.
-const RENAMED: [(&str, &str); 7] = [
-    ("postgresql.name", "name"),
-    ("postgresql.superuser", "postgresql.authentication.superuser"),
-    ("postgresql.replication", "postgresql.authentication.replication"),
-    ("postgresql.pg_rewind", "postgresql.authentication.rewind"),
-    ("postgresql.create_replica_method", "postgresql.create_replica_methods"),
-    ("bootstrap.post_init", "bootstrap.post_bootstrap"),
-    ("bootstrap.pg_ident", "postgresql.pg_ident"),
 ];
 
 /// Keys of `postgresql` that Patroni also accepts among the cluster-wide ones. Each member takes them from its own file.

@@ -13,24 +13,19 @@ use super::reader::Section;
 const MAX_INTERFACE_NAME: usize = 15;
 
 pub(super) fn read(top: &Section<'_>, raft: &RaftConfig, pg: &PostgresqlConfig) -> Option<Vip> {
-    let section = top.section("vip")?;
-    let (text, interface) = (section.text("address"), section.text("interface"));
-    let address = text.as_deref().and_then(parse_address);
-    if address.is_none() {
-        let what = "is not a valid virtual address";
+    let section = top.section("vip");
+    let address = section.text("address").map(|text| parse_address(&text));
+    if address == Some(None) {
         let remedy = "write ADDRESS/BITS, for example 10.0.0.100/24";
-        section.error("address", what, remedy);
+        section.error("address", "is not a valid virtual address", remedy);
     }
-    let interface = interface.filter(|name| is_interface_name(name));
-    if interface.is_none() {
-        let what = "is not a valid interface name";
-        section.error(
-            "interface",
-            what,
-            "write the network interface for the address, for example eth0",
-        );
+    let interface = section.text("interface");
+    if interface.as_deref().is_some_and(|name| !is_interface_name(name)) {
+        let remedy = "write the network interface for the address, for example eth0";
+        section.error("interface", "is not a valid interface name", remedy);
     }
-    let ((address, prefix), interface) = (address?, interface?);
+    let ((address, prefix), interface) = (address??, interface?);
+    section.resolved("address", format!("{address}/{prefix}"));
     // Members connect to each other at their own addresses, which must not move.
     let own = [raft.self_addr.as_str(), &pg.connect_address.to_string()]
         .into_iter()
@@ -63,16 +58,6 @@ fn is_interface_name(name: &str) -> bool {
         && !name.contains(forbidden)
         && name != "."
         && name != ".."
-}
-
-/// Returns the effective value of a key.
-pub(super) fn value(vip: Option<&Vip>, key: &str) -> Option<String> {
-    let vip = vip?;
-    match key {
-        "address" => Some(format!("{}/{}", vip.address, vip.prefix)),
-        "interface" => Some(vip.interface.clone()),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

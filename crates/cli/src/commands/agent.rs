@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use howdah_config::{Config, DEFAULT_PATH, LogConfig, LogLevel};
+use howdah_config::{Config, DEFAULT_PATH, LogConfig};
 use howdah_guard::client::{ConnectError, GuardClient};
 use howdah_guard::orphans::kill_postgres_of;
 use tracing_subscriber::EnvFilter;
@@ -46,20 +46,16 @@ fn log_to_stderr(format: Option<LogFormat>, config: &LogConfig) -> Result<LogWri
             ))
         })?,
         Err(_) => {
-            let level = config.level.unwrap_or(LogLevel::Info);
+            let level = config.level.as_str();
             // At debug and trace, the libraries would log frames and bytes, so their level remains info. HOWDAH_LOG can
             // change this.
-            let libraries = if matches!(level, LogLevel::Debug | LogLevel::Trace) {
-                LogLevel::Info
-            } else {
-                level
-            };
+            let libraries = if matches!(level, "debug" | "trace") { "info" } else { level };
             // While openraft stops, its tasks can no longer reach each other, and it logs errors about this. howdah
             // logs the reason for a stop.
-            EnvFilter::new(format!("{},howdah={},openraft=off", libraries.as_str(), level.as_str()))
+            EnvFilter::new(format!("{libraries},howdah={level},openraft=off"))
         }
     };
-    let configured = if config.json == Some(true) { LogFormat::Json } else { LogFormat::Text };
+    let configured = if config.json { LogFormat::Json } else { LogFormat::Text };
     let format = format.unwrap_or(configured);
     let log = LogWriter::start(WithFiles::new(std::io::stderr(), config.files.clone()))
         .map_err(|error| Failure::Error(format!("cannot start the thread for the log: {error}")))?;

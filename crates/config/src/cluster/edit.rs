@@ -66,16 +66,10 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
         pg.and_then(|(dir, user)| howdah_postgres::judge::parameter_names(dir, user));
     let mut root = node(&json!({ "bootstrap": { "dcs": document } }));
     translate::cluster_wide(&mut root, &report);
-    let profile = current.profile;
-    let ttl_ms = u64::try_from(profile.ttl().as_millis()).unwrap_or(u64::MAX);
-    let mut settings = Settings { ttl_ms, profile, ..Settings::default() };
-    if let Some(section) = Section::root(&report, &root).section("bootstrap") {
-        section
-            .section("dcs")
-            .into_iter()
-            .for_each(|dcs| bootstrap::read_settings(dcs, &mut settings));
-        bootstrap::check_size(&section, &settings);
-    }
+    let section = Section::root(&report, &root).section("bootstrap");
+    let settings = bootstrap::read_settings(&section.section("dcs"), current.profile);
+    bootstrap::check_size(&section, &settings);
+    section.report_unknown_keys();
     check_rules(&settings, &report);
     let (errors, warnings) = report.into_findings();
     let mut findings = [errors, warnings].concat();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::one_line;
 use crate::error::Finding;
-use crate::patroni_keys::{self, Advice};
+use crate::keys::patroni::{self, Advice};
 use crate::value::{Entry, Place};
 
 /// For what a document was written. This decides how strictly it is read.
@@ -22,13 +22,16 @@ pub(crate) enum Origin {
 }
 
 /// Errors and warnings about a configuration.
+#[derive(Default)]
 pub(crate) struct Report {
     file: PathBuf,
     modes: BTreeMap<Arc<Path>, u32>,
     pub(crate) errors: RefCell<Vec<Finding>>,
     pub(crate) warnings: RefCell<Vec<Finding>>,
-    /// The paths of all keys that the readers have requested.
-    pub(crate) asked: RefCell<BTreeSet<String>>,
+    /// The values that apply, by the paths of their keys.
+    pub(crate) values: RefCell<BTreeMap<String, String>>,
+    /// The paths of the sections that the user has named, for example after a method.
+    pub(crate) named_sections: RefCell<BTreeSet<String>>,
     /// The parameters of the installed PostgreSQL, if it was asked.
     pub(crate) server_parameters: Option<BTreeSet<String>>,
     /// Whether the configuration contains a parameter that only the installed PostgreSQL can know.
@@ -38,16 +41,7 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn new(file: PathBuf, modes: BTreeMap<Arc<Path>, u32>) -> Self {
-        Self {
-            file,
-            modes,
-            errors: RefCell::default(),
-            warnings: RefCell::default(),
-            asked: RefCell::default(),
-            server_parameters: None,
-            has_unknown_parameter: Cell::default(),
-            origin: Cell::default(),
-        }
+        Self { file, modes, ..Self::default() }
     }
 
     /// Whether all users can read the file that contains `place`.
@@ -81,8 +75,7 @@ impl Report {
     pub(crate) fn advise(&self, entry: &Entry, path: &str, advice: &Advice) {
         match advice {
             // No message if the value disables the function: howdah then does what the user expects.
-            Advice::Refuse { .. } | Advice::Warn { .. }
-                if patroni_keys::is_disabled(&entry.node) => {}
+            Advice::Refuse { .. } | Advice::Warn { .. } if patroni::is_disabled(&entry.node) => {}
             Advice::NotNeeded { what, remedy } => self.not_needed(&entry.place, path, what, remedy),
             Advice::Refuse { what, remedy } => self.error(&entry.place, path, *what, remedy),
             Advice::Warn { what, remedy } => self.warn(&entry.place, path, *what, remedy),

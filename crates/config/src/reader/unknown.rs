@@ -1,20 +1,31 @@
-//! Reports the keys that no reader has requested.
+//! Reports the keys that are not in the schema.
 
 use super::{Origin, Section, nearest};
+use crate::keys::{self, patroni};
+use crate::parameters;
 use crate::value::{Entry, Value};
-use crate::{keys, parameters, patroni_keys};
 
 /// In these sections, an unknown key is always an error, because they were written for Howdah.
-const OWN_SECTIONS: [&str; 5] = ["raft", "tls", "proxy", "pgbouncer", "vip"];
+const OWN_SECTIONS: [&str; 4] = ["raft", "tls", "proxy", "pgbouncer"];
 
 impl Section<'_> {
-    pub(crate) fn finish(self) {
-        let asked = self.asked.borrow();
-        for entry in self.other_entries() {
+    /// Checks this section and those below it. Call it last, when the sections that the user has named are known.
+    pub(crate) fn report_unknown_keys(&self) {
+        let known = keys::children(&self.path);
+        if known.is_empty() || known.contains(&"NAME") {
+            return;
+        }
+        for entry in self.entries {
             let path = self.path(&entry.key);
-            match patroni_keys::advice(&path) {
-                Some(advice) => self.report.advise(entry, &path, &advice),
-                None => self.unknown(entry, &asked),
+            if known.contains(&entry.key.as_str()) {
+                if matches!(entry.node.value, Value::Map(_)) {
+                    self.section(&entry.key).report_unknown_keys();
+                }
+            } else if !self.report.named_sections.borrow().contains(&path) {
+                match patroni::advice(&path) {
+                    Some(advice) => self.report.advise(entry, &path, &advice),
+                    None => self.unknown(entry, &known),
+                }
             }
         }
     }
@@ -38,6 +49,8 @@ impl Section<'_> {
         let remedy = remedy.as_deref().unwrap_or("remove it");
         if is_of_other_tool {
             report.warn(place, &path, "unknown key: it is not stored in the cluster", remedy);
+        } else if self.path == "vip" {
+            report.fail_check(place, &path, what, remedy);
         } else if OWN_SECTIONS.contains(&self.path.as_str()) {
             report.error(place, &path, what, remedy);
         } else {

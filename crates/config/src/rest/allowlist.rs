@@ -46,9 +46,9 @@ impl Allowed {
 }
 
 pub(super) fn read(section: &Section<'_>) -> Option<Allowlist> {
-    let includes_members = section.boolean("allowlist_include_members").unwrap_or(false);
+    let includes_members = section.value("allowlist_include_members");
     let mut entries = Vec::new();
-    for (text, place) in section.list("allowlist").unwrap_or_default() {
+    for (text, place) in section.list("allowlist") {
         match Allowed::parse(&text) {
             Some(entry) => entries.push(entry),
             None => {

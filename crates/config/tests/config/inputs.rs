@@ -219,8 +219,9 @@ fn numbers_are_read_as_postgresql_reads_them() {
         ("max_replication_slots", "0x20", "32", Fine),
         ("extra_float_digits", "'-0x2'", "-2", Fine),
     ] {
-        let config = expect(&format!("postgresql: {{parameters: {{{name}: {value}}}}}"), outcome);
-        let found = config.map(|config| config.postgresql.parameters[name].clone());
+        let section = format!("postgresql: {{parameters: {{{name}: {value}}}}}");
+        let config = expect(&format!("bootstrap: {{dcs: {{{section}}}}}"), outcome);
+        let found = config.map(|config| config.bootstrap.settings.parameters[name].clone());
         assert_eq!(found.unwrap_or_default(), used, "{name}: {value}");
     }
 }

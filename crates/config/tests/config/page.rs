@@ -1,11 +1,12 @@
-//! Generates the tables in docs/configuration.md from the list of keys. `UPDATE_GOLDENFILES=1` updates the page.
+//! Generates the tables in docs/configuration.md from the schema. `UPDATE_GOLDENFILES=1` updates the page.
 
 use std::fmt::Write as _;
 use std::path::Path;
 
-use howdah_config::keys::{KEYS, variable};
+use howdah_config::keys::patroni::{Advice, RENAMED, WITHOUT_EFFECT};
+use howdah_config::keys::{KEYS, Key, variable};
 
-const BEGIN: &str = "<!-- keys: generated from crates/config/src/keys/table.rs -->\n";
+const BEGIN: &str = "<!-- keys: generated from crates/config/src/keys/ -->\n";
 const END: &str = "<!-- end of keys -->\n";
 
 fn tables() -> String {
@@ -21,25 +22,49 @@ fn tables() -> String {
             }
             writeln!(
                 out,
-                "\n| key | type | default | layer | change requires | in Patroni | description |"
+                "\n| key | type | range | default | layer | change requires | in Patroni | description |"
             )
             .unwrap();
-            writeln!(out, "|---|---|---|---|---|---|---|").unwrap();
+            writeln!(out, "|---|---|---|---|---|---|---|---|").unwrap();
         }
         let name = key.path.strip_prefix(key_section).unwrap_or(key.path).trim_start_matches('.');
         let row = [
             format!("`{name}`<br>`{}`", variable(key.path)),
-            key.kind.to_owned(),
-            key.default.to_owned(),
+            key.kind.name().to_owned(),
+            key.kind.range(),
+            key.unset.to_string(),
             if key.is_cluster_wide() { "cluster" } else { "member" }.to_owned(),
             if key.is_cluster_wide() { "`edit-config`" } else { key.change_requires.as_str() }
                 .to_owned(),
-            if key.is_in_patroni() { "same name" } else { "no" }.to_owned(),
+            name_in_patroni(key),
             key.meaning.to_owned(),
         ];
         writeln!(out, "| {} |", row.join(" | ")).unwrap();
     }
-    out + "\n"
+    out + &keys_without_effect() + "\n"
+}
+
+fn name_in_patroni(key: &Key) -> String {
+    if !key.is_in_patroni {
+        return "no".to_owned();
+    }
+    let other =
+        |(old, new): &(&str, &str)| Some(format!(", or `{old}{}`", key.path.strip_prefix(new)?));
+    format!("same name{}", RENAMED.iter().find_map(other).unwrap_or_default())
+}
+
+fn keys_without_effect() -> String {
+    let mut out =
+        "\n## Other keys of Patroni\n\n| key | result | reason |\n|---|---|---|\n".to_owned();
+    for (path, advice) in WITHOUT_EFFECT {
+        let (result, what) = match advice {
+            Advice::NotNeeded { what, .. } => ("not needed", what),
+            Advice::Warn { what, .. } => ("warning", what),
+            Advice::Refuse { what, .. } => ("error", what),
+        };
+        writeln!(out, "| `{path}` | {result} | {what} |").unwrap();
+    }
+    out
 }
 
 fn section_of(path: &'static str) -> &'static str {

@@ -37,7 +37,7 @@ pub struct View {
     unasked: Option<String>,
     /// The members that override the cluster's value, and their values.
     members: BTreeMap<String, String>,
-    default: &'static str,
+    default: String,
     /// `reload`, `restart` or `new cluster`.
     change_takes: &'static str,
     needs_postgresql_restart: bool,
@@ -174,7 +174,7 @@ fn view(found: &Explanation, log: Option<Result<Option<String>, String>>) -> Vie
         unasked,
         members: BTreeMap::new(),
         is_cluster_wide: found.key.is_cluster_wide(),
-        default: found.key.default,
+        default: found.key.unset.to_string(),
         change_takes: found.key.change_requires.as_str(),
         needs_postgresql_restart: found.needs_postgresql_restart,
         meaning: found.key.meaning,

@@ -35,7 +35,7 @@ fn mistakes_name_their_key() {
         ("{ttl: soon}", "ttl: invalid duration"),
         ("{ttl: 3}", "ttl: ttl 3000 ms is too short"),
         ("{ttl: 5000}", "ttl: is longer than an hour"),
-        ("{synchronous_node_count: 0}", "synchronous_node_count: 0 is out of range"),
+        ("{synchronous_node_count: 0}", "synchronous_node_count: `0` is out of range"),
         (
             "{work_mem: 8MB}",
             "work_mem: unknown key; this key belongs to another section: `postgresql.parameters.work_mem`",
