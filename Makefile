@@ -5,7 +5,7 @@ SHELL := /bin/bash
 export CARGO_TERM_COLOR ?= auto
 
 .PHONY: demo tour build release check test compat lint supply sbom verify fix doc fault-injection sim model soak kills takeover specs patroni-files \
-  settings durable promises deaths jepsen jepsen-fault-injection fuzz perf idle commit-latency proxy-throughput pg-16 pg-18
+  settings durable promises deaths jepsen jepsen-fault-injection fuzz perf idle commit-latency proxy-throughput restores backup-speed pg-16 pg-18
 
 demo: build ## start a local cluster of three PostgreSQL servers; Ctrl-C stops it
 	./target/debug/howdah demo $(ARGS)
@@ -36,14 +36,14 @@ check: ## lints, unit tests, golden scripts and a short simulation, for use whil
 	tools/wording
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
-	HOWDAH_SIM_SEED=0-20 cargo nextest run --locked --lib --bins -p howdah-core -p howdah-config -p howdah-agent -p howdah-cli -p howdah-consensus \
+	HOWDAH_SIM_SEED=0-20 cargo nextest run --locked --lib --bins -p howdah-core -p howdah-config -p howdah-backup -p howdah-agent -p howdah-cli -p howdah-consensus \
 	  -p howdah-guard -p howdah-pki -p howdah-postgres -p howdah-proxy -p howdah-rpc -p howdah-testkit
 	HOWDAH_SIM_SEED=0-20 cargo nextest run --locked -p howdah-core
 
 # All tests are built first, with the features of the whole workspace: `cargo build -p howdah-cli` selects fewer features
 # of some dependencies, and would compile nearly everything twice.
 test: pg-16 pg-18 ## run all tests; PG=16 or PG=18: on that version only
-	@tools/needs build postgres nextest
+	@tools/needs build postgres nextest backups
 	cargo nextest run --locked --workspace --tests --no-run
 	cargo build --locked -p howdah-test-shim
 ifdef PG
@@ -64,7 +64,9 @@ endef
 compat: build ## compatibility with the interface and the stored data of earlier versions; PARTS selects some checks
 	$(COMPAT)
 
-lint: ## run rustfmt, clippy and rustdoc, and check the terms of the glossary
+lint: ## run rustfmt, clippy, rustdoc and shellcheck, and check the terms of the glossary
+	@tools/needs shellcheck
+	shellcheck --severity=warning tools/needs crates/backup/src/scripts/*.sh
 	tools/wording
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
@@ -105,6 +107,10 @@ proxy-throughput: release ## compare the proxy with HAProxy and PgBouncer, which
 	@tools/needs haproxy pgbouncer
 	cargo bench --locked -p howdah-benches --bench proxy
 
+backup-speed: release ## measure backup, restore, archiving and switchover, beside pg_basebackup
+	@tools/needs backups
+	HOWDAH_TEST_PROFILE=release tools/with-test-root cargo bench --locked -p howdah-benches --bench backup
+
 model: ## explore the states of a lease, then let two things go wrong during an event, for MINUTES (60)
 	cargo run --release --locked -p howdah-model --example model
 
@@ -114,6 +120,11 @@ sim: ## run the simulation in each replication mode; SEEDS (100000), FROM (0)
 
 kills: build ## kill random processes of a cluster; SEED, COUNT (200)
 	COUNT=$${COUNT:-200} tools/with-test-root cargo nextest run --locked -p howdah-tests --no-capture -E 'test(/^kills::/)'
+
+restores: build ## write through FAULTS (10) changes of leader, then restore to RESTORES (20) random moments; SEED
+	@tools/needs backups
+	FAULTS=$${FAULTS:-10} RESTORES=$${RESTORES:-20} tools/with-test-root \
+	  cargo nextest run --locked -p howdah-tests --profile long --no-capture -E 'test(/restores_to_random_moments/)'
 
 takeover: release ## take over a cluster of Patroni and hand it back, while clients write
 	@tools/needs patroni
@@ -130,6 +141,7 @@ settings: build ## change random settings of a running cluster, ten at a time; S
 	  -E 'test(/random_settings/)'
 
 jepsen: build ## chaos test: inject faults for MINUTES (10), check the clients' histories; MODE, SEED, ROUNDS, THROUGH=proxy, AGAINST=patroni|postgres
+	@tools/needs backups
 	cargo build --locked -p howdah-test-shim
 	@[ "$(AGAINST)" != patroni ] || tools/needs patroni
 	JEPSEN_PATRONI=$${JEPSEN_PATRONI:-/var/tmp/howdah-patroni/bin/patroni} \

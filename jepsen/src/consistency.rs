@@ -50,6 +50,16 @@ const EXPECTED_ERRORS: [ExpectedError; 12] = [
     ExpectedError { text: "this node was removed from the group", after: OUTDATED_LOG },
 ];
 
+/// A checksum of all rows.
+pub(crate) const DIGEST: &str = "SELECT md5(string_agg(t::text, ',' ORDER BY t::text)) FROM (\
+    SELECT 's' || element AS t FROM jepsen_set UNION ALL \
+    SELECT 'b' || account || '=' || balance FROM jepsen_bank UNION ALL \
+    SELECT 'c' || session || '=' || n FROM jepsen_counter UNION ALL \
+    SELECT 'r' || register || '=' || v FROM jepsen_register UNION ALL \
+    SELECT 'l' || list || '=' || v FROM jepsen_list0 UNION ALL \
+    SELECT 'l' || list || '=' || v FROM jepsen_list1 UNION ALL \
+    SELECT 'l' || list || '=' || v FROM jepsen_list2) rows";
+
 /// The results of the checks.
 pub struct Findings {
     /// The result of each check, by its name.
@@ -87,14 +97,6 @@ fn anomaly(kind: &'static str, text: String) -> Anomaly {
 
 /// All members must have the same rows when they have replayed the leader's WAL.
 async fn compare_data(cluster: &Cluster, limit: Duration) -> Result<Verdict> {
-    const DIGEST: &str = "SELECT md5(string_agg(t::text, ',' ORDER BY t::text)) FROM (\
-        SELECT 's' || element AS t FROM jepsen_set UNION ALL \
-        SELECT 'b' || account || '=' || balance FROM jepsen_bank UNION ALL \
-        SELECT 'c' || session || '=' || n FROM jepsen_counter UNION ALL \
-        SELECT 'r' || register || '=' || v FROM jepsen_register UNION ALL \
-        SELECT 'l' || list || '=' || v FROM jepsen_list0 UNION ALL \
-        SELECT 'l' || list || '=' || v FROM jepsen_list1 UNION ALL \
-        SELECT 'l' || list || '=' || v FROM jepsen_list2) rows";
     let digests = || -> Result<Vec<String>> {
         cluster.members.iter().map(|member| member.psql(DIGEST)).collect()
     };

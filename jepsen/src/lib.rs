@@ -12,6 +12,7 @@
 //! - [`patroni`] and [`plain`]: the same test with Patroni, and with one PostgreSQL server as a
 //!   control
 
+mod backups;
 pub mod campaign;
 pub mod check;
 pub mod client;

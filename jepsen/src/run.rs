@@ -20,7 +20,7 @@ use crate::nemesis::{Environment, Nemesis, RECOVERY_LIMIT, Target};
 use crate::progress::Progress;
 use crate::schedule::{Schedule, ScheduledFault};
 use crate::verdicts::of_histories;
-use crate::{consistency, diagnostics, shrink};
+use crate::{backups, consistency, diagnostics, shrink};
 
 /// How many bytes of acknowledged WAL may be lost with asynchronous replication:
 /// `maximum_lag_on_failover`, and what the clients write between the last renewal and the end of
@@ -174,7 +174,7 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     for one in &skipped {
         println!("SKIPPED {one}");
     }
-    cluster.start_all().await?;
+    backups::start(&mut cluster).await?;
     let leader = cluster.leader().await?;
     cluster.members[leader].psql(&tables())?;
     let clients_netns = net.as_ref().map(|net| net.name(Net::CLIENTS));
@@ -211,6 +211,7 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
             verdicts.push(("lost writes".to_owned(), verdict));
         }
         skipped.extend(findings.skipped);
+        verdicts.push(("restore".to_owned(), backups::check(&cluster).await));
     }
     if verdicts.iter().all(|(_, verdict)| verdict.is_good()) {
         cluster.passed();

@@ -7,6 +7,7 @@
 //! All processes that a test starts end with it, even if it panics. They are identified by their parents and by
 //! the directories of the test, never by name alone, so that no other process is killed.
 
+pub mod backups;
 pub mod calls;
 pub mod checks;
 pub mod cluster;

@@ -14,6 +14,7 @@ use howdah_pki::{Role, files};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::backups::BACKUP_PORT;
 use crate::cluster::{Options, printed};
 use crate::keys;
 use crate::net;
@@ -108,6 +109,7 @@ impl Member {
             }
         }
         let Options { ttl, extra, dcs, proxy, rest: more, .. } = options;
+        let extra = extra.replace(BACKUP_PORT, &(self.rest_port + 10).to_string());
         fs::create_dir_all(&self.dir)?;
         // Only some tests give the member a CA key, with which it renews its certificate.
         let ca_key_file = tls.join(CA_KEY);

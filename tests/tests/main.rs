@@ -2,6 +2,7 @@
 
 mod administrator;
 mod authorization;
+mod backups;
 mod bootstrap;
 mod certificates;
 mod durable;

@@ -11,9 +11,9 @@ use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::Access;
 use tokio::sync::watch;
 
-use crate::clock;
 use crate::metrics::Metrics;
 use crate::peer_status::PeerStatusStore;
+use crate::{backups, clock};
 use howdah_config::Config;
 
 pub struct Context {
@@ -33,6 +33,7 @@ pub struct Context {
     pub metrics: Arc<Metrics>,
     /// How gRPC connections with other members and operators are secured.
     pub access: Access,
+    pub(crate) backups: backups::Shared,
 }
 
 impl Context {

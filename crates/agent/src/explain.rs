@@ -43,6 +43,9 @@ fn ballot(verdict: &Verdict) -> control::Ballot {
 /// other member led before, if there is no new timeline, or if an asynchronous switchover lost
 /// nothing.
 fn loss(state: &ClusterState, change: &Change) -> Option<String> {
+    if change.kind == ChangeKind::Restore {
+        return Some("everything that was written after the target of the restore".to_owned());
+    }
     // If a leader reclaims its lease, no other member has written in between.
     let planned = matches!(change.kind, ChangeKind::Switchover | ChangeKind::Reclaim);
     let (_, fork) = change.timeline?;

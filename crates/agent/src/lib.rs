@@ -7,6 +7,7 @@
 //! and the guard starts a new agent, which adopts the running server.
 
 mod agent_check;
+mod backups;
 mod callbacks;
 pub mod certificates;
 pub mod client_access;

@@ -9,6 +9,7 @@ use howdah_postgres::local::{Cluster, LocalConfig, Role};
 use howdah_postgres::passfile::Secret;
 use tokio::sync::watch;
 
+use crate::backups;
 use crate::peer_status::PeerStatusStore;
 use howdah_config::{self as config, Config};
 
@@ -26,7 +27,8 @@ pub(crate) fn local_config(config: &Config, major: u32) -> LocalConfig {
         socket_dir: config.socket_dir(),
         listen: pg.listen_hosts.join(","),
         port: pg.port,
-        parameters: pg.parameters.clone(),
+        parameters: pg.parameters.clone().into_iter().chain(backups::parameters(config)).collect(),
+        restore_command: backups::restore_command(config),
         pg_hba: pg.pg_hba.clone(),
         pg_ident: pg.pg_ident.clone(),
         bootstrap_hba: (!bootstrap.has_dcs_hba).then(|| bootstrap.settings.pg_hba.clone()),

@@ -51,7 +51,7 @@ pub struct Metrics {
     pub elections: Histogram,
     /// How long writes were impossible.
     pub outages: Histogram,
-    changes: [AtomicU64; 4],
+    changes: [AtomicU64; 5],
     rewinds: AtomicU64,
     clones: AtomicU64,
     /// The guard's deadline. This field and the next three are times of the boot clock in
@@ -127,9 +127,9 @@ impl Metrics {
     }
 
     /// The number of changes of each kind.
-    pub fn leader_changes(&self) -> [(ChangeKind, u64); 4] {
-        use ChangeKind::{Bootstrap, Election, Reclaim, Switchover};
-        [Bootstrap, Election, Switchover, Reclaim]
+    pub fn leader_changes(&self) -> [(ChangeKind, u64); 5] {
+        use ChangeKind::{Bootstrap, Election, Reclaim, Restore, Switchover};
+        [Bootstrap, Election, Switchover, Reclaim, Restore]
             .map(|kind| (kind, self.changes[kind as usize].load(Ordering::Relaxed)))
     }
 

@@ -15,6 +15,7 @@ use nix::sys::resource::{Resource, setrlimit};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use crate::backups;
 use crate::callbacks::Callbacks;
 use crate::certificates;
 use crate::client_access::ClientAccess;
@@ -193,18 +194,17 @@ impl Agent {
             postgres: Arc::new(postgres),
             metrics: Arc::default(),
             access,
+            backups: backups::Shared::default(),
         });
         let (inbox_sender, inbox) = mpsc::unbounded_channel();
-        let metrics = context.metrics.clone();
-        let data_dir = context.config.postgresql.data_dir.clone();
         let api = ApiState {
             me,
             node: node.clone(),
             peers,
             commands: local_commands,
             timings,
-            metrics,
-            data_dir,
+            metrics: context.metrics.clone(),
+            data_dir: context.config.postgresql.data_dir.clone(),
             configured: context.current_config.subscribe(),
         };
         let mut client_access = ClientAccess::open(&context.config).await.map_err(other)?;
@@ -215,6 +215,7 @@ impl Agent {
         tasks.push(tokio::spawn(passwords::run(context.clone())));
         tasks.push(tokio::spawn(crate::settings::run(context.clone())));
         tasks.push(tokio::spawn(crate::services::schedule::run(api.clone())));
+        tasks.extend(backups::start(&context, &api, &inbox_sender).map_err(|why| other(why.0))?);
         tasks.extend(client_access.begin(&context));
         if let Access::Tls(tls_store) = &context.access {
             tasks.push(tokio::spawn(certificates::run(tls_store.clone(), context.clone())));

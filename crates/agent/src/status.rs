@@ -211,6 +211,12 @@ impl ClusterView<'_> {
         reported.or_else(|| self.state.leader.as_ref().map(|record| record.wal_lsn))
     }
 
+    /// The number of complete WAL segments that are not archived yet.
+    pub fn waiting_segments(&self) -> u64 {
+        let known = self.state.backups.archive.as_ref().zip(self.leader_lsn());
+        known.map_or(0, |(archive, end)| end.bytes_since(archive.next.lsn) / archive.segment_size)
+    }
+
     fn member(&self, name: &MemberName) -> control::Member {
         let known = self.state.members.get(name).cloned().unwrap_or_default();
         let leads = self.leader() == Some(name);

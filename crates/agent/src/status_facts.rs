@@ -15,6 +15,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::backups::BackupFacts;
+
 #[derive(Serialize)]
 pub struct StatusFacts {
     pub reason: Reason,
@@ -26,6 +28,8 @@ pub struct StatusFacts {
     pub slot_positions: BTreeMap<String, Lsn>,
     /// The version of the cluster-wide settings that is in force.
     pub settings_version: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupFacts>,
 }
 
 impl StatusFacts {
@@ -46,6 +50,7 @@ struct ReceivedFacts {
     logical_slots: Vec<String>,
     slot_positions: BTreeMap<String, Lsn>,
     settings_version: u64,
+    backups: Value,
 }
 
 fn received(status: &Status) -> ReceivedFacts {
@@ -103,6 +108,11 @@ pub fn settings_version(status: &Status) -> u64 {
     received(status).settings_version
 }
 
+/// `None` if the member has no section `backup`.
+pub fn backup_facts(status: &Status) -> Option<BackupFacts> {
+    BackupFacts::deserialize(received(status).backups).ok()
+}
+
 /// The job of a member that has failed at least twice, how often, and the cause.
 pub fn failing_job(status: &Status) -> Option<(Job, u32, Diagnostic)> {
     received(status).problems.iter().find_map(|problem| match Problem::deserialize(problem) {
@@ -141,6 +151,7 @@ mod tests {
             logical_slots: Vec::new(),
             slot_positions: BTreeMap::new(),
             settings_version: 1,
+            backups: None,
         };
         let texts = StatusTexts::of(&Status { facts: facts.to_json(), ..Status::default() });
         assert_eq!(texts.reason, "leading in epoch 7");

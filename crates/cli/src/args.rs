@@ -2,6 +2,7 @@
 //! docs/cli.md.
 
 mod access_control;
+mod backup;
 mod config;
 mod external_proxies;
 mod init;
@@ -17,6 +18,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::failure;
 pub use access_control::{TokenCommand, TokenCreateArgs, TokenRevokeArgs, TokenRole};
+pub use backup::{BackupCommand, RestoreArgs, RunnerArgs};
 pub use config::{CheckArgs, ConfigCommand, EditConfigArgs, ImportArgs, ReviewArgs};
 pub use external_proxies::{HaproxyArgs, HaproxyCommand, PgbouncerArgs, PgbouncerCommand};
 pub use init::InitArgs;
@@ -163,6 +165,14 @@ pub enum Command {
     /// Start PostgreSQL on a fenced member again
     #[command(after_long_help = "Examples:\n  howdah unfence n3")]
     Unfence(FenceArgs),
+    /// Take, list, verify and test backups
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Restore the whole cluster from its backups
+    #[command(
+        after_long_help = "Examples:\n  howdah restore --at '2030-05-01 14:30:00+02' --dry-run\n  howdah restore --to-name before_upgrade\n  howdah restore --undo"
+    )]
+    Restore(RestoreArgs),
     /// Show the cluster-wide configuration
     #[command(after_long_help = "Examples:\n  howdah show-config -o json")]
     ShowConfig,

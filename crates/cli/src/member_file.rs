@@ -36,7 +36,7 @@ pub(crate) struct MemberFile<'a> {
 }
 
 /// JSON's quotation is valid in YAML, too.
-fn quoted(text: impl std::fmt::Display) -> String {
+pub(crate) fn quoted(text: impl std::fmt::Display) -> String {
     serde_json::Value::from(text.to_string()).to_string()
 }
 

@@ -1,6 +1,7 @@
 //! Checks this machine for `howdah config check`: the programs and their versions, the parameters of this PostgreSQL
 //! version, the certificates, and the owners and modes of directories and files. Changes nothing.
 
+mod backup;
 mod certificates;
 mod postgres;
 
@@ -111,6 +112,7 @@ fn machine(config: &Config) -> Vec<Finding> {
     checker.certificates(user.as_ref());
     checker.rest_certificates();
     checker.scripts();
+    checker.backup(user.as_ref());
     if let Some(user) = &user {
         for file in &config.files {
             checker.readable(file, user);

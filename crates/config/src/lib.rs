@@ -9,6 +9,7 @@
 //! in `bootstrap.dcs` are only used for a new cluster; afterwards, those in the replicated log apply ([`cluster`]).
 
 mod addresses;
+pub mod backup;
 mod bootstrap;
 mod check;
 pub mod cluster;
@@ -91,6 +92,7 @@ pub struct Config {
     /// The virtual address, which only the primary's machine has.
     pub vip: Option<Vip>,
     pub postgresql: PostgresqlConfig,
+    pub backup: Option<backup::BackupConfig>,
     pub bootstrap: BootstrapConfig,
     pub tags: Tags,
     /// If root has started howdah, the agent and PostgreSQL run as this OS user.

@@ -26,7 +26,7 @@ pub(super) fn read(section: &Section<'_>) -> Option<Secret> {
     }
     let password = match (inline, file) {
         (Some(text), _) => Some(text),
-        (None, Some(path)) => read_password_file(section, Path::new(&path)),
+        (None, Some(path)) => read_password_file(section, "password_file", Path::new(&path)),
         (None, None) => None,
     };
     if password.as_deref().is_some_and(|text| !is_password(text)) {
@@ -39,10 +39,15 @@ fn is_password(text: &str) -> bool {
     !text.is_empty() && !text.contains(['\0', '\n', '\r'])
 }
 
-fn read_password_file(section: &Section<'_>, path: &Path) -> Option<String> {
+/// Reads the secret in the file that `key` names.
+pub(super) fn in_file(section: &Section<'_>, key: &str) -> Option<Secret> {
+    read_password_file(section, key, Path::new(&section.text(key)?)).map(Secret::new)
+}
+
+fn read_password_file(section: &Section<'_>, key: &str, path: &Path) -> Option<String> {
     if path.is_relative() {
         // It can be the password itself.
-        section.error("password_file", "is not an absolute path", "write the path of a file");
+        section.error(key, "is not an absolute path", "write the path of a file");
         return None;
     }
     // Only regular files: reading from a pipe could block.
@@ -54,17 +59,13 @@ fn read_password_file(section: &Section<'_>, path: &Path) -> Option<String> {
         Ok(read) => read,
         Err(error) => {
             let what = format!("{} cannot be read ({error})", path.display());
-            section.error(
-                "password_file",
-                what,
-                "create the file, readable by the user that runs howdah",
-            );
+            section.error(key, what, "create the file, readable by the user that runs howdah");
             return None;
         }
     };
     if meta.permissions().mode() & 0o007 != 0 {
         let what = format!("all users can access {}", path.display());
-        section.error("password_file", what, &format!("run `chmod 600 {}`", path.display()));
+        section.error(key, what, &format!("run `chmod 600 {}`", path.display()));
     }
     let text = howdah_pki::text::decode(&bytes);
     let (what, remedy) = match text.as_deref().map(|text| text.trim_end_matches(['\n', '\r'])) {
@@ -73,7 +74,7 @@ fn read_password_file(section: &Section<'_>, path: &Path) -> Option<String> {
         Ok(_) => ("contains more than one line of text", "write only the password into it"),
         Err(_) => ("is not valid UTF-8", "save it as UTF-8"),
     };
-    section.error("password_file", format!("{} {what}", path.display()), remedy);
+    section.error(key, format!("{} {what}", path.display()), remedy);
     None
 }
 

@@ -10,8 +10,8 @@ use super::explain::Values;
 use super::reader::{Report, Section};
 use super::value::Node;
 use super::{
-    Config, RaftConfig, Secret, bootstrap, log, paths, pgbouncer, postgresql, proxy, rest, tags,
-    tls, units, vip,
+    Config, RaftConfig, Secret, backup, bootstrap, log, paths, pgbouncer, postgresql, proxy, rest,
+    tags, tls, units, vip,
 };
 
 /// Reads the whole configuration. The result must not be used if `report` contains errors.
@@ -37,6 +37,7 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
         proxy: proxy::read(&top),
         pgbouncer: pgbouncer::read(&top),
         vip: vip::read(&top, &raft, &postgresql),
+        backup: backup::read(&top),
         tags: tags::read(&top),
         user: top.value("user"),
         insecure: top.value("insecure"),
@@ -52,6 +53,7 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
     check_directories(&top, &config.raft.data_dir, &config.postgresql.data_dir);
     check_ports(&top, &config);
     postgresql::check(&top.section("postgresql"), &config);
+    backup::check(&top, &config);
     top.report_unknown_keys();
     config
 }
@@ -77,6 +79,12 @@ fn check_ports(top: &Section<'_>, config: &Config) {
     let listeners = proxy.listen.iter();
     ports.extend(listeners.map(|(kind, address)| ("proxy", kind.name(), *address)));
     ports.extend(proxy.agent_check.map(|address| ("proxy", "agent_check", address)));
+    ports.extend(
+        config
+            .backup
+            .iter()
+            .map(|it| ("backup", "port", SocketAddr::new(raft.bind_addr.ip(), it.port))),
+    );
     ports.extend(postgres_ips.map(|ip| ("postgresql", "listen", SocketAddr::new(ip, pg.port))));
     let overlap = |a: SocketAddr, b: SocketAddr| {
         let all_addresses = a.ip().is_unspecified() || b.ip().is_unspecified();

@@ -224,5 +224,6 @@ fn brief(command: &Command) -> String {
         Command::Unschedule(entry) => format!("unschedule {}", entry.operation()),
         Command::RecordIncident { member, .. } => format!("incident of {member}"),
         Command::SetFence { member, fenced, .. } => format!("set-fence {member} {fenced}"),
+        Command::Backup(_) => "backup".to_owned(),
     }
 }

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::access_control::{Audit, Token};
+use crate::backup::{BackupCommand, BackupConflict};
 use crate::eligibility::Ineligible;
 use crate::event::{AsyncReason, CancelReason, Quorum, ReleaseReason};
 use crate::format1::{Format1Text, TYPED_FACTS};
@@ -179,6 +180,7 @@ pub enum Command {
         by: String,
         at: WallTime,
     },
+    Backup(BackupCommand),
     Schedule(Scheduled),
     /// Cancels a scheduled operation, or claims it to carry it out.
     Unschedule(Scheduled),
@@ -270,6 +272,7 @@ pub enum Rejection {
     OtherSettings(u64),
     /// The settings have another profile, or a `ttl` that is too short for it.
     InvalidTimings,
+    Backup(BackupConflict),
     AlreadyScheduled,
     NotScheduled,
     TokenThere(String),
@@ -442,6 +445,7 @@ impl Command {
             | Command::Reclaim { .. } => 1,
             Command::RecordIncident { .. }
             | Command::ChangeSettings { .. }
+            | Command::Backup(_)
             | Command::Schedule(_)
             | Command::Unschedule(_) => TYPED_FACTS,
         }
@@ -478,6 +482,7 @@ impl Command {
             | Command::RetireNode { .. }
             | Command::SetSecrets { .. }
             | Command::RecordIncident { .. }
+            | Command::Backup(_)
             | Command::Schedule(_)
             | Command::Unschedule(_)
             | Command::Renew { .. } => {}

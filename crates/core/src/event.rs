@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::access_control::TokenRole;
+use crate::backup::{Done, Task};
 use crate::eligibility::Ineligible;
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, Lsn, MemberName, NodeId, Position, Timeline, WallTime};
@@ -143,6 +144,15 @@ pub enum EventDetail {
     ElectedWithoutQuorum {
         missing: Vec<MemberName>,
     },
+    BackupTaskBegun(Task),
+    BackupTaskEnded {
+        task: Task,
+        result: Result<Done, Diagnostic>,
+    },
+    ArchiveGap {
+        from: Lsn,
+        to: Lsn,
+    },
     PasswordsReplaced,
     TokenCreated {
         name: String,
@@ -195,6 +205,9 @@ impl EventDetail {
             Self::PasswordsReplaced | Self::TokenCreated { .. } | Self::TokenRevoked { .. } => {
                 EventKind::Rights
             }
+            Self::BackupTaskBegun(_) | Self::BackupTaskEnded { .. } | Self::ArchiveGap { .. } => {
+                EventKind::Backup
+            }
             Self::OperationEnded { .. } => EventKind::Order,
             Self::Format1 { kind, .. } => *kind,
         }
@@ -219,6 +232,7 @@ pub enum EventKind {
     Rights,
     Order,
     Config,
+    Backup,
 }
 
 impl std::fmt::Display for EventKind {
@@ -239,6 +253,7 @@ impl std::fmt::Display for EventKind {
             EventKind::Rights => "rights",
             EventKind::Order => "order",
             EventKind::Config => "config",
+            EventKind::Backup => "backup",
         })
     }
 }
@@ -257,6 +272,9 @@ pub enum ChangeReason {
         shutdown_lsn: Lsn,
     },
     Reclaimed,
+    Restore {
+        position: Position,
+    },
     #[serde(untagged)]
     Format1(Format1Text),
 }

@@ -111,6 +111,7 @@ impl Change {
                 let from = self.from.clone().unwrap_or_default();
                 format!("{from} stopped at {shutdown_lsn} and handed over to {}", self.to)
             }
+            ChangeReason::Restore { .. } => self.reason_text(),
             ChangeReason::Reclaimed => reclaimed(self.epoch, &self.to),
             ChangeReason::Format1(text) => text.0.clone(),
         };
@@ -132,7 +133,11 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         E::MemberReplaced { node_id } => format!("{member} came back as a new Raft node {node_id}"),
         E::MemberChanged => format!("{member} changed its addresses, tags or version"),
         // The commands that record them require `TYPED_FACTS`.
-        E::Incident(_) | E::SettingsChanged { .. } => String::new(),
+        E::Incident(_)
+        | E::SettingsChanged { .. }
+        | E::BackupTaskBegun(_)
+        | E::BackupTaskEnded { .. }
+        | E::ArchiveGap { .. } => String::new(),
         E::BootstrapStarted { attempt } => {
             format!("{member} makes or brings the first data (attempt {attempt})")
         }

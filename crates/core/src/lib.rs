@@ -11,6 +11,7 @@
 pub mod access_control;
 pub mod action;
 mod apply;
+pub mod backup;
 pub mod cascade;
 pub mod command;
 pub mod decide;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::access_control::clip;
+use crate::backup::Task;
 use crate::command::Rejection;
 use crate::eligibility::{Ineligible, Requirement};
 use crate::format1::Format1Text;
@@ -47,6 +48,9 @@ pub enum Operation {
     },
     ReplacePasswords,
     EditConfig,
+    BackupTask(Task),
+    CancelRestore,
+    ExportBackupKey,
     Schedule {
         operation: Box<Operation>,
         /// In the format of RFC 3339.
@@ -80,7 +84,13 @@ impl Operation {
                 operation.names_mut()
             }
             Self::Format1(text) => vec![&mut text.0],
-            Self::Pause | Self::Resume | Self::ReplacePasswords | Self::EditConfig => Vec::new(),
+            Self::Pause
+            | Self::Resume
+            | Self::ReplacePasswords
+            | Self::EditConfig
+            | Self::BackupTask(_)
+            | Self::CancelRestore
+            | Self::ExportBackupKey => Vec::new(),
         }
     }
 }
@@ -124,21 +134,44 @@ pub struct CopyProgress {
 /// The result of an operation that was carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Success {
-    LeaderChanged { leader: MemberName, epoch: Epoch },
-    Rebuilt { member: MemberName },
-    RebuildStarted { member: MemberName },
-    Restarted { member: MemberName },
+    LeaderChanged {
+        leader: MemberName,
+        epoch: Epoch,
+    },
+    Rebuilt {
+        member: MemberName,
+    },
+    RebuildStarted {
+        member: MemberName,
+    },
+    Restarted {
+        member: MemberName,
+    },
     Reloaded(Reloaded),
     Paused,
     Resumed,
-    Fenced { member: MemberName },
-    Unfenced { member: MemberName },
+    Fenced {
+        member: MemberName,
+    },
+    Unfenced {
+        member: MemberName,
+    },
     TokenCreated,
     TokenRevoked,
     PasswordsReplaced,
-    SettingsInForce { version: u64 },
-    Scheduled { at: String },
+    SettingsInForce {
+        version: u64,
+    },
+    Scheduled {
+        at: String,
+    },
     Cancelled,
+    /// The events report the result.
+    TaskBegun {
+        id: u64,
+    },
+    RestoreCancelled,
+    KeyExported,
 }
 
 /// What a reload of the configuration changed: names of settings.

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::access_control::clip;
+use crate::backup::BackupProblem;
 use crate::ids::MemberName;
 use crate::reason::Diagnostic;
 use crate::view::Job;
@@ -52,6 +53,7 @@ pub enum Problem {
     ReplicationLoop(Vec<MemberName>),
     /// The tag `nostream` is set, but no `restore_command`.
     NoRestoreCommand,
+    Backup(BackupProblem),
     ReplayPaused,
     /// `archive_command` fails for a file that this standby has left from its time as the primary.
     NotArchived {

@@ -122,6 +122,8 @@ pub enum Reason {
     /// See `Replay::NeedsRestart`.
     RestartsWithHigherLimits,
     Fenced,
+    /// A restore of the cluster has fenced all members.
+    Restoring,
     AwaitsLeader(Epoch),
     AwaitsPromotion(MemberName),
     ClonesEmpty(MemberName),

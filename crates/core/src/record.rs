@@ -195,6 +195,8 @@ pub enum ChangeKind {
     /// The source of a switchover reclaimed the lease, because the new leader had not renewed it.
     #[serde(rename = "TakeBack")]
     Reclaim,
+    /// The leader restored a backup.
+    Restore,
 }
 
 impl std::fmt::Display for ChangeKind {
@@ -204,6 +206,7 @@ impl std::fmt::Display for ChangeKind {
             ChangeKind::Election => "election",
             ChangeKind::Switchover => "switchover",
             ChangeKind::Reclaim => "take-back",
+            ChangeKind::Restore => "restore",
         })
     }
 }

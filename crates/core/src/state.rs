@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::access_control::{Audit, Token};
+use crate::backup::Backups;
 use crate::event::{Event, EventDetail};
 use crate::format1::{self, TYPED_FACTS};
 use crate::ids::{ClusterId, Epoch, MemberName, NodeId, WallTime};
@@ -118,6 +119,8 @@ pub struct ClusterState {
     pub switchover: Option<Switchover>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedule: Vec<Scheduled>,
+    #[serde(skip_serializing_if = "Backups::is_unused")]
+    pub backups: Backups,
     pub transfer: Option<Transfer>,
     pub failover: Option<FailoverRequest>,
     /// Maintenance mode is requested. `LeaderRecord::paused` shows whether it is on.

@@ -5,12 +5,13 @@
 //! the replaced data is deleted once the new server streams. After a crash, a copy with the marker is made again.
 
 use std::net::IpAddr;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use howdah_pki::Paths;
 
 use crate::datadir::Marker;
-use crate::files::{self, FileError};
+use crate::files::{self, FileError, IoContext as _};
 use crate::install::Install;
 use crate::layout::{Layout, Place, Stage, tablespace_links, version_dirs};
 use crate::settings::{SettingsError, conninfo_value, host_options, tls};
@@ -135,10 +136,29 @@ impl Destination {
         Ok(tokio::task::spawn_blocking(remove).await??)
     }
 
-    /// Marks the copy as unfinished, and adds the options with which pg_basebackup or initdb writes to this destination.
-    pub(crate) async fn begin(&self, mut tool: Tool) -> Result<Tool, CloneError> {
+    /// Marks the copy as unfinished, and removes an earlier one.
+    pub async fn prepare(&self) -> Result<(), CloneError> {
         Marker::Cloning.set(&self.data_dir)?;
-        self.clear().await?;
+        self.clear().await
+    }
+
+    /// Replaces the empty `pg_wal` of a restored backup by a link, if this member has its WAL in another place.
+    pub fn link_new_wal(&self) -> Result<(), CloneError> {
+        let Some(wal) = &self.layout.wal else { return Ok(()) };
+        let (link, target) = (self.new_data().join("pg_wal"), wal.stage(Stage::New));
+        let status = target.join("archive_status");
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&status)
+            .context("create", &status)?;
+        files::remove_tree(&link)?;
+        Ok(std::os::unix::fs::symlink(&target, &link).context("create the link", &link)?)
+    }
+
+    /// Prepares the copy, and adds the options with which pg_basebackup or initdb writes to this destination.
+    pub(crate) async fn begin(&self, mut tool: Tool) -> Result<Tool, CloneError> {
+        self.prepare().await?;
         tool = tool.path_arg("--pgdata", &self.new_data());
         if let Some(wal) = &self.layout.wal {
             tool = tool.path_arg("--waldir", &wal.stage(Stage::New));
@@ -151,13 +171,13 @@ impl Destination {
         Ok(tool)
     }
 
-    pub(crate) fn new_data(&self) -> PathBuf {
+    pub fn new_data(&self) -> PathBuf {
         self.layout.data.stage(Stage::New)
     }
 
     /// Marks the copy as complete. The programs require an empty directory, so `standby.signal` can only be written
     /// afterwards. Until then, the marker prevents a start.
-    pub(crate) fn end(&self) -> Result<(), CloneError> {
+    pub fn end(&self) -> Result<(), CloneError> {
         signals::write_standby_signal(&self.new_data())?;
         for dir in self.dirs().filter(|dir| dir.exists()) {
             files::sync_parent(&dir)?;

@@ -21,7 +21,7 @@ pub struct FileError {
 }
 
 /// Adds the failed action and its path to an I/O error.
-pub(crate) trait IoContext<T> {
+pub trait IoContext<T> {
     fn context(self, action: &'static str, path: &Path) -> Result<T, FileError>;
 }
 
@@ -97,7 +97,7 @@ pub fn remove_durably(path: &Path) -> Result<bool, FileError> {
     Ok(was_there)
 }
 
-pub(crate) fn remove_if_there(path: &Path) -> Result<bool, FileError> {
+pub fn remove_if_there(path: &Path) -> Result<bool, FileError> {
     match fs::remove_file(path) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

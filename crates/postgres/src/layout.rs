@@ -159,7 +159,7 @@ pub(crate) fn entries(dir: &Path) -> Result<Vec<PathBuf>, FileError> {
 }
 
 /// The links in `pg_tblspc` of a data directory, each with its target.
-pub(crate) fn tablespace_links(data_dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, FileError> {
+pub fn tablespace_links(data_dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, FileError> {
     let links = entries(&data_dir.join("pg_tblspc"))?.into_iter().filter(|path| path.is_symlink());
     links.map(|link| Ok((link.clone(), fs::read_link(&link).context("read", &link)?))).collect()
 }

@@ -82,6 +82,17 @@ pub enum ProblemKind {
     Slots,
     /// The role for monitoring could not be set up.
     Monitoring,
+    /// Howdah cannot archive WAL.
+    NotArchiving,
+    /// This member cannot use the store.
+    BackupStore,
+    BackupDestination,
+    /// The last backup has failed or is overdue, or the archive has a gap.
+    Backup,
+    Verification,
+    Drill,
+    BackupKey,
+    Restoring,
 }
 
 #[derive(Debug, Default)]

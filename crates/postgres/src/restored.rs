@@ -71,7 +71,9 @@ pub async fn recover_for_new_cluster(
         is_requested || !method.recovery.is_empty() || signals::has_backup_label(data_dir)?;
     let mut parameters = method.recovery.clone();
     parameters.insert("recovery_target_action".to_owned(), "promote".to_owned());
-    recover(install, data_dir, uses_archive, &parameters, method.keeps_recovery).await
+    let how =
+        Recovery { uses_archive, parameters, keeps_parameters: method.keeps_recovery, args: &[] };
+    recover(install, data_dir, how, |_| ()).await
 }
 
 /// If the backup contains no WAL, fetches as much from the archive as a standby needs to start.
@@ -87,16 +89,32 @@ pub async fn make_consistent(
     let target = [("recovery_target", "immediate"), ("recovery_target_action", "shutdown")];
     let target = target.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let command = restore_command.map(|command| ("restore_command".to_owned(), command));
-    recover(install, data_dir, true, &target.into_iter().chain(command).collect(), true).await
+    let parameters = target.into_iter().chain(command).collect();
+    recover(
+        install,
+        data_dir,
+        Recovery { uses_archive: true, parameters, keeps_parameters: true, args: &[] },
+        |_| (),
+    )
+    .await
+}
+
+pub struct Recovery<'a> {
+    pub uses_archive: bool,
+    /// They are removed from `postgresql.auto.conf` afterwards.
+    pub parameters: BTreeMap<String, String>,
+    /// The parameters of the recovery that this file contains already apply, too.
+    pub keeps_parameters: bool,
+    /// Further arguments for the server.
+    pub args: &'a [&'a str],
 }
 
 /// Runs the recovery in single-user mode, in which neither clients nor other servers can connect.
-async fn recover(
+pub async fn recover(
     install: &Install,
     data_dir: &Path,
-    uses_archive: bool,
-    parameters: &BTreeMap<String, String>,
-    keeps_parameters: bool,
+    Recovery { uses_archive, parameters, keeps_parameters, args }: Recovery<'_>,
+    mut on_line: impl FnMut(&str),
 ) -> Result<(), RequestError> {
     // In a backup of a member, this file sets empty targets, which conflict with any other.
     without_recovery_parameters(&data_dir.join("howdah.conf"), [])?;
@@ -107,7 +125,7 @@ async fn recover(
     // Not on the command line, because `restore_command` can contain secrets. Without an archive, the WAL in the backup
     // must suffice.
     let mut text = format!("restore_command = 'false'\n{}\n", read_text(&auto)?);
-    for (name, value) in parameters {
+    for (name, value) in &parameters {
         let line = format!("{name} = {}", quote(name, value)?);
         let _ = writeln!(text, "{}", line.bytes().map(char::from).collect::<String>());
     }
@@ -122,8 +140,15 @@ async fn recover(
     let server = Tool::new(install, "postgres").with_environment().arg("--single").arg("-D");
     let server = server.arg(data_dir).path_arg("--data_directory", data_dir);
     let server = server.arg(format!("--max_prepared_transactions={prepared}"));
-    let server = server.arg("--hot_standby=off").arg("template1");
-    let ended = server.run_unchecked(|line| tracing::info!(line, "recovery")).await?;
+    let server = args.iter().fold(server, Tool::arg).arg("--hot_standby=off").arg("template1");
+    let mut fatal = None;
+    let log = |line: &str| {
+        let error = line.split_once("FATAL: ").or(line.split_once("PANIC: "));
+        fatal = error.map(|(_, text)| text.trim().to_owned()).or(fatal.take());
+        tracing::info!(line, "recovery");
+        on_line(line);
+    };
+    let ended = server.run_unchecked(log).await?;
     without_recovery_parameters(&auto, parameters.keys().map(String::as_str))?;
     let may_stop = parameters.get("recovery_target_action").is_some_and(|it| it == "shutdown");
     if ended.status.success() && !may_stop
@@ -131,7 +156,8 @@ async fn recover(
     {
         return Ok(());
     }
-    Err(RequestError::Failed(format!("the recovery failed ({}): {}", ended.status, ended.message)))
+    let cause = fatal.unwrap_or(ended.message);
+    Err(RequestError::Failed(format!("the recovery failed ({}): {cause}", ended.status)))
 }
 
 fn without_recovery_parameters<'a>(

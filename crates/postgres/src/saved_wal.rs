@@ -19,7 +19,7 @@ use crate::files::{self, FileError, IoContext as _};
 use crate::history;
 use crate::install::Install;
 use transactions::list_transactions;
-pub(crate) use transactions::transaction_of;
+pub use transactions::transaction_of;
 
 const MANIFEST: &str = "manifest.json";
 

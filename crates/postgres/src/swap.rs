@@ -246,6 +246,16 @@ pub fn remove_replaced(data_dir: &Path) -> Result<(), FileError> {
     remove_data(&replaced, Stage::Replaced)
 }
 
+/// Where replaced data is kept for an operator; `None` if there is none.
+pub fn kept_data(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
+    let kept = Place::of(data_dir)?.stage(Stage::Diverged);
+    Ok(files::exists(&kept)?.then_some(kept))
+}
+
+pub fn remove_kept_data(data_dir: &Path) -> Result<(), FileError> {
+    remove_data(&Place::of(data_dir)?.stage(Stage::Diverged), Stage::Diverged)
+}
+
 /// Removes a data directory in a stage, with the WAL and the tablespaces that are in the same stage of their places.
 fn remove_data(dir: &Path, stage: Stage) -> Result<(), FileError> {
     let tablespaces = tablespace_links(dir)?.into_iter().map(|(_, target)| target);

@@ -7,7 +7,7 @@ use howdah_pki::Role;
 
 /// The path of a method, or of a service if it ends with `/`, and the lowest role that can call it. The roles are, from
 /// the lowest to the highest: viewer, operator, admin, member.
-const REQUIRED_ROLES: [(&str, Role); 30] = [
+const REQUIRED_ROLES: [(&str, Role); 34] = [
     ("/howdah.raft.v1.Raft/", Role::Member),
     ("/howdah.peer.v1.Peer/", Role::Member),
     ("/howdah.control.v1.Control/Status", Role::Viewer),
@@ -35,6 +35,10 @@ const REQUIRED_ROLES: [(&str, Role); 30] = [
     ("/howdah.control.v1.Control/ListTokens", Role::Admin),
     ("/howdah.control.v1.Control/RevokeToken", Role::Admin),
     ("/howdah.control.v1.Control/RotateSecrets", Role::Admin),
+    ("/howdah.control.v1.Control/Backups", Role::Viewer),
+    ("/howdah.control.v1.Control/StartBackupTask", Role::Operator),
+    ("/howdah.control.v1.Control/Restore", Role::Admin),
+    ("/howdah.control.v1.Control/BackupKey", Role::Admin),
     // The response contains a checksum that also covers the replication password.
     ("/howdah.control.v1.Control/Log", Role::Admin),
     ("/grpc.health.v1.Health/", Role::Viewer),

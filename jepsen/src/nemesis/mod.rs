@@ -19,6 +19,7 @@ use howdah_tests::seeded_rng::SeededRng;
 use howdah_tests::{Cluster, Disks, Fault, Machine, wait_for};
 use serde::{Deserialize, Serialize};
 
+use crate::backups;
 use crate::run::System;
 pub(crate) use cut::{Ports, cut};
 pub(crate) use operator_actions::repeat_sql;
@@ -126,6 +127,10 @@ pub enum Nemesis {
     ManySessions,
     /// Long queries on a standby.
     LongReads,
+    /// A member crashes while it takes a backup.
+    RunnerKilled,
+    /// The server of the store for backups is killed again and again.
+    StoreKilled,
 }
 
 /// The member that a fault affects.
@@ -322,7 +327,10 @@ impl Nemesis {
     pub fn allows_second_fault(self) -> bool {
         match self {
             Self::Member(fault) => !matches!(fault, Fault::Switchover | Fault::Cut),
-            other => matches!(other, Self::LogWiped | Self::Cancel | Self::Checkpoints),
+            other => matches!(
+                other,
+                Self::LogWiped | Self::StoreKilled | Self::Cancel | Self::Checkpoints
+            ),
         }
     }
 
@@ -373,6 +381,8 @@ impl Nemesis {
                 phase::interrupt_switchover(environment.cluster, index, rng).await
             }
             Self::CopyInterrupted => phase::interrupt_copy(environment.cluster, index, rng).await,
+            Self::RunnerKilled => backups::kill_runner(environment.cluster, length).await,
+            Self::StoreKilled => backups::kill_store(environment.cluster, length).await,
             Self::LinesRefused
             | Self::ConfigurationBroken
             | Self::LimitChanged

@@ -29,7 +29,7 @@ async fn client_gets(member: &Member, database: &str, sql: &str, expected: &str)
 }
 
 /// Waits until the superuser gets this result.
-async fn superuser_gets(member: &Member, sql: &str, expected: &str) -> Result<()> {
+pub(crate) async fn superuser_gets(member: &Member, sql: &str, expected: &str) -> Result<()> {
     wait_for(&format!("{}: {sql}", member.name), LIMIT, || async {
         let result = member.psql(sql)?;
         ensure!(result == expected, "the result is {result}");
@@ -53,7 +53,7 @@ async fn all_admit_clients(cluster: &Cluster) -> Result<()> {
 }
 
 /// Waits until `howdah events` shows this text.
-async fn event(cluster: &Cluster, text: &str) -> Result<()> {
+pub(crate) async fn event(cluster: &Cluster, text: &str) -> Result<()> {
     wait_for(&format!("the event `{text}`"), LIMIT, || async {
         let events = cluster.howdah(&["events"])?;
         ensure!(events.contains(text), "{events}");
@@ -63,7 +63,7 @@ async fn event(cluster: &Cluster, text: &str) -> Result<()> {
 }
 
 /// Runs a command that must fail, and returns all that it has printed.
-fn refusal(cluster: &Cluster, args: &[&str]) -> Result<String> {
+pub(crate) fn refusal(cluster: &Cluster, args: &[&str]) -> Result<String> {
     let output = cluster.howdah_command(args).output()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     ensure!(!output.status.success(), "{args:?} succeeded: {text}");
@@ -71,7 +71,7 @@ fn refusal(cluster: &Cluster, args: &[&str]) -> Result<String> {
 }
 
 /// Repeats a switchover until it succeeds, because the candidate may not be ready yet.
-async fn switch_over(cluster: &Cluster, to: usize) -> Result<()> {
+pub(crate) async fn switch_over(cluster: &Cluster, to: usize) -> Result<()> {
     wait_for("a switchover", LIMIT, || async {
         let result = cluster.switchover(&cluster.members[to].name).await;
         if cluster.leader().await? == to { Ok(()) } else { result }

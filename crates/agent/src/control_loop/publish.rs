@@ -30,18 +30,15 @@ impl ControlLoop {
             logical_slots: details.logical_slots,
             slot_positions: details.slot_positions,
             settings_version: self.context.settings_version.load(Ordering::Relaxed),
+            backups: self.context.backups.facts(),
         };
         let stalled = own.running && postgres.problems.has(ProblemKind::Stalled);
-        let state_shown = if stalled {
-            STALLED
-        } else {
-            state_name(&local.pg, local.job, own.streaming_epoch.0 != 0)
-        };
+        let name = state_name(&local.pg, local.job, own.streaming_epoch.0 != 0);
         let mut status = Status {
             member: self.context.me.0.clone(),
             node_id: self.context.node.status().node_id.0,
             incarnation: own.incarnation.0,
-            state: state_shown.into(),
+            state: if stalled { STALLED } else { name }.into(),
             in_recovery: own.in_recovery,
             running: own.running,
             streaming_epoch: own.streaming_epoch.0,
@@ -87,9 +84,9 @@ impl ControlLoop {
             last_replayed: details.last_replayed,
             quorum_seen: status.quorum.then(crate::clock::wall),
         });
-        let lease = member.lease();
-        self.context.peers.publish_lease(OwnLease { armed: lease.armed, deadline: lease.deadline });
-        self.context.peers.publish(status);
+        let (lease, peers) = (member.lease(), &self.context.peers);
+        peers.publish_lease(OwnLease { armed: lease.armed, deadline: lease.deadline });
+        peers.publish(status);
     }
 
     fn problems(&self, state: &ClusterState) -> Vec<Problem> {

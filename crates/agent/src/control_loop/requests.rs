@@ -13,6 +13,7 @@ use howdah_postgres::local::RequestError;
 use howdah_postgres::{failpoint, history};
 
 use super::ControlLoop;
+use crate::backups::new_data;
 use crate::context::Context;
 use crate::{clock, hand_over};
 
@@ -95,12 +96,12 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
             return compare_wal::compare(postgres, &source, fork).await;
         }
         Request::Follow(upstream) => follow::follow(postgres, &upstream).await?,
-        Request::Initdb => rebuild::initdb(postgres).await?,
+        Request::Initdb => new_data::first(context).await?,
         Request::PrepareRewind { source, epoch, fork } => {
             rebuild::prepare_rewind(postgres, &source, epoch, fork).await?;
         }
         Request::Rewind { source, fork } => rebuild::rewind(postgres, &source, fork).await?,
-        Request::Copy { source, epoch } => return copy::copy(postgres, &source, epoch).await,
+        Request::Copy { source, epoch } => return new_data::copy(context, &source, epoch).await,
         Request::UseCopy { keep_old } => copy::use_copy(postgres, keep_old).await?,
         Request::BlockClients => return promote::block_clients(postgres).await,
         Request::Promote { epoch, from, timeline } => {

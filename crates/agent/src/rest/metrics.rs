@@ -1,6 +1,8 @@
 //! `/metrics` in Prometheus's text format: Patroni's metrics and Howdah's own.
 //! docs/monitoring.md describes each of them.
 
+mod backups;
+
 use std::fmt::Write as _;
 
 use howdah_core::sync::choose::Mode;
@@ -86,6 +88,7 @@ pub(super) fn render(view: &ClusterView<'_>) -> String {
     lease_and_raft(&mut page, view);
     members(&mut page, view);
     agent(&mut page, view);
+    backups::render(&mut page, view);
     proxy(&mut page, &view.metrics.proxy_ports());
     page.text
 }

@@ -13,14 +13,15 @@ use howdah_core::{ClusterState, Epoch, MemberName, Timings, WallTime};
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::control_server::Control;
 use howdah_rpc::control::{
-    AuditRequest, AuditResponse, ClusterStatus, ConfigHistoryRequest, ConfigHistoryResponse,
+    AuditRequest, AuditResponse, BackupKeyRequest, BackupKeyResponse, BackupTask, BackupsRequest,
+    BackupsResponse, ClusterStatus, ConfigHistoryRequest, ConfigHistoryResponse,
     CreateTokenRequest, CreateTokenResponse, EditConfigRequest, EditConfigResponse, Event,
     EventsRequest, ExplainRequest, ExplainResponse, FailoverRequest, FenceRequest, FlushRequest,
     GetConfigRequest, GetConfigResponse, HistoryRequest, HistoryResponse, ListTokensRequest,
     ListTokensResponse, LogRequest, LogResponse, LostRequest, LostResponse, PauseRequest, Progress,
-    ReinitRequest, ReloadRequest, ReloadResponse, RestartRequest, ResumeRequest,
-    RevokeTokenRequest, RevokeTokenResponse, RotateSecretsRequest, ScheduleRequest, StatusRequest,
-    SwitchoverRequest, UnfenceRequest,
+    ReinitRequest, ReloadRequest, ReloadResponse, RestartRequest, RestoreRequest, RestoreResponse,
+    ResumeRequest, RevokeTokenRequest, RevokeTokenResponse, RotateSecretsRequest, ScheduleRequest,
+    StartBackupTaskRequest, StatusRequest, SwitchoverRequest, UnfenceRequest,
 };
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer;
@@ -32,7 +33,9 @@ use tonic::{Request, Response, Status};
 use super::access_control::Failure;
 use super::audit::OperationScope;
 use super::progress::{ProgressReceiver, ProgressSender};
-use super::{access_control, audit, log, lost, maintenance, operations, schedule, settings};
+use super::{
+    access_control, audit, backups, log, lost, maintenance, operations, restore, schedule, settings,
+};
 use crate::clock;
 use crate::explain;
 use crate::local_commands::{LocalCommands, ReloadError};
@@ -496,5 +499,37 @@ impl Control for ApiState {
         _: Request<ConfigHistoryRequest>,
     ) -> Result<Response<ConfigHistoryResponse>, Status> {
         Ok(Response::new(settings::history(self)))
+    }
+
+    async fn backups(
+        &self,
+        request: Request<BackupsRequest>,
+    ) -> Result<Response<BackupsResponse>, Status> {
+        backups::list(self, request.into_inner().tasks_only).await.map(Response::new)
+    }
+
+    async fn start_backup_task(
+        &self,
+        request: Request<StartBackupTaskRequest>,
+    ) -> Result<Response<BackupTask>, Status> {
+        backups::start(self, &Caller::from_request(&request), request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn restore(
+        &self,
+        request: Request<RestoreRequest>,
+    ) -> Result<Response<RestoreResponse>, Status> {
+        restore::answer(self, &Caller::from_request(&request), request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn backup_key(
+        &self,
+        request: Request<BackupKeyRequest>,
+    ) -> Result<Response<BackupKeyResponse>, Status> {
+        backups::key(self, &Caller::from_request(&request)).await.map(Response::new)
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod access_control;
 pub(crate) mod audit;
+mod backups;
 pub mod control;
 mod log;
 mod lost;
@@ -9,5 +10,6 @@ pub mod maintenance;
 pub mod operations;
 pub mod peer;
 pub(crate) mod progress;
+mod restore;
 pub(crate) mod schedule;
 pub(crate) mod settings;

@@ -273,7 +273,7 @@ async fn run_failover(
 
 /// Writes a command to the replicated log, and waits until this member has applied it, so that later
 /// reads of the state include it.
-pub(super) async fn apply(api: &ApiState, command: Command) -> Result<(), OperationError> {
+pub(crate) async fn apply(api: &ApiState, command: Command) -> Result<(), OperationError> {
     let limit = api.ttl() * 2;
     let proposed = api.node.propose(command, limit).await.map_err(|error| match error {
         howdah_consensus::ProposeError::Unknown(_) => OperationError::OutcomeUnknown,

@@ -21,6 +21,15 @@ pub struct InitArgs {
     /// Directory of the replicated log on the members
     #[arg(long, value_name = "PATH", default_value = "/var/lib/howdah/raft")]
     pub raft_dir: PathBuf,
+    /// Restore the first data from the backups in this destination, and store new ones there
+    #[arg(long, value_name = "DESTINATION")]
+    pub from_backup: Option<String>,
+    /// With --from-backup: restore the commits up to this time, which must have an offset (default: all)
+    #[arg(long, value_name = "TIME", value_parser = super::backup::time, requires = "from_backup")]
+    pub at: Option<jiff::Timestamp>,
+    /// With --from-backup: name of the archive, if the destination has several
+    #[arg(long, value_name = "NAME", requires = "from_backup")]
+    pub archive: Option<String>,
     /// Do not copy the CA's key to the members; you must then renew their certificates by hand
     #[arg(long)]
     pub without_ca_key: bool,

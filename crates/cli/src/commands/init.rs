@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use crate::args::{Global, InitArgs};
 use crate::failure::{DONE, Failure};
-use crate::member_file::{Address, MemberFile};
+use crate::member_file::{Address, MemberFile, quoted as yaml_text};
 use crate::output;
 use install::{HOME, quoted};
 
@@ -43,8 +43,7 @@ bootstrap:
   dcs:
     # With `on` or `quorum`, a failover loses no acknowledged write, unless commits did not wait
     # because no standby was connected. `synchronous_mode_strict: true` excludes this case, too.
-    # Use the same values in every member's file. A later change requires a new Raft group: see
-    # docs/recovery.md.
+    # Use the same values in every member's file. `howdah edit-config` changes them later.
     synchronous_mode: off
 ";
 
@@ -198,7 +197,29 @@ fn yaml(args: &InitArgs, members: &[MemberArg], member: &MemberArg) -> String {
         data_dir: &args.data_dir,
         tail: TAIL,
     };
-    file.yaml()
+    file.yaml() + &from_backup(args).unwrap_or_default()
+}
+
+/// The section `backup`.
+fn from_backup(args: &InitArgs) -> Option<String> {
+    let destination = args.from_backup.as_deref()?;
+    let time = args.at.map_or("latest".to_owned(), |at| at.to_string());
+    let archive = args
+        .archive
+        .as_ref()
+        .map(|name| format!("    archive: {}\n", yaml_text(name)))
+        .unwrap_or_default();
+    let credentials = if destination.starts_with("s3://") {
+        "  s3_credentials: { inherit_from_iam_role: true }\n"
+    } else {
+        ""
+    };
+    Some(format!(
+        "# Add the endpoint, the credentials and the encryption key of the store: see docs/backups.md.\n\
+         backup:\n  destination_path: {}\n{credentials}  bootstrap:\n    time: {}\n{archive}",
+        yaml_text(destination),
+        yaml_text(time)
+    ))
 }
 
 /// Checks the configurations as `howdah config check --static` does on the members, and returns the warnings.

@@ -3,6 +3,7 @@
 mod access_control;
 mod act;
 mod agent;
+mod backup;
 pub mod config;
 pub(crate) mod doctor;
 pub(crate) mod dsn;
@@ -21,6 +22,7 @@ pub(crate) mod pki;
 mod reinit;
 pub(crate) mod reload;
 mod restart;
+mod restore;
 mod run;
 mod schedule;
 mod shell;
@@ -62,6 +64,8 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Resume(_) => block_on(pause::run(&global, false)),
         Command::Fence(args) => block_on(fence::run(&global, &args, true)),
         Command::Unfence(args) => block_on(fence::run(&global, &args, false)),
+        Command::Backup(command) => block_on(backup::run(&global, command)),
+        Command::Restore(args) => block_on(restore::run(&global, &args)),
         Command::ShowConfig => block_on(show_config::run(&global)),
         Command::Dsn(args) => block_on(dsn::run(&global, &args)),
         Command::Psql(args) => block_on(dsn::psql(&global, &args)),

@@ -2,6 +2,7 @@
 //! JSON and YAML documents.
 
 pub mod access_control;
+pub mod backups;
 pub mod changes;
 pub mod doctor;
 pub mod dsn;

@@ -71,6 +71,17 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
     bootstrap::check_size(&section, &settings);
     section.report_unknown_keys();
     check_rules(&settings, &report);
+    let of_archive = crate::backup::PARAMETERS
+        .into_iter()
+        .filter(|_| config.is_some_and(|it| it.backup.is_some()));
+    for name in of_archive.filter(|name| settings.parameters.contains_key(*name)) {
+        report.error(
+            &Place::Whole,
+            &format!("{PREFIX}{PARAMETERS}{name}"),
+            "is controlled by the section `backup`",
+            "remove it",
+        );
+    }
     let (errors, warnings) = report.into_findings();
     let mut findings = [errors, warnings].concat();
     if let Some(config) = config

@@ -37,7 +37,7 @@ macro_rules! from_scalar {
 
 from_scalar!(
     Boolean => bool, Duration => Duration, Path => PathBuf, Listen => SocketAddr, Command => Script, Text => String,
-    Number => i32, Number => i64, Number => u32, Number => u64, Number => usize
+    Number => i32, Number => i64, Number => u16, Number => u32, Number => u64, Number => usize
 );
 
 impl Section<'_> {

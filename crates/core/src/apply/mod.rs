@@ -7,6 +7,7 @@
 //! it must therefore apply only from a new `feature_level` on.
 
 mod access_control;
+mod backup;
 mod bootstrap;
 mod election;
 mod lease;
@@ -55,6 +56,7 @@ impl ClusterState {
                 Ok(())
             }
             Command::ChangeSettings { .. } => settings::apply(self, entry, command),
+            Command::Backup(command) => backup::apply(self, entry, command),
             Command::Schedule(scheduled) => self.add_to_schedule(scheduled),
             Command::Unschedule(scheduled) => self.remove_from_schedule(&scheduled),
             Command::SetPause { .. } | Command::SetFence { .. } => {

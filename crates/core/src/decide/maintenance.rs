@@ -96,12 +96,12 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
                 .filter(|to| why_not_ready(view, record, pg, to).is_none())
                 .or_else(|| best_candidate(view, record, pg));
             match to.filter(|_| !failed) {
-                Some(to) => shutdown::switch_over_to(view, record, to, Reason::Fenced),
-                None => Decision::act(Action::Stop, Reason::Fenced),
+                Some(to) => shutdown::switch_over_to(view, record, to, why_fenced(view)),
+                None => Decision::act(Action::Stop, why_fenced(view)),
             }
         }
-        (PgView::Running(_) | PgView::Starting, _) => Decision::act(Action::Stop, Reason::Fenced),
-        (PgView::Hung, _) => Decision::act(Action::Kill, Reason::Fenced),
+        (PgView::Running(_) | PgView::Starting, _) => Decision::act(Action::Stop, why_fenced(view)),
+        (PgView::Hung, _) => Decision::act(Action::Kill, why_fenced(view)),
         (PgView::Stopped, Some(record)) => {
             let release = Command::Release {
                 epoch: record.epoch,
@@ -111,15 +111,19 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
                 reason: ReleaseReason::Fenced,
                 at: WallTime::default(),
             };
-            Decision::act(Action::Propose(Box::new(release)), Reason::Fenced)
+            Decision::act(Action::Propose(Box::new(release)), why_fenced(view))
         }
         (PgView::Stopped, None) => vote_as_ineligible(view),
     };
     Some(decision)
 }
 
+fn why_fenced(view: &View<'_>) -> Reason {
+    if view.state.backups.restoring.is_some() { Reason::Restoring } else { Reason::Fenced }
+}
+
 fn vote_as_ineligible(view: &View<'_>) -> Decision {
-    let wait = Decision::wait(Reason::Fenced);
+    let wait = Decision::wait(why_fenced(view));
     let Some(open) = &view.state.election else { return wait };
     let has_data = matches!(view.local.data, DataView::Cluster(_));
     let voted = open.ballots.get(&view.me).is_some_and(|ballot| {
@@ -130,5 +134,5 @@ fn vote_as_ineligible(view: &View<'_>) -> Decision {
     }
     let ineligible = Some(Ineligible::Fenced);
     let vote = Action::Vote { epoch: open.epoch, ineligible, non_electable: false };
-    Decision::act(vote, Reason::Fenced)
+    Decision::act(vote, why_fenced(view))
 }

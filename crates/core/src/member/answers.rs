@@ -384,6 +384,10 @@ impl Member {
                 self.reload_adopted(pid, self.now + ADOPTION_PAUSE);
             }
             Purpose::Group if result.is_err() => self.record_group(self.now + GROUP_PAUSE),
+            Purpose::Restore => {
+                self.postgres.inspect = true;
+                self.postgres.data = DataView::Unknown;
+            }
             Purpose::Group
             | Purpose::Adoption(_)
             | Purpose::Deadline

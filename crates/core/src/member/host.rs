@@ -41,6 +41,10 @@ pub enum Event {
         /// Without a switchover.
         fast: bool,
     },
+    /// A restore has put complete data beside the present data, which it is to replace.
+    RestoreReady {
+        keep_old: bool,
+    },
     Probed(Probe),
     /// The agent cannot open a session, but has found this in the server's data directory.
     SeenOnDisk {

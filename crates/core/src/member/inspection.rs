@@ -19,7 +19,7 @@ const INSPECTION_VALID: Duration = Duration::from_secs(1);
 
 impl Member {
     pub(super) fn inspect_if_due(&mut self) {
-        if self.job().is_some() {
+        if self.job().is_some() || self.runs(Purpose::Restore) {
             return;
         }
         let repeat = self.postgres.inspect_again.is_some_and(|at| at <= self.now);

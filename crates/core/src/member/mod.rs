@@ -206,6 +206,7 @@ impl Member {
                 }
                 self.stopping = if fast { Stopping::Fast } else { Stopping::Orderly };
             }
+            Event::RestoreReady { keep_old } => self.use_restored_data(keep_old),
             // The member does not know this server: its start took effect after it was aborted.
             Event::Probed(probe) if self.job().is_none() && self.postgres.is_unknown(probe.pid) => {
                 self.begin_job(&Action::Kill);

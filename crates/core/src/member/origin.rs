@@ -5,10 +5,11 @@ use super::Member;
 use super::answers::Next;
 use super::host::{Request, TaskId};
 use super::identity::Change;
-use super::task::{Found, Step};
+use super::task::{Found, Purpose, Step};
 use crate::ids::{DataId, MemberName, Position};
 use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
+use crate::view::DataView;
 
 impl Member {
     pub(super) fn has_data_of_cluster(&self) -> bool {
@@ -47,6 +48,17 @@ impl Member {
             None => {}
         }
         Ok(())
+    }
+
+    /// No job begins while the contents of the data directory are unknown.
+    pub(super) fn use_restored_data(&mut self, keep_old: bool) {
+        let is_idle = self.job().is_none() && self.postgres.pid().is_none();
+        if is_idle && self.state.backups.restoring.is_some() && !self.runs(Purpose::Restore) {
+            self.abort(Purpose::Inspection);
+            self.postgres.data = DataView::Unknown;
+            let new_id = Step::Record(Change::OtherData(DataId(self.random.draw())));
+            self.begin(Purpose::Restore, [new_id, Step::Ask(Request::UseCopy { keep_old })]);
+        }
     }
 
     /// Adds the steps that replace the data. The origin is read first, because the new id resets it.

@@ -35,6 +35,8 @@ pub(super) enum Purpose {
     Adoption(i32),
     /// Removing the data that a copy has replaced.
     Cleanup,
+    /// Replacing the data by that of a restore.
+    Restore,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

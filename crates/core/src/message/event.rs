@@ -73,7 +73,26 @@ impl Event {
             | E::BarrierPassed { .. }
             | E::ReplicationAsynchronous { .. }
             | E::ElectedWithoutQuorum { .. } => self.synchronous(),
+            E::BackupTaskBegun(_) | E::BackupTaskEnded { .. } | E::ArchiveGap { .. } => {
+                self.backups()
+            }
             E::Format1 { text, .. } => text.to_string(),
+        }
+    }
+
+    fn backups(&self) -> String {
+        use EventDetail as E;
+        let member = &self.member;
+        match &self.detail {
+            E::BackupTaskBegun(task) => format!("{member} began the {task}"),
+            E::BackupTaskEnded { task, result: Ok(done) } => {
+                format!("{member} completed the {task}: {done}")
+            }
+            E::BackupTaskEnded { task, result: Err(why) } => {
+                format!("the {task} on {member} failed: {why}")
+            }
+            E::ArchiveGap { from, to } => format!("the archive lacks the WAL from {from} to {to}"),
+            _ => String::new(),
         }
     }
 
@@ -149,6 +168,9 @@ impl Change {
             ChangeReason::Switchover { shutdown_lsn } => {
                 let from = self.from.clone().unwrap_or_default();
                 format!("{from} stopped at {shutdown_lsn} and switched over to {}", self.to)
+            }
+            ChangeReason::Restore { position } => {
+                format!("it restored a backup to {}", position.lsn)
             }
             ChangeReason::Reclaimed => "the switchover target did not take over".to_owned(),
             ChangeReason::Format1(text) => text.to_string(),

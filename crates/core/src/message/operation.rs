@@ -27,6 +27,9 @@ impl Display for Operation {
             Self::Unfence { member } => write!(f, "unfence {member}"),
             Self::CreateToken { name, role } => write!(f, "make token {name} for {role}"),
             Self::RevokeToken { name } => write!(f, "revoke token {name}"),
+            Self::BackupTask(task) => write!(f, "begin the {task}"),
+            Self::CancelRestore => f.write_str("cancel the restore"),
+            Self::ExportBackupKey => f.write_str("export the key of the backups"),
             Self::EditConfig => f.write_str("edit the cluster-wide settings"),
             Self::Schedule { operation, at } => write!(f, "{operation} at {at}"),
             Self::CancelScheduled(operation) => write!(f, "cancel: {operation}"),
@@ -85,6 +88,9 @@ impl Display for Success {
             Self::TokenRevoked => f.write_str("the token is no longer valid"),
             Self::SettingsInForce { version } => write!(f, "the settings have version {version}"),
             Self::Scheduled { at } => write!(f, "scheduled for {at}"),
+            Self::TaskBegun { .. } => f.write_str("it has begun; `howdah events` shows its result"),
+            Self::RestoreCancelled => f.write_str("the restore was cancelled"),
+            Self::KeyExported => f.write_str("the key was shown"),
             Self::Cancelled => f.write_str("the scheduled operation was cancelled"),
             Self::PasswordsReplaced => {
                 f.write_str("the passwords for replication and pg_rewind were replaced")

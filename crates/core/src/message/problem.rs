@@ -20,6 +20,7 @@ impl Display for Problem {
             | Self::LoginFails(_)
             | Self::SuperuserLoginFails(_)
             | Self::SessionsBlocked { .. } => connections(self, f),
+            Self::Backup(problem) => problem.fmt(f),
             Self::UnguardedServer => f.write_str(
                 "PostgreSQL was started outside Howdah, and can become a second primary: stop it with `pg_ctl stop`",
             ),

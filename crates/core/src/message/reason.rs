@@ -45,6 +45,7 @@ impl Display for Reason {
             | Self::LeavesPause
             | Self::RestartsOnRequest
             | Self::RestartsWithHigherLimits
+            | Self::Restoring
             | Self::Fenced => local(self, f),
             Self::BootstrapAwaitsMembers { .. }
             | Self::BootstrapAwaitsReport(_)
@@ -141,6 +142,7 @@ fn local(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::RestartsWithHigherLimits => f.write_str(
             "restarting PostgreSQL: the primary has raised max_connections or a similar limit",
         ),
+        Reason::Restoring => f.write_str("PostgreSQL stays stopped while the cluster is restored"),
         Reason::Fenced => f.write_str("fenced by an operator: PostgreSQL stays stopped"),
         _ => f.write_str("checking the local PostgreSQL"),
     }

@@ -63,7 +63,7 @@ pub async fn copy(
             Err(why) => why.into(),
         },
         why = until_epoch_ends(postgres, epoch) => why,
-        why = until_nearly_full(&to) => why,
+        why = until_nearly_full(to.dirs().collect()) => why,
     };
     if let Err(why) = to.clear().await {
         tracing::debug!(%why, "cannot remove the failed copy; the next one does so");
@@ -93,7 +93,8 @@ async fn ask_leader(postgres: &LocalPostgres, source: &MemberName) -> Result<Lea
     Ok(Leader { tablespaces, has_free_slot: leader.row(free).await?.flag(0, "free slots")? })
 }
 
-async fn until_nearly_full(to: &Destination) -> RequestError {
+/// Returns when the volume of one of these directories is nearly full.
+pub async fn until_nearly_full(dirs: Vec<PathBuf>) -> RequestError {
     loop {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let is_full = |dir: &PathBuf| {
@@ -101,7 +102,7 @@ async fn until_nearly_full(to: &Destination) -> RequestError {
                 stat.blocks_available().saturating_mul(stat.fragment_size()) < MIN_FREE
             })
         };
-        if let Some(dir) = to.dirs().find(is_full) {
+        if let Some(dir) = dirs.iter().find(|dir| is_full(dir)) {
             return RequestError::Failed(format!(
                 "the volume of {} is full; a copy needs space beside the present data",
                 dir.display()

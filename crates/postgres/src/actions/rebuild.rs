@@ -43,7 +43,7 @@ pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
 }
 
 /// Links `pg_wal` in an empty data directory to the configured directory. New data keeps such a link.
-pub(super) fn link_wal_dir(postgres: &LocalPostgres) -> Result<(), FileError> {
+pub fn link_wal_dir(postgres: &LocalPostgres) -> Result<(), FileError> {
     let (data_dir, link) = (postgres.data_dir(), postgres.data_dir().join("pg_wal"));
     let Some(wal_dir) = &postgres.config.wal_dir else { return Ok(()) };
     if link.is_symlink()
@@ -193,7 +193,7 @@ async fn save_diverged(
 
 /// Like `save_diverged`, before a copy. Data that cannot be read cannot be saved, but this does not
 /// prevent the copy.
-pub(super) async fn save_diverged_before_copy(
+pub async fn save_diverged_before_copy(
     postgres: &LocalPostgres,
     epoch: Epoch,
 ) -> Result<bool, RequestError> {

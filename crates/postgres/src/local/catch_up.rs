@@ -28,7 +28,8 @@ fn lacks_stream(probe: &Probe) -> bool {
 
 impl LocalPostgres {
     pub(crate) fn restore_command(&self) -> Option<String> {
-        self.parameters().remove("restore_command").filter(|command| !command.is_empty())
+        let own = self.parameters().remove("restore_command").filter(|command| !command.is_empty());
+        own.or_else(|| self.config.restore_command.clone())
     }
 
     /// Whether this standby follows its tag `nostream`.

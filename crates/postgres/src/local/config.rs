@@ -23,6 +23,8 @@ pub struct LocalConfig {
     pub listen: String,
     pub port: u16,
     pub parameters: BTreeMap<String, String>,
+    /// Used unless the parameters contain one.
+    pub restore_command: Option<String>,
     pub pg_hba: Vec<String>,
     pub pg_ident: Vec<String>,
     /// The lines of `bootstrap.pg_hba`; `None` if `bootstrap.dcs` has lines, which take precedence.

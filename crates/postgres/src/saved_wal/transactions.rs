@@ -82,7 +82,7 @@ fn transactions_in(
 }
 
 /// Parses `rmgr: Transaction len ..., tx: 7, lsn: 0/3, prev 0/2, desc: COMMIT 2026-...`.
-pub(crate) fn transaction_of(line: &str) -> Option<Transaction> {
+pub fn transaction_of(line: &str) -> Option<Transaction> {
     let after = |mark: &str| line.split_once(mark).map(|(_, rest)| rest.trim_start());
     let first = |text: &str| text.split([',', ' ']).next().unwrap_or_default().to_owned();
     let (kind, detail) = after("desc:")?.split_once(' ')?;

@@ -73,7 +73,7 @@ impl DiskEnd {
     }
 }
 
-pub(crate) fn segment_name(timeline: Timeline, number: u64, segment_size: u64) -> String {
+pub fn segment_name(timeline: Timeline, number: u64, segment_size: u64) -> String {
     let per_4_gib = 0x1_0000_0000 / segment_size;
     format!("{:08X}{:08X}{:08X}", timeline.0, number / per_4_gib, number % per_4_gib)
 }

@@ -174,6 +174,8 @@ fn command(
             let fenced = name == "fence";
             sim.commit_operator_command(|_| Command::SetFence { member, fenced, at });
         }
+        "restore" => super::restore::begin(sim, member),
+        "cancel-restore" => super::restore::cancel(sim),
         "restart" | "reinit" => {
             let restart = name == "restart";
             let answer = sim

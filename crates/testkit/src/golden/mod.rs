@@ -10,6 +10,7 @@ mod access_control;
 mod cluster;
 mod commands;
 mod parse;
+mod restore;
 mod world;
 
 use std::collections::BTreeSet;

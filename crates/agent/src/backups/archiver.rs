@@ -1,0 +1,152 @@
+//! The leader archives the segments of the cluster's history in their order, including those of former leaders.
+
+use std::time::Duration;
+
+use howdah_backup::{BackupError, Engine, Result};
+use howdah_core::backup::wal::WalPath;
+use howdah_core::backup::{Archive, BackupCommand, BackupProblem, Key, Progress};
+use howdah_core::reason::Diagnostic;
+use howdah_core::{Epoch, Lsn, Position};
+use howdah_postgres::problems::ProblemKind;
+use tokio::time::{Instant, sleep};
+
+use super::segments::Histories;
+use super::{TICK, Worker, propose, recent_facts, until};
+use crate::clock;
+use crate::services::access_control::draw;
+use crate::status::ClusterView;
+
+/// A step that takes longer is reported.
+const SLOW: Duration = Duration::from_secs(10);
+/// How long a missing segment is expected from other members. Afterwards, the archive continues with a gap.
+const MISSING_LIMIT: Duration = Duration::from_secs(30);
+const MAX_PAUSE: Duration = Duration::from_secs(8);
+
+impl Worker {
+    pub(super) async fn archive(&self, epoch: Epoch) {
+        let (mut histories, mut pause) = (None, TICK);
+        loop {
+            let work = until(&self.api, |view| self.due(view)).await;
+            let step = async {
+                match work {
+                    Some((archive, path)) => {
+                        self.archive_next(epoch, (&archive, &path), &mut histories).await
+                    }
+                    None => self.open(epoch).await,
+                }
+            };
+            let result = tokio::select! {
+                result = step => result,
+                never = self.report_if_slow() => never,
+            };
+            let Err(why) = result else {
+                self.report(ProblemKind::NotArchiving, None);
+                self.publish(|facts| facts.archive_error = None);
+                pause = TICK;
+                continue;
+            };
+            tracing::debug!(%why, "cannot archive");
+            // The member with the store, for example, may have just started.
+            if pause > TICK {
+                self.publish(|facts| facts.archive_error = Some(why.0.clone()));
+                self.report_failure(why.0);
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(MAX_PAUSE);
+        }
+    }
+
+    /// `Some(None)` if the archive must be opened first.
+    #[allow(clippy::option_option)]
+    fn due(&self, view: &ClusterView<'_>) -> Option<Option<(Archive, WalPath)>> {
+        let Some((archive, path)) = self.archive_of(view.state) else {
+            // During a change of the destination, the leader must not alternate between the two.
+            let agree =
+                recent_facts(view).values().all(|it| it.destination == self.config.destination);
+            return (agree && view.state.backups.running.is_none()).then_some(None);
+        };
+        let has_moved = path.resume(&view.state.timelines, archive.next) != archive.next;
+        let is_complete = path.after(archive.next).lsn.0 <= view.own.receive_lsn;
+        (has_moved || is_complete).then_some(Some((archive, path)))
+    }
+
+    async fn report_if_slow(&self) -> Result<()> {
+        loop {
+            sleep(SLOW).await;
+            if !self.context.postgres.problems.has(ProblemKind::NotArchiving) {
+                self.report_failure(format!("a segment takes more than {} s", SLOW.as_secs()));
+            }
+        }
+    }
+
+    fn report_failure(&self, cause: String) {
+        let waiting = self.api.with_view(|view| view.waiting_segments());
+        self.report(
+            ProblemKind::NotArchiving,
+            Some(BackupProblem::NotArchiving { waiting, cause: Diagnostic(cause) }),
+        );
+    }
+
+    async fn open(&self, epoch: Epoch) -> Result<()> {
+        if self.config.is_encrypted
+            && self.config.key.is_none()
+            && self.api.state().backups.key.is_none()
+        {
+            propose(&self.api, BackupCommand::SetKey(Key(draw().replication))).await?;
+        }
+        self.engine()?.create().await?;
+        let unknown = || BackupError("cannot read the control file".to_owned());
+        let segment_size = self.context.postgres.segment_size().await.ok_or_else(unknown)?;
+        let path =
+            WalPath::current(&self.api.state().timelines, segment_size).ok_or_else(unknown)?;
+        let from = path.segment(Lsn(self.api.peers.own().borrow().receive_lsn));
+        let (destination, at) = (self.config.destination.clone(), clock::wall());
+        propose(&self.api, BackupCommand::Open { epoch, destination, segment_size, from, at }).await
+    }
+
+    async fn archive_next(
+        &self,
+        epoch: Epoch,
+        (archive, path): (&Archive, &WalPath),
+        histories: &mut Histories,
+    ) -> Result<()> {
+        let (seen, resumed) =
+            (archive.next, path.resume(&self.api.state().timelines, archive.next));
+        if resumed != seen {
+            return self.advance(epoch, seen, resumed, Progress::ByLeader).await;
+        }
+        self.push_histories((archive, path), seen.timeline, histories).await?;
+        let Some(file) = self.file_of(seen, path).await? else {
+            let result = self.delegate(epoch, seen, path).await;
+            self.publish(|facts| facts.delegated = None);
+            return result;
+        };
+        self.engine()?.push(&file).await?;
+        self.advance(epoch, seen, path.after(seen), Progress::ByLeader).await
+    }
+
+    /// Lets one standby archive a segment. Two that write the same file at the same time can damage it.
+    async fn delegate(&self, epoch: Epoch, segment: Position, path: &WalPath) -> Result<()> {
+        self.advance(epoch, segment, segment, Progress::LeaderLacks).await?;
+        let (mut helper, mut deadline) = (None, Instant::now() + MISSING_LIMIT);
+        let is_archived = until(&self.api, |view| {
+            if view.state.backups.archive.as_ref().is_none_or(|it| it.next != segment) {
+                return Some(true);
+            }
+            let mut able = recent_facts(view);
+            able.retain(|_, facts| facts.has_segment == Some((segment, true)));
+            helper =
+                helper.take().filter(|name| able.contains_key(name)).or(able.into_keys().next());
+            if helper.is_some() {
+                deadline = Instant::now() + MISSING_LIMIT;
+            }
+            self.publish(|facts| facts.delegated = helper.clone().map(|name| (name, segment)));
+            (Instant::now() >= deadline).then_some(false)
+        });
+        if is_archived.await {
+            return Ok(());
+        }
+        let oldest = self.context.postgres.problems.oldest_wal().max(path.after(segment).lsn);
+        self.advance(epoch, segment, path.segment(oldest), Progress::Skipped).await
+    }
+}

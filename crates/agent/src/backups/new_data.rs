@@ -1,0 +1,128 @@
+//! Gets the first data of a cluster, and new data for a member, from a backup where this is configured.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use howdah_backup::plan::{self, Request};
+use howdah_backup::recovery::Site;
+use howdah_backup::{BackupError, Engine, Result};
+use howdah_config::backup::FirstData;
+use howdah_core::backup::Target;
+use howdah_core::member::host::Answer;
+use howdah_core::{Epoch, MemberName, Timeline};
+use howdah_postgres::actions::{copy, rebuild};
+use howdah_postgres::files;
+use howdah_postgres::initdb::NEW_DATA;
+use howdah_postgres::layout::{Place, Stage};
+use howdah_postgres::local::RequestError;
+use tokio::time::Instant;
+
+use super::store;
+use crate::context::Context;
+
+/// If data from a backup has not helped, the next attempts within this time copy the leader.
+const COPY_PAUSE: Duration = Duration::from_secs(3600);
+/// Less data is copied faster from the leader.
+const MIN_BYTES: u64 = 1 << 30;
+
+pub(crate) async fn first(context: &Context) -> std::result::Result<(), RequestError> {
+    let Some(source) = context.config.backup.as_ref().and_then(|it| it.first_data.as_ref()) else {
+        return rebuild::initdb(&context.postgres).await;
+    };
+    Box::pin(restore_other_cluster(context, source)).await?;
+    copy::use_copy(&context.postgres, false).await
+}
+
+async fn restore_other_cluster(context: &Context, source: &FirstData) -> Result<()> {
+    let (state, data_dir) = (context.postgres.state(), &context.config.postgresql.data_dir);
+    let own = store::engine(&context.config, &state, &context.peers)?;
+    let names = own.archives().await?;
+    let name = match (&source.archive, &names[..]) {
+        (Some(name), _) if names.contains(name) => name,
+        (None, [only]) => only,
+        (_, []) => {
+            return Err(BackupError("backup.destination_path contains no archive".to_owned()));
+        }
+        _ => {
+            return Err(BackupError(format!(
+                "set backup.bootstrap.archive to one of {}",
+                names.join(", ")
+            )));
+        }
+    };
+    let engine = own.other_archive(name)?;
+    let contents = engine.contents().await?;
+    let request =
+        Request { target: source.target.clone(), undo: false, from: None, accept_gap: false };
+    let plan = plan::plan(&engine, &contents, request).await?;
+    tracing::info!(archive = name, backup = plan.backup.label, "restoring the first data");
+    let timeline = Timeline(contents.history_files.last().map_or(1, |it| it.0).saturating_add(1));
+    rebuild::link_wal_dir(&context.postgres)?;
+    let site = Site { engine: &engine, install: &context.postgres.install, data_dir };
+    site.restore(&plan.for_log(), &plan.path, (timeline, None)).await?;
+    Ok(files::write_atomic(&Place::of(data_dir)?.stage(Stage::New).join(NEW_DATA), b"", 0o600)?)
+}
+
+pub(crate) async fn copy(
+    context: &Context,
+    source: &MemberName,
+    epoch: Epoch,
+) -> std::result::Result<Answer, RequestError> {
+    match Box::pin(restore_standby(context, epoch)).await {
+        Ok(Some(answer)) => return Ok(answer),
+        Ok(None) => {}
+        Err(why) => {
+            tracing::warn!(%why, "cannot restore a backup; copying the data of {source} instead")
+        }
+    }
+    copy::copy(&context.postgres, source, epoch).await
+}
+
+/// `None` if a copy is better.
+async fn restore_standby(context: &Context, epoch: Epoch) -> Result<Option<Answer>> {
+    let (postgres, state) = (&context.postgres, context.postgres.state());
+    let has_methods = !context.config.postgresql.hooks.replica_methods.is_empty();
+    let Some(config) = context
+        .config
+        .backup
+        .as_ref()
+        .filter(|it| it.use_for_copies != Some(false) && !has_methods)
+    else {
+        return Ok(None);
+    };
+    let Some((archive, path)) = store::archive(config, &state).filter(|(it, _)| !it.needs_backup)
+    else {
+        return Ok(None);
+    };
+    let copied_at = || context.backups.copied_at.lock().unwrap_or_else(PoisonError::into_inner);
+    if copied_at().is_some_and(|at| at.elapsed() < COPY_PAUSE) {
+        return Ok(None);
+    }
+    let engine = store::engine(&context.config, &state, &context.peers)?;
+    let limit = if config.use_for_copies.is_some() { COPY_PAUSE } else { postgres.timings().ttl };
+    let Ok(contents) = tokio::time::timeout(limit, engine.contents()).await else {
+        return Ok(None);
+    };
+    let catalog = contents?.catalog;
+    let Some(backup) = catalog.backup_for(&path, &Target::Latest) else { return Ok(None) };
+    let is_faster = backup.bytes >= MIN_BYTES.max(archive.next.lsn.bytes_since(backup.start));
+    if catalog.reach(&path, backup.start).gap.is_some()
+        || !config.use_for_copies.unwrap_or(is_faster)
+    {
+        return Ok(None);
+    }
+    *copied_at() = Some(Instant::now());
+    let wal_saved = rebuild::save_diverged_before_copy(postgres, epoch).await?;
+    rebuild::link_wal_dir(postgres)?;
+    tracing::info!(
+        backup = backup.label,
+        "restoring a backup instead of copying the leader's data"
+    );
+    let site = Site {
+        engine: &engine,
+        install: &postgres.install,
+        data_dir: &context.config.postgresql.data_dir,
+    };
+    site.restore_standby(&backup.label, &path).await?;
+    Ok(Some(Answer::Copied { wal_saved }))
+}

@@ -1,0 +1,92 @@
+//! The problems that follow from the results in the log. Only the leader reports them, so that each appears once.
+
+use howdah_core::MemberName;
+use howdah_core::backup::schedule::ATTEMPTS;
+use howdah_core::backup::{BACKUP, BackupProblem, Backups, Done, Task};
+use howdah_postgres::problems::ProblemKind;
+
+use super::{Worker, own_epoch};
+use crate::clock;
+use crate::status::ClusterView;
+use crate::status_facts::backup_facts;
+
+const HOUR_MS: u64 = 3_600_000;
+/// Shorter recoveries vary too much for a comparison.
+const COMPARABLE_MS: u64 = 30_000;
+
+impl Worker {
+    pub(super) fn report_results(&self) {
+        self.api.with_view(|view| {
+            let backups = &view.state.backups;
+            let of_leader = |kind, find: &dyn Fn() -> Option<BackupProblem>| {
+                self.report(kind, own_epoch(view).and_then(|_| find()))
+            };
+            of_leader(ProblemKind::Backup, &|| {
+                let gap = backups.archive.as_ref()?.gap.map(BackupProblem::Gap);
+                failed(backups, &BACKUP).or(gap).or_else(|| self.overdue(backups))
+            });
+            of_leader(ProblemKind::Verification, &|| failed(backups, &Task::Verify));
+            of_leader(ProblemKind::Drill, &|| {
+                failed(backups, &Task::Drill).or_else(|| slow_drill(backups))
+            });
+            let is_generated =
+                self.config.is_encrypted && self.config.key.is_none() && backups.key.is_some();
+            of_leader(ProblemKind::BackupKey, &|| {
+                (is_generated && !backups.key_exported).then_some(BackupProblem::KeyNotExported)
+            });
+            let restore = backups.running.as_ref().filter(|_| backups.restoring.is_some());
+            self.report(
+                ProblemKind::Restoring,
+                restore.map(|run| BackupProblem::Restoring(run.runner.clone())),
+            );
+            // The standbys report a leader without the section.
+            let mut compared = view
+                .state
+                .members
+                .keys()
+                .filter(|name| view.leader().is_some_and(|it| it == view.me || it == *name));
+            let other = compared.find(|name| self.differs(view, name)).cloned();
+            self.report(ProblemKind::BackupDestination, other.map(BackupProblem::OtherDestination));
+        });
+    }
+
+    /// Whether a member is known to have another destination, or none.
+    pub(super) fn differs(&self, view: &ClusterView<'_>, member: &MemberName) -> bool {
+        let status = view
+            .status_of(member)
+            .filter(|(status, age)| view.is_recent(*age) && !status.state.is_empty());
+        status.is_some_and(|(status, _)| {
+            backup_facts(status).is_none_or(|it| it.destination != self.config.destination)
+        })
+    }
+
+    /// A backup may take until the next scheduled time.
+    fn overdue(&self, backups: &Backups) -> Option<BackupProblem> {
+        let last =
+            backups.last_success(&BACKUP).map_or(backups.archive.as_ref()?.opened_at, |it| it.at);
+        let mut due = self.config.next_backup(last)?;
+        if backups.running.is_some() {
+            due = self.config.next_backup(due)?;
+        }
+        let now = clock::wall().0;
+        (now > due.0 + HOUR_MS).then(|| BackupProblem::Overdue { hours: (now - last.0) / HOUR_MS })
+    }
+}
+
+/// A scheduled backup that is tried again is not a problem yet.
+fn failed(backups: &Backups, task: &Task) -> Option<BackupProblem> {
+    let mut failures = backups.results_of(task).take_while(|it| it.result.is_err());
+    let is_final = |attempt: u32| *task != BACKUP || !(1..ATTEMPTS).contains(&attempt);
+    let last = failures.find(|it| is_final(it.run.attempt))?;
+    Some(BackupProblem::Failed { task: last.run.task.clone(), cause: last.result.clone().err()? })
+}
+
+fn slow_drill(backups: &Backups) -> Option<BackupProblem> {
+    let mut times = backups.results_of(&Task::Drill).filter_map(|it| match it.result {
+        Ok(Done::Drilled { recovery_ms, .. }) => Some(recovery_ms),
+        _ => None,
+    });
+    let (last, before) = (times.next()?, times.next()?);
+    (last > COMPARABLE_MS.max(before.saturating_mul(2)))
+        .then_some(BackupProblem::SlowDrill { seconds: last / 1000, before: before / 1000 })
+}

@@ -1,0 +1,102 @@
+//! The leader begins the scheduled tasks, and ends those whose runner has disappeared.
+
+use howdah_backup::Result;
+use howdah_config::backup::{BackupConfig, Schedule};
+use howdah_core::backup::schedule::{self, Slots, Standby};
+use howdah_core::backup::{BackupCommand, Run, Task};
+use howdah_core::reason::Diagnostic;
+use howdah_core::{Epoch, MemberName};
+use tokio::time::{Instant, sleep};
+
+use super::{TICK, Worker, propose, recent_facts};
+use crate::clock;
+use crate::status::ClusterView;
+
+/// A standby whose replay is further behind, for example on purpose, would delay a backup.
+const MAX_LAG_BYTES: u64 = 64 << 20;
+const MAX_LAG_MS: u64 = 30_000;
+
+/// `None` if there is no leader.
+pub(crate) fn choose_runner(
+    view: &ClusterView<'_>,
+    config: &BackupConfig,
+    has_tls: bool,
+    (task, attempt): (&Task, u32),
+) -> Option<MemberName> {
+    let (leader, end) = (view.leader()?, view.leader_lsn()?);
+    // The runner of a backup connects to the leader with its certificate.
+    let needs_leader = matches!(task, Task::Backup { .. }) && !(config.prefers_standby && has_tls);
+    let standbys = recent_facts(view).into_iter().filter_map(|(name, facts)| {
+        let (status, _) = view.status_of(&name)?;
+        let lag_bytes = end.0.saturating_sub(status.replay_lsn);
+        let is_current = status.streaming_epoch == view.state.epoch().0
+            && lag_bytes <= MAX_LAG_BYTES
+            && status.replay_lag_ms <= MAX_LAG_MS;
+        let is_able = is_current
+            && facts.can_use_store
+            && facts.destination == config.destination
+            && !needs_leader;
+        is_able.then(|| Standby { is_synchronous: view.is_sync_standby(&name), lag_bytes, name })
+    });
+    Some(schedule::runner(standbys.collect(), leader, attempt))
+}
+
+impl Worker {
+    pub(super) async fn schedule(&self, epoch: Epoch) {
+        let began = Instant::now();
+        loop {
+            sleep(TICK).await;
+            if let Err(why) = self.schedule_once(epoch, began).await {
+                tracing::debug!(%why, "cannot begin or end a task");
+            }
+        }
+    }
+
+    async fn schedule_once(&self, epoch: Epoch, began: Instant) -> Result<()> {
+        let command = self.api.with_view(|view| {
+            self.archive_of(view.state)?;
+            let Some(run) = &view.state.backups.running else {
+                return self.due_run(view, epoch).map(BackupCommand::Begin);
+            };
+            let age = view.status_of(&run.runner).map_or(began.elapsed(), |(_, age)| age);
+            let is_gone = age > view.state.settings.ttl() * 2;
+            let result = Err(Diagnostic(format!("{} is no longer available", run.runner)));
+            (is_gone || self.differs(view, &run.runner)).then(|| BackupCommand::End {
+                id: run.id,
+                result,
+                recoverable_since: None,
+                at: clock::wall(),
+            })
+        });
+        match command {
+            Some(command) => propose(&self.api, command).await,
+            None => Ok(()),
+        }
+    }
+
+    fn due_run(&self, view: &ClusterView<'_>, epoch: Epoch) -> Option<Run> {
+        let (config, backups, at) = (&self.config, &view.state.backups, clock::wall());
+        let last = |schedule: &Option<Schedule>| schedule.as_ref()?.last(at);
+        let slots = Slots {
+            full: config.full_schedule.last(at),
+            incremental: last(&config.incremental_schedule),
+            drill: last(&config.drill),
+        };
+        let due = schedule::due(backups, slots, at).filter(|_| !view.state.paused())?;
+        let runner = choose_runner(
+            view,
+            config,
+            self.context.config.tls.is_some(),
+            (&due.task, due.attempt),
+        )?;
+        Some(Run {
+            id: backups.begun.saturating_add(1),
+            task: due.task,
+            runner,
+            epoch,
+            at,
+            slot: due.slot,
+            attempt: due.attempt,
+        })
+    }
+}

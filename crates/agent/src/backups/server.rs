@@ -1,0 +1,59 @@
+//! Runs the engine's server: on the leader while a standby takes a backup, and always on the member that has the store.
+
+use howdah_backup::Engine as _;
+use howdah_core::backup::Task;
+use tokio::time::sleep;
+
+use super::{TICK, Worker, until};
+use crate::status::ClusterView;
+
+impl Worker {
+    pub(super) async fn serve(&self) {
+        // The server reads its certificate and its key only when it starts.
+        let wanted = |view: &ClusterView<'_>| {
+            let members = Some(self.clients(view)).filter(|it| !it.is_empty())?;
+            Some((
+                members,
+                view.metrics.certificate_expiry(),
+                view.state.cluster_id,
+                view.state.backups.key.clone(),
+            ))
+        };
+        let mut last_failure = String::new();
+        loop {
+            let served = until(&self.api, wanted).await;
+            let server = async {
+                match self.engine() {
+                    Ok(engine) => engine.serve(&served.0).await,
+                    Err(why) => why,
+                }
+            };
+            tokio::select! {
+                () = until(&self.api, |view| (wanted(view).as_ref() != Some(&served)).then_some(())) => {}
+                why = server => {
+                    if std::mem::replace(&mut last_failure, why.0) != last_failure {
+                        tracing::warn!(why = last_failure, "cannot serve backups to other members");
+                    }
+                    sleep(TICK).await;
+                }
+            }
+        }
+    }
+
+    fn clients(&self, view: &ClusterView<'_>) -> Vec<String> {
+        let run = view
+            .state
+            .backups
+            .running
+            .as_ref()
+            .filter(|run| matches!(run.task, Task::Backup { .. }));
+        let runner = run.filter(|_| view.leader() == Some(view.me)).map(|run| &run.runner);
+        let is_host = self.config.host() == Some(view.me);
+        let members = view
+            .state
+            .members
+            .keys()
+            .filter(|name| *name != view.me && (is_host || runner == Some(name)));
+        members.map(|name| name.0.clone()).collect()
+    }
+}

@@ -1,0 +1,114 @@
+//! What each member does, so that it can continue the archive: it keeps the WAL that is not archived, and checks that it
+//! can use the store.
+
+use std::time::Duration;
+
+use howdah_backup::{Engine, Result, scripts};
+use howdah_core::backup::{BackupProblem, Progress, Task};
+use howdah_core::reason::Diagnostic;
+use howdah_core::{Lsn, Position, Timeline};
+use howdah_postgres::problems::ProblemKind;
+use howdah_postgres::swap;
+use tokio::time::{Instant, sleep};
+
+use super::{TICK, Worker, own_epoch, recent_facts, until};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+const PROBE_RETRY: Duration = Duration::from_secs(5);
+/// The published free space changes in these steps.
+const SPACE_STEP: u64 = 64 << 20;
+const END_OF_WAL: Position = Position { timeline: Timeline(u32::MAX), lsn: Lsn(u64::MAX >> 1) };
+
+impl Worker {
+    pub(super) async fn follow_archive(&self) {
+        let mut applied = self.api.node.applied();
+        loop {
+            applied.mark_unchanged();
+            if let Err(why) = self.update_files().await {
+                tracing::debug!(%why, "cannot update the files for the archive");
+            }
+            self.report_results();
+            let _ = tokio::time::timeout(TICK, applied.changed()).await;
+        }
+    }
+
+    async fn update_files(&self) -> Result<()> {
+        let (state, data_dir) = (self.api.state(), self.api.data_dir.clone());
+        let path = self.archive_of(&state).map(|(_, path)| path);
+        let update = move || -> Result<_> {
+            // Until the cluster has an archive, a store that cannot be used must not fill the volume.
+            let unused = state.leader.is_some().then_some((END_OF_WAL, 1 << 30));
+            scripts::release_before(
+                &data_dir,
+                state.backups.archive.as_ref().map(|it| (it.next, it.segment_size)).or(unused),
+            )?;
+            if let Some(path) = path {
+                scripts::write_history(&scripts::current_history(&data_dir), &path)?;
+            }
+            if state.backups.running.as_ref().is_some_and(|run| run.task == Task::Discard) {
+                swap::remove_kept_data(&data_dir)?;
+            }
+            let volume = data_dir.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok());
+            let free =
+                volume.map_or(0, |it| it.blocks_available().saturating_mul(it.fragment_size()));
+            Ok((swap::kept_data(&data_dir)?.is_some(), free - free % SPACE_STEP))
+        };
+        let found = tokio::task::spawn_blocking(update).await??;
+        self.publish(|facts| (facts.has_previous_data, facts.free_bytes) = found);
+        Ok(())
+    }
+
+    pub(super) async fn probe_store(&self) {
+        let mut has_failed = false;
+        loop {
+            until(&self.api, |view| self.archive_of(view.state).map(drop)).await;
+            let failure = async { self.engine()?.probe().await }.await.err();
+            self.publish(|facts| facts.can_use_store = failure.is_none());
+            // The leader reports that it cannot archive.
+            let is_reported = has_failed && self.api.with_view(own_epoch).is_none();
+            has_failed = failure.is_some();
+            let problem = failure
+                .filter(|_| is_reported)
+                .map(|why| BackupProblem::StoreUnusable(Diagnostic(why.0)));
+            self.report(ProblemKind::BackupStore, problem);
+            sleep(if has_failed { PROBE_RETRY } else { PROBE_INTERVAL }).await;
+        }
+    }
+
+    pub(super) async fn help_leader(&self) {
+        let mut changes = self.api.changes();
+        loop {
+            if let Err(why) = self.offer_segment().await {
+                tracing::warn!(%why, "cannot archive a segment that the leader lacks");
+                sleep(PROBE_RETRY).await;
+            }
+            changes.next(Instant::now() + TICK).await;
+        }
+    }
+
+    async fn offer_segment(&self) -> Result<()> {
+        let state = self.api.state();
+        let lacks = state.backups.archive.as_ref().is_some_and(|it| it.leader_lacks_next);
+        let Some((archive, path)) = lacks.then(|| self.archive_of(&state)).flatten() else {
+            self.publish(|facts| facts.has_segment = None);
+            return Ok(());
+        };
+        let (segment, next) = (archive.next, path.after(archive.next));
+        let (is_complete, delegated) = self.api.with_view(|view| {
+            // A standby that streams has no diverged WAL.
+            let is_complete =
+                view.own.streaming_epoch == state.epoch().0 && view.own.receive_lsn >= next.lsn.0;
+            (
+                is_complete,
+                view.leader().and_then(|leader| recent_facts(view).remove(leader)?.delegated),
+            )
+        });
+        let file = self.file_of(segment, &path).await?.filter(|_| is_complete);
+        self.publish(|facts| facts.has_segment = Some((segment, file.is_some())));
+        let Some(file) = file.filter(|_| delegated == Some((self.api.me.clone(), segment))) else {
+            return Ok(());
+        };
+        self.engine()?.push(&file).await?;
+        self.advance(state.epoch(), segment, next, Progress::LeaderLacks).await
+    }
+}

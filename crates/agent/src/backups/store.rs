@@ -1,0 +1,78 @@
+//! Opens the store of this member's configuration.
+
+use howdah_backup::pgbackrest::{Local, PgBackRest};
+use howdah_backup::{BackupError, Remote, Result};
+use howdah_config::backup::BackupConfig;
+use howdah_config::{Config, HostPort, Secret};
+use howdah_core::backup::Archive;
+use howdah_core::backup::wal::WalPath;
+use howdah_core::{ClusterState, MemberName};
+
+use crate::peer_status::PeerStatusStore;
+use crate::status_facts::backup_facts;
+
+/// It contains a part of the cluster's id, so that a new cluster with the same name does not write to the same archive.
+pub(crate) fn archive_name(state: &ClusterState) -> String {
+    let scope = state.scope.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
+    format!("{scope}-{}", &format!("{:032x}", state.cluster_id.0)[24..])
+}
+
+/// The archive and the cluster's history, if the archive is in this destination.
+pub(crate) fn archive(config: &BackupConfig, state: &ClusterState) -> Option<(Archive, WalPath)> {
+    let archive =
+        state.backups.archive.as_ref().filter(|it| it.destination == config.destination)?;
+    Some((archive.clone(), WalPath::current(&state.timelines, archive.segment_size)?))
+}
+
+pub(crate) fn configured(config: &Config) -> Result<&BackupConfig> {
+    let missing =
+        || BackupError(format!("{} has no section `backup`; see docs/backups.md", config.name));
+    config.backup.as_ref().ok_or_else(missing)
+}
+
+/// `None` without encryption.
+pub(crate) fn key(config: &BackupConfig, state: &ClusterState) -> Result<Option<Secret>> {
+    let key = config
+        .key
+        .clone()
+        .or_else(|| state.backups.key.as_ref().map(|key| Secret::new(key.0.clone())));
+    let missing = || BackupError("the cluster has not generated the key yet".to_owned());
+    config.is_encrypted.then(|| key.ok_or_else(missing)).transpose()
+}
+
+pub(crate) fn engine(
+    config: &Config,
+    state: &ClusterState,
+    peers: &PeerStatusStore,
+) -> Result<PgBackRest> {
+    let backup = configured(config)?;
+    let host = backup.host().filter(|host| **host != config.name);
+    let local = Local {
+        name: config.name.0.clone(),
+        backup: backup.clone(),
+        data_dir: config.postgresql.data_dir.clone(),
+        postgres_port: config.postgresql.port,
+        superuser: config.postgresql.authentication.superuser.username.clone(),
+        listen: config.raft.bind_addr.ip(),
+        tls: config.tls.clone(),
+        key: key(backup, state)?,
+        host: host.map(|host| remote(state, peers, host)).transpose()?,
+    };
+    PgBackRest::new(&archive_name(state), local)
+}
+
+pub(super) fn remote(
+    state: &ClusterState,
+    peers: &PeerStatusStore,
+    name: &MemberName,
+) -> Result<Remote> {
+    let find = || {
+        let facts = backup_facts(&peers.all().get(name)?.status)?;
+        let (host, _) = state.members.get(name)?.control_address.rsplit_once(':')?;
+        let address = HostPort { host: host.trim_matches(['[', ']']).to_owned(), port: facts.port };
+        Some(Remote { address, data_dir: facts.data_dir, postgres_port: facts.postgres_port })
+    };
+    find().ok_or_else(|| {
+        BackupError(format!("{name} is not a reachable member with a section `backup`"))
+    })
+}

@@ -1,0 +1,72 @@
+//! The metrics of backups. They have samples only on members with a section `backup`.
+
+use howdah_core::WallTime;
+use howdah_core::backup::{BACKUP, Done, Task};
+
+use super::Page;
+use crate::status::ClusterView;
+use crate::status_facts::backup_facts;
+
+pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
+    let (backups, is_configured) = (&view.state.backups, backup_facts(view.own).is_some());
+    let mut gauge = |metric: &str, help: &str, value: f64| {
+        page.head(metric, "gauge", help);
+        if is_configured {
+            page.sample(metric, &[], value);
+        }
+    };
+    let mut time = |name: &str, help: &str, at: Option<WallTime>| {
+        let help = format!("{help}, in seconds since 1970; 0 if there is none");
+        gauge(
+            &format!("howdah_{name}_timestamp_seconds"),
+            &help,
+            at.unwrap_or_default().0 as f64 / 1000.0,
+        );
+    };
+    for (name, task) in [("backup", BACKUP), ("drill", Task::Drill)] {
+        let last = |is_ok: bool| {
+            backups.results_of(&task).find(|it| it.result.is_ok() == is_ok).map(|it| it.at)
+        };
+        time(
+            &format!("{name}_last_success"),
+            &format!("End of the last {name} that has succeeded"),
+            last(true),
+        );
+        time(
+            &format!("{name}_last_failure"),
+            &format!("End of the last {name} that has failed"),
+            last(false),
+        );
+    }
+    let archive = backups.archive.as_ref();
+    time(
+        "wal_archive_last",
+        "When the last segment was archived",
+        archive.map(|it| it.archived_at),
+    );
+    time(
+        "recoverable_since",
+        "Earliest time that can be restored",
+        archive.and_then(|it| it.recoverable_since),
+    );
+    gauge(
+        "howdah_wal_archive_pending_files",
+        "Complete segments that are not archived yet",
+        view.waiting_segments() as f64,
+    );
+    let has_gap = archive.is_some_and(|it| it.gap.is_some());
+    gauge(
+        "howdah_wal_archive_gap",
+        "1 if the archive has a gap after the last full backup",
+        f64::from(u8::from(has_gap)),
+    );
+    let recovery_ms = match backups.last_success(&Task::Drill).map(|it| &it.result) {
+        Some(Ok(Done::Drilled { recovery_ms, .. })) => *recovery_ms,
+        _ => 0,
+    };
+    gauge(
+        "howdah_drill_duration_seconds",
+        "Duration of the recovery in the last drill that has succeeded",
+        recovery_ms as f64 / 1000.0,
+    );
+}

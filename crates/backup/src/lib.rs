@@ -1,0 +1,151 @@
+//! The store of backups and WAL, and the recovery of data from it.
+
+pub mod branches;
+pub mod drill;
+pub mod pgbackrest;
+pub mod plan;
+pub mod recovery;
+pub mod scripts;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use howdah_config::HostPort;
+use howdah_core::backup::catalog::Catalog;
+use howdah_core::{Position, Timeline};
+use howdah_postgres::local::RequestError;
+
+/// The text is a message for the operator.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct BackupError(pub String);
+
+macro_rules! from_request_error {
+    ($($error:ty),*) => {$(
+        impl From<$error> for BackupError {
+            fn from(error: $error) -> Self {
+                Self(RequestError::from(error).to_string())
+            }
+        }
+    )*};
+}
+
+from_request_error!(
+    RequestError,
+    howdah_postgres::clone::CloneError,
+    howdah_postgres::files::FileError,
+    howdah_postgres::history::HistoryError,
+    howdah_postgres::session::SessionError,
+    howdah_postgres::tool::ToolError,
+    tokio::task::JoinError
+);
+
+impl From<BackupError> for RequestError {
+    fn from(error: BackupError) -> Self {
+        Self::Failed(error.0)
+    }
+}
+
+pub type Result<T> = std::result::Result<T, BackupError>;
+
+/// What an archive contains.
+#[derive(Clone, Debug, Default)]
+pub struct Contents {
+    pub catalog: Catalog,
+    pub history_files: BTreeSet<Timeline>,
+    pub segment_size: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tablespace {
+    pub oid: u32,
+    pub location: PathBuf,
+}
+
+/// How to reach the engine on another member.
+#[derive(Clone, Debug)]
+pub struct Remote {
+    pub address: HostPort,
+    pub data_dir: PathBuf,
+    pub postgres_port: u16,
+}
+
+/// A program that stores the backups and the WAL of one cluster. Dropping a future ends its work.
+pub trait Engine: Sync {
+    /// Creates the archive unless it exists. The local server must be the primary.
+    fn create(&self) -> impl Future<Output = Result<()>> + Send;
+    /// Fails unless the archive exists and can be read.
+    fn probe(&self) -> impl Future<Output = Result<()>> + Send;
+    /// The names of all archives in the store.
+    fn archives(&self) -> impl Future<Output = Result<Vec<String>>> + Send;
+    fn contents(&self) -> impl Future<Output = Result<Contents>> + Send;
+    /// Stores a segment or a history file. A segment that exists with other contents is an error.
+    fn push(&self, file: &Path) -> impl Future<Output = Result<()>> + Send;
+    fn history_file(&self, timeline: Timeline) -> impl Future<Output = Result<String>> + Send;
+    /// A command that fetches a WAL file. It gets the data directory, the file's name and its destination, and exits
+    /// with 1 if the archive does not have the file.
+    fn fetch_command(&self) -> Vec<String>;
+    /// Backs up the local server. If it is a standby, `primary` must be set.
+    fn backup(
+        &self,
+        full: bool,
+        primary: Option<&Remote>,
+    ) -> impl Future<Output = Result<()>> + Send;
+    /// Reads all backups and all WAL, and compares their checksums.
+    fn verify(&self) -> impl Future<Output = Result<()>> + Send;
+    /// Removes all but the newest full backups, and what depends on the removed ones.
+    fn expire(&self, keep_full: usize) -> impl Future<Output = Result<()>> + Send;
+    fn tablespaces(&self, label: &str) -> impl Future<Output = Result<Vec<Tablespace>>> + Send;
+    /// Writes the files of a backup to new directories. The data must be recovered afterwards.
+    fn restore(
+        &self,
+        label: &str,
+        to: &Path,
+        tablespaces: &[Tablespace],
+    ) -> impl Future<Output = Result<()>> + Send;
+    /// Lets these members use the local server and the local store. Returns only if this fails.
+    fn serve(&self, members: &[String]) -> impl Future<Output = BackupError> + Send;
+}
+
+/// The directory for the engine's configuration, the scripts and temporary files.
+pub fn work_dir(data_dir: &Path) -> PathBuf {
+    howdah_postgres::files::beside(data_dir, ".backup")
+}
+
+/// The name of the file of the segment that begins at this position.
+pub fn file_name(segment: Position, segment_size: u64) -> String {
+    howdah_postgres::walscan::segment_name(
+        segment.timeline,
+        segment.lsn.0 / segment_size,
+        segment_size,
+    )
+}
+
+/// Creates a directory that only this user can enter.
+pub fn create_dir(path: &Path) -> Result<()> {
+    use std::os::unix::fs::DirBuilderExt as _;
+
+    use howdah_postgres::files::IoContext as _;
+    Ok(std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .context("create", path)?)
+}
+
+/// Removes a directory, which can be large.
+pub async fn remove_dir(path: &Path) -> Result<()> {
+    let path = path.to_owned();
+    Ok(tokio::task::spawn_blocking(move || howdah_postgres::files::remove_tree(&path)).await??)
+}
+
+/// A time in microseconds since 1970.
+pub fn timestamp(micros: u64) -> jiff::Timestamp {
+    jiff::Timestamp::from_microsecond(micros.cast_signed()).unwrap_or(jiff::Timestamp::MAX)
+}
+
+/// Parses the time at the beginning of a text of PostgreSQL, which must use UTC.
+fn parse_time(text: &str) -> Option<jiff::Timestamp> {
+    let end = text.find(|c: char| c.is_ascii_alphabetic() || c == '+').unwrap_or(text.len());
+    format!("{}Z", text[..end].trim()).parse().ok()
+}

@@ -1,0 +1,191 @@
+//! Renders pgBackRest's configuration file.
+
+use std::fmt::Write as _;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use howdah_config::Secret;
+use howdah_config::backup::{BackupConfig, Store};
+use howdah_pki::Paths;
+use howdah_postgres::files::beside;
+
+use super::config_file;
+use crate::{BackupError, Remote, Result, work_dir};
+
+type Options = Vec<(String, String)>;
+
+/// What pgBackRest must know about this member.
+#[derive(Clone, Debug)]
+pub struct Local {
+    pub name: String,
+    pub backup: BackupConfig,
+    pub data_dir: PathBuf,
+    pub postgres_port: u16,
+    pub superuser: String,
+    pub listen: IpAddr,
+    pub tls: Option<Paths>,
+    pub key: Option<Secret>,
+    /// The member that has the directory, if it is another one.
+    pub host: Option<Remote>,
+}
+
+fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+fn prefixed<const N: usize>(prefix: &str, options: [(&str, String); N]) -> Options {
+    options.into_iter().map(|(name, value)| (format!("{prefix}-{name}"), value)).collect()
+}
+
+pub(super) fn server_options(prefix: &str, data_dir: &Path, port: u16, superuser: &str) -> Options {
+    let socket = text(&beside(data_dir, ".sock"));
+    prefixed(
+        prefix,
+        [
+            ("path", text(data_dir)),
+            ("port", port.to_string()),
+            ("socket-path", socket),
+            ("user", superuser.to_owned()),
+        ],
+    )
+}
+
+impl Local {
+    pub(super) fn render(&self, stanza: &str) -> Result<String> {
+        let sections = [
+            ("global".to_owned(), [self.general_options(), self.store_options()].concat()),
+            ("global:server".to_owned(), self.listen_options()),
+            (
+                stanza.to_owned(),
+                server_options("pg1", &self.data_dir, self.postgres_port, &self.superuser),
+            ),
+        ];
+        let mut text =
+            format!("# {stanza}\n# Written by Howdah. Changes to this file are overwritten.\n");
+        for (name, options) in sections {
+            let _ = writeln!(text, "\n[{name}]");
+            for (name, value) in options {
+                // The format has no quotes.
+                if value.contains(char::is_control) || value.trim() != value {
+                    return Err(BackupError(format!(
+                        "the value for pgBackRest's option {name} has a control character or outer spaces"
+                    )));
+                }
+                let _ = writeln!(text, "{name}={value}");
+            }
+        }
+        Ok(text)
+    }
+
+    fn general_options(&self) -> Options {
+        let compression = match self.backup.compression.as_str() {
+            "zstd" => "zst",
+            "gzip" => "gz",
+            other => other,
+        };
+        let (dir, jobs) = (text(&work_dir(&self.data_dir)), self.backup.jobs.to_string());
+        let options = [
+            ("compress-type", compression),
+            ("process-max", &jobs),
+            ("start-fast", "y"),
+            // Standbys have `archive_mode = always`, but do not write to the archive.
+            ("archive-mode-check", "n"),
+            ("expire-auto", "n"),
+            ("repo1-retention-full", "9999999"),
+            ("repo1-bundle", "y"),
+            ("repo1-block", "y"),
+            ("exclude", "log/"),
+            ("exclude", "lost+found"),
+            ("lock-path", &dir),
+            ("spool-path", &dir),
+            ("log-level-console", "off"),
+            ("log-level-file", "off"),
+            ("log-level-stderr", "warn"),
+            ("log-timestamp", "n"),
+            ("neutral-umask", "n"),
+            // A backup can wait long for a checkpoint.
+            ("db-timeout", "7200"),
+            ("protocol-timeout", "7260"),
+        ];
+        options.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
+    }
+
+    fn store_options(&self) -> Options {
+        let (backup, secret) = (&self.backup, |secret: &Secret| secret.reveal().to_owned());
+        let mut options = prefixed("repo1", [("path", backup.path.clone())]);
+        let mut add = |name: &str, value: String| options.push((format!("repo1-{name}"), value));
+        let endpoint = backup.endpoint.as_ref().map(ToString::to_string);
+        match &backup.store {
+            Store::Directory { .. } => {}
+            Store::S3 { bucket, region, key } => {
+                add("type", "s3".to_owned());
+                add("s3-bucket", bucket.clone());
+                add("s3-region", region.clone());
+                add("s3-uri-style", if endpoint.is_some() { "path" } else { "host" }.to_owned());
+                add(
+                    "s3-endpoint",
+                    endpoint.unwrap_or_else(|| format!("s3.{region}.amazonaws.com")),
+                );
+                add("s3-key-type", if key.is_some() { "shared" } else { "auto" }.to_owned());
+                if let Some((id, key)) = key {
+                    add("s3-key", secret(id));
+                    add("s3-key-secret", secret(key));
+                }
+            }
+            Store::Gcs { bucket, key_file } => {
+                add("type", "gcs".to_owned());
+                add("gcs-bucket", bucket.clone());
+                add("gcs-key-type", if key_file.is_some() { "service" } else { "auto" }.to_owned());
+                key_file.iter().for_each(|file| add("gcs-key", text(file)));
+                endpoint.into_iter().for_each(|it| add("gcs-endpoint", it));
+            }
+            Store::Azure { container, account, key } => {
+                add("type", "azure".to_owned());
+                add("azure-container", container.clone());
+                add("azure-account", account.clone());
+                add("azure-key", secret(key));
+                add("azure-uri-style", if endpoint.is_some() { "path" } else { "host" }.to_owned());
+                endpoint.into_iter().for_each(|it| add("azure-endpoint", it));
+            }
+        }
+        backup.endpoint_ca.iter().for_each(|file| add("storage-ca-file", text(file)));
+        if let Some(key) = &self.key {
+            add("cipher-type", "aes-256-cbc".to_owned());
+            add("cipher-pass", secret(key));
+        }
+        options.extend(self.host.iter().flat_map(|host| self.remote_options("repo1", host)));
+        options
+    }
+
+    fn certificates(&self, prefix: &str) -> Options {
+        let files = |tls: &Paths| {
+            prefixed(
+                prefix,
+                [
+                    ("ca-file", text(&tls.ca)),
+                    ("cert-file", text(&tls.cert)),
+                    ("key-file", text(&tls.key)),
+                ],
+            )
+        };
+        self.tls.iter().flat_map(files).collect()
+    }
+
+    fn listen_options(&self) -> Options {
+        let address = prefixed(
+            "tls-server",
+            [("address", self.listen.to_string()), ("port", self.backup.port.to_string())],
+        );
+        [address, self.certificates("tls-server")].concat()
+    }
+
+    pub(super) fn remote_options(&self, prefix: &str, remote: &Remote) -> Options {
+        let options = [
+            ("host", remote.address.host.clone()),
+            ("host-port", remote.address.port.to_string()),
+            ("host-type", "tls".to_owned()),
+            ("host-config", text(&config_file(&remote.data_dir))),
+        ];
+        [prefixed(prefix, options), self.certificates(&format!("{prefix}-host"))].concat()
+    }
+}

@@ -1,0 +1,175 @@
+//! `archive_command` and `restore_command`.
+//!
+//! They are shell scripts, because PostgreSQL's user may not be permitted to enter the directory of Howdah's program.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use howdah_core::Position;
+use howdah_core::backup::wal::WalPath;
+use howdah_postgres::files;
+
+use crate::{Result, create_dir, file_name, work_dir};
+
+const PROGRESS: &str = "archived";
+
+/// What a recovery does if the store fails.
+#[derive(Clone, Copy, Debug)]
+pub enum OnError {
+    /// For a standby, which tries again.
+    Continue = 1,
+    /// For a restore, which would otherwise end early without an error.
+    Abort = 255,
+}
+
+pub fn install(data_dir: &Path) -> Result<()> {
+    let dir = work_dir(data_dir);
+    create_dir(&dir)?;
+    files::write_if_changed(&dir.join("wait.sh"), include_bytes!("scripts/wait.sh"), 0o600)?;
+    files::write_if_changed(&dir.join("fetch.sh"), include_bytes!("scripts/fetch.sh"), 0o600)?;
+    Ok(())
+}
+
+/// Quotes a word for the shell, and protects it from PostgreSQL's placeholders.
+fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', "'\\''").replace('%', "%%"))
+}
+
+fn path(path: &Path) -> String {
+    quoted(&path.to_string_lossy())
+}
+
+pub fn archive_command(data_dir: &Path) -> String {
+    let dir = work_dir(data_dir);
+    // pgBackRest waits for the WAL of a backup only if the command contains its name.
+    format!(
+        "exec sh {} {} %f # for pgbackrest",
+        path(&dir.join("wait.sh")),
+        path(&dir.join(PROGRESS))
+    )
+}
+
+/// Lets PostgreSQL remove the segments before `next`; none if it is `None`.
+pub fn release_before(data_dir: &Path, next: Option<(Position, u64)>) -> Result<()> {
+    let file = work_dir(data_dir).join(PROGRESS);
+    let Some((next, segment_size)) = next else {
+        return Ok(files::remove_if_there(&file).map(drop)?);
+    };
+    let name = file_name(next, segment_size);
+    files::write_if_changed(&file, format!("{} {}\n", &name[..8], &name[8..]).as_bytes(), 0o600)?;
+    Ok(())
+}
+
+/// The file that describes the cluster's history for the standby's `restore_command`.
+pub fn current_history(data_dir: &Path) -> PathBuf {
+    work_dir(data_dir).join("history")
+}
+
+pub fn write_history(file: &Path, path: &WalPath) -> Result<()> {
+    let mut text = String::new();
+    for entry in &path.ancestors {
+        let name =
+            file_name(Position { timeline: entry.timeline, lsn: entry.end }, path.segment_size);
+        let _ = writeln!(text, "{} {}", &name[..8], &name[8..]);
+    }
+    let _ = writeln!(text, "{:08X} {:X}", path.timeline.0, i64::MAX);
+    files::write_if_changed(file, text.as_bytes(), 0o600)?;
+    Ok(())
+}
+
+/// `history` is written by [`write_history`], and `fetch` is an [`Engine::fetch_command`](crate::Engine).
+pub fn restore_command(
+    data_dir: &Path,
+    history: &Path,
+    fetch: &[String],
+    on_error: OnError,
+) -> String {
+    let (script, fetch) =
+        (work_dir(data_dir).join("fetch.sh"), fetch.iter().map(|word| quoted(word)));
+    format!(
+        "sh {} {} {} %f %p {}",
+        path(&script),
+        path(history),
+        on_error as u8,
+        fetch.collect::<Vec<_>>().join(" ")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use howdah_core::{HistoryEntry, Lsn, Timeline};
+
+    use super::*;
+
+    const SIZE: u64 = 16 << 20;
+
+    /// Runs a command as PostgreSQL does, and returns its exit code.
+    fn run(data_dir: &Path, command: &str, file: &str) -> Option<i32> {
+        let parts =
+            command.split("%%").map(|part| part.replace("%f", file).replace("%p", "pg_wal/x"));
+        let command = parts.collect::<Vec<_>>().join("%");
+        std::process::Command::new("sh")
+            .args(["-c", &command])
+            .current_dir(data_dir)
+            .output()
+            .unwrap()
+            .status
+            .code()
+    }
+
+    fn data_dir(root: &Path) -> PathBuf {
+        let dir = root.join("it's 100%f");
+        create_dir(&dir).unwrap();
+        install(&dir).unwrap();
+        dir
+    }
+
+    #[test]
+    fn only_archived_segments_are_released_and_a_shutdown_does_not_wait() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = data_dir(root.path());
+        std::fs::write(dir.join("postmaster.pid"), "1\nstopping\n").unwrap();
+        assert_eq!(run(&dir, &archive_command(&dir), "000000010000000000000001"), Some(127));
+        release_before(
+            &dir,
+            Some((Position { timeline: Timeline(10), lsn: Lsn(0x1_0A00_0000) }, SIZE)),
+        )
+        .unwrap();
+        for (file, code) in [
+            ("0000000A0000000100000009", 0),
+            ("0000000200000000000000FF.partial", 0),
+            ("0000000B.history", 0),
+            ("0000000A000000010000000A", 127),
+            // A new leader has forked before the end of the archive.
+            ("0000000B0000000100000009", 127),
+        ] {
+            assert_eq!(run(&dir, &archive_command(&dir), file), Some(code), "{file}");
+        }
+    }
+
+    #[test]
+    fn wal_past_a_fork_point_is_never_fetched_and_a_failing_store_aborts_a_restore() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, history) = (data_dir(root.path()), root.path().join("history"));
+        let ancestors = vec![HistoryEntry { timeline: Timeline(1), end: Lsn(5 * SIZE + 40) }];
+        write_history(&history, &WalPath { ancestors, timeline: Timeline(3), segment_size: SIZE })
+            .unwrap();
+        for (file, store_exits, code) in [
+            ("000000010000000000000004", 0, 0),
+            ("000000010000000000000005", 0, 1),
+            ("000000020000000000000005", 0, 1),
+            ("000000030000000000000005", 0, 0),
+            ("00000003.history", 0, 0),
+            ("00000004.history", 0, 1),
+            ("000000030000000000000006", 1, 1),
+            ("000000030000000000000006", 49, 255),
+        ] {
+            let fetch = ["sh".to_owned(), "-c".to_owned(), format!("exit {store_exits}")];
+            assert_eq!(
+                run(&dir, &restore_command(&dir, &history, &fetch, OnError::Abort), file),
+                Some(code),
+                "{file}"
+            );
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Arguments of `howdah backup` and `howdah restore`.
+
+use clap::{ArgGroup, Args, Subcommand};
+use howdah_core::Lsn;
+use jiff::Timestamp;
+
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// List the backups, the state of the WAL archive, and the last task
+    #[command(after_long_help = "Examples:\n  howdah backup list")]
+    List,
+    /// Take a backup now
+    #[command(after_long_help = "Examples:\n  howdah backup run --full")]
+    Run {
+        /// Take a full backup instead of an incremental one
+        #[arg(long)]
+        full: bool,
+        #[command(flatten)]
+        runner: RunnerArgs,
+    },
+    /// Read all backups and their WAL, and compare the checksums
+    #[command(after_long_help = "Examples:\n  howdah backup verify")]
+    Verify(RunnerArgs),
+    /// Remove the backups and the WAL that the retention policy no longer requires
+    #[command(after_long_help = "Examples:\n  howdah backup expire")]
+    Expire(RunnerArgs),
+    /// Restore a backup beside a standby's data, check it, and delete it again
+    #[command(after_long_help = "Examples:\n  howdah backup drill --member n3")]
+    Drill(RunnerArgs),
+    /// Print the key with which the backups are encrypted
+    #[command(after_long_help = "Examples:\n  (umask 077; howdah backup key > backup.key)")]
+    Key,
+}
+
+#[derive(Debug, Args)]
+pub struct RunnerArgs {
+    /// Member that does the work (default: a standby)
+    #[arg(long, value_name = "NAME")]
+    pub member: Option<String>,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("action").required(true)))]
+#[allow(clippy::struct_excessive_bools, reason = "they are flags")]
+pub struct RestoreArgs {
+    /// Restore the commits up to this time, which must have an offset: '2030-05-01 14:30:00+02'
+    #[arg(long, value_name = "TIME", value_parser = time, group = "action")]
+    pub at: Option<Timestamp>,
+    /// Restore the WAL up to this position
+    #[arg(long, value_name = "LSN", value_parser = lsn, group = "action")]
+    pub to_lsn: Option<Lsn>,
+    /// Restore the WAL up to this restore point
+    #[arg(long, value_name = "NAME", group = "action")]
+    pub to_name: Option<String>,
+    /// Restore all archived WAL
+    #[arg(long, group = "action")]
+    pub latest: bool,
+    /// Restore the state from before the last restore
+    #[arg(long, group = "action")]
+    pub undo: bool,
+    /// End the running restore; the members continue with their present data
+    #[arg(long, group = "action", conflicts_with_all = ["from", "accept_gap", "dry_run"])]
+    pub cancel: bool,
+    /// Delete the data that restores and copies have replaced and kept
+    #[arg(long, group = "action", conflicts_with_all = ["from", "accept_gap", "dry_run"])]
+    pub discard: bool,
+    /// Backup to begin with (default: the newest one before the target)
+    #[arg(long, value_name = "LABEL")]
+    pub from: Option<String>,
+    /// With --latest or --undo: end before a gap in the archive
+    #[arg(long)]
+    pub accept_gap: bool,
+    /// Only show what the restore would do
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short = 'y', long, visible_alias = "force")]
+    pub yes: bool,
+}
+
+/// The time zones of the operator's machine and of the server often differ, so neither is assumed.
+pub(super) fn time(text: &str) -> Result<Timestamp, String> {
+    let time = text.replace(" UTC", "Z").parse().ok().filter(|it| *it >= Timestamp::UNIX_EPOCH);
+    time.ok_or_else(|| {
+        "write a time with an offset, for example '2030-05-01 14:30:00+02' or 2030-05-01T12:30:00Z"
+            .to_owned()
+    })
+}
+
+fn lsn(text: &str) -> Result<Lsn, String> {
+    text.parse().map_err(|_| "write a position such as 16/B374D848".to_owned())
+}

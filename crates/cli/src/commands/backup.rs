@@ -1,0 +1,70 @@
+//! `howdah backup`.
+
+use std::time::Duration;
+
+use howdah_rpc::control::{BackupKeyRequest, BackupTask, BackupsRequest, StartBackupTaskRequest};
+
+use crate::args::{BackupCommand, Format, Global};
+use crate::client;
+use crate::failure::{DONE, Failure, REFUSED};
+use crate::output::backups::{BackupsView, KeyView, TaskView};
+use crate::output::{self, render};
+
+const POLL: Duration = Duration::from_millis(200);
+
+pub(super) async fn run(global: &Global, command: BackupCommand) -> Result<u8, Failure> {
+    let mut client = client::reach(&client::endpoints(global)?).await?.client;
+    let (task, runner) = match command {
+        BackupCommand::List => {
+            let view =
+                BackupsView::from(client.backups(BackupsRequest::default()).await?.into_inner());
+            output::print(&render(global.output, &view, || view.text())?)?;
+            return Ok(if view.store_error.is_some() { REFUSED } else { DONE });
+        }
+        BackupCommand::Key => {
+            let view =
+                KeyView { key: client.backup_key(BackupKeyRequest {}).await?.into_inner().key };
+            output::print(&render(global.output, &view, || format!("{}\n", view.key))?)?;
+            return Ok(DONE);
+        }
+        BackupCommand::Run { full, runner } => (if full { "full" } else { "incremental" }, runner),
+        BackupCommand::Verify(runner) => ("verify", runner),
+        BackupCommand::Expire(runner) => ("expire", runner),
+        BackupCommand::Drill(runner) => ("drill", runner),
+    };
+    let request =
+        StartBackupTaskRequest { task: task.to_owned(), member: runner.member.unwrap_or_default() };
+    let task = client.start_backup_task(request).await?.into_inner();
+    report(global, until_ended(global, task).await?)
+}
+
+/// The task does not depend on this command, so a lost connection is replaced.
+pub(super) async fn until_ended(global: &Global, task: BackupTask) -> Result<BackupTask, Failure> {
+    if global.output == Format::Table {
+        output::print(&TaskView::from(task.clone()).text())?;
+    }
+    let endpoints = client::endpoints(global)?;
+    let lost = |why| {
+        Failure::Error(format!("{why}; the {} may continue: see `howdah backup list`", task.what))
+    };
+    loop {
+        let mut client = client::reach(&endpoints).await.map_err(lost)?.client;
+        while let Ok(Ok(answer)) =
+            tokio::time::timeout(POLL * 25, client.backups(BackupsRequest { tasks_only: true }))
+                .await
+        {
+            let mut tasks = answer.into_inner().tasks.into_iter();
+            if let Some(ended) = tasks.find(|it| it.id == task.id && it.ended_ms > 0) {
+                return Ok(ended);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+pub(super) fn report(global: &Global, task: BackupTask) -> Result<u8, Failure> {
+    let (code, view) = (if task.done { DONE } else { REFUSED }, TaskView::from(task));
+    output::print(&render(global.output, &view, || view.text())?)?;
+    Ok(code)
+}

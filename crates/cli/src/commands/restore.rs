@@ -1,0 +1,104 @@
+//! `howdah restore`.
+
+use std::time::Duration;
+
+use howdah_rpc::control::restore_request::Action;
+use howdah_rpc::control::{BackupsRequest, RestoreRequest};
+use tokio::time::Instant;
+
+use super::act::{Confirm, confirm};
+use super::backup::{report, until_ended};
+use crate::args::{Format, Global, RestoreArgs};
+use crate::client;
+use crate::failure::{DONE, Failure};
+use crate::output::backups::PlanView;
+use crate::output::{self, render};
+
+const OPEN_LIMIT: Duration = Duration::from_secs(120);
+
+pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failure> {
+    let client::Reached { mut client, status, .. } =
+        client::reach(&client::endpoints(global)?).await?;
+    let mut request = RestoreRequest {
+        action: Some(action(args)),
+        from_backup: args.from.clone().unwrap_or_default(),
+        accept_gap: args.accept_gap,
+        dry_run: false,
+    };
+    if args.discard {
+        let members = client
+            .backups(BackupsRequest { tasks_only: true })
+            .await?
+            .into_inner()
+            .previous_data_on;
+        if members.is_empty() {
+            return Err(Failure::Refused("no reachable member keeps previous data".to_owned()));
+        }
+        confirm(
+            &format!("Delete the previous data on {}?", members.join(", ")),
+            &Confirm::Yes,
+            args.yes,
+        )?;
+    } else if !args.cancel && (args.dry_run || !args.yes) {
+        let plan = client
+            .restore(RestoreRequest { dry_run: true, ..request.clone() })
+            .await?
+            .into_inner()
+            .plan;
+        let view = PlanView::from(plan.unwrap_or_default());
+        if args.dry_run || global.output == Format::Table {
+            output::print(&render(global.output, &view, || view.text())?)?;
+        }
+        if args.dry_run {
+            return Ok(DONE);
+        }
+        confirm(
+            "This stops the cluster and replaces its data.",
+            &Confirm::Type(&status.scope),
+            false,
+        )?;
+        request.from_backup = view.backup;
+    }
+    let Some(task) = client.restore(request).await?.into_inner().task else {
+        let text = || {
+            "the restore is cancelled; the members continue with their present data\n".to_owned()
+        };
+        output::print(&render(global.output, &serde_json::json!({ "cancelled": true }), text)?)?;
+        return Ok(DONE);
+    };
+    let task = until_ended(global, task).await?;
+    let opened = if task.done && !args.discard { until_writable(global).await } else { Ok(()) };
+    let code = report(global, task)?;
+    opened.map(|()| code)
+}
+
+fn action(args: &RestoreArgs) -> Action {
+    let flags = [
+        (args.undo, Action::Undo(true)),
+        (args.cancel, Action::Cancel(true)),
+        (args.discard, Action::Discard(true)),
+    ];
+    let time = args.at.map(|at| Action::AtMicros(at.as_microsecond().unsigned_abs()));
+    let target = time
+        .or(args.to_lsn.map(|lsn| Action::ToLsn(lsn.0)))
+        .or(args.to_name.clone().map(Action::ToName));
+    target
+        .or(flags.into_iter().find(|(is_set, _)| *is_set).map(|(_, action)| action))
+        .unwrap_or(Action::Latest(true))
+}
+
+async fn until_writable(global: &Global) -> Result<(), Failure> {
+    let (endpoints, deadline) = (client::endpoints(global)?, Instant::now() + OPEN_LIMIT);
+    loop {
+        let why = client::reach(&endpoints).await?.status.not_writable_because;
+        if why.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return Err(Failure::Refused(format!(
+                "the cluster accepts no writes yet: {why}; see `howdah list`"
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}

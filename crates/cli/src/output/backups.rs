@@ -1,0 +1,274 @@
+//! The output of `howdah backup` and `howdah restore`.
+
+use howdah_rpc::control::{Backup, BackupTask, BackupsResponse, RestorePlan};
+use serde::Serialize;
+
+use super::{bytes, lsn, push_line, table, time};
+
+fn given(text: String) -> Option<String> {
+    Some(text).filter(|it| !it.is_empty())
+}
+
+/// Whole seconds suffice here.
+fn second(ms: u64) -> Option<String> {
+    given(time(ms - ms % 1000))
+}
+
+#[derive(Debug, Serialize)]
+pub struct KeyView {
+    pub key: String,
+}
+
+#[derive(Debug, Serialize)]
+pub struct BackupsView {
+    destination: String,
+    archive: String,
+    archived_lsn: Option<String>,
+    archived_at: Option<String>,
+    waiting_segments: u64,
+    recoverable_since: Option<String>,
+    next_backup: Option<String>,
+    backups: Vec<BackupView>,
+    pub store_error: Option<String>,
+    tasks: Vec<TaskView>,
+    previous_data_on: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct BackupView {
+    label: String,
+    #[serde(rename = "type")]
+    kind: &'static str,
+    member: String,
+    timeline: u32,
+    ended: Option<String>,
+    bytes: u64,
+    stored_bytes: u64,
+    /// Whether it belongs to the present history.
+    current: bool,
+    drill_ms: Option<u64>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct TaskView {
+    id: u64,
+    what: String,
+    member: String,
+    scheduled: Option<String>,
+    began: String,
+    ended: Option<String>,
+    done: bool,
+    text: String,
+}
+
+#[derive(Debug, Serialize)]
+pub struct PlanView {
+    pub backup: String,
+    timeline: u32,
+    last_commit: Option<String>,
+    member: String,
+    data_bytes: u64,
+    wal_bytes: u64,
+    free_bytes: u64,
+    estimated_ms: Option<u64>,
+    keeps_present_data: bool,
+    present_data_is_archived: bool,
+}
+
+impl From<BackupsResponse> for BackupsView {
+    fn from(it: BackupsResponse) -> Self {
+        Self {
+            destination: it.destination,
+            archive: it.archive,
+            archived_lsn: given(lsn(it.archived_lsn)),
+            archived_at: second(it.archived_at_ms),
+            waiting_segments: it.waiting_segments,
+            recoverable_since: second(it.recoverable_since_ms),
+            next_backup: second(it.next_backup_ms),
+            backups: it.backups.into_iter().map(BackupView::from).collect(),
+            store_error: given(it.store_error),
+            tasks: it.tasks.into_iter().map(TaskView::from).collect(),
+            previous_data_on: it.previous_data_on,
+        }
+    }
+}
+
+impl From<Backup> for BackupView {
+    fn from(it: Backup) -> Self {
+        let Backup { label, member, timeline, bytes, stored_bytes, current, .. } = it;
+        let (kind, drill_ms) =
+            (if it.full { "full" } else { "incremental" }, Some(it.drill_ms).filter(|ms| *ms > 0));
+        Self {
+            label,
+            kind,
+            member,
+            timeline,
+            ended: second(it.ended_ms),
+            bytes,
+            stored_bytes,
+            current,
+            drill_ms,
+        }
+    }
+}
+
+impl From<BackupTask> for TaskView {
+    fn from(it: BackupTask) -> Self {
+        let BackupTask { id, what, member, done, text, .. } = it;
+        let (scheduled, began, ended) =
+            (second(it.scheduled_ms), time(it.began_ms), given(time(it.ended_ms)));
+        Self { id, what, member, scheduled, began, ended, done, text }
+    }
+}
+
+impl From<RestorePlan> for PlanView {
+    fn from(it: RestorePlan) -> Self {
+        Self {
+            backup: it.backup,
+            timeline: it.timeline,
+            last_commit: given(it.last_commit),
+            member: it.member,
+            data_bytes: it.data_bytes,
+            wal_bytes: it.wal_bytes,
+            free_bytes: it.free_bytes,
+            estimated_ms: Some(it.estimated_ms).filter(|ms| *ms > 0),
+            keeps_present_data: it.keeps_present_data,
+            present_data_is_archived: it.present_data_is_archived,
+        }
+    }
+}
+
+fn fields<const N: usize>(rows: [(&str, Option<String>); N]) -> String {
+    let mut text = String::new();
+    for (name, value) in rows.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+        push_line(&mut text, format_args!("{:<15}{value}", format!("{name}:")));
+    }
+    text
+}
+
+impl BackupsView {
+    pub fn text(&self) -> String {
+        let wal = self.archived_lsn.as_ref().zip(self.archived_at.as_ref());
+        let wal = wal.map(|(lsn, at)| {
+            format!("archived up to {lsn} at {at}; {} segments are waiting", self.waiting_segments)
+        });
+        let previous = format!(
+            "on {}; `howdah restore --discard` deletes it",
+            self.previous_data_on.join(", ")
+        );
+        let head =
+            fields([
+                ("Archive", Some(format!("{} in {}", self.archive, self.destination))),
+                (
+                    "WAL",
+                    Some(wal.unwrap_or_else(|| {
+                        "nothing is archived yet; see `howdah doctor`".to_owned()
+                    })),
+                ),
+                (
+                    "Recoverable",
+                    Some(
+                        self.recoverable_since
+                            .as_ref()
+                            .map_or("no".to_owned(), |at| format!("since {at}")),
+                    ),
+                ),
+                ("Next backup", self.next_backup.clone()),
+                ("Last task", self.tasks.last().map(TaskView::sentence)),
+                ("Previous data", (!self.previous_data_on.is_empty()).then_some(previous)),
+                ("Store error", self.store_error.clone()),
+            ]);
+        let row = |it: &BackupView| {
+            let drill = it.drill_ms.map(|ms| format!("drill: {} s", ms.div_ceil(1000)));
+            let remark = if it.current {
+                drill.unwrap_or_default()
+            } else {
+                "other history, or WAL is missing".to_owned()
+            };
+            let ended = it.ended.clone().unwrap_or_default();
+            vec![
+                it.label.clone(),
+                it.kind.to_owned(),
+                it.member.clone(),
+                it.timeline.to_string(),
+                ended,
+                bytes(it.bytes),
+                bytes(it.stored_bytes),
+                remark,
+            ]
+        };
+        let rows: Vec<_> = self.backups.iter().map(row).collect();
+        if rows.is_empty() {
+            return head;
+        }
+        head + "\n"
+            + &table(
+                &["Label", "Type", "Member", "TL", "Finished", "Size", "Stored", ""],
+                &rows,
+                &[3, 5, 6],
+            )
+    }
+}
+
+impl TaskView {
+    fn sentence(&self) -> String {
+        let Self { what, member, text, .. } = self;
+        match (&self.ended, self.done) {
+            (None, _) => format!("the {what} is running on {member}"),
+            (Some(_), true) => format!("the {what} on {member} is complete: {text}"),
+            (Some(_), false) => format!("the {what} on {member} has failed: {text}"),
+        }
+    }
+
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        push_line(&mut text, format_args!("{}", self.sentence()));
+        text
+    }
+}
+
+impl PlanView {
+    pub fn text(&self) -> String {
+        let last = self
+            .last_commit
+            .clone()
+            .unwrap_or_else(|| "unknown until the recovery ends".to_owned());
+        let archive = if self.present_data_is_archived {
+            "`howdah restore --undo` brings them back"
+        } else {
+            "the last ones are not archived, so `howdah restore --undo` cannot bring all of them back"
+        };
+        let kept = if self.keeps_present_data {
+            format!("kept on {} until `howdah restore --discard`", self.member)
+        } else {
+            format!(
+                "not kept, because {} keeps older data; `howdah restore --discard` deletes that",
+                self.member
+            )
+        };
+        fields([
+            (
+                "Backup",
+                Some(format!(
+                    "{}, and {} of WAL up to timeline {}",
+                    self.backup,
+                    bytes(self.wal_bytes),
+                    self.timeline
+                )),
+            ),
+            ("Last commit", Some(last)),
+            ("Later commits", Some(format!("removed; {archive}"))),
+            ("Present data", Some(kept)),
+            (
+                "Disk space",
+                Some(format!(
+                    "{} needed on {}, {} free",
+                    bytes(self.data_bytes),
+                    self.member,
+                    bytes(self.free_bytes)
+                )),
+            ),
+            ("Outage", self.estimated_ms.map(|ms| format!("about {} s", ms.div_ceil(1000)))),
+        ])
+    }
+}

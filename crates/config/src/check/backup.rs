@@ -1,0 +1,42 @@
+//! Checks the program and the directory for backups.
+
+use std::path::Path;
+
+use howdah_postgres::judge;
+use nix::unistd::User;
+
+use super::Checker;
+use crate::backup::Store;
+
+/// Earlier versions can neither verify IP addresses in certificates nor use a directory on another member.
+const MIN_VERSION: (u32, u32) = (2, 55);
+
+impl Checker<'_> {
+    pub(super) fn backup(&mut self, user: Option<&User>) {
+        let config = self.config;
+        let (Some(backup), Some(user)) = (&config.backup, user) else { return };
+        let output = judge::command(&backup.program, user).arg("version").output();
+        let text =
+            output.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
+        let mut numbers = text
+            .trim()
+            .trim_start_matches("pgBackRest ")
+            .split('.')
+            .map(|it| it.parse().unwrap_or(0));
+        if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < MIN_VERSION {
+            let what =
+                format!("pgBackRest {}.{} or later is not installed", MIN_VERSION.0, MIN_VERSION.1);
+            let remedy =
+                "run `apt install pgbackrest`; Debian 12 needs the PostgreSQL project's package";
+            self.add("backup.program", what, remedy.to_owned());
+        }
+        let is_local = backup.host().is_none_or(|host| *host == config.name);
+        if matches!(backup.store, Store::Directory { .. }) && is_local {
+            self.writable_parent(
+                "backup.destination_path",
+                &Path::new(&backup.path).join("backup"),
+                Some(user),
+            );
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! The archive, the tasks of backups, and restores (docs/protocol.md, "Backups").
+
+use super::{Entry, change_of, grant, held_record};
+use crate::access_control::clip;
+use crate::backup::{
+    Archive, BACKUP, BackupCommand, BackupConflict, Done, Ended, Progress, Restoring, Run, Task,
+};
+use crate::command::Rejection;
+use crate::event::{ChangeReason, EventDetail};
+use crate::ids::{HistoryEntry, Incarnation, Lsn, MemberName, Position, WallTime};
+use crate::lineage::{HistoryConflict, TimelineRecord};
+use crate::reason::Diagnostic;
+use crate::record::ChangeKind;
+use crate::state::{ClusterState, SyncState};
+
+const RESULTS_KEPT: usize = 20;
+
+pub(super) fn apply(
+    state: &mut ClusterState,
+    entry: Entry,
+    command: BackupCommand,
+) -> Result<(), Rejection> {
+    match command {
+        BackupCommand::SetKey(key) => _ = state.backups.key.get_or_insert(key),
+        BackupCommand::KeyExported => state.backups.key_exported = state.backups.key.is_some(),
+        BackupCommand::Open { epoch, destination, segment_size, from, at } => {
+            held_record(state, epoch)?;
+            if state.backups.archive.as_ref().is_some_and(|it| it.destination == destination) {
+                return Ok(());
+            }
+            if let Some(run) = &state.backups.running {
+                return Err(busy(run));
+            }
+            state.backups.results.clear();
+            state.backups.archive = Some(opened(destination, segment_size, from, at));
+        }
+        BackupCommand::Archived { epoch, seen, next, how, at } => {
+            // After its release, the last leader completes the archive for a restore.
+            let is_current = epoch == state.epoch();
+            let archive = archive(state)?;
+            if !is_current || archive.next != seen {
+                return Err(Rejection::Backup(BackupConflict::Outdated));
+            }
+            (archive.next, archive.leader_lacks_next) = (next, how == Progress::LeaderLacks);
+            if how == Progress::Skipped {
+                (archive.gap, archive.needs_backup) = (Some(seen.lsn), true);
+                entry.record(
+                    state,
+                    at,
+                    &MemberName::default(),
+                    EventDetail::ArchiveGap { from: seen.lsn, to: next.lsn },
+                );
+            } else if next.lsn > seen.lsn {
+                archive.archived_at = at;
+            }
+        }
+        BackupCommand::AskFlush => {
+            let archive = archive(state)?;
+            archive.flushes_asked = archive.flushes_asked.saturating_add(1);
+        }
+        BackupCommand::Flushed { asked } => {
+            let archive = archive(state)?;
+            archive.flushes_done = archive.flushes_done.max(asked);
+        }
+        BackupCommand::Begin(run) => begin(state, entry, run)?,
+        BackupCommand::End { id, result, recoverable_since, at } => {
+            running(state, id)?;
+            let archive = archive(state)?;
+            archive.recoverable_since = recoverable_since.or(archive.recoverable_since);
+            end(state, entry, result, at);
+        }
+        BackupCommand::FinishRestore { id, incarnation, parent, end, at } => {
+            finish_restore(state, entry, id, incarnation, (parent, end), at)?;
+        }
+    }
+    Ok(())
+}
+
+fn opened(destination: String, segment_size: u64, from: Position, at: WallTime) -> Archive {
+    Archive {
+        destination,
+        segment_size: segment_size.max(1),
+        opened_at: at,
+        first_timeline: from.timeline,
+        next: from,
+        archived_at: WallTime::default(),
+        leader_lacks_next: false,
+        gap: None,
+        needs_backup: true,
+        flushes_asked: 0,
+        flushes_done: 0,
+        recoverable_since: None,
+        backup_slot: at,
+        drill_slot: at,
+    }
+}
+
+fn archive(state: &mut ClusterState) -> Result<&mut Archive, Rejection> {
+    state.backups.archive.as_mut().ok_or(Rejection::Backup(BackupConflict::NoArchive))
+}
+
+fn running(state: &ClusterState, id: u64) -> Result<&Run, Rejection> {
+    let run = state.backups.running.as_ref().filter(|run| run.id == id);
+    run.ok_or(Rejection::Backup(BackupConflict::NotRunning))
+}
+
+fn busy(run: &Run) -> Rejection {
+    Rejection::Backup(BackupConflict::Busy(Box::new(run.task.clone())))
+}
+
+fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejection> {
+    let is_restore = matches!(run.task, Task::Restore(_));
+    archive(state)?;
+    // A restore does not wait for a backup, which can take hours.
+    if let Some(other) =
+        state.backups.running.as_ref().filter(|_| !is_restore || state.backups.restoring.is_some())
+    {
+        return Err(busy(other));
+    }
+    if Some(run.id) != state.backups.begun.checked_add(1) || run.epoch != state.epoch() {
+        return Err(Rejection::Backup(BackupConflict::Outdated));
+    }
+    if !state.members.contains_key(&run.runner) {
+        return Err(Rejection::UnknownMember(run.runner));
+    }
+    if is_restore && (state.pause_wanted || state.paused()) {
+        return Err(Rejection::Paused);
+    }
+    if is_restore {
+        end(state, entry, Err(Diagnostic("a restore has begun".to_owned())), run.at);
+        let timeline = state.timelines.next_free();
+        state.timelines.reserved.insert(timeline, run.epoch);
+        let fenced_before =
+            std::mem::replace(&mut state.fenced, state.members.keys().cloned().collect());
+        state.backups.restoring = Some(Restoring { timeline, fenced_before });
+    }
+    let archive = archive(state)?;
+    let slot =
+        if run.task == Task::Drill { &mut archive.drill_slot } else { &mut archive.backup_slot };
+    *slot = run.slot.unwrap_or_default().max(*slot);
+    entry.record(state, run.at, &run.runner, EventDetail::BackupTaskBegun(run.task.clone()));
+    (state.backups.begun, state.backups.running) = (run.id, Some(run));
+    Ok(())
+}
+
+/// Ends the running task, if there is one.
+fn end(state: &mut ClusterState, entry: Entry, mut result: Result<Done, Diagnostic>, at: WallTime) {
+    let Some(run) = state.backups.running.take() else { return };
+    if let Err(cause) = &mut result {
+        clip(&mut cause.0);
+    }
+    if let Some(restoring) = state.backups.restoring.take() {
+        state.fenced = restoring.fenced_before;
+    }
+    let gap_at = state
+        .events
+        .iter()
+        .rfind(|it| matches!(it.detail, EventDetail::ArchiveGap { .. }))
+        .map(|it| it.index);
+    let begun_at = state
+        .events
+        .iter()
+        .rfind(|it| matches!(it.detail, EventDetail::BackupTaskBegun(_)))
+        .map(|it| it.index);
+    // A gap that arose during the backup can be after its start.
+    let repairs = run.task == BACKUP && result.is_ok() && (gap_at.is_none() || gap_at < begun_at);
+    if let Some(archive) = state.backups.archive.as_mut().filter(|_| repairs) {
+        (archive.needs_backup, archive.gap) = (false, None);
+    }
+    let event = EventDetail::BackupTaskEnded { task: run.task.clone(), result: result.clone() };
+    entry.record(state, at, &run.runner, event);
+    let results = &mut state.backups.results;
+    results.push_back(Ended { run, at, result });
+    if results.len() > RESULTS_KEPT {
+        let kind = |it: &Ended| (std::mem::discriminant(&it.run.task), it.result.is_ok());
+        let has_successor =
+            |nth: &usize| results.iter().skip(nth + 1).any(|it| kind(it) == kind(&results[*nth]));
+        let oldest = (0..results.len()).find(has_successor);
+        results.remove(oldest.unwrap_or(0));
+    }
+}
+
+/// As after a bootstrap, the leader continues the timeline of its data. The data of the other members has diverged from
+/// it, or precedes it.
+fn finish_restore(
+    state: &mut ClusterState,
+    entry: Entry,
+    id: u64,
+    incarnation: Incarnation,
+    (parent, wal_end): (HistoryEntry, Lsn),
+    at: WallTime,
+) -> Result<(), Rejection> {
+    let runner = running(state, id)?.runner.clone();
+    let restoring = state.backups.restoring.as_ref();
+    let timeline = restoring.ok_or(Rejection::Backup(BackupConflict::NotRunning))?.timeline;
+    if state.held().is_some() || state.timelines.next_free().0 - 1 != timeline.0 {
+        return Err(Rejection::Backup(BackupConflict::LeaderChanged));
+    }
+    if !state.timelines.recorded.contains_key(&parent.timeline) || parent.timeline >= timeline {
+        return Err(Rejection::History(HistoryConflict::Rootless(timeline)));
+    }
+    let position = Position { timeline, lsn: parent.end };
+    let archive = archive(state)?;
+    archive.next =
+        Position { timeline, lsn: Lsn(parent.end.0 - parent.end.0 % archive.segment_size) };
+    (archive.leader_lacks_next, archive.gap, archive.needs_backup) = (false, None, true);
+
+    let mut change =
+        change_of(state, ChangeKind::Restore, &runner, at, ChangeReason::Restore { position });
+    (change.timeline, change.synchronous) = (Some((timeline, parent.end)), false);
+    let epoch = grant(state, runner.clone(), incarnation);
+    state.timelines.reserved.retain(|number, _| *number <= timeline);
+    state.timelines.reserved.insert(timeline, epoch);
+    state.timelines.recorded.insert(timeline, TimelineRecord { epoch, parent: Some(parent) });
+    if let Some(record) = state.leader.as_mut() {
+        (record.reserved, record.wal_lsn) = (timeline, wal_end);
+    }
+    state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };
+    state.record_change(change);
+    end(state, entry, Ok(Done::Restored { position }), at);
+    state.fenced.remove(&runner);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,184 @@
+use crate::backup::schedule::{Slots, Standby, due, runner};
+use crate::backup::{
+    BACKUP, BackupCommand, BackupConflict, Done, Progress, RestorePlan, Run, Target, Task,
+};
+use crate::reason::Diagnostic;
+use crate::*;
+
+const START: Position = Position { timeline: Timeline(1), lsn: Lsn(100) };
+
+/// n1 leads in epoch 1, and has opened the archive at the time 0.
+fn cluster() -> ClusterState {
+    let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
+    state.members = ["n1", "n2", "n3"].map(|name| (name.into(), Member::default())).into();
+    state.timelines.begin_with(Epoch(1), Timeline(1), &[]);
+    let (holder, epoch) = ("n1".into(), Epoch(1));
+    state.leader =
+        Some(LeaderRecord { holder, epoch, state: LeaseState::Held, ..LeaderRecord::default() });
+    let (destination, at) = ("/b".to_owned(), WallTime(0));
+    assert_eq!(
+        apply(
+            &mut state,
+            BackupCommand::Open { epoch, destination, segment_size: 100, from: START, at }
+        ),
+        None
+    );
+    state
+}
+
+fn apply(state: &mut ClusterState, command: BackupCommand) -> Option<Rejection> {
+    let (before, index) = (state.clone(), state.events.back().map_or(1, |event| event.index + 1));
+    let Outcome::Rejected(why) = state.apply(index, Command::Backup(command)) else { return None };
+    assert_eq!(*state, before, "a rejected command has changed the state");
+    Some(why)
+}
+
+fn run(state: &ClusterState, task: Task) -> Run {
+    let (id, epoch) = (state.backups.begun + 1, state.epoch());
+    Run { id, task, runner: "n2".into(), epoch, at: WallTime(0), slot: None, attempt: 0 }
+}
+
+fn end(state: &mut ClusterState, is_ok: bool, at: u64) {
+    let result = if is_ok { Ok(Done::Discarded) } else { Err(Diagnostic("no".into())) };
+    let id = state.backups.begun;
+    assert_eq!(
+        apply(state, BackupCommand::End { id, result, recoverable_since: None, at: WallTime(at) }),
+        None
+    );
+}
+
+/// Runs what is due at `now`, and returns the task and its attempt.
+fn run_due(state: &mut ClusterState, slots: Slots, now: u64, is_ok: bool) -> Option<(Task, u32)> {
+    let due = due(&state.backups, slots, WallTime(now))?;
+    let begin = BackupCommand::Begin(Run {
+        slot: due.slot,
+        attempt: due.attempt,
+        ..run(state, due.task.clone())
+    });
+    assert_eq!(apply(state, begin.clone()), None);
+    assert!(matches!(
+        apply(state, begin.clone()),
+        Some(Rejection::Backup(BackupConflict::Busy(_)))
+    ));
+    end(state, is_ok, now);
+    assert_eq!(
+        apply(state, begin),
+        Some(Rejection::Backup(BackupConflict::Outdated)),
+        "a delayed copy"
+    );
+    Some((due.task, due.attempt))
+}
+
+#[test]
+fn each_slot_has_one_runner_and_a_failed_backup_is_repeated_twice() {
+    let (mut state, incremental) = (cluster(), Task::Backup { full: false });
+    let slots = |full, incremental, drill| Slots {
+        full: Some(WallTime(full)),
+        incremental: Some(WallTime(incremental)),
+        drill: Some(WallTime(drill)),
+    };
+    for (slots, now, is_ok, expected) in [
+        (slots(0, 0, 0), 1, true, Some((BACKUP, 1))),
+        (slots(0, 0, 0), 2, true, None),
+        (slots(0, 10, 0), 10, false, Some((incremental.clone(), 1))),
+        (slots(0, 10, 0), 11, false, None),
+        (slots(0, 10, 0), 6000, false, Some((incremental.clone(), 2))),
+        (slots(0, 10, 0), 12_000, false, Some((incremental, 3))),
+        (slots(0, 10, 0), 18_000, true, None),
+        // Several slots were missed.
+        (slots(20_000, 30_000, 25_000), 31_000, true, Some((BACKUP, 1))),
+        (slots(20_000, 30_000, 25_000), 31_001, true, Some((Task::Drill, 1))),
+        (slots(20_000, 30_000, 25_000), 31_002, true, None),
+    ] {
+        assert_eq!(run_due(&mut state, slots, now, is_ok), expected, "at {now}");
+    }
+}
+
+#[test]
+fn the_last_attempt_is_that_of_the_leader() {
+    let standby =
+        |name: &str, is_synchronous| Standby { is_synchronous, lag_bytes: 0, name: name.into() };
+    let standbys = vec![standby("n2", true), standby("n3", false), standby("n4", true)];
+    assert_eq!(
+        [0, 1, 2, 3].map(|attempt| runner(standbys.clone(), &"n1".into(), attempt).0),
+        ["n3", "n3", "n2", "n1"]
+    );
+}
+
+#[test]
+fn only_the_current_epoch_advances_the_archive_and_a_gap_requires_a_new_backup() {
+    let mut state = cluster();
+    let archived = |epoch, how| BackupCommand::Archived {
+        epoch: Epoch(epoch),
+        seen: START,
+        next: Position { lsn: Lsn(300), ..START },
+        how,
+        at: WallTime(5),
+    };
+    let outdated = Some(Rejection::Backup(BackupConflict::Outdated));
+    assert_eq!(apply(&mut state, archived(0, Progress::ByLeader)), outdated);
+    let first = BackupCommand::Begin(run(&state, BACKUP));
+    assert_eq!(apply(&mut state, first), None);
+    assert_eq!(apply(&mut state, archived(1, Progress::Skipped)), None);
+    assert_eq!(apply(&mut state, archived(1, Progress::ByLeader)), outdated);
+    end(&mut state, true, 6);
+    assert_eq!(run_due(&mut state, Slots::default(), 7, true), Some((BACKUP, 1)));
+    assert_eq!(state.backups.archive.map(|it| (it.gap, it.needs_backup)), Some((None, false)));
+}
+
+#[test]
+fn the_last_success_is_kept_however_many_tasks_fail() {
+    let mut state = cluster();
+    for nth in 0..50 {
+        let begin = BackupCommand::Begin(run(&state, BACKUP));
+        apply(&mut state, begin);
+        end(&mut state, nth == 0, nth);
+    }
+    assert_eq!(
+        (state.backups.results.len(), state.backups.last_success(&BACKUP).map(|it| it.run.id)),
+        (20, Some(1))
+    );
+}
+
+#[test]
+fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped() {
+    let mut state = cluster();
+    state.fenced.insert("n3".into());
+    let plan = RestorePlan {
+        target: Target::Latest,
+        backup: "a".into(),
+        timeline: Timeline(1),
+        must_reach: Lsn(0),
+    };
+    let begin = |state: &mut ClusterState| {
+        apply(state, BackupCommand::Begin(run(state, Task::Restore(plan.clone()))))
+    };
+    assert_eq!(begin(&mut state), None);
+    end(&mut state, false, 1);
+    assert_eq!(state.fenced.len(), 1, "a failed restore lets the cluster continue");
+
+    assert_eq!((begin(&mut state), state.fenced.len()), (None, 3));
+    let unfence = Command::SetFence { member: "n1".into(), fenced: false, at: WallTime(0) };
+    assert_ne!(state.apply(9, unfence), Outcome::Applied);
+    let parent = HistoryEntry { timeline: Timeline(1), end: Lsn(150) };
+    let finish = BackupCommand::FinishRestore {
+        id: 2,
+        incarnation: Incarnation(7),
+        parent,
+        end: Lsn(180),
+        at: WallTime(2),
+    };
+    assert_eq!(
+        apply(&mut state, finish.clone()),
+        Some(Rejection::Backup(BackupConflict::LeaderChanged))
+    );
+    state.leader.as_mut().unwrap().state = LeaseState::Released;
+    assert_eq!(apply(&mut state, finish.clone()), None);
+    assert_eq!(apply(&mut state, finish), Some(Rejection::Backup(BackupConflict::NotRunning)));
+
+    // The failed restore has used number 2.
+    assert_eq!(state.timelines.chain(), [(Timeline(1), Some(Lsn(150))), (Timeline(3), None)]);
+    assert_eq!(state.followable().map(|it| (it.holder.as_str(), it.epoch)), Some(("n2", Epoch(2))));
+    assert!(state.timelines.diverges_at(Position { lsn: Lsn(900), ..START }, &[]).is_some());
+    assert_eq!((state.fenced.len(), state.timelines.next_free()), (1, Timeline(4)));
+}

@@ -1,0 +1,269 @@
+//! Backups: their part of the replicated state, and the rules for the archive, the schedule and restores.
+//!
+//! The store decides which backups exist. The log decides who may write to the store, and keeps the latest results, so
+//! that they are known while the store is unavailable.
+
+pub mod catalog;
+pub mod schedule;
+pub mod wal;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline, WallTime};
+use crate::reason::Diagnostic;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Backups {
+    pub archive: Option<Archive>,
+    /// Generated once, and never replaced.
+    pub key: Option<Key>,
+    pub key_exported: bool,
+    /// The number of tasks that have begun.
+    pub begun: u64,
+    /// At most one task runs at a time.
+    pub running: Option<Run>,
+    /// Oldest first. The last success and the last failure of each kind of task are always kept.
+    pub results: VecDeque<Ended>,
+    /// What a restore has changed, until it ends.
+    pub restoring: Option<Restoring>,
+}
+
+impl Backups {
+    pub fn is_unused(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The results of tasks of the same kind as `task`, newest first.
+    pub fn results_of(&self, task: &Task) -> impl Iterator<Item = &Ended> + use<'_> {
+        let kind = std::mem::discriminant(task);
+        self.results.iter().rev().filter(move |it| std::mem::discriminant(&it.run.task) == kind)
+    }
+
+    pub fn last_success(&self, task: &Task) -> Option<&Ended> {
+        self.results_of(task).find(|it| it.result.is_ok())
+    }
+}
+
+/// The WAL archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Archive {
+    /// The destination, as the members' configuration names it.
+    pub destination: String,
+    pub segment_size: u64,
+    pub opened_at: WallTime,
+    /// The archive has no WAL of lower timelines.
+    pub first_timeline: Timeline,
+    /// The start of the first segment that is not archived yet.
+    pub next: Position,
+    pub archived_at: WallTime,
+    /// The leader does not have this segment, so the standbys archive it.
+    pub leader_lacks_next: bool,
+    /// No member had the segment at this position. The next full backup removes the entry.
+    pub gap: Option<Lsn>,
+    /// No full backup was taken since the archive was opened, since a gap, or since a restore.
+    pub needs_backup: bool,
+    /// How often a member has asked the leader to commit and to archive its current segment, and how often it has.
+    pub flushes_asked: u64,
+    pub flushes_done: u64,
+    pub recoverable_since: Option<WallTime>,
+    /// The last scheduled times for which a backup and a drill have begun.
+    pub backup_slot: WallTime,
+    pub drill_slot: WallTime,
+}
+
+/// The passphrase of the store.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Key(pub String);
+
+impl std::fmt::Debug for Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Key(hidden)")
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Task {
+    Backup {
+        full: bool,
+    },
+    Verify,
+    Expire,
+    Drill,
+    Restore(RestorePlan),
+    /// Deletes the data that a restore has replaced.
+    Discard,
+}
+
+/// Stands for full and incremental backups where only the kind of a task matters.
+pub const BACKUP: Task = Task::Backup { full: true };
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Target {
+    /// In microseconds since 1970. Commits at exactly this time are included.
+    Time(u64),
+    Lsn(Lsn),
+    /// The name of a restore point.
+    Name(String),
+    Latest,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestorePlan {
+    pub target: Target,
+    /// The label of the backup.
+    pub backup: String,
+    /// The timeline whose history the recovery follows.
+    pub timeline: Timeline,
+    /// The recovery must at least get to the segment that begins here.
+    pub must_reach: Lsn,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    /// One more than the number of tasks that had begun.
+    pub id: u64,
+    pub task: Task,
+    pub runner: MemberName,
+    pub epoch: Epoch,
+    pub at: WallTime,
+    /// The scheduled time; `None` for other tasks, and for further attempts.
+    pub slot: Option<WallTime>,
+    /// 0 if an operator has requested the task, which is then not repeated.
+    pub attempt: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ended {
+    pub run: Run,
+    pub at: WallTime,
+    pub result: Result<Done, Diagnostic>,
+}
+
+impl Ended {
+    pub fn duration_ms(&self) -> u64 {
+        self.at.0.saturating_sub(self.run.at.0)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Done {
+    BackedUp {
+        label: String,
+        stored_bytes: u64,
+    },
+    Verified {
+        backups: usize,
+    },
+    Expired {
+        backups: usize,
+    },
+    /// `bytes` of data and WAL were restored and replayed in `recovery_ms`.
+    Drilled {
+        label: String,
+        last_commit: String,
+        bytes: u64,
+        recovery_ms: u64,
+    },
+    Restored {
+        position: Position,
+    },
+    Discarded,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restoring {
+    /// Reserved for the restored data.
+    pub timeline: Timeline,
+    /// The restore fences all members. These stay fenced afterwards.
+    pub fenced_before: BTreeSet<MemberName>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupCommand {
+    /// Has no effect if there is a key.
+    SetKey(Key),
+    KeyExported,
+    /// The leader has prepared a new destination, and archives from the segment that begins at `from`.
+    Open {
+        epoch: Epoch,
+        destination: String,
+        segment_size: u64,
+        from: Position,
+        at: WallTime,
+    },
+    /// Moves `Archive::next` from `seen` to `next`.
+    Archived {
+        epoch: Epoch,
+        seen: Position,
+        next: Position,
+        how: Progress,
+        at: WallTime,
+    },
+    AskFlush,
+    Flushed {
+        asked: u64,
+    },
+    Begin(Run),
+    End {
+        id: u64,
+        result: Result<Done, Diagnostic>,
+        recoverable_since: Option<WallTime>,
+        at: WallTime,
+    },
+    /// The runner has the restored data, whose timeline leaves `parent` and whose WAL ends at `end`. It leads.
+    FinishRestore {
+        id: u64,
+        incarnation: Incarnation,
+        parent: HistoryEntry,
+        end: Lsn,
+        at: WallTime,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Progress {
+    ByLeader,
+    /// The leader lacks the segment at `next`, or a standby has archived the one before it.
+    LeaderLacks,
+    /// No member has the segments before `next`.
+    Skipped,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupConflict {
+    NoArchive,
+    /// Another command has changed the archive or begun a task first.
+    Outdated,
+    Busy(Box<Task>),
+    NotRunning,
+    /// The former leader's PostgreSQL is not proven to be stopped, or another member has led since.
+    LeaderChanged,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupProblem {
+    NotArchiving {
+        waiting: u64,
+        cause: Diagnostic,
+    },
+    StoreUnusable(Diagnostic),
+    /// This member has no section `backup`, or another destination.
+    OtherDestination(MemberName),
+    Gap(Lsn),
+    Failed {
+        task: Task,
+        cause: Diagnostic,
+    },
+    Overdue {
+        hours: u64,
+    },
+    SlowDrill {
+        seconds: u64,
+        before: u64,
+    },
+    KeyNotExported,
+    Restoring(MemberName),
+}

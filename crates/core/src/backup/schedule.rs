@@ -1,0 +1,74 @@
+//! Which task is due, and which member runs it.
+
+use super::{BACKUP, Backups, Task};
+use crate::ids::{MemberName, WallTime};
+
+/// A backup that fails is tried this often, by different members.
+pub const ATTEMPTS: u32 = 3;
+const RETRY_PAUSE_MS: u64 = 5000;
+/// The pause between further attempts, while the archive has no full backup.
+const LONG_PAUSE_MS: u64 = 600_000;
+
+/// The last scheduled times that are not in the future.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Slots {
+    pub full: Option<WallTime>,
+    pub incremental: Option<WallTime>,
+    pub drill: Option<WallTime>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Due {
+    pub task: Task,
+    pub slot: Option<WallTime>,
+    pub attempt: u32,
+}
+
+/// All times that were missed, for example while the cluster was stopped, cause one backup.
+pub fn due(backups: &Backups, slots: Slots, now: WallTime) -> Option<Due> {
+    let archive = backups.archive.as_ref().filter(|_| backups.running.is_none())?;
+    let last = backups.results_of(&BACKUP).next().filter(|it| it.result.is_err());
+    let is_open = |slot: Option<WallTime>| slot > Some(archive.backup_slot);
+    if is_open(slots.full.max(slots.incremental)) {
+        let lacks_full = last.is_some_and(|it| it.run.task == BACKUP && it.run.attempt > 0);
+        let full = is_open(slots.full) || archive.needs_backup || lacks_full;
+        return Some(Due {
+            task: Task::Backup { full },
+            slot: slots.full.max(slots.incremental),
+            attempt: 1,
+        });
+    }
+    let again = |task: Task, attempt: u32| Some(Due { task, slot: None, attempt });
+    let has_waited = |ms: u64| last.is_none_or(|it| now.0.abs_diff(it.at.0) >= ms);
+    match last.map(|it| &it.run) {
+        Some(run) if (1..ATTEMPTS).contains(&run.attempt) => {
+            again(run.task.clone(), run.attempt + 1).filter(|_| has_waited(RETRY_PAUSE_MS))
+        }
+        failed if archive.needs_backup => {
+            let is_exhausted = failed.is_some_and(|run| run.attempt > 0);
+            again(BACKUP, 1)
+                .filter(|_| has_waited(if is_exhausted { LONG_PAUSE_MS } else { RETRY_PAUSE_MS }))
+        }
+        _ if slots.drill > Some(archive.drill_slot) => {
+            Some(Due { task: Task::Drill, slot: slots.drill, attempt: 1 })
+        }
+        _ => None,
+    }
+}
+
+/// A standby that streams, is not delayed, and can use the store.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Standby {
+    pub is_synchronous: bool,
+    pub lag_bytes: u64,
+    pub name: MemberName,
+}
+
+/// Commits wait for a synchronous standby, so the others come first. The last attempt is that of the leader, which
+/// needs no other member.
+pub fn runner(mut standbys: Vec<Standby>, leader: &MemberName, attempt: u32) -> MemberName {
+    standbys.sort();
+    let nth = attempt.saturating_sub(1) as usize;
+    let standby = standbys.get(nth).filter(|_| attempt < ATTEMPTS);
+    standby.map_or(leader, |it| &it.name).clone()
+}

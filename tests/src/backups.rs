@@ -1,0 +1,172 @@
+//! Stores for backups, and the programs that `tools/needs backups` installs.
+
+use std::fs;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use howdah_pki::{Role, files};
+use serde_json::Value;
+
+use crate::member::KillOnDrop;
+use crate::{Cluster, keys, wait_for};
+
+pub const PGBACKREST: &str = "/var/tmp/howdah-backups/pgbackrest";
+const RCLONE: &str = "/var/tmp/howdah-backups/rclone/bin/rclone";
+/// In `Options::extra`, this stands for a port of each member.
+pub const BACKUP_PORT: &str = "BACKUP_PORT";
+pub const SECRET: &str = "s3-secret-for-tests-only";
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// The directory that all members share.
+pub fn directory(cluster: &Cluster) -> PathBuf {
+    cluster.test_env.dir.join("store")
+}
+
+/// Writes a file that only PostgreSQL's user can use.
+pub fn private_file(cluster: &Cluster, name: &str, text: &str, mode: u32) -> Result<PathBuf> {
+    let file = cluster.test_env.dir.join(name);
+    files::write(&file, text, mode)?;
+    let (uid, gid) = cluster.test_env.user.unzip();
+    std::os::unix::fs::chown(&file, uid, gid)?;
+    Ok(file)
+}
+
+/// Adds the section `backup` with these lines. Without a destination, [`directory`] is used.
+pub fn configure(cluster: &mut Cluster, lines: &[&str]) -> Result<()> {
+    ensure!(
+        Path::new(PGBACKREST).exists(),
+        "{PGBACKREST} does not exist; run `tools/needs backups`"
+    );
+    let script = format!(
+        "#!/bin/sh\nfor word; do\n  while [ -e \"{}/hold.$word\" ]; do sleep 0.05; done\ndone\nPGBACKREST_JOB_RETRY=0 exec {PGBACKREST} \"$@\"\n",
+        cluster.test_env.dir.display()
+    );
+    let program = private_file(cluster, "pgbackrest", &script, 0o700)?;
+    let destination = format!("destination_path: {}", directory(cluster).display());
+    let default = Some(destination.as_str())
+        .filter(|_| !lines.iter().any(|it| it.starts_with("destination_path")));
+    let lines: Vec<&str> = lines.iter().copied().chain(default).collect();
+    let section = format!(
+        "backup:\n  program: {}\n  port: {BACKUP_PORT}\n  {}\n",
+        program.display(),
+        lines.join("\n  ")
+    );
+    cluster.options.extra.push_str(&section);
+    cluster.configure()
+}
+
+/// While it exists, a command of pgBackRest hangs on all members.
+pub struct Hold(PathBuf);
+
+impl Hold {
+    pub fn new(cluster: &Cluster, command: &str) -> Result<Self> {
+        private_file(cluster, &format!("hold.{command}"), "", 0o600).map(Self)
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+/// The output of `howdah backup list`.
+pub fn list(cluster: &Cluster) -> Result<Value> {
+    Ok(serde_json::from_str(&cluster.howdah(&["backup", "list", "-o", "json"])?)?)
+}
+
+/// Waits until the archive has a backup of the present history, and no task runs.
+pub async fn backed_up(cluster: &Cluster) -> Result<Value> {
+    wait_for("a backup", LIMIT, || async {
+        let list = list(cluster)?;
+        let last =
+            list["tasks"].as_array().and_then(|it| it.last()).context("no task has begun")?;
+        ensure!(
+            last["done"] == true
+                && last["what"] != "restore"
+                && list["recoverable_since"].is_string(),
+            "{list:#}"
+        );
+        Ok(list)
+    })
+    .await
+}
+
+/// Waits for a process of a backup, and returns its member and its pid.
+pub async fn backup_process(cluster: &Cluster) -> Result<(usize, i32)> {
+    wait_for("a backup", LIMIT, || async {
+        let of = |index: usize| {
+            Some((
+                index,
+                cluster.members[index]
+                    .processes()
+                    .iter()
+                    .find(|it| it.title.contains("\0backup\0--type"))?
+                    .pid,
+            ))
+        };
+        (0..cluster.members.len()).find_map(of).context("no member takes a backup")
+    })
+    .await
+}
+
+/// An S3 server with TLS and the bucket `pg`.
+pub struct S3 {
+    pub server: KillOnDrop,
+    pub bucket: PathBuf,
+}
+
+impl S3 {
+    fn port(cluster: &Cluster) -> u16 {
+        cluster.test_env.port + 39
+    }
+
+    pub async fn start(cluster: &Cluster) -> Result<Self> {
+        let (dir, address) = (&cluster.test_env.dir, format!("127.0.0.1:{}", Self::port(cluster)));
+        let (bucket, tls) = (dir.join("s3/pg"), dir.join("s3-tls"));
+        fs::create_dir_all(&bucket)?;
+        keys::issue(
+            &keys::authority(dir)?,
+            Role::Member,
+            "s3",
+            &["127.0.0.1"],
+            &tls,
+            cluster.test_env.user,
+        )?;
+        let (mut command, tls) = (Command::new(RCLONE), keys::paths(&tls));
+        command
+            .args(["serve", "s3", "--config=", "--addr", &address, "--auth-key"])
+            .arg(format!("key,{SECRET}"));
+        command.arg("--cert").arg(tls.cert).arg("--key").arg(tls.key).arg(dir.join("s3"));
+        let server = KillOnDrop(
+            command
+                .stdin(Stdio::null())
+                .stderr(fs::File::create(dir.join("s3.log"))?)
+                .spawn()
+                .context(RCLONE)?,
+        );
+        wait_for("the S3 server", LIMIT, || async { Ok(TcpStream::connect(&address)?) }).await?;
+        Ok(Self { server, bucket })
+    }
+
+    /// The lines for [`configure`].
+    pub fn lines(cluster: &Cluster) -> Result<[String; 4]> {
+        let (id, secret) = (
+            private_file(cluster, "s3.id", "key", 0o600)?,
+            private_file(cluster, "s3.secret", SECRET, 0o600)?,
+        );
+        Ok([
+            "destination_path: s3://pg/backups".to_owned(),
+            format!("endpoint_url: https://127.0.0.1:{}", Self::port(cluster)),
+            format!("endpoint_ca: {}", cluster.test_env.dir.join("s3-tls/ca.crt").display()),
+            format!(
+                "s3_credentials: {{ access_key_id_file: {}, secret_access_key_file: {} }}",
+                id.display(),
+                secret.display()
+            ),
+        ])
+    }
+}

@@ -1,0 +1,173 @@
+//! The WAL archive during changes of leader.
+
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use howdah_tests::backups::{self, Hold, PGBACKREST};
+use howdah_tests::cluster::printed;
+use howdah_tests::{Cluster, Options, wait_for};
+
+use super::{
+    LIMIT, ROWS, SEGMENTS, cluster_with, files, insert, insert_in_segments, options, restore, sql,
+    start,
+};
+use crate::ordinary::{refusal, switch_over};
+
+/// Lets all servers remove the WAL that they do not keep for the archive.
+async fn checkpoints(cluster: &Cluster) -> Result<()> {
+    for _ in 0..2 {
+        sql(cluster, "CHECKPOINT").await?;
+        cluster.members.iter().try_for_each(|member| member.psql("CHECKPOINT").map(drop))?;
+    }
+    Ok(())
+}
+
+async fn all_archived(cluster: &Cluster) -> Result<()> {
+    wait_for("the archive is complete", LIMIT, || async {
+        cluster.howdah(&["restore", "--latest", "--dry-run"])
+    })
+    .await
+    .map(drop)
+}
+
+#[tokio::test]
+async fn the_next_leader_archives_what_a_failed_one_has_left() -> Result<()> {
+    let dcs =
+        ", synchronous_mode: quorum, postgresql: { parameters: { wal_keep_size: 0 } }".to_owned();
+    let mut cluster = Cluster::new("left", Options { dcs, ..options(3) })?;
+    start(&mut cluster, &[]).await?;
+    let hold = Hold::new(&cluster, "archive-push")?;
+    insert_in_segments(&cluster, 1..=4).await?;
+    checkpoints(&cluster).await?;
+    let old = cluster.leader().await?;
+    cluster.members[old].kill_processes();
+    let new = cluster.other_leader(old, LIMIT).await?;
+    // A member that was copied recently lacks such segments, so a standby must archive them.
+    let waiting = files(&cluster.members[new].data.join("pg_wal"), "*/00000001*.ready")?;
+    let second =
+        waiting.get(1).and_then(|it| it.file_stem()).context("too few segments are waiting")?;
+    fs::remove_file(cluster.members[new].data.join("pg_wal").join(second))?;
+    drop(hold);
+    insert(&cluster, 5).await?;
+    cluster.start(old)?;
+    restore(&cluster, &["--latest"], "1 2 3 4 5").await?;
+    ensure!(!cluster.howdah(&["events"])?.contains("gap"));
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn a_switchover_does_not_wait_for_a_hanging_archive() -> Result<()> {
+    let cluster = cluster_with("hanging", 2, &[]).await?;
+    let hold = Hold::new(&cluster, "archive-push")?;
+    for id in 1..=2 {
+        insert_in_segments(&cluster, id..=id).await?;
+        let (leader, began) = (cluster.settle(LIMIT).await?, Instant::now());
+        switch_over(&cluster, 1 - leader).await?;
+        ensure!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
+    }
+    // The archiver ends by itself; otherwise, the agent would kill it after half a second.
+    let logs = files(&cluster.test_env.dir, "*/log/*")?;
+    let has_given_up =
+        |log| fs::read_to_string(log).is_ok_and(|it| it.contains("the next leader archives"));
+    ensure!(logs.iter().any(has_given_up), "{logs:?}");
+    drop(hold);
+    restore(&cluster, &["--latest"], "1 2").await?;
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn a_segment_that_no_member_has_is_a_gap_after_which_a_backup_follows() -> Result<()> {
+    let cluster = cluster_with("gap", 1, &[]).await?;
+    let hold = Hold::new(&cluster, "archive-push")?;
+    insert_in_segments(&cluster, 1..=1).await?;
+    let name = sql(&cluster, "SELECT pg_walfile_name(pg_current_wal_lsn() + 1)").await?;
+    insert_in_segments(&cluster, 2..=3).await?;
+    fs::remove_file(cluster.members[0].data.join("pg_wal").join(name))?;
+    drop(hold);
+    cluster.wait_for_problem(0, "the archive lacks WAL", LIMIT).await?;
+    cluster.wait_for_no_problem(0, LIMIT).await?;
+    restore(&cluster, &["--latest"], "1 2 3").await?;
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn a_segment_of_another_writer_is_reported_and_a_missing_one_stops_a_restore() -> Result<()> {
+    let cluster = cluster_with("writer", 1, &["archive_timeout: 1h"]).await?;
+    insert_in_segments(&cluster, 1..=2).await?;
+    all_archived(&cluster).await?;
+    let segments = files(&backups::directory(&cluster), SEGMENTS)?;
+    let last = segments.last().context("no segment")?;
+    let next = sql(&cluster, "SELECT pg_walfile_name(pg_current_wal_lsn() + 1)").await?;
+    let foreign = last.with_file_name(format!("{next}-{}.zst", "0".repeat(40)));
+    fs::copy(last, &foreign)?;
+    insert_in_segments(&cluster, 3..=3).await?;
+    cluster.wait_for_problem(0, "another server writes to this archive", LIMIT).await?;
+    ensure!(fs::read(last)? == fs::read(&foreign)?);
+    fs::remove_file(foreign)?;
+    cluster.wait_for_no_problem(0, LIMIT).await?;
+
+    let of_row_3 = files(&backups::directory(&cluster), &format!("*/{next}-*"))?;
+    fs::remove_file(of_row_3.first().context("the segment is not archived")?)?;
+    ensure!(refusal(&cluster, &["restore", "--yes", "--latest"])?.contains(&next));
+    ensure!(refusal(&cluster, &["backup", "verify"])?.contains("has failed"));
+    restore(&cluster, &["--latest", "--accept-gap"], "1 2").await?;
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn without_howdah_a_recovery_to_the_latest_timeline_passes_unused_numbers() -> Result<()> {
+    let cluster = cluster_with("numbers", 1, &[]).await?;
+    // A restore that fails has reserved a number.
+    refusal(&cluster, &["restore", "--yes", "--to-name", "unknown"])?;
+    cluster.settle(LIMIT).await?;
+    insert(&cluster, 1).await?;
+    ensure!(cluster.status().await?.timeline == 3);
+    all_archived(&cluster).await?;
+
+    let (env, archive) = (
+        &cluster.test_env,
+        backups::list(&cluster)?["archive"].as_str().unwrap_or_default().to_owned(),
+    );
+    let (data, mut command) = (env.dir.join("by-hand"), Command::new(PGBACKREST));
+    if let Some((uid, gid)) = env.user {
+        command.uid(uid).gid(gid);
+    }
+    command
+        .args(["restore", "--log-level-file=off", "--archive-mode=off", "--stanza", &archive])
+        .arg("--pg1-path")
+        .arg(&data);
+    printed(
+        command
+            .arg("--repo1-path")
+            .arg(backups::directory(&cluster))
+            .arg("--lock-path")
+            .arg(env.dir.join("lock")),
+    )?;
+    // The steps of docs/backups.md.
+    let port = env.port + 9;
+    fs::write(
+        data.join("howdah.conf"),
+        format!(
+            "port = {port}\nunix_socket_directories = '{}'\nmax_connections = 40\n",
+            env.dir.display()
+        ),
+    )?;
+    fs::write(data.join("pg_hba.conf"), "local all all trust\n")?;
+    let _server = howdah_tests::member::KillOnDrop(
+        env.postgres_command("postgres").arg("-D").arg(&data).spawn()?,
+    );
+    wait_for("the recovery", LIMIT, || async {
+        let rows = printed(&mut env.psql_command(
+            &env.dir,
+            port,
+            &format!("{ROWS} WHERE NOT pg_is_in_recovery()"),
+        ))?;
+        ensure!(rows == "1", "the rows are `{rows}`");
+        Ok(())
+    })
+    .await?;
+    cluster.check_logs()
+}

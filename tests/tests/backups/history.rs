@@ -1,0 +1,123 @@
+//! Restores of a history with many timelines.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use howdah_tests::backups;
+use howdah_tests::checks::{lost, start_writer, wait_for_ack_after, wait_for_acks};
+use howdah_tests::seeded_rng::{SeededRng, number};
+use howdah_tests::{Cluster, Options};
+use nix::sys::signal::Signal;
+
+use super::{LIMIT, options, sql, start};
+use crate::ordinary::switch_over;
+
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(6);
+
+async fn ids(cluster: &Cluster, query: &str) -> Result<Vec<i64>> {
+    sql(cluster, query).await?.lines().map(|line| Ok(line.parse()?)).collect()
+}
+
+/// Returns the rows in the order of their commits, with the times of these.
+async fn write_through_faults(cluster: &mut Cluster, count: u64) -> Result<Vec<(i64, String)>> {
+    let writer = start_writer(cluster, 100).await?;
+    for nth in 0..count {
+        let leader = cluster.settle(LIMIT).await?;
+        match nth % 3 {
+            0 => drop(cluster.fail_leader(LIMIT).await?),
+            1 => switch_over(cluster, (leader + 1) % 3).await?,
+            _ => cluster.members[leader]
+                .signal(cluster.members[leader].postmaster()?, Signal::SIGKILL)?,
+        }
+        wait_for_ack_after(&writer, Instant::now()).await?;
+        wait_for_acks(&writer, writer.acks().len() + 100).await?;
+        if nth == count / 2 {
+            cluster.settle(LIMIT).await?;
+            cluster.howdah(&["backup", "run"])?;
+        }
+    }
+    let acks = writer.finish().await;
+    cluster.settle(LIMIT).await?;
+    ensure!(lost(cluster, &acks).await?.is_empty());
+    let rows = sql(cluster, "SELECT id, pg_xact_commit_timestamp(xmin) FROM t ORDER BY 2").await?;
+    rows.lines()
+        .map(|line| {
+            line.split_once('|')
+                .context("no time")
+                .and_then(|(id, at)| Ok((id.parse()?, at.to_owned())))
+        })
+        .collect()
+}
+
+/// `make restores` runs it with more faults and restores.
+#[tokio::test(flavor = "multi_thread")]
+async fn restores_to_random_moments_contain_exactly_the_earlier_commits() -> Result<()> {
+    let (faults, seed) = (number("FAULTS").unwrap_or(3), number("SEED").unwrap_or(1));
+    let dcs = ", synchronous_mode: quorum, synchronous_mode_strict: true, postgresql: { parameters: { track_commit_timestamp: on } }";
+    let mut cluster = Cluster::new("moments", Options { dcs: dcs.to_owned(), ..options(3) })?;
+    start(&mut cluster, &[]).await?;
+    // The end of a backup is known to a second.
+    let since =
+        backups::list(&cluster)?["recoverable_since"].as_str().context("no time")?.to_owned();
+    sql(&cluster, &format!("SELECT pg_sleep_until('{since}')")).await?;
+    let (rows, mut rng) = (write_through_faults(&mut cluster, faults).await?, SeededRng(seed));
+    for _ in 0..number("RESTORES").unwrap_or(3) {
+        let (nth, began) = (rng.below(rows.len()), Instant::now());
+        cluster.howdah(&["restore", "--yes", "--at", &rows[nth].1])?;
+        let found: BTreeSet<i64> = ids(&cluster, "SELECT id FROM t").await?.into_iter().collect();
+        let expected: BTreeSet<i64> = rows[..=nth].iter().map(|(id, _)| *id).collect();
+        ensure!(
+            found == expected,
+            "at {}, {:?} differ",
+            rows[nth].1,
+            found.symmetric_difference(&expected).take(20).collect::<Vec<_>>()
+        );
+        eprintln!("{} of {} rows after {:?}", found.len(), rows.len(), began.elapsed());
+        cluster.settle(LIMIT).await?;
+    }
+    cluster.check_logs()
+}
+
+/// The backup is that of a primary, whose data contains `standby.signal` and the paths of its member.
+#[tokio::test(flavor = "multi_thread")]
+async fn after_the_loss_of_all_machines_a_new_cluster_has_all_but_the_last_seconds() -> Result<()> {
+    let mut old = Cluster::new("lost", options(3))?;
+    let timeout = format!("archive_timeout: {}s", ARCHIVE_TIMEOUT.as_secs());
+    start(&mut old, &[&timeout, "target: primary", "encryption: AES256"]).await?;
+    old.wait_for_problem(old.leader().await?, "howdah backup key", LIMIT).await?;
+    let key = old.howdah(&["backup", "key"])?;
+    old.wait_for_no_problem(old.leader().await?, LIMIT).await?;
+    let writer = start_writer(&old, 100).await?;
+    old.fail_leader(LIMIT).await?;
+    wait_for_ack_after(&writer, Instant::now() + ARCHIVE_TIMEOUT).await?;
+    let end = Instant::now();
+    old.members.iter_mut().for_each(howdah_tests::Member::kill_processes);
+    let acks = writer.finish().await;
+    for member in &old.members {
+        ensure!(!member.log().contains(&key), "the log shows the key");
+        std::fs::remove_dir_all(&member.dir)?;
+    }
+
+    let mut new = Cluster::new("found", Options { members: 2, ..Options::default() })?;
+    let key_file = format!(
+        "encryption_key_file: {}",
+        backups::private_file(&new, "key", &key, 0o600)?.display()
+    );
+    let destination = format!("destination_path: {}", backups::directory(&old).display());
+    backups::configure(
+        &mut new,
+        &[&destination, "encryption: AES256", &key_file, "bootstrap: { time: latest }"],
+    )?;
+    (0..2).try_for_each(|index| new.start(index))?;
+    let leader = new.settle(LIMIT).await?;
+    let missing = lost(&new, &acks).await?;
+    let first = acks.iter().find(|ack| missing.contains(&ack.id)).map_or(end, |ack| ack.acked);
+    eprintln!("the last {:?} are missing", end - first);
+    ensure!(end - first <= ARCHIVE_TIMEOUT, "{} writes are missing", missing.len());
+    let paths = sql(&new, "SELECT pg_is_in_recovery(), current_setting('hba_file')").await?;
+    ensure!(paths.starts_with(&format!("f|{}", new.members[leader].dir.display())), "{paths}");
+    backups::backed_up(&new).await?;
+    old.passed();
+    new.check_logs()
+}

@@ -1,0 +1,74 @@
+//! Backups during faults, and members that get their data from a backup.
+
+use anyhow::{Context, Result, ensure};
+use howdah_tests::backups::{self, Hold, backed_up, backup_process};
+use howdah_tests::member::alive;
+use howdah_tests::{Cluster, wait_for};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use super::{LIMIT, ROWS, cluster_with, insert_in_segments, sql};
+use crate::ordinary::superuser_gets;
+
+fn tasks(cluster: &Cluster) -> Result<Vec<Value>> {
+    backups::list(cluster)?["tasks"].as_array().cloned().context("no tasks")
+}
+
+async fn ended(pid: i32) -> Result<()> {
+    wait_for("the end of the process", LIMIT, || async {
+        (!alive(pid)).then_some(()).context("it is running")
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_scheduled_backup_is_repeated_after_a_failover_and_no_process_outlives_its_agent()
+-> Result<()> {
+    let mut cluster = cluster_with("slots", 3, &["schedule: '*/10 * * * * *'"]).await?;
+    let hold = Hold::new(&cluster, "backup")?;
+    // A backup that has begun earlier can end.
+    let (runner, pid) = wait_for("a backup that hangs", LIMIT, || async {
+        let (runner, pid) = backup_process(&cluster).await?;
+        ensure!(
+            cluster.members[runner]
+                .processes()
+                .iter()
+                .any(|it| it.parent == pid && it.title.starts_with("sleep"))
+        );
+        Ok((runner, pid))
+    })
+    .await?;
+    ensure!(runner != cluster.leader().await?);
+    cluster.members[runner].signal(cluster.members[runner].agent()?, Signal::SIGKILL)?;
+    ended(pid).await?;
+
+    let (_, pid) = backup_process(&cluster).await?;
+    cluster.fail_leader(LIMIT).await?;
+    ended(pid).await?;
+    drop(hold);
+    backed_up(&cluster).await?;
+    let tasks = tasks(&cluster)?;
+    ensure!(tasks.iter().any(|it| it["text"] == "the leader has changed"), "{tasks:#?}");
+    let slots: Vec<&str> = tasks.iter().filter_map(|it| it["scheduled"].as_str()).collect();
+    ensure!(!slots.is_empty() && slots.is_sorted_by(|one, next| one < next), "{slots:?}");
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn a_member_is_built_from_a_backup_and_the_archive_on_another_member() -> Result<()> {
+    let cluster = cluster_with("host", 3, &["host: n3", "use_for_copies: always"]).await?;
+    sql(&cluster, "ALTER SYSTEM SET wal_keep_size = 0").await?;
+    sql(&cluster, "SELECT pg_reload_conf()").await?;
+    insert_in_segments(&cluster, 1..=3).await?;
+    cluster.howdah(&["restore", "--latest", "--dry-run"])?;
+    sql(&cluster, "CHECKPOINT").await?;
+    let member = &cluster.members[usize::from(cluster.leader().await? == 0)];
+    let copies = member.copies();
+    cluster.reinit(&member.name).await?;
+    cluster.settle(LIMIT).await?;
+    superuser_gets(member, ROWS, "1 2 3").await?;
+    ensure!(member.log().contains("restoring a backup instead") && member.copies() == copies);
+    let drilled = cluster.howdah(&["backup", "drill", "--member", &member.name])?;
+    ensure!(drilled.contains("the data is intact"), "{drilled}");
+    cluster.check_logs()
+}
