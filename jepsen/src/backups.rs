@@ -35,10 +35,20 @@ pub(crate) async fn kill_store(cluster: &Cluster, length: Duration) -> Result<()
     Ok(())
 }
 
-/// Kills all processes of a member while it takes a backup.
-pub(crate) async fn kill_runner(cluster: &mut Cluster, length: Duration) -> Result<()> {
+/// Kills all processes of a member while it takes a backup. If a scheduled one is running, its member is killed instead.
+pub(crate) async fn kill_runner(
+    cluster: &mut Cluster,
+    index: usize,
+    length: Duration,
+) -> Result<()> {
     let hold = Hold::new(cluster, "backup")?;
-    let mut command = cluster.howdah_command(&["backup", "run", "--full"]);
+    let mut command = cluster.howdah_command(&[
+        "backup",
+        "run",
+        "--full",
+        "--member",
+        &cluster.members[index].name,
+    ]);
     let command =
         howdah_tests::member::KillOnDrop(command.stdout(std::process::Stdio::null()).spawn()?);
     let (runner, _) = backups::backup_process(cluster).await?;

@@ -17,7 +17,8 @@ use crate::{BackupError, Engine, Result, remove_dir, work_dir};
 const SMALL: [&str; 3] =
     ["--shared_buffers=128MB", "--huge_pages=off", "--recovery_init_sync_method=fsync"];
 /// The private server must not reach other systems through subscriptions, jobs of extensions or the archive.
-const PRIVATE: [&str; 16] = [
+const PRIVATE: [&str; 17] = [
+    "--lc_messages=C",
     "--listen_addresses=",
     "--port=5432",
     "--ssl=off",
@@ -102,6 +103,11 @@ async fn check(site: &Site<'_, impl Engine>, dir: &Path, superuser: &str) -> Res
             .arg("--install-missing")
             .run_unchecked(|_| ())
             .await?;
+        // Some distributions have the extension in a separate package. Reading all rows also checks their checksums.
+        if amcheck.message.contains("extension \"amcheck\" is not available") {
+            let dump = client("pg_dumpall").arg("--file=/dev/null").arg("--no-sync");
+            return Ok(dump.run(|_| ()).await.map(drop)?);
+        }
         let findings = amcheck
             .stdout
             .lines()

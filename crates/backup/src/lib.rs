@@ -6,6 +6,7 @@ pub mod pgbackrest;
 pub mod plan;
 pub mod recovery;
 pub mod scripts;
+pub mod wal;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

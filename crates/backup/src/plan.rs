@@ -8,11 +8,13 @@ use howdah_core::backup::{RestorePlan, Target};
 use howdah_core::{Lsn, Position, WallTime};
 use howdah_postgres::files::IoContext as _;
 use howdah_postgres::install::Install;
-use howdah_postgres::tool::Tool;
+use howdah_postgres::saved_wal::Transaction;
 use jiff::Timestamp;
 
 use crate::branches::Branch;
-use crate::{BackupError, Contents, Engine, Result, file_name, parse_time, timestamp, work_dir};
+use crate::{
+    BackupError, Contents, Engine, Result, file_name, parse_time, timestamp, wal, work_dir,
+};
 
 /// At most this many segments are read in each direction to find the last commit.
 const SEARCHED: usize = 16;
@@ -170,20 +172,14 @@ async fn commits(
     (data_dir, scratch): (&Path, &Path),
     name: String,
 ) -> Result<Vec<Commit>> {
-    let (file, fetch) = (scratch.join(&name), engine.fetch_command());
-    let tool = fetch.iter().skip(1).fold(Tool::at(fetch[0].clone().into()), Tool::arg);
-    tool.arg(data_dir).arg(name).arg(&file).run(|_| ()).await?;
-    // It fails at the end of the file.
-    let dump =
-        Tool::new(install, "pg_waldump").env("TZ", "UTC").arg("--rmgr=Transaction").arg(&file);
-    let output = dump.run_unchecked(|_| ()).await?.stdout;
+    let file = scratch.join(&name);
+    wal::fetch(engine, data_dir, &name, &file).await?;
+    let records = wal::records(install, &file, "Transaction").await?;
     howdah_postgres::files::remove_if_there(&file)?;
-    let commit = |line: &str| {
-        let it = howdah_postgres::saved_wal::transaction_of(line)
-            .filter(|it| it.kind.starts_with("COMMIT"))?;
+    let commit = |it: &Transaction| {
         // The id of a prepared transaction precedes the time.
         let time = if it.kind == "COMMIT" { &it.detail } else { it.detail.split_once(": ")?.1 };
         Some(Commit { lsn: it.lsn.parse().ok()?, at: parse_time(time)? })
     };
-    Ok(output.lines().filter_map(commit).collect())
+    Ok(records.iter().filter(|it| it.kind.starts_with("COMMIT")).filter_map(commit).collect())
 }

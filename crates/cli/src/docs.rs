@@ -6,7 +6,9 @@ use std::fmt::Write as _;
 use clap::{Arg, Command, CommandFactory};
 use howdah_core::Epoch;
 use howdah_core::operation::{CopyProgress, Found, Precondition, Step, Success};
-use howdah_rpc::control::{Check, ClusterStatus, Event, Member, Progress};
+use howdah_rpc::control::{
+    Backup, BackupTask, BackupsResponse, Check, ClusterStatus, Event, Member, Progress, RestorePlan,
+};
 use serde::Serialize;
 
 use crate::args::{Cli, Format};
@@ -18,6 +20,7 @@ use crate::commands::edit_config::EditView;
 use crate::commands::init::InitView;
 use crate::commands::reload::ReloadView;
 use crate::commands::version::{MemberVersion, VersionView};
+use crate::output::backups::{BackupsView, PlanView};
 use crate::output::changes::{ChangeView, EventView, ExplainView};
 use crate::output::doctor::{Finding, Severity};
 use crate::output::progress::OperationView;
@@ -85,7 +88,9 @@ fn describe(text: &mut String, command: &Command, parent: &str) {
     if let Some(examples) = command.get_after_long_help() {
         let _ = writeln!(text, "\n```\n{examples}\n```");
     }
-    for (sentence, document) in sample(&name).into_iter().chain(dry_run_sample(&name)) {
+    for (sentence, document) in
+        sample(&name).into_iter().chain(dry_run_sample(&name)).chain(backup_sample(&name))
+    {
         let _ = writeln!(text, "\n{sentence}\n\n```json\n{}\n```", document.trim_end());
     }
 }
@@ -127,6 +132,25 @@ fn description(arg: &Arg) -> String {
 
 fn json<T: Serialize>(value: &T) -> String {
     render(Format::Json, value, String::new).unwrap_or_default()
+}
+
+fn backup_sample(name: &str) -> Option<(&'static str, String)> {
+    let list = BackupsResponse {
+        backups: vec![Backup::default()],
+        tasks: vec![BackupTask::default()],
+        ..Default::default()
+    };
+    Some(match name {
+        "howdah backup list" => (
+            "With `-o json`, the command prints one document. The commands that run a task print an element of `tasks`:",
+            json(&BackupsView::from(list)),
+        ),
+        "howdah restore" => (
+            "With `-o json` and `--dry-run`, the command prints the plan:",
+            json(&PlanView::from(RestorePlan::default())),
+        ),
+        _ => return None,
+    })
 }
 
 /// Returns an example of the command's output with `-o json`, and the sentence before it.

@@ -381,7 +381,7 @@ impl Nemesis {
                 phase::interrupt_switchover(environment.cluster, index, rng).await
             }
             Self::CopyInterrupted => phase::interrupt_copy(environment.cluster, index, rng).await,
-            Self::RunnerKilled => backups::kill_runner(environment.cluster, length).await,
+            Self::RunnerKilled => backups::kill_runner(environment.cluster, index, length).await,
             Self::StoreKilled => backups::kill_store(environment.cluster, length).await,
             Self::LinesRefused
             | Self::ConfigurationBroken

@@ -9,12 +9,13 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::backups::{self, Hold, PGBACKREST};
 use howdah_tests::cluster::printed;
 use howdah_tests::{Cluster, Options, wait_for};
+use nix::sys::signal::Signal;
 
 use super::{
     LIMIT, ROWS, SEGMENTS, cluster_with, files, insert, insert_in_segments, options, restore, sql,
     start,
 };
-use crate::ordinary::{refusal, switch_over};
+use crate::ordinary::{refusal, superuser_gets, switch_over};
 
 /// Lets all servers remove the WAL that they do not keep for the archive.
 async fn checkpoints(cluster: &Cluster) -> Result<()> {
@@ -55,6 +56,41 @@ async fn the_next_leader_archives_what_a_failed_one_has_left() -> Result<()> {
     cluster.start(old)?;
     restore(&cluster, &["--latest"], "1 2 3 4 5").await?;
     ensure!(!cluster.howdah(&["events"])?.contains("gap"));
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn a_rewind_fetches_the_wal_since_the_last_common_checkpoint() -> Result<()> {
+    let dcs = ", postgresql: { parameters: { wal_keep_size: 0 } }".to_owned();
+    let mut cluster = Cluster::new("rewind", Options { dcs, ..options(3) })?;
+    start(&mut cluster, &[]).await?;
+    let (old, copies) = (cluster.leader().await?, cluster.copies());
+    let name =
+        sql(&cluster, "CHECKPOINT; SELECT pg_walfile_name(redo_lsn) FROM pg_control_checkpoint()")
+            .await?;
+    insert_in_segments(&cluster, 1..=2).await?;
+    all_archived(&cluster).await?;
+    let standbys = (0..3).filter(|it| *it != old).map(|it| &cluster.members[it]);
+    for standby in standbys {
+        superuser_gets(standby, ROWS, "1 2").await?;
+    }
+    // The standbys do not get the next checkpoint, after which PostgreSQL may remove the segment.
+    let primary = &cluster.members[old];
+    for pid in primary.psql("SELECT pid FROM pg_stat_replication")?.lines() {
+        primary.signal(pid.parse()?, Signal::SIGSTOP)?;
+    }
+    primary.psql("CHECKPOINT")?;
+    let file = primary.data.join("pg_wal").join(name);
+    cluster.members[old].kill_processes();
+    if file.exists() {
+        fs::remove_file(file)?;
+    }
+    cluster.other_leader(old, LIMIT).await?;
+    cluster.start(old)?;
+    cluster.settle(LIMIT).await?;
+    ensure!(
+        cluster.members[old].log().contains("rewinding the data") && cluster.copies() == copies
+    );
     cluster.check_logs()
 }
 

@@ -1,15 +1,15 @@
-//! Gets the first data of a cluster, and new data for a member, from a backup where this is configured.
+//! Gets the first data of a cluster, new data for a member, and WAL for a rewind from the store where this is configured.
 
 use std::sync::PoisonError;
 use std::time::Duration;
 
 use howdah_backup::plan::{self, Request};
 use howdah_backup::recovery::Site;
-use howdah_backup::{BackupError, Engine, Result};
+use howdah_backup::{BackupError, Engine, Result, wal};
 use howdah_config::backup::FirstData;
 use howdah_core::backup::Target;
 use howdah_core::member::host::Answer;
-use howdah_core::{Epoch, MemberName, Timeline};
+use howdah_core::{Epoch, MemberName, Position, Timeline};
 use howdah_postgres::actions::{copy, rebuild};
 use howdah_postgres::files;
 use howdah_postgres::initdb::NEW_DATA;
@@ -22,6 +22,8 @@ use crate::context::Context;
 
 /// If data from a backup has not helped, the next attempts within this time copy the leader.
 const COPY_PAUSE: Duration = Duration::from_secs(3600);
+/// If the store is slower, the rewind begins without its WAL, and a copy may follow.
+const FETCH_LIMIT: Duration = Duration::from_secs(60);
 /// Less data is copied faster from the leader.
 const MIN_BYTES: u64 = 1 << 30;
 
@@ -61,6 +63,27 @@ async fn restore_other_cluster(context: &Context, source: &FirstData) -> Result<
     let site = Site { engine: &engine, install: &context.postgres.install, data_dir };
     site.restore(&plan.for_log(), &plan.path, (timeline, None)).await?;
     Ok(files::write_atomic(&Place::of(data_dir)?.stage(Stage::New).join(NEW_DATA), b"", 0o600)?)
+}
+
+pub(crate) async fn rewind(
+    context: &Context,
+    source: &MemberName,
+    fork: Position,
+) -> std::result::Result<(), RequestError> {
+    let (postgres, state) = (&context.postgres, context.postgres.state());
+    if let Some((_, path)) =
+        context.config.backup.as_ref().and_then(|it| store::archive(it, &state))
+    {
+        let fetch = async {
+            let engine = store::engine(&context.config, &state, &context.peers)?;
+            wal::fetch_for_rewind(&engine, &postgres.install, &postgres.data_dir(), (&path, fork))
+                .await
+        };
+        if let Ok(Err(why)) = tokio::time::timeout(FETCH_LIMIT, Box::pin(fetch)).await {
+            tracing::warn!(%why, "cannot fetch the WAL for the rewind from the archive");
+        }
+    }
+    rebuild::rewind(postgres, source, fork).await
 }
 
 pub(crate) async fn copy(

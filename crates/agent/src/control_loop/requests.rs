@@ -100,7 +100,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::PrepareRewind { source, epoch, fork } => {
             rebuild::prepare_rewind(postgres, &source, epoch, fork).await?;
         }
-        Request::Rewind { source, fork } => rebuild::rewind(postgres, &source, fork).await?,
+        Request::Rewind { source, fork } => new_data::rewind(context, &source, fork).await?,
         Request::Copy { source, epoch } => return new_data::copy(context, &source, epoch).await,
         Request::UseCopy { keep_old } => copy::use_copy(postgres, keep_old).await?,
         Request::BlockClients => return promote::block_clients(postgres).await,
