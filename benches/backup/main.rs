@@ -26,7 +26,9 @@ fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
 }
 
 async fn start(members: u16, archives: bool) -> Result<Cluster> {
-    let mut cluster = Cluster::new("bench-backup", Options { members, ..Options::default() })?;
+    let extra = "    - local replication all peer\n".to_owned();
+    let mut cluster =
+        Cluster::new("bench-backup", Options { members, extra, ..Options::default() })?;
     if archives {
         backups::configure(&mut cluster, &[])?;
     }
@@ -73,7 +75,7 @@ async fn data(scale: u64) -> Result<()> {
 
     let (plain, copy) = (env.dir.join("plain"), env.dir.join("copy"));
     timed("pg_basebackup", || {
-        printed(client("pg_basebackup").args(["-c", "fast", "-X", "none", "-D"]).arg(&plain))
+        printed(client("pg_basebackup").args(["-c", "fast", "-D"]).arg(&plain))
     })?;
     timed("copy of its files, as for a restore", || {
         printed(

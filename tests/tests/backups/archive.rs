@@ -104,7 +104,7 @@ async fn a_switchover_does_not_wait_for_a_hanging_archive() -> Result<()> {
         switch_over(&cluster, 1 - leader).await?;
         ensure!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
     }
-    // The archiver ends by itself; otherwise, the agent would kill it after half a second.
+    // If the archiver did not give up, the agent would kill it after half a second.
     let logs = files(&cluster.test_env.dir, "*/log/*")?;
     let has_given_up =
         |log| fs::read_to_string(log).is_ok_and(|it| it.contains("the next leader archives"));

@@ -73,7 +73,7 @@ impl Worker {
     async fn report_if_slow(&self) -> Result<()> {
         loop {
             sleep(SLOW).await;
-            if !self.context.postgres.problems.has(ProblemKind::NotArchiving) {
+            if self.context.backups.facts().is_none_or(|it| it.archive_error.is_none()) {
                 self.report_failure(format!("a segment takes more than {} s", SLOW.as_secs()));
             }
         }
