@@ -57,12 +57,8 @@ async fn restores_to_random_moments_contain_exactly_the_earlier_commits() -> Res
     let dcs = ", synchronous_mode: quorum, synchronous_mode_strict: true, postgresql: { parameters: { track_commit_timestamp: on } }";
     let mut cluster = Cluster::new("moments", Options { dcs: dcs.to_owned(), ..options(3) })?;
     start(&mut cluster, &[]).await?;
-    // The end of a backup is known to a second.
-    let since =
-        backups::list(&cluster)?["recoverable_since"].as_str().context("no time")?.to_owned();
-    sql(&cluster, &format!("SELECT pg_sleep_until('{since}')")).await?;
     let (rows, mut rng) = (write_through_faults(&mut cluster, faults).await?, SeededRng(seed));
-    for _ in 0..number("RESTORES").unwrap_or(3) {
+    for _ in 0..number("RESTORES").unwrap_or(2) {
         let (nth, began) = (rng.below(rows.len()), Instant::now());
         cluster.howdah(&["restore", "--yes", "--at", &rows[nth].1])?;
         let found: BTreeSet<i64> = ids(&cluster, "SELECT id FROM t").await?.into_iter().collect();

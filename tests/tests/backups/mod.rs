@@ -40,7 +40,9 @@ async fn cluster_with(test: &str, members: u16, lines: &[&str]) -> Result<Cluste
 async fn start(cluster: &mut Cluster, lines: &[&str]) -> Result<()> {
     backups::configure(cluster, lines)?;
     cluster.start_all().await?;
-    backed_up(cluster).await.map(drop)
+    // The end of a backup is known to a second.
+    let since = backed_up(cluster).await?["recoverable_since"].to_string().replace('"', "'");
+    sql(cluster, &format!("SELECT pg_sleep_until({since})")).await.map(drop)
 }
 
 async fn sql(cluster: &Cluster, sql: &str) -> Result<String> {

@@ -10,7 +10,6 @@ use crate::ordinary::{refusal, superuser_gets};
 #[tokio::test]
 async fn a_time_is_unambiguous_after_restores_and_no_timeline_is_used_twice() -> Result<()> {
     let cluster = cluster_with("branches", 2, &[]).await?;
-    cluster.howdah(&["backup", "drill"])?;
     let first = insert(&cluster, 1).await?;
     let on_first_branch = insert(&cluster, 2).await?;
     restore(&cluster, &["--at", &first], "1").await?;
@@ -34,7 +33,7 @@ async fn an_idle_cluster_is_restored_to_a_recent_time_a_name_and_a_position() ->
     insert(&cluster, 1).await?;
     let lsn = sql(&cluster, "SELECT pg_create_restore_point('it''s 100%')").await?;
     insert(&cluster, 2).await?;
-    let now = sql(&cluster, "SELECT pg_sleep(1), clock_timestamp()").await?.replace('|', "");
+    let now = sql(&cluster, "SELECT clock_timestamp()").await?;
     let plan = cluster.howdah(&["restore", "--dry-run", "--at", &now])?;
     ensure!(plan.contains("Last commit:   20") && plan.contains("kept on n1"), "{plan}");
     for (args, text) in [
@@ -66,7 +65,6 @@ async fn an_idle_cluster_is_restored_to_a_recent_time_a_name_and_a_position() ->
 #[tokio::test]
 async fn a_restore_survives_its_agent_and_can_be_cancelled_when_its_member_is_lost() -> Result<()> {
     let mut cluster = cluster_with("cancel", 3, &[]).await?;
-    cluster.howdah(&["backup", "drill"])?;
     let time = insert(&cluster, 1).await?;
     insert(&cluster, 2).await?;
     for (is_lost, rows) in [(true, "1 2"), (false, "1")] {

@@ -100,7 +100,7 @@ async fn a_directory_that_is_full_unreadable_or_damaged_loses_nothing() -> Resul
     if let Some(volume) = &volume {
         cluster.wait_for_problem(0, "No space left", LIMIT).await?;
         ensure!(refusal(&cluster, &["backup", "run"])?.contains("No space left"));
-        ensure!(refusal(&cluster, &["doctor"])?.contains("the last incremental backup failed"));
+        cluster.wait_for_problem(0, "the last incremental backup failed", LIMIT).await?;
         volume.free()?;
         howdah_tests::wait_for("a backup", LIMIT, || async { cluster.howdah(&["backup", "run"]) })
             .await?;
