@@ -229,10 +229,8 @@ impl TaskView {
 
 impl PlanView {
     pub fn text(&self) -> String {
-        let last = self
-            .last_commit
-            .clone()
-            .unwrap_or_else(|| "unknown until the recovery ends".to_owned());
+        let last =
+            self.last_commit.clone().unwrap_or_else(|| "unknown, or before the backup".to_owned());
         let archive = if self.present_data_is_archived {
             "`howdah restore --undo` brings them back"
         } else {
