@@ -70,9 +70,9 @@ pub(crate) async fn check(cluster: &Cluster) -> Verdict {
         })
         .await?;
         let list = backups::list(cluster)?;
-        let all = list["backups"].as_array().context("there is no backup")?;
+        let all = list["backups"].as_array().context("the store lists no backup")?;
         let first =
-            all.first().and_then(|it| it["label"].as_str()).context("there is no backup")?;
+            all.first().and_then(|it| it["label"].as_str()).context("the store lists no backup")?;
         cluster.howdah(&["restore", "--yes", "--latest", "--from", first])?;
         let after = cluster.members[cluster.settle_quietly(RECOVERY_LIMIT).await?].psql(DIGEST)?;
         ensure!(after == before, "the restored rows differ");

@@ -16,7 +16,7 @@ use crate::status::ClusterView;
 const MAX_LAG_BYTES: u64 = 64 << 20;
 const MAX_LAG_MS: u64 = 30_000;
 
-/// `None` if there is no leader.
+/// `None` without a leader.
 pub(crate) fn choose_runner(
     view: &ClusterView<'_>,
     config: &BackupConfig,
@@ -60,7 +60,10 @@ impl Worker {
             };
             let age = view.status_of(&run.runner).map_or(began.elapsed(), |(_, age)| age);
             let is_gone = age > view.state.settings.ttl() * 2;
-            let result = Err(Diagnostic(format!("{} is no longer available", run.runner)));
+            let result = Err(Diagnostic(format!(
+                "{} is unreachable, or has another destination",
+                run.runner
+            )));
             (is_gone || self.differs(view, &run.runner)).then(|| BackupCommand::End {
                 id: run.id,
                 result,
