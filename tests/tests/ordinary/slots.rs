@@ -59,8 +59,11 @@ async fn permanent_slots_follow_the_leader() -> Result<()> {
     }
 
     switch_over(&cluster, (leader + 1) % 3).await?;
-    let sql = "SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = 'backup'";
-    ensure!(new.psql(sql)? == position, "the slot has moved without its consumer");
+    // The slot can be behind: PostgreSQL forgets its last advance when a standby restarts to load the logical slot.
+    let sql = format!(
+        "SELECT restart_lsn <= '{position}' FROM pg_replication_slots WHERE slot_name = 'backup'"
+    );
+    ensure!(new.psql(&sql)? == "t", "the slot is missing, or has moved without its consumer");
     new.psql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_flush_lsn())")?;
     cluster.settle(LIMIT).await?;
     edit_config(&cluster, &["--set", "slots=null"])?;
