@@ -53,7 +53,7 @@ pub(crate) async fn kill_runner(
         howdah_tests::member::KillOnDrop(command.stdout(std::process::Stdio::null()).spawn()?);
     let (runner, _) = backups::backup_process(cluster).await?;
     drop((hold, command));
-    // The backup has begun to write.
+    // The fault comes at any stage of the backup, depending on its random length.
     tokio::time::sleep(length / 10).await;
     cluster.members[runner].kill_processes();
     tokio::time::sleep(length).await;

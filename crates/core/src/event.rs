@@ -326,6 +326,7 @@ pub enum ReleaseReason {
     GuardEnded,
     Stopping,
     Fenced,
+    Restore,
     #[serde(untagged)]
     Format1(Format1Text),
 }

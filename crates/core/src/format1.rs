@@ -299,7 +299,7 @@ fn release(reason: &ReleaseReason) -> Format1Text {
         }
         R::GuardEnded => "its guard ended, and PostgreSQL with it",
         R::Stopping => "its agent was told to stop",
-        R::Fenced => "an operator fenced it",
+        R::Fenced | R::Restore => "an operator fenced it",
         R::Format1(text) => return text.clone(),
     };
     Format1Text::of(text)

@@ -82,6 +82,12 @@ rules! {
     one_writer,
     /// While no session is possible, the files of the server show its role and its position.
     disk_evidence,
+    /// A restore is decided only after the lease was released or revoked.
+    restore_after_release,
+    /// A restore cannot be cancelled while its runner replaces its data.
+    restore_decided,
+    /// Restored data has a new id.
+    restore_id,
 }
 
 /// The rules in force: all of them.

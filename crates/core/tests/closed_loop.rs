@@ -150,3 +150,11 @@ fn cascading_loses_no_acknowledged_commit() {
     let acknowledged = run_all(&settings, Sim::with_cascading).acknowledged;
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
+
+#[test]
+fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
+    let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+    let mut totals = run_all(&settings, |sim| sim.with_changing_settings().with_restores());
+    let restores = totals.changes.remove("restore").unwrap_or(0);
+    assert!(seeds().count() <= 100 || restores > 100, "only {restores} restores have succeeded");
+}

@@ -21,14 +21,15 @@ fn settings(synchronous_mode: Mode, synchronous_mode_strict: bool) -> Settings {
 /// The first seed to try. Without some rules, only few seeds fail, and to try all seeds before them would take minutes.
 fn first_seed(name: &str) -> u64 {
     match name {
-        "nonce" => 1780,
-        "flushed_first" => 1880,
-        "floor" => 1450,
+        "nonce" => 1800,
+        "flushed_first" => 2140,
+        "floor" => 1570,
         "barrier" => 1650,
         "data_id" => 430,
         "promise" => 340,
-        "running_server" => 950,
-        "unknown" => 220,
+        "running_server" => 1000,
+        "unknown" => 350,
+        "restore_decided" => 140,
         _ => 0,
     }
 }
@@ -76,6 +77,29 @@ rules!(
     running_server,
     floor,
 );
+
+#[test]
+fn restores() {
+    for name in ["restore_decided", "restore_id"] {
+        let rules = SafetyRules::all_but(name).unwrap();
+        let failure = (first_seed(name)..).take(SEEDS).find_map(|seed| {
+            let run = || Sim::with(seed, settings(Mode::Quorum, false)).with_restores().run();
+            Some((seed, with_rules(rules, run).err()?))
+        });
+        let (seed, trace) = failure.unwrap_or_else(|| panic!("no test seed fails without {name}"));
+        println!("{name}: seed {seed}: {}", trace.lines().next().unwrap_or_default());
+    }
+}
+
+/// Few seeds cut off the leader just before a short restore on another member, so a script does.
+#[test]
+fn restore_after_release() {
+    let script = include_str!("../testscripts/decide/restore_without_release");
+    let run = || goldenscript::generate(&mut Golden::default(), script);
+    assert!(run().is_ok());
+    let error = with_rules(SafetyRules { restore_after_release: false, ..ALL }, run).unwrap_err();
+    assert!(error.to_string().contains("more than one primary"), "{error}");
+}
 
 /// An agent ends after it has written the files that admit clients, and before PostgreSQL reads them. This is too rare
 /// for random seeds, so a script ends the agent at each step after a switchover.

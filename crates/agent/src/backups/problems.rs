@@ -34,7 +34,7 @@ impl Worker {
             of_leader(ProblemKind::BackupKey, &|| {
                 (is_generated && !backups.key_exported).then_some(BackupProblem::KeyNotExported)
             });
-            let restore = backups.running.as_ref().filter(|_| backups.restoring.is_some());
+            let restore = backups.restore();
             self.report(
                 ProblemKind::Restoring,
                 restore.map(|run| BackupProblem::Restoring(run.runner.clone())),

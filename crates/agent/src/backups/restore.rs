@@ -44,6 +44,7 @@ impl Worker {
         }
         // Data that is kept already may be the only one with some transactions. The present data is in the archive.
         let keep_old = swap::kept_data(&self.api.data_dir)?.is_none();
+        self.insist(BackupCommand::DecideRestore { id: run.id }).await;
         let (incarnation, end) = loop {
             if let Some(found) = self.api.with_view(is_restored) {
                 break found;
@@ -56,17 +57,17 @@ impl Worker {
         let parent =
             parent.ok_or_else(|| BackupError(format!("timeline {timeline} has no parent")))?;
         let (id, incarnation, end) = (run.id, Incarnation(incarnation), Lsn(end));
-        // Success ends the task, and thereby this loop.
-        while let Err(why) = propose(
-            &self.api,
-            BackupCommand::FinishRestore { id, incarnation, parent, end, at: clock::wall() },
-        )
-        .await
-        {
+        let at = clock::wall();
+        self.insist(BackupCommand::FinishRestore { id, incarnation, parent, end, at }).await;
+        Ok(Done::Restored { position: Position { timeline, lsn: parent.end } })
+    }
+
+    /// Repeats a proposal until it is applied. The end of the task ends the repetition, too.
+    async fn insist(&self, command: BackupCommand) {
+        while let Err(why) = propose(&self.api, command.clone()).await {
             tracing::warn!(%why, "cannot complete the restore yet");
             tokio::time::sleep(TICK).await;
         }
-        Ok(Done::Restored { position: Position { timeline, lsn: parent.end } })
     }
 
     /// Archives the last WAL, so that the restore can be undone. Returns its timeline.

@@ -50,8 +50,7 @@ pub(super) async fn answer(
         }
     };
     let state = api.state();
-    if let Some(run) = state.backups.running.as_ref().filter(|_| state.backups.restoring.is_some())
-    {
+    if let Some(run) = state.backups.restore() {
         return Err(refused(BackupConflict::Busy(Box::new(run.task.clone()))));
     }
     let from = Some(request.from_backup).filter(|it| !it.is_empty());
@@ -130,21 +129,16 @@ async fn cancel(api: &ApiState, caller: &Caller) -> Result<RestoreResponse, Stat
     let own = api.clone();
     let work = async move {
         let state = own.state();
-        let run = state.backups.running.as_ref().filter(|_| state.backups.restoring.is_some());
-        let (id, result) = (
-            run.ok_or(conflict(BackupConflict::NotRunning))?.id,
-            Err(Diagnostic("an operator has cancelled it".to_owned())),
-        );
-        apply(
-            &own,
-            Command::Backup(BackupCommand::End {
-                id,
-                result,
-                recoverable_since: None,
-                at: clock::wall(),
-            }),
-        )
-        .await
+        let run = state.backups.restore().ok_or(conflict(BackupConflict::NotRunning))?;
+        let (id, at) = (run.id, clock::wall());
+        let cause = Diagnostic("an operator has cancelled it".to_owned());
+        // A runner that is lost would never finish a restore that is decided.
+        let command = if own.with_view(recent_facts).contains_key(&run.runner) {
+            BackupCommand::CancelRestore { id, cause, at }
+        } else {
+            BackupCommand::End { id, result: Err(cause), recoverable_since: None, at }
+        };
+        apply(&own, Command::Backup(command)).await
     };
     audited(api, caller, Operation::CancelRestore, work, |()| Success::RestoreCancelled).await?;
     Ok(RestoreResponse::default())

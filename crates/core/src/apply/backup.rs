@@ -1,19 +1,21 @@
-//! The archive, the tasks of backups, and restores (docs/protocol.md, "Backups").
+//! The archive, and the tasks of backups (docs/protocol.md, "Backups").
 
-use super::{Entry, change_of, grant, held_record};
+pub(super) mod restore;
+
+use super::{Entry, held_record};
 use crate::access_control::clip;
 use crate::backup::{
-    Archive, BACKUP, BackupCommand, BackupConflict, Done, Ended, Progress, Restoring, Run, Task,
+    Archive, BACKUP, BackupCommand, BackupConflict, Done, Ended, Progress, Run, Task,
 };
 use crate::command::Rejection;
-use crate::event::{ChangeReason, EventDetail};
-use crate::ids::{HistoryEntry, Incarnation, Lsn, MemberName, Position, WallTime};
-use crate::lineage::{HistoryConflict, TimelineRecord};
+use crate::event::EventDetail;
+use crate::ids::{MemberName, Position, WallTime};
 use crate::reason::Diagnostic;
-use crate::record::ChangeKind;
-use crate::state::{ClusterState, SyncState};
+use crate::state::ClusterState;
 
 const RESULTS_KEPT: usize = 20;
+/// This text is part of the replicated state, so all releases must use the same one.
+const ENDED_BY_RESTORE: &str = "a restore has begun";
 
 pub(super) fn apply(
     state: &mut ClusterState,
@@ -69,8 +71,13 @@ pub(super) fn apply(
             archive.recoverable_since = recoverable_since.or(archive.recoverable_since);
             end(state, entry, result, at);
         }
+        BackupCommand::CancelRestore { id, cause, at } => {
+            restore::may_cancel(state, id)?;
+            end(state, entry, Err(cause), at);
+        }
+        BackupCommand::DecideRestore { id } => restore::decide(state, id)?,
         BackupCommand::FinishRestore { id, incarnation, parent, end, at } => {
-            finish_restore(state, entry, id, incarnation, (parent, end), at)?;
+            restore::finish(state, entry, id, incarnation, (parent, end), at)?;
         }
     }
     Ok(())
@@ -127,12 +134,8 @@ fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejecti
         return Err(Rejection::Paused);
     }
     if is_restore {
-        end(state, entry, Err(Diagnostic("a restore has begun".to_owned())), run.at);
-        let timeline = state.timelines.next_free();
-        state.timelines.reserved.insert(timeline, run.epoch);
-        let fenced_before =
-            std::mem::replace(&mut state.fenced, state.members.keys().cloned().collect());
-        state.backups.restoring = Some(Restoring { timeline, fenced_before });
+        end(state, entry, Err(Diagnostic(ENDED_BY_RESTORE.to_owned())), run.at);
+        restore::begin(state);
     }
     let archive = archive(state)?;
     let slot =
@@ -178,48 +181,6 @@ fn end(state: &mut ClusterState, entry: Entry, mut result: Result<Done, Diagnost
         let oldest = (0..results.len()).find(has_successor);
         results.remove(oldest.unwrap_or(0));
     }
-}
-
-/// As after a bootstrap, the leader continues the timeline of its data. The data of the other members has diverged from
-/// it, or precedes it.
-fn finish_restore(
-    state: &mut ClusterState,
-    entry: Entry,
-    id: u64,
-    incarnation: Incarnation,
-    (parent, wal_end): (HistoryEntry, Lsn),
-    at: WallTime,
-) -> Result<(), Rejection> {
-    let runner = running(state, id)?.runner.clone();
-    let restoring = state.backups.restoring.as_ref();
-    let timeline = restoring.ok_or(Rejection::Backup(BackupConflict::NotRunning))?.timeline;
-    if state.held().is_some() || state.timelines.next_free().0 - 1 != timeline.0 {
-        return Err(Rejection::Backup(BackupConflict::LeaderChanged));
-    }
-    if !state.timelines.recorded.contains_key(&parent.timeline) || parent.timeline >= timeline {
-        return Err(Rejection::History(HistoryConflict::Rootless(timeline)));
-    }
-    let position = Position { timeline, lsn: parent.end };
-    let archive = archive(state)?;
-    archive.next =
-        Position { timeline, lsn: Lsn(parent.end.0 - parent.end.0 % archive.segment_size) };
-    (archive.leader_lacks_next, archive.gap, archive.needs_backup) = (false, None, true);
-
-    let mut change =
-        change_of(state, ChangeKind::Restore, &runner, at, ChangeReason::Restore { position });
-    (change.timeline, change.synchronous) = (Some((timeline, parent.end)), false);
-    let epoch = grant(state, runner.clone(), incarnation);
-    state.timelines.reserved.retain(|number, _| *number <= timeline);
-    state.timelines.reserved.insert(timeline, epoch);
-    state.timelines.recorded.insert(timeline, TimelineRecord { epoch, parent: Some(parent) });
-    if let Some(record) = state.leader.as_mut() {
-        (record.reserved, record.wal_lsn) = (timeline, wal_end);
-    }
-    state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };
-    state.record_change(change);
-    end(state, entry, Ok(Done::Restored { position }), at);
-    state.fenced.remove(&runner);
-    Ok(())
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //! whether its guard has a deadline (docs/protocol.md, "Maintenance mode and fencing").
 
 use super::Entry;
-use crate::backup::BackupConflict;
 use crate::command::{Command, Rejection};
 use crate::event::EventDetail;
 use crate::ids::MemberName;
@@ -16,11 +15,6 @@ pub(super) fn apply(
     entry: Entry,
     command: Command,
 ) -> Result<(), Rejection> {
-    // A restore relies on its fences.
-    if let Some(run) = state.backups.running.as_ref().filter(|_| state.backups.restoring.is_some())
-    {
-        return Err(Rejection::Backup(BackupConflict::Busy(Box::new(run.task.clone()))));
-    }
     match command {
         Command::SetPause { paused, at } => {
             if let Some(election) = state.election.as_ref().filter(|_| paused) {

@@ -30,6 +30,9 @@ impl ClusterState {
         if let Some(counter) = self.exhausted_counter() {
             return Outcome::Rejected(Rejection::CounterExhausted(counter));
         }
+        if let Some(rejection) = backup::restore::conflict(self, &command) {
+            return Outcome::Rejected(rejection);
+        }
         let entry = Entry { index };
         let result = match command {
             Command::FoundGroup { .. }

@@ -32,6 +32,11 @@ pub struct Backups {
 }
 
 impl Backups {
+    /// The running task, if it is a restore.
+    pub fn restore(&self) -> Option<&Run> {
+        self.running.as_ref().filter(|_| self.restoring.is_some())
+    }
+
     pub fn is_unused(&self) -> bool {
         *self == Self::default()
     }
@@ -179,6 +184,8 @@ pub struct Restoring {
     pub timeline: Timeline,
     /// The restore fences all members. These stay fenced afterwards.
     pub fenced_before: BTreeSet<MemberName>,
+    /// The runner may have replaced its data, which the members could need to continue without the restore.
+    pub is_decided: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -213,6 +220,16 @@ pub enum BackupCommand {
         recoverable_since: Option<WallTime>,
         at: WallTime,
     },
+    /// Ends a restore that is not decided yet.
+    CancelRestore {
+        id: u64,
+        cause: Diagnostic,
+        at: WallTime,
+    },
+    /// The runner has recovered the target, and asks for permission to replace its data.
+    DecideRestore {
+        id: u64,
+    },
     /// The runner has the restored data, whose timeline leaves `parent` and whose WAL ends at `end`. It leads.
     FinishRestore {
         id: u64,
@@ -239,8 +256,10 @@ pub enum BackupConflict {
     Outdated,
     Busy(Box<Task>),
     NotRunning,
-    /// The former leader's PostgreSQL is not proven to be stopped, or another member has led since.
-    LeaderChanged,
+    /// The leader's PostgreSQL is not proven to be stopped.
+    LeaseHeld,
+    /// See [`Restoring::is_decided`].
+    RestoreDecided(MemberName),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! When a running job is interrupted. Recovery and copies may take hours, so no time limit ends them while they make
 //! progress; but a member that must stop, or that keeps others from leading, cannot wait for them.
 
-use super::{follower, holder};
+use super::{follower, holder, maintenance};
 use crate::action::{Action, Decision};
 use crate::event::ReleaseReason;
 use crate::ids::BootInstant;
@@ -29,7 +29,7 @@ fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
         // After an interrupted rewind, all data must be copied, so it gets more time.
         Job::Rewind if stopping => Some((since + view.timings.switchover, Reason::StopsPostgres)),
         Job::Start if view.state.fenced.contains(&view.me) => {
-            Some((view.local.pg_since + moment, Reason::Fenced))
+            Some((view.local.pg_since + moment, maintenance::why_fenced(view)))
         }
         Job::Start
             if view.local.reinit

@@ -86,6 +86,7 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
     if !view.state.fenced.contains(&view.me) {
         return None;
     }
+    let is_restoring = view.state.backups.restoring.is_some();
     let decision = match (&view.local.pg, view.own_lease()) {
         // A switchover needs a deadline, which the next renewal sets.
         (PgView::Running(_), Some(record)) if record.paused => Decision::wait(Reason::LeavesPause),
@@ -95,7 +96,7 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
             let to = pending
                 .filter(|to| why_not_ready(view, record, pg, to).is_none())
                 .or_else(|| best_candidate(view, record, pg));
-            match to.filter(|_| !failed) {
+            match to.filter(|_| !failed && !is_restoring) {
                 Some(to) => shutdown::switch_over_to(view, record, to, why_fenced(view)),
                 None => Decision::act(Action::Stop, why_fenced(view)),
             }
@@ -108,22 +109,23 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
                 renewals: record.renewals,
                 holder: view.me.clone(),
                 wal_lsn: super::authority::disk_lsn(view),
-                reason: ReleaseReason::Fenced,
+                reason: if is_restoring { ReleaseReason::Restore } else { ReleaseReason::Fenced },
                 at: WallTime::default(),
             };
             Decision::act(Action::Propose(Box::new(release)), why_fenced(view))
         }
+        (PgView::Stopped, None) if is_restoring => Decision::wait(Reason::Restoring),
         (PgView::Stopped, None) => vote_as_ineligible(view),
     };
     Some(decision)
 }
 
-fn why_fenced(view: &View<'_>) -> Reason {
+pub(super) fn why_fenced(view: &View<'_>) -> Reason {
     if view.state.backups.restoring.is_some() { Reason::Restoring } else { Reason::Fenced }
 }
 
 fn vote_as_ineligible(view: &View<'_>) -> Decision {
-    let wait = Decision::wait(why_fenced(view));
+    let wait = Decision::wait(Reason::Fenced);
     let Some(open) = &view.state.election else { return wait };
     let has_data = matches!(view.local.data, DataView::Cluster(_));
     let voted = open.ballots.get(&view.me).is_some_and(|ballot| {
@@ -134,5 +136,5 @@ fn vote_as_ineligible(view: &View<'_>) -> Decision {
     }
     let ineligible = Some(Ineligible::Fenced);
     let vote = Action::Vote { epoch: open.epoch, ineligible, non_electable: false };
-    Decision::act(vote, why_fenced(view))
+    Decision::act(vote, Reason::Fenced)
 }

@@ -53,11 +53,16 @@ impl Member {
     /// No job begins while the contents of the data directory are unknown.
     pub(super) fn use_restored_data(&mut self, keep_old: bool) {
         let is_idle = self.job().is_none() && self.postgres.pid().is_none();
-        if is_idle && self.state.backups.restoring.is_some() && !self.runs(Purpose::Restore) {
+        let is_decided = self.state.backups.restoring.as_ref().is_some_and(|it| it.is_decided);
+        if is_idle && is_decided && !self.runs(Purpose::Restore) {
             self.abort(Purpose::Inspection);
             self.postgres.data = DataView::Unknown;
             let new_id = Step::Record(Change::OtherData(DataId(self.random.draw())));
-            self.begin(Purpose::Restore, [new_id, Step::Ask(Request::UseCopy { keep_old })]);
+            let new_id = safety_rules().restore_id.then_some(new_id);
+            // A start that was aborted can still take effect, until the guard has answered a later request.
+            let mut steps = vec![Step::Ask(Request::Kill)];
+            steps.extend(new_id.into_iter().chain([Step::Ask(Request::UseCopy { keep_old })]));
+            self.begin(Purpose::Restore, steps);
         }
     }
 

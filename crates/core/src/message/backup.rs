@@ -52,9 +52,12 @@ impl Display for BackupConflict {
             ),
             Self::Busy(task) => write!(f, "the {task} has not ended yet; see `howdah backup list`"),
             Self::NotRunning => f.write_str("this task has ended"),
-            Self::LeaderChanged => {
-                f.write_str("another member leads, or has led since the restore began")
-            }
+            Self::LeaseHeld => f.write_str("the leader has not stopped PostgreSQL yet"),
+            Self::RestoreDecided(runner) => write!(
+                f,
+                "{runner} is already replacing its data; wait for the end of the restore, and run \
+                 `howdah restore --undo`, or stop Howdah on {runner} and cancel again"
+            ),
         }
     }
 }

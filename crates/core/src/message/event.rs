@@ -238,6 +238,7 @@ impl Display for ReleaseReason {
             Self::GuardEnded => "the member's guard ended, and PostgreSQL with it",
             Self::Stopping => "the member was stopped",
             Self::Fenced => "an operator fenced the member",
+            Self::Restore => "the cluster is being restored",
             Self::Format1(text) => return text.fmt(f),
         })
     }

@@ -127,7 +127,7 @@ fn files(problem: &Problem, f: &mut Formatter<'_>) -> Result {
         Problem::OldDataKept(path) => write!(
             f,
             "the previous data directory may contain transactions that the cluster does not have: save \
-             what you need from {path}, then delete it"
+             what you need from {path}, then delete it; after a restore, `howdah restore --discard` does this"
         ),
         _ => Ok(()),
     }

@@ -174,8 +174,11 @@ fn command(
             let fenced = name == "fence";
             sim.commit_operator_command(|_| Command::SetFence { member, fenced, at });
         }
-        "restore" => super::restore::begin(sim, member),
-        "cancel-restore" => super::restore::cancel(sim),
+        "restore" => {
+            let target = sim.archive_wal().ok_or("no leader is open for writes")?;
+            sim.begin_restore(member, target);
+        }
+        "cancel-restore" => sim.cancel_restore(),
         "restart" | "reinit" => {
             let restart = name == "restart";
             let answer = sim

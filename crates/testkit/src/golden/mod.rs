@@ -10,7 +10,6 @@ mod access_control;
 mod cluster;
 mod commands;
 mod parse;
-mod restore;
 mod world;
 
 use std::collections::BTreeSet;

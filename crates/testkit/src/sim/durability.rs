@@ -34,6 +34,12 @@ impl Sim {
         }
     }
 
+    /// Called after a restore, which discards commits on purpose, including those of a primary that is resumed later.
+    pub(super) fn forget_commits(&mut self) {
+        self.durable.last.clear();
+        self.durable.ended.values_mut().for_each(|are_durable| *are_durable = false);
+    }
+
     /// Whether commits that this server acknowledges must never be lost. If the server's epoch has ended, this depends
     /// on whether replication was synchronous at that time: the server continues with the setting of its epoch, even if
     /// it is resumed much later.

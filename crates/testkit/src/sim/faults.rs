@@ -50,6 +50,7 @@ impl Sim {
     pub(super) fn fault(&mut self) {
         self.change_settings();
         self.change_tags();
+        self.request_restores();
         if !self.chance.once_in(30) {
             return;
         }
@@ -194,7 +195,7 @@ impl Sim {
     /// After the faults, the operator ends maintenance mode and unfences all members.
     pub(super) fn end_operator_requests(&mut self) {
         let at = WallTime(0);
-        if !self.chance.once_in(20) {
+        if !self.chance.once_in(20) || self.state.backups.restoring.is_some() {
             return;
         }
         self.restore_settings();
@@ -211,7 +212,12 @@ impl Sim {
         let leads = self.state.leader.as_ref().is_some_and(|record| record.holder == *name);
         let others = self.machines.iter().filter(|(other, _)| *other != name);
         let has_data = others.clone().all(|(_, m)| m.disk.system.is_some() && !m.disk.incomplete);
-        if leads || !has_data || self.state.election.is_some() || self.needs(name) {
+        if leads
+            || !has_data
+            || self.state.election.is_some()
+            || self.needs(name)
+            || self.is_near_restore()
+        {
             return;
         }
         let back = self.now + STEP * 10;
@@ -230,7 +236,7 @@ impl Sim {
     /// cannot be noticed, and does not occur here.
     fn lose_wal(&mut self, name: &MemberName) {
         let leads = self.state.leader.as_ref().is_some_and(|record| record.holder == *name);
-        let (now, needed) = (self.now, self.needs(name));
+        let (now, needed) = (self.now, self.needs(name) || self.is_near_restore());
         let Some(machine) = self.machines.get_mut(name) else { return };
         let has_data = machine.disk.system.is_some() && !machine.disk.incomplete;
         let old = machine.snapshot.replace(machine.disk.clone()).filter(|_| has_data);
@@ -248,7 +254,7 @@ impl Sim {
 
     /// Whether no election could be completed without this member's data. Only an operator could then continue,
     /// and writes might be lost.
-    fn needs(&self, name: &MemberName) -> bool {
+    pub(super) fn needs(&self, name: &MemberName) -> bool {
         let Some(sync) = self.state.sync.record() else { return false };
         let intact = |one: &&howdah_core::sync::Standby| {
             one.member != *name

@@ -15,6 +15,7 @@ use howdah_core::{BootInstant, Epoch, Incarnation, Lsn, MemberName, Position, Ti
 use howdah_guard::clock::Reading;
 use howdah_guard::lease::Lease;
 
+use super::restore::Runner;
 use crate::wal::{Sender, Wal};
 
 /// How long the agent waits for an answer from the guard.
@@ -134,6 +135,7 @@ pub(super) struct Agent {
     pub known: Option<usize>,
     /// The reason for the last decision. The trace contains a reason only when it changes.
     pub reason: Option<Reason>,
+    pub runner: Option<Runner>,
 }
 
 impl Agent {
@@ -184,6 +186,8 @@ pub(super) struct Machine {
     /// The number of log entries that the member has applied.
     pub applied: usize,
     pub servers_started: i32,
+    /// The epoch for which the last rewind was prepared.
+    pub rewinds_in: Epoch,
     /// Its next start of PostgreSQL takes this much longer.
     pub recovery: Duration,
 }
@@ -281,6 +285,7 @@ impl Machine {
             wakes_at: now,
             known: None,
             reason: None,
+            runner: None,
         });
     }
 

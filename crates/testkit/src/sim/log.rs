@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use howdah_core::member::host::{Answer, Event, TaskId};
 use howdah_core::reason::Diagnostic;
-use howdah_core::{BootInstant, Command, MemberName, Outcome};
+use howdah_core::{BootInstant, ChangeKind, Command, MemberName, Outcome};
 
 use super::Sim;
 use crate::invariant;
@@ -129,6 +129,9 @@ impl Sim {
                 if let Some(change) = self.state.changes.back().filter(|c| c.epoch > before.epoch())
                 {
                     *self.report.changes.entry(change.kind.to_string()).or_default() += 1;
+                    if change.kind == ChangeKind::Restore {
+                        self.check_restore(&before);
+                    }
                 }
                 let last = self.state.events.back().map(|event| event.text());
                 self.record(format!("log: {}", last.unwrap_or_default()));

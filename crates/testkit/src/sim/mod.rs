@@ -16,6 +16,7 @@ mod host;
 mod log;
 mod postgres;
 mod requests;
+mod restore;
 pub(crate) mod script;
 mod settings;
 
@@ -89,6 +90,7 @@ pub struct Sim {
     /// `None` unless an operator changes the settings.
     first_settings: Option<Settings>,
     changes_tags: bool,
+    restores: restore::Restores,
 }
 
 impl Sim {
@@ -115,6 +117,7 @@ impl Sim {
             script: script::Script::default(),
             first_settings: None,
             changes_tags: false,
+            restores: restore::Restores::default(),
         };
         sim.commit(Command::FoundGroup { cluster_id: ClusterId(1), scope: "sim".into(), settings });
         ["n1", "n2", "n3"].into_iter().for_each(|name| sim.add_member(name.into()));
@@ -204,6 +207,7 @@ impl Sim {
             if !self.machines[name].is_frozen(now) {
                 self.apply_log(name);
                 self.run_agent(name);
+                self.run_restore(name);
             }
         }
         self.exchange_status();

@@ -105,6 +105,10 @@ impl Sim {
         fork: Position,
     ) -> Result {
         self.serves(source, name)?;
+        // pg_rewind does not rely on `fork`: it loses its connection, or finds the new fork point.
+        if self.machines[name].rewinds_in < self.restores.epoch {
+            return Err(refused("the source was restored"));
+        }
         let mut wal = self.machines[name].disk.wal.clone();
         wal.rewind(fork);
         if !wal.is_prefix_of(&self.machines[source].disk.wal) {

@@ -40,7 +40,8 @@ fn requirements(request: &Request) -> (u64, u64, bool) {
         }
         Request::PreparePrimary { .. } => (2, 10, true),
         Request::SetCommitQuorum { .. } => (1, 4, true),
-        Request::Initdb | Request::PrepareRewind { .. } | Request::Rewind { .. } => (5, 30, false),
+        Request::PrepareRewind { .. } => (5, 30, true),
+        Request::Initdb | Request::Rewind { .. } => (5, 30, false),
         Request::Copy { .. } => (20, 100, false),
     }
 }
@@ -231,7 +232,10 @@ impl Sim {
                 machine.disk.incomplete = false;
                 machine.disk.wal.end = Position { timeline: Timeline(1), lsn: Lsn(0x0300_0000) };
             }
-            Request::PrepareRewind { .. } => machine.end_server(now, delay),
+            Request::PrepareRewind { epoch, .. } => {
+                machine.rewinds_in = *epoch;
+                machine.end_server(now, delay);
+            }
             Request::Rewind { source, fork } => return self.rewind(name, source, *fork),
             Request::Copy { source, .. } => return self.copy(name, source),
             Request::UseCopy { keep_old } => return self.use_copy(name, *keep_old),

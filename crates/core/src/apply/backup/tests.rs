@@ -159,7 +159,16 @@ fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped
 
     assert_eq!((begin(&mut state), state.fenced.len()), (None, 3));
     let unfence = Command::SetFence { member: "n1".into(), fenced: false, at: WallTime(0) };
-    assert_ne!(state.apply(9, unfence), Outcome::Applied);
+    let close = Command::CloseElection {
+        epoch: Epoch(2),
+        waited_ms: 0,
+        missing: Vec::new(),
+        at: WallTime(0),
+    };
+    for command in [unfence, close] {
+        let busy = BackupConflict::Busy(Box::new(Task::Restore(plan.clone())));
+        assert_eq!(state.apply(9, command), Outcome::Rejected(Rejection::Backup(busy)));
+    }
     let parent = HistoryEntry { timeline: Timeline(1), end: Lsn(150) };
     let finish = BackupCommand::FinishRestore {
         id: 2,
@@ -168,11 +177,15 @@ fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped
         end: Lsn(180),
         at: WallTime(2),
     };
-    assert_eq!(
-        apply(&mut state, finish.clone()),
-        Some(Rejection::Backup(BackupConflict::LeaderChanged))
-    );
+    let conflict = |conflict| Some(Rejection::Backup(conflict));
+    let decide = BackupCommand::DecideRestore { id: 2 };
+    assert_eq!(apply(&mut state, decide.clone()), conflict(BackupConflict::LeaseHeld));
     state.leader.as_mut().unwrap().state = LeaseState::Released;
+    assert_eq!(apply(&mut state, finish.clone()), conflict(BackupConflict::Outdated));
+    assert_eq!(apply(&mut state, decide), None);
+    let cancel =
+        BackupCommand::CancelRestore { id: 2, cause: Diagnostic::default(), at: WallTime(0) };
+    assert_eq!(apply(&mut state, cancel), conflict(BackupConflict::RestoreDecided("n2".into())));
     assert_eq!(apply(&mut state, finish.clone()), None);
     assert_eq!(apply(&mut state, finish), Some(Rejection::Backup(BackupConflict::NotRunning)));
 

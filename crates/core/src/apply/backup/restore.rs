@@ -1,0 +1,106 @@
+//! A restore of the whole cluster: it begins, is decided, and is finished (docs/protocol.md, "Backups").
+
+use super::{archive, busy, end, running};
+use crate::apply::{Entry, change_of, grant};
+use crate::backup::{BackupConflict, Done, Restoring};
+use crate::command::{Command, Rejection};
+use crate::event::ChangeReason;
+use crate::ids::{HistoryEntry, Incarnation, Lsn, MemberName, Position, WallTime};
+use crate::lineage::{HistoryConflict, TimelineRecord};
+use crate::record::ChangeKind;
+use crate::safety_rules::safety_rules;
+use crate::state::{ClusterState, SyncState};
+
+/// A restore relies on its fences, and on its timeline being the newest one. Until it ends, the log therefore rejects
+/// the commands that change the fences or lead to a grant of the lease.
+pub(in crate::apply) fn conflict(state: &ClusterState, command: &Command) -> Option<Rejection> {
+    let run = state.backups.restore()?;
+    let conflicts = matches!(
+        command,
+        Command::SetPause { .. }
+            | Command::SetFence { .. }
+            | Command::CastBallot { .. }
+            | Command::CloseElection { .. }
+            | Command::RequestSwitchover { .. }
+            | Command::TransferLease { .. }
+            | Command::Reclaim { .. }
+    );
+    conflicts.then(|| busy(run))
+}
+
+pub(super) fn begin(state: &mut ClusterState) {
+    let timeline = state.timelines.next_free();
+    state.timelines.reserved.insert(timeline, state.epoch());
+    state.switchover = None;
+    // After a cancellation, the runner must not win with the ballot for data that it has replaced.
+    if let Some(election) = &mut state.election {
+        election.ballots.clear();
+    }
+    let fenced_before =
+        std::mem::replace(&mut state.fenced, state.members.keys().cloned().collect());
+    state.backups.restoring = Some(Restoring { timeline, fenced_before, is_decided: false });
+}
+
+/// The runner and the progress of the task `id`, if it is a running restore.
+fn restoring(state: &ClusterState, id: u64) -> Result<(MemberName, Restoring), Rejection> {
+    let runner = running(state, id)?.runner.clone();
+    let restoring = state.backups.restoring.clone();
+    Ok((runner, restoring.ok_or(Rejection::Backup(BackupConflict::NotRunning))?))
+}
+
+pub(super) fn may_cancel(state: &ClusterState, id: u64) -> Result<(), Rejection> {
+    let (runner, restoring) = restoring(state, id)?;
+    if restoring.is_decided && safety_rules().restore_decided {
+        return Err(Rejection::Backup(BackupConflict::RestoreDecided(runner)));
+    }
+    Ok(())
+}
+
+pub(super) fn decide(state: &mut ClusterState, id: u64) -> Result<(), Rejection> {
+    let (_, restoring) = restoring(state, id)?;
+    if state.held().is_some() && safety_rules().restore_after_release {
+        return Err(Rejection::Backup(BackupConflict::LeaseHeld));
+    }
+    state.backups.restoring = Some(Restoring { is_decided: true, ..restoring });
+    Ok(())
+}
+
+/// As after a bootstrap, the leader continues the timeline of its data. The data of the other members has diverged from
+/// it, or precedes it.
+pub(super) fn finish(
+    state: &mut ClusterState,
+    entry: Entry,
+    id: u64,
+    incarnation: Incarnation,
+    (parent, wal_end): (HistoryEntry, Lsn),
+    at: WallTime,
+) -> Result<(), Rejection> {
+    let (runner, Restoring { timeline, is_decided, .. }) = restoring(state, id)?;
+    if !is_decided {
+        return Err(Rejection::Backup(BackupConflict::Outdated));
+    }
+    if !state.timelines.recorded.contains_key(&parent.timeline) || parent.timeline >= timeline {
+        return Err(Rejection::History(HistoryConflict::Rootless(timeline)));
+    }
+    let position = Position { timeline, lsn: parent.end };
+    let archive = archive(state)?;
+    archive.next =
+        Position { timeline, lsn: Lsn(parent.end.0 - parent.end.0 % archive.segment_size) };
+    (archive.leader_lacks_next, archive.gap, archive.needs_backup) = (false, None, true);
+
+    let mut change =
+        change_of(state, ChangeKind::Restore, &runner, at, ChangeReason::Restore { position });
+    (change.timeline, change.synchronous) = (Some((timeline, parent.end)), false);
+    let epoch = grant(state, runner.clone(), incarnation);
+    state.timelines.reserved.retain(|number, _| *number <= timeline);
+    state.timelines.reserved.insert(timeline, epoch);
+    state.timelines.recorded.insert(timeline, TimelineRecord { epoch, parent: Some(parent) });
+    if let Some(record) = state.leader.as_mut() {
+        (record.reserved, record.wal_lsn) = (timeline, wal_end);
+    }
+    state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };
+    state.record_change(change);
+    end(state, entry, Ok(Done::Restored { position }), at);
+    state.fenced.remove(&runner);
+    Ok(())
+}

@@ -1,0 +1,188 @@
+//! Restores of the whole cluster: the archive, the operator who begins and cancels them, and the runner's agent.
+
+use std::time::Duration;
+
+use howdah_core::backup::{BackupCommand, RestorePlan, Run, Target, Task};
+use howdah_core::member::host::Event;
+use howdah_core::reason::Diagnostic;
+use howdah_core::{BootInstant, ClusterState, Command, Epoch, Lsn, MemberName, Position, WallTime};
+
+use super::Sim;
+use super::host::Machine;
+use crate::wal::Wal;
+
+/// The runner repeats an event or a proposal that had no effect after this time.
+const RETRY: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Restores {
+    are_random: bool,
+    /// States of the WAL that leaders have archived, including those of abandoned timelines.
+    archive: Vec<Wal>,
+    /// The target of each restore, in the order of the task ids.
+    targets: Vec<Wal>,
+    /// The epoch that the last restore has begun.
+    pub epoch: Epoch,
+}
+
+/// What the runner's agent remembers about a restore.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Runner {
+    id: u64,
+    /// The recovery is complete, and its data is beside the present data.
+    has_recovered: bool,
+    continues_at: BootInstant,
+}
+
+impl Sim {
+    /// Lets an operator restore the cluster during the faults, and cancel some of the restores.
+    #[must_use]
+    pub fn with_restores(mut self) -> Self {
+        self.restores.are_random = true;
+        self
+    }
+
+    /// Begins a restore every 20 seconds on average, and cancels it after 10.
+    pub(super) fn request_restores(&mut self) {
+        if !self.restores.are_random {
+            return;
+        }
+        if self.chance.once_in(100) {
+            self.archive_wal();
+        }
+        if let Some(run) = &self.state.backups.running {
+            let runner = run.runner.clone();
+            if self.chance.once_in(200) {
+                self.cancel_restore();
+            } else if self.is_lost_and_dispensable(&runner) && self.chance.once_in(40) {
+                self.abandon_restore();
+            }
+        } else if !self.restores.archive.is_empty() && self.chance.once_in(400) {
+            let nth = self.chance.between(0, self.restores.archive.len() as u64 - 1);
+            let runner = self.any_member();
+            self.begin_restore(runner, usize::try_from(nth).unwrap_or(0));
+        }
+    }
+
+    /// Notes the WAL of the leader, if it is open for writes, as a possible target. Returns the number of this target.
+    pub(crate) fn archive_wal(&mut self) -> Option<usize> {
+        let record = self.state.followable()?;
+        let machine = &self.machines[&record.holder];
+        let server = machine.server.as_ref().filter(|server| server.admits_clients())?;
+        server.primary_epoch.filter(|epoch| *epoch == record.epoch)?;
+        let (epoch, wal) = (record.epoch, machine.disk.wal.clone());
+        if self.state.backups.archive.is_none() {
+            let (destination, from, at) = ("/backups".to_owned(), Position::default(), WallTime(0));
+            let open = BackupCommand::Open { epoch, destination, segment_size: 1 << 24, from, at };
+            self.commit(Command::Backup(open));
+        }
+        self.restores.archive.push(wal);
+        Some(self.restores.archive.len() - 1)
+    }
+
+    pub(crate) fn begin_restore(&mut self, runner: MemberName, target: usize) {
+        let wal = self.restores.archive[target].clone();
+        let plan = RestorePlan {
+            target: Target::Lsn(wal.end.lsn),
+            backup: "b".to_owned(),
+            timeline: wal.end.timeline,
+            must_reach: Lsn(0),
+        };
+        let (id, epoch) = (self.state.backups.begun + 1, self.state.epoch());
+        let task = Task::Restore(plan);
+        let run = Run { id, task, runner, epoch, at: WallTime(0), slot: None, attempt: 0 };
+        self.commit(Command::Backup(BackupCommand::Begin(run)));
+        if self.state.backups.begun == id {
+            self.restores.targets.push(wal);
+        }
+    }
+
+    pub(crate) fn cancel_restore(&mut self) {
+        let (id, cause) = (self.state.backups.begun, Diagnostic("cancelled".to_owned()));
+        self.commit(Command::Backup(BackupCommand::CancelRestore { id, cause, at: WallTime(0) }));
+    }
+
+    /// Cancels a restore whose runner is unreachable, even if it is decided.
+    fn abandon_restore(&mut self) {
+        let (id, result) = (self.state.backups.begun, Err(Diagnostic("abandoned".to_owned())));
+        let end = BackupCommand::End { id, result, recoverable_since: None, at: WallTime(0) };
+        self.commit(Command::Backup(end));
+    }
+
+    /// Whether the runner is unreachable, and the other members can continue without its data and without an operator.
+    fn is_lost_and_dispensable(&self, runner: &MemberName) -> bool {
+        let is_current = |Machine { disk, .. }: &Machine| {
+            let foreign = self.state.timelines.foreign_from(disk.wal.end, &disk.wal.history);
+            disk.system.is_some() && !disk.incomplete && foreign.is_none()
+        };
+        !self.machines[runner].connected(self.now)
+            && !self.needs(runner)
+            && self.machines.iter().all(|(name, machine)| name == runner || is_current(machine))
+    }
+
+    /// Whether a restore is running, or has failed and no leader was elected since. A further loss of data could then leave no
+    /// member that can lead.
+    pub(super) fn is_near_restore(&self) -> bool {
+        let backups = &self.state.backups;
+        let last = backups.results.back().map(|ended| ended.run.epoch);
+        backups.restoring.is_some() || last == Some(self.state.epoch())
+    }
+
+    /// The WAL that the restore `id` must produce, if `state` says that it is running.
+    fn restored_wal(&self, state: &ClusterState, id: u64) -> Option<Wal> {
+        let mut wal = self.restores.targets.get(usize::try_from(id).ok()? - 1)?.clone();
+        wal.fork(state.backups.restoring.as_ref()?.timeline);
+        Some(wal)
+    }
+
+    /// Does what the runner's agent does: it recovers the target, offers the data, and proposes to finish.
+    pub(super) fn run_restore(&mut self, name: &MemberName) -> Option<()> {
+        let (now, machine) = (self.now, &self.machines[name]);
+        let state = self.states.get(machine.applied.wrapping_sub(self.first_state))?;
+        let id = state.backups.running.as_ref().filter(|run| run.runner == *name)?.id;
+        let agent = machine.agent.as_ref().filter(|_| self.quorum(name))?;
+        let runner = agent.runner.filter(|runner| runner.id == id);
+        if runner.is_some_and(|runner| now < runner.continues_at) {
+            return None;
+        }
+        let (wal, status) = (self.restored_wal(state, id)?, agent.member.status());
+        let is_stopped = machine.server.is_none() && status.data.is_some();
+        let mut next = Runner { id, has_recovered: true, continues_at: now + RETRY };
+        if status.position.timeline == wal.end.timeline {
+            let (incarnation, end) = (status.incarnation, status.position.lsn);
+            let (parent, at) = (*machine.disk.wal.history.last()?, WallTime(0));
+            let finish = BackupCommand::FinishRestore { id, incarnation, parent, end, at };
+            self.propose(name, None, Command::Backup(finish));
+        } else if let Some(runner) = runner {
+            if !state.backups.restoring.as_ref()?.is_decided {
+                self.propose(name, None, Command::Backup(BackupCommand::DecideRestore { id }));
+                next.continues_at = now + RETRY / 5;
+            }
+            let machine = self.machines.get_mut(name)?;
+            if !runner.has_recovered {
+                machine.disk.copy = Some(wal);
+            }
+            machine.tell(now, Event::RestoreReady { keep_old: true });
+        } else if is_stopped {
+            // The agent also waits for the end of the lease, to complete the archive. Safety must not depend on this.
+            next = Runner { id, has_recovered: false, continues_at: now + self.steps(5, 60) };
+        } else {
+            return None;
+        }
+        self.agent(name)?.runner = Some(next);
+        Some(())
+    }
+
+    /// Called after a restore has granted the lease. The new leader must have the data of the target.
+    pub(super) fn check_restore(&mut self, before: &ClusterState) {
+        let Some(run) = &before.backups.running else { return };
+        let found = &self.machines[&run.runner].disk.wal;
+        if self.restored_wal(before, run.id).as_ref() != Some(found) {
+            let what =
+                format!("{} leads after a restore, but has WAL up to {}", run.runner, found.end);
+            self.fail(what);
+        }
+        self.forget_commits();
+        self.restores.epoch = self.state.epoch();
+    }
+}
