@@ -5,6 +5,7 @@
 //! mode by a renewal, so that the usual rules and deadlines apply. A fenced member cannot win an election, and does not
 //! start PostgreSQL.
 
+use super::election::{self, Lapse};
 use super::holder::{best_candidate, why_not_ready};
 use super::{shutdown, sync};
 use crate::action::{Action, Decision};
@@ -114,10 +115,20 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
             };
             Decision::act(Action::Propose(Box::new(release)), why_fenced(view))
         }
-        (PgView::Stopped, None) if is_restoring => Decision::wait(Reason::Restoring),
+        (PgView::Stopped, None) if is_restoring => await_restore(view),
         (PgView::Stopped, None) => vote_as_ineligible(view),
     };
     Some(decision)
+}
+
+/// A restore needs the end of the lease, which a leader that is lost cannot release. An election revokes it.
+fn await_restore(view: &View<'_>) -> Decision {
+    let wait = Decision::wait(Reason::Restoring);
+    match view.state.held().map(|_| election::lapse(view)) {
+        Some(Lapse::Now(opening)) => opening,
+        Some(Lapse::At(instant)) => wait.until(instant),
+        Some(Lapse::Never) | None => wait,
+    }
 }
 
 pub(super) fn why_fenced(view: &View<'_>) -> Reason {
