@@ -19,6 +19,14 @@ async fn refused_lines_and_parameters_are_left_out_and_cause_no_copy() -> Result
     let mut cluster = Cluster::healthy("refused", Options::default()).await?;
     let (old, copies) = (cluster.leader().await?, cluster.copies());
     let new = (old + 1) % 3;
+    // This list would replace the cluster's, and admit no client. The second reload must not forget the first list.
+    cluster.members[new].parameters = "  pg_hba: [host all @no_such_file all trust]\n".to_owned();
+    cluster.configure()?;
+    for _ in 0..2 {
+        refusal(&cluster, &["reload", &cluster.members[new].name])?;
+        all_admit_clients(&cluster).await?;
+    }
+
     for member in &mut cluster.members {
         WITH_ERRORS.clone_into(&mut member.parameters);
     }

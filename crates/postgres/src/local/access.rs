@@ -81,7 +81,7 @@ impl LocalPostgres {
             cluster_name: self.config.scope.clone(),
             major: self.install.major,
             parameters,
-            hba: hba_lines(&state, &pg.pg_hba),
+            hba: hba_lines(&state, &self.own_hba()),
             ident: pg.pg_ident.clone(),
             addresses: lock(&self.addresses).clone(),
             wal_volume_mb: wal_volume

@@ -74,7 +74,7 @@ impl LocalPostgres {
             adopted_hba::mark_if_new(&config.data_dir)?;
         }
         let was_changed = self.state().settings_history.hba_was_changed;
-        if config.bootstrap_hba.is_some() && config.pg_hba.is_empty() && !was_changed {
+        if config.bootstrap_hba.is_some() && self.own_hba().is_empty() && !was_changed {
             settings.hba =
                 adopted_hba::lines(&config.data_dir, "pg_hba.conf")?.unwrap_or(settings.hba);
         }
@@ -108,9 +108,10 @@ impl LocalPostgres {
         &self,
         config: LocalConfig,
     ) -> Result<BTreeMap<String, String>, RequestError> {
+        let previous_hba = self.own_hba();
         *lock(&self.current_config) = config.into();
         self.forget_roles().await;
-        self.forget_refusals();
+        self.forget_refusals(previous_hba);
         self.probe_soon();
         self.judge_parameters().await?;
         match self.rewrite_files().await {

@@ -25,9 +25,20 @@ pub(super) struct Refused {
     /// Lines of the HBA file and of the ident file, with the name of the user's list and PostgreSQL's message.
     lines: BTreeMap<(&'static str, String), String>,
     socket_dirs: Vec<Refusal>,
+    /// The member's own `pg_hba` lines that were in force before the last reload.
+    previous_hba: Option<Vec<String>>,
 }
 
 impl Refused {
+    /// If all `configured` lines are refused, no client could connect. As in PostgreSQL, the previous ones then stay.
+    fn own_hba(&self, configured: &[String]) -> Vec<String> {
+        let mut rules =
+            configured.iter().filter(|it| !it.is_empty() && !it.starts_with('#')).peekable();
+        let is_useless = rules.peek().is_some()
+            && rules.all(|line| self.lines.contains_key(&("pg_hba", line.clone())));
+        self.previous_hba.as_deref().filter(|_| is_useless).unwrap_or(configured).to_vec()
+    }
+
     pub fn leave_out(&self, settings: &mut PgSettings) {
         for one in &self.parameters {
             if settings.parameters.get(&one.name) == Some(&one.value) {
@@ -77,10 +88,17 @@ impl LocalPostgres {
         self.problems.set(ProblemKind::LeftOut, self.refusals().map(Problem::LeftOut));
     }
 
+    /// The member's own `pg_hba` lines that apply.
+    pub(super) fn own_hba(&self) -> Vec<String> {
+        let config = self.current_config();
+        lock(&self.refused).own_hba(&config.pg_hba)
+    }
+
     /// Lets PostgreSQL judge everything again, because an operator may have removed a cause.
-    pub(super) fn forget_refusals(&self) {
+    pub(super) fn forget_refusals(&self, previous_hba: Vec<String>) {
         let mut refused = lock(&self.refused);
         (refused.judged, refused.lines) = (None, BTreeMap::new());
+        refused.previous_hba = Some(previous_hba);
     }
 
     /// Lets the installed server judge the parameters, unless it has accepted the same ones before.
