@@ -60,12 +60,7 @@ impl Place {
         if !files::exists(path)? {
             return Ok(Self { dir: path.to_owned(), stays: false });
         }
-        let is_link = path.components().collect::<PathBuf>().is_symlink();
-        let dir = if is_link {
-            fs::canonicalize(path).context("follow the link", path)?
-        } else {
-            path.to_owned()
-        };
+        let dir = follow_link(path)?;
         let can_rename =
             dir.parent().is_some_and(|parent| access(parent, AccessFlags::W_OK).is_ok());
         let mut stays = !can_rename || is_mount_point(&dir)?;
@@ -74,6 +69,19 @@ impl Place {
             stays |= is_volume(&entry)?;
         }
         Ok(Self { dir, stays })
+    }
+
+    /// A stage of the place at `path`, if it exists. Unlike [`Self::of`], this does not read the table of mounts, so it
+    /// is cheap enough for regular checks.
+    pub(crate) fn existing_stage(path: &Path, stage: Stage) -> Result<Option<PathBuf>, FileError> {
+        let dir = follow_link(path)?;
+        for stays in [false, true] {
+            let candidate = Self { dir: dir.clone(), stays }.stage(stage);
+            if files::exists(&candidate)? {
+                return Ok(Some(candidate));
+            }
+        }
+        Ok(None)
     }
 
     /// The place of a tablespace. Other versions of PostgreSQL can have data in the same directory.
@@ -98,6 +106,14 @@ impl Place {
     /// Removes a stage with its contents.
     pub(crate) fn remove(&self, stage: Stage) -> Result<(), FileError> {
         remove_stage(&self.stage(stage))
+    }
+}
+
+fn follow_link(path: &Path) -> Result<PathBuf, FileError> {
+    if path.components().collect::<PathBuf>().is_symlink() {
+        fs::canonicalize(path).context("follow the link", path)
+    } else {
+        Ok(path.to_owned())
     }
 }
 

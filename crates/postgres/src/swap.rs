@@ -248,12 +248,11 @@ pub fn remove_replaced(data_dir: &Path) -> Result<(), FileError> {
 
 /// Where replaced data is kept for an operator; `None` if there is none.
 pub fn kept_data(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
-    let kept = Place::of(data_dir)?.stage(Stage::Diverged);
-    Ok(files::exists(&kept)?.then_some(kept))
+    Place::existing_stage(data_dir, Stage::Diverged)
 }
 
 pub fn remove_kept_data(data_dir: &Path) -> Result<(), FileError> {
-    remove_data(&Place::of(data_dir)?.stage(Stage::Diverged), Stage::Diverged)
+    kept_data(data_dir)?.map_or(Ok(()), |kept| remove_data(&kept, Stage::Diverged))
 }
 
 /// Removes a data directory in a stage, with the WAL and the tablespaces that are in the same stage of their places.

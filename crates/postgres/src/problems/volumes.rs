@@ -13,8 +13,9 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::sys::time::TimeSpec;
 
 use super::ProblemKind;
-use crate::layout::{Place, Stage, tablespace_links};
+use crate::layout::tablespace_links;
 use crate::local::LocalPostgres;
+use crate::swap::kept_data;
 
 /// A volume counts as stalled if a small write takes longer than this.
 const WRITE_LIMIT: Duration = Duration::from_secs(3);
@@ -90,7 +91,7 @@ impl VolumeProblems {
         let existing = data_dir.ancestors().find(|path| path.exists()).unwrap_or(data_dir);
         let wal = std::fs::canonicalize(data_dir.join("pg_wal"));
         let own_wal = wal.ok().filter(|wal| device(wal) != device(existing));
-        let kept = Place::of(data_dir).ok().map(|place| place.stage(Stage::Diverged));
+        let kept = kept_data(data_dir).ok().flatten();
         Self {
             data: volume(Volume::Data, existing),
             wal: own_wal.and_then(|wal| volume(Volume::Wal, &wal)),
@@ -98,9 +99,7 @@ impl VolumeProblems {
                 .then(|| volume(Volume::RaftLog, raft_dir))
                 .flatten(),
             permissions: permissions(data_dir),
-            old_data: kept
-                .filter(|kept| kept.exists())
-                .map(|kept| Problem::OldDataKept(kept.display().to_string())),
+            old_data: kept.map(|kept| Problem::OldDataKept(kept.display().to_string())),
         }
     }
 }
