@@ -361,4 +361,21 @@ mod tests {
         let failure = BearerToken::read(Path::new(&token)).err().unwrap().to_string();
         assert!(failure.contains("this is a token") && !failure.contains(&token), "{failure}");
     }
+
+    #[tokio::test]
+    async fn a_command_outlasts_a_silence_that_ends_connections_between_members() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = silent.local_addr().unwrap().to_string();
+        let mut command = Endpoints::new(Vec::new(), Access::Insecure).client(&address).unwrap();
+        let channel = channel::lazy(&address, CONNECT_TIMEOUT, &Access::Insecure).unwrap();
+        let (mut member, request) = (ControlClient::new(channel), StatusRequest { watch: false });
+        let two_calls = async {
+            member.status(request).await.unwrap_err();
+            member.status(request).await.unwrap_err();
+        };
+        tokio::select! {
+            result = command.status(request) => panic!("the command has ended first: {result:?}"),
+            () = two_calls => {}
+        }
+    }
 }
