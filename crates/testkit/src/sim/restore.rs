@@ -120,8 +120,8 @@ impl Sim {
             && self.machines.iter().all(|(name, machine)| name == runner || is_current(machine))
     }
 
-    /// Whether a restore is running, or has failed and no leader was elected since. A further loss of data could then leave no
-    /// member that can lead.
+    /// Whether a restore is running, or has failed and no leader was elected since. A further loss of data could then
+    /// leave no member that can lead.
     pub(super) fn is_near_restore(&self) -> bool {
         let backups = &self.state.backups;
         let last = backups.results.back().map(|ended| ended.run.epoch);
