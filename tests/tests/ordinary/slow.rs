@@ -116,6 +116,8 @@ async fn switchover_that_waits_long_for_a_checkpoint_is_not_reported_as_failed()
     let (primary, new) = (&cluster.members[old], (old + 1) % 3);
     let checkpointer = process(primary, "checkpointer")?;
     primary.signal(checkpointer, Signal::SIGSTOP)?;
+    // Until they report again, the standbys seem to lag by a whole segment. This must not cause a refusal either.
+    primary.psql("SELECT pg_switch_wal()")?;
     let mut switchover = std::pin::pin!(cluster.switchover(&cluster.members[new].name));
     let early = tokio::time::timeout(longer_than_the_limit, &mut switchover).await;
     primary.signal(checkpointer, Signal::SIGCONT)?;
