@@ -20,6 +20,8 @@ pub enum LocalCommand {
 pub enum ReloadError {
     /// The configuration has an error, or PostgreSQL could not reload its part.
     Invalid(String),
+    /// PostgreSQL refuses some parameters or lines. The rest is in force.
+    Partial(String),
     Failed(OperationError),
 }
 
@@ -29,6 +31,7 @@ impl ReloadError {
         match result {
             Ok(reloaded) => Ok(Success::Reloaded(reloaded.clone())),
             Err(Self::Invalid(_)) => Err(OperationError::InvalidConfiguration),
+            Err(Self::Partial(_)) => Err(OperationError::PartlyReloaded),
             Err(Self::Failed(error)) => Err(error.clone()),
         }
     }
@@ -37,7 +40,7 @@ impl ReloadError {
 impl fmt::Display for ReloadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Invalid(text) => f.write_str(text),
+            Self::Invalid(text) | Self::Partial(text) => f.write_str(text),
             Self::Failed(error) => error.fmt(f),
         }
     }

@@ -4,7 +4,8 @@
 //! replication and rewinding, and the role for monitoring take effect immediately, except
 //! parameters for which PostgreSQL must be restarted. Changes in `bootstrap` have no effect on an
 //! existing cluster, and are reported as ignored. Other changes are reported, and take effect when
-//! howdah is restarted. If the file contains an error, nothing changes.
+//! howdah is restarted. If the file contains an error, nothing changes. What only PostgreSQL refuses
+//! is left out.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,14 +35,15 @@ pub(crate) async fn run(
     }
     if let Some(response) = response {
         // The client may have disconnected.
-        let _ = response.send(result.map_err(ReloadError::Invalid));
+        let _ = response.send(result);
     }
 }
 
-async fn reload(context: &Context) -> Result<Reloaded, String> {
+async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
     let postgres = &context.postgres;
     let old = context.current_config.borrow().clone();
-    let (new, warnings) = Config::load(&old.file).map_err(|error| error.to_string())?;
+    let (new, warnings) =
+        Config::load(&old.file).map_err(|error| ReloadError::Invalid(error.to_string()))?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
@@ -74,14 +76,14 @@ async fn reload(context: &Context) -> Result<Reloaded, String> {
             if let Err(why) = reconfigure(&old).await {
                 tracing::warn!(%why, "cannot restore PostgreSQL's previous configuration files");
             }
-            return Err(why.to_string());
+            return Err(ReloadError::Invalid(why.to_string()));
         }
     }
     context.current_config.send_replace(Arc::new(config));
     match postgres.refusals() {
-        Some(refusals) => {
-            Err(format!("PostgreSQL refuses {refusals}; the rest of the configuration is in force"))
-        }
+        Some(refusals) => Err(ReloadError::Partial(format!(
+            "PostgreSQL refuses {refusals}; the rest of the configuration is in force"
+        ))),
         None => Ok(reloaded),
     }
 }

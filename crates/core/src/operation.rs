@@ -227,6 +227,8 @@ pub enum OperationError {
     /// The member that is concerned refuses the command.
     RefusedByMember(LocalRefusal),
     InvalidConfiguration,
+    /// The configuration was reloaded, except for parameters or lines that PostgreSQL refuses.
+    PartlyReloaded,
     /// Not all members run a version that supports the command.
     MembersTooOld,
     InvalidRequest,
@@ -391,6 +393,7 @@ impl OperationError {
             | Self::MemberBehindLog
             | Self::RefusedByMember(_)
             | Self::InvalidConfiguration
+            | Self::PartlyReloaded
             | Self::MembersTooOld
             | Self::InvalidRequest
             | Self::TimeHasPassed

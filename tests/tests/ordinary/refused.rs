@@ -1,7 +1,7 @@
 //! Lines and parameters that only PostgreSQL can judge.
 
 use anyhow::{Result, ensure};
-use howdah_tests::{Cluster, Options};
+use howdah_tests::{Cluster, Options, wait_for};
 
 use super::{LIMIT, all_admit_clients, refusal, switch_over};
 
@@ -37,6 +37,12 @@ async fn refused_lines_and_parameters_are_left_out_and_cause_no_copy() -> Result
             ensure!(text.contains(part), "{text}");
         }
     }
+    wait_for("the audit log says that each reload has changed something", LIMIT, || async {
+        let audit = cluster.howdah(&["audit"])?;
+        ensure!(audit.matches("the rest is in force").count() == 5, "{audit}");
+        Ok(())
+    })
+    .await?;
     // One member is promoted, and another one is started.
     switch_over(&cluster, new).await?;
     cluster.settle(LIMIT).await?;

@@ -241,6 +241,9 @@ async fn reload(api: &ApiState, caller: &Caller) -> Result<Answer, Answer> {
             let hint = "correct the configuration file; nothing was changed";
             Err(Answer::error(422, &error, hint))
         }
+        Err(ReloadError::Partial(error)) => {
+            Err(Answer::error(422, &error, "correct the configuration, and reload it again"))
+        }
     }
 }
 

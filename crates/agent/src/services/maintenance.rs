@@ -173,9 +173,9 @@ fn find_member(api: &ApiState, name: &str) -> Result<(MemberName, Member), Opera
 /// Reloads the configuration of one member.
 ///
 /// # Errors
-/// `Invalid` if the configuration has errors, or if PostgreSQL could not reload its part. `Failed`
-/// if the member does not exist, does not respond, or refuses the request. A member that did not
-/// respond may have reloaded its configuration.
+/// `Invalid` if the configuration has errors, or if PostgreSQL could not reload its part. `Partial`
+/// if PostgreSQL refuses some of it. `Failed` if the member does not exist, does not respond, or
+/// refuses the request. A member that did not respond may have reloaded its configuration.
 pub(crate) async fn reload(api: ApiState, member: String) -> Result<Reloaded, ReloadError> {
     let (name, target) = find_member(&api, &member).map_err(ReloadError::Failed)?;
     if name == api.me {
@@ -189,6 +189,9 @@ pub(crate) async fn reload(api: ApiState, member: String) -> Result<Reloaded, Re
         response(&api, &name, client.reload(request)).await.map_err(ReloadError::Failed)?;
     if !answer.refusal.is_empty() {
         return Err(ReloadError::Failed(refusal(&answer.refusal)));
+    }
+    if answer.partial {
+        return Err(ReloadError::Partial(answer.reason));
     }
     if !answer.reason.is_empty() {
         return Err(ReloadError::Invalid(answer.reason));
@@ -214,7 +217,7 @@ pub(super) fn reload_status(error: &ReloadError) -> Status {
     let reason = match error {
         ReloadError::Failed(OperationError::NoSuchMember { .. }) => ErrorReason::NoSuchMember,
         ReloadError::Failed(OperationError::RefusedByMember(_)) => ErrorReason::Refused,
-        ReloadError::Invalid(_) => ErrorReason::WrongConfiguration,
+        ReloadError::Invalid(_) | ReloadError::Partial(_) => ErrorReason::WrongConfiguration,
         ReloadError::Failed(_) => ErrorReason::Unreachable,
     };
     reason.status(error.to_string())

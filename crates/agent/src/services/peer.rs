@@ -128,15 +128,15 @@ impl Peer for PeerService {
         self.check_target(&request.scope, &request.member)?;
         Ok(Response::new(match self.commands.reload().await {
             Ok(reloaded) => ReloadResponse {
-                reason: String::new(),
                 applied: reloaded.applied,
                 needs_restart: reloaded.needs_restart,
                 needs_howdah_restart: reloaded.needs_howdah_restart,
                 ignored: reloaded.ignored,
-                refusal: Vec::new(),
+                ..ReloadResponse::default()
             },
             Err(error) => ReloadResponse {
                 reason: error.to_string(),
+                partial: matches!(error, ReloadError::Partial(_)),
                 refusal: match error {
                     ReloadError::Failed(OperationError::RefusedByMember(why)) => refusal(Err(why)),
                     _ => Vec::new(),

@@ -177,7 +177,10 @@ impl Display for OperationError {
             Self::RefusedByMember(reason) => write!(f, "refused: {reason}"),
             Self::MembersTooOld => f.write_str("a member runs an older version; upgrade all members first"),
             Self::InvalidConfiguration => {
-                f.write_str("refused: the configuration file has errors; nothing was changed")
+                f.write_str("refused: the configuration has errors; nothing was changed")
+            }
+            Self::PartlyReloaded => {
+                f.write_str("PostgreSQL refuses a part of the configuration; the rest is in force")
             }
             Self::InvalidRequest => f.write_str("refused: invalid name or role"),
             Self::TimeHasPassed => f.write_str("refused: the scheduled time has passed"),
