@@ -348,7 +348,12 @@ pub enum Precondition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
     Nothing,
-    Voters { reachable: usize, total: usize },
+    Voters {
+        reachable: usize,
+        total: usize,
+    },
+    /// A majority of the voters has sent a status recently, but the log cannot be written.
+    NoRaftLeader,
     Members(Vec<MemberName>),
     State(String),
     Ineligible(Ineligible),

@@ -29,7 +29,12 @@ fn check(precondition: Precondition, found: Found, unmet: Option<OperationError>
 fn has_majority(cluster: &ClusterView<'_>) -> Check {
     let (reachable, total) = cluster.voters();
     let unmet = (!cluster.has_quorum()).then_some(OperationError::NoMajority);
-    check(Precondition::HasMajority, Found::Voters { reachable, total }, unmet)
+    let found = if unmet.is_some() && reachable * 2 > total {
+        Found::NoRaftLeader
+    } else {
+        Found::Voters { reachable, total }
+    };
+    check(Precondition::HasMajority, found, unmet)
 }
 
 /// Checks each requirement for a candidate. Only some of them are checked again when the command is

@@ -52,7 +52,13 @@ fn cluster_findings(status: &ClusterStatus) -> Vec<Finding> {
     let mut add = |severity, what: String, remedy: &str| {
         found.push(finding(severity, "", what, remedy));
     };
-    if !status.quorum {
+    if super::status::lacks_only_a_raft_leader(status) {
+        let what = format!(
+            "{} has no contact with a Raft leader: one is being elected, or voters have just been lost",
+            status.answered_by
+        );
+        add(Error, what, "run `howdah doctor` again in a few seconds");
+    } else if !status.quorum {
         let what = format!(
             "{} can reach only {} of {} voters, which is not a majority; until a majority is \
              reachable, the cluster has no primary",
@@ -248,6 +254,20 @@ mod tests {
     fn healthy_cluster_has_no_findings() {
         assert_eq!(findings(&status()), []);
         assert_eq!(for_people(&[]), "No problems found.\n");
+    }
+
+    #[test]
+    fn majority_is_called_lost_only_if_too_few_voters_are_reachable() {
+        for (quorum_reached, quorum_size, expected) in [
+            (5, 5, "no contact with a Raft leader"),
+            (3, 5, "no contact with a Raft leader"),
+            (2, 5, "only 2 of 5 voters, which is not a majority"),
+            (2, 4, "only 2 of 4 voters, which is not a majority"),
+        ] {
+            let status = ClusterStatus { quorum: false, quorum_reached, quorum_size, ..status() };
+            let found = findings(&status);
+            assert!(found[0].what.contains(expected), "{found:?}");
+        }
     }
 
     #[test]

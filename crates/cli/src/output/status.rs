@@ -231,13 +231,19 @@ fn details(text: &mut String, member: &Member) {
     }
 }
 
+/// Whether the answering member cannot write to the log, although a majority of the voters has sent it a recent status.
+/// This happens during a Raft election, and for up to `ttl` after voters are lost.
+pub(super) fn lacks_only_a_raft_leader(status: &ClusterStatus) -> bool {
+    !status.quorum && status.quorum_reached > status.quorum_size / 2
+}
+
 fn title(status: &ClusterStatus) -> String {
     let identifier = match status.system_identifier {
         0 => "not bootstrapped".to_owned(),
         identifier => identifier.to_string(),
     };
     let raft_leader = if status.raft_leader.is_empty() { "none" } else { &status.raft_leader };
-    let lost = if status.quorum { "" } else { " (lost)" };
+    let lost = if status.quorum || lacks_only_a_raft_leader(status) { "" } else { " (lost)" };
     format!(
         "Cluster {} ({identifier}, epoch {}, timeline {})   raft leader: {raft_leader}   quorum \
          {}/{}{lost}",
@@ -297,10 +303,12 @@ fn footer(status: &ClusterStatus) -> String {
     if !status.quorum {
         let member =
             if status.answered_by.is_empty() { "this member" } else { &status.answered_by };
-        let _ = writeln!(
-            text,
-            " {member} cannot reach a majority of the voters; this information may be out of date"
-        );
+        let cause = if lacks_only_a_raft_leader(status) {
+            "has no contact with a Raft leader"
+        } else {
+            "cannot reach a majority of the voters"
+        };
+        let _ = writeln!(text, " {member} {cause}; this information may be out of date");
     }
     if !status.not_writable_because.is_empty() {
         push_line(&mut text, format_args!(" Not writable: {}", status.not_writable_because));

@@ -324,6 +324,7 @@ impl Display for Found {
         match self {
             Self::Nothing => Ok(()),
             Self::Voters { reachable, total } => write!(f, "{reachable} of {total}"),
+            Self::NoRaftLeader => f.write_str("no contact with a Raft leader"),
             Self::Members(members) if members.is_empty() => f.write_str("none"),
             Self::Members(members) => f.write_str(&list(members)),
             Self::State(state) => f.write_str(state),
