@@ -20,12 +20,39 @@ pub fn list<'a>(members: impl IntoIterator<Item = &'a MemberName>) -> String {
     names.join(", ")
 }
 
+/// Like [`list`], for sorted standbys. After a copy, a quorum can name a member with its old and its new data.
+pub fn standbys<'a>(members: impl IntoIterator<Item = &'a MemberName>) -> String {
+    let members: Vec<&MemberName> = members.into_iter().collect();
+    let shown = members.chunk_by(PartialEq::eq).filter_map(|same| {
+        let name = same.first()?;
+        Some(match same.len() {
+            1 => name.to_string(),
+            times => format!("{name} (counted {times} times, because its data was replaced)"),
+        })
+    });
+    shown.collect::<Vec<_>>().join(", ")
+}
+
 impl std::fmt::Display for Quorum {
     /// `n2, n3`, or `1 of n2, n3` if not all of them are needed.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.count != self.members.len() {
             write!(f, "{} of ", self.count)?;
         }
-        f.write_str(&list(&self.members))
+        f.write_str(&standbys(&self.members))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quorum_explains_a_member_that_it_names_twice() {
+        let members = ["n2", "n2", "n3"].map(MemberName::from).to_vec();
+        assert_eq!(
+            Quorum { count: 2, members }.to_string(),
+            "2 of n2 (counted 2 times, because its data was replaced), n3"
+        );
     }
 }
