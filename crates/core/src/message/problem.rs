@@ -217,7 +217,7 @@ fn replication(problem: &Problem, f: &mut Formatter<'_>) -> Result {
     match problem {
         Problem::NotStreaming(cause) => write!(
             f,
-            "PostgreSQL cannot stream from the leader: correct the cause ({cause}); `howdah reinit` replaces the data"
+            "PostgreSQL cannot stream from the leader: correct the cause ({cause}); if it is in this member's data, run `howdah reinit`"
         ),
         Problem::ReplayPaused => f.write_str(
             "the replay of WAL is paused, so a failover to this member takes longer: run \

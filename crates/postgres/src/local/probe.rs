@@ -170,7 +170,9 @@ impl LocalPostgres {
         let timeline = timeline(probe);
         let history = history::read_history(&self.data_dir(), timeline);
         let streams = probe.wal_receiver.as_ref().is_some_and(WalReceiver::streams);
-        if streams {
+        let reported = self.problems.get(ProblemKind::NotStreaming);
+        let was_promoted = !probe.in_recovery && matches!(reported, Some(Problem::NotStreaming(_)));
+        if streams || was_promoted {
             self.problems.set(ProblemKind::NotStreaming, None);
         }
         let does_not_fit = lock(&self.diagnosis).wal_does_not_fit.clone().filter(|_| !streams);
