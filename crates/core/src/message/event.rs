@@ -235,7 +235,9 @@ impl Display for ReleaseReason {
                     "the member's data belongs to system {found} instead of {expected}"
                 );
             }
-            Self::GuardEnded => "the member's guard ended, and PostgreSQL with it",
+            Self::GuardEnded => {
+                "PostgreSQL ended, because the lease expired or Howdah was restarted"
+            }
             Self::Stopping => "the member was stopped",
             Self::Fenced => "an operator fenced the member",
             Self::Restore => "the cluster is being restored",

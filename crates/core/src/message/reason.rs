@@ -286,7 +286,7 @@ fn leader(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         }
         Reason::ReleasesPreviousLease(epoch) => write!(
             f,
-            "releasing the lease of epoch {epoch}: PostgreSQL ended with the previous guard"
+            "releasing the lease of epoch {epoch}: PostgreSQL ended, because the lease expired or Howdah was restarted"
         ),
         Reason::LeaderPromises(epoch) => {
             write!(f, "won epoch {epoch}: disconnecting from the former leader")
