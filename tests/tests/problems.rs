@@ -83,7 +83,8 @@ async fn leader_with_a_full_volume_is_replaced_and_rejoins() -> Result<()> {
     let new = cluster.other_leader(full, SETTLE).await?;
     cluster.wait_for_problem(full, "free some space", SOON).await?;
     volume.free()?;
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
+    // The WAL ends with an incomplete record. The member must not wait until the idle leader has passed its end.
+    ensure!(cluster.settle(SOON * 2).await? == new, "the leader changed again");
     ensure!(cluster.members[full].psql("SELECT count(*) FROM t")? == "1", "the row is missing");
     cluster.check_own_logs()
 }

@@ -16,6 +16,7 @@ mod restore;
 pub mod start;
 pub mod stop;
 pub mod sync_standbys;
+mod torn_record;
 
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use howdah_core::member::host::{Answer, Start};
 use howdah_core::{Lsn, MemberName};
 
-use super::{follow, until_epoch_ends};
+use super::{follow, torn_record, until_epoch_ends};
 use crate::control::ControlData;
 use crate::datadir::Marker;
 use crate::kept_wal::{self, Needed};
@@ -25,6 +25,11 @@ pub(super) fn isolation() -> Dynamic {
 /// Starts the server, and waits until it answers. Without an upstream, the server gets no WAL.
 pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, RequestError> {
     let primary_epoch = start.primary_epoch;
+    if primary_epoch.is_none()
+        && let Err(why) = torn_record::remove(postgres).await
+    {
+        tracing::warn!(%why, "cannot check the WAL for an incomplete record");
+    }
     let Some(upstream) = start.upstream else {
         let pid = postgres.start(primary_epoch, start.holds_lease, isolation(), &[]).await?;
         wait_for_start(postgres, pid, primary_epoch.is_none()).await?;

@@ -98,10 +98,7 @@ impl<'a> WalScan<'a> {
     /// Follows the records from `from`, the start of a valid record, to the last valid one.
     /// If several timelines have the same segment, the newest one is read.
     pub fn disk_end(&self, from: Position) -> Result<DiskEnd, WalScanError> {
-        let size = self.segment_size;
-        if !size.is_power_of_two() || !(1 << 20..=1 << 30).contains(&size) {
-            return Err(WalScanError::SegmentSize(size));
-        }
+        self.check_segment_size()?;
         let mut reader = Reader::new(self);
         let mut at = from.lsn.0;
         let mut last = None;
@@ -139,6 +136,22 @@ impl<'a> WalScan<'a> {
         let mut data = Vec::new();
         let read = Reader::new(self).record(at.0, None, |part| data.extend_from_slice(part));
         matches!(read, Ok(Next::Record { .. })).then_some(data)
+    }
+
+    /// The first byte of the record at `at`, if it is incomplete although its first segment is full.
+    pub(crate) fn torn_record(&self, at: Lsn) -> Option<Lsn> {
+        self.check_segment_size().ok()?;
+        let mut reader = Reader::new(self);
+        let start = reader.record_start(at.0).ok()?;
+        reader.load_containing(start | (self.segment_size - 1)).ok()?;
+        let read = Reader::new(self).record(at.0, None, |_| ());
+        matches!(read, Err(Stop::End(_))).then_some(Lsn(start))
+    }
+
+    fn check_segment_size(&self) -> Result<(), WalScanError> {
+        let size = self.segment_size;
+        let is_valid = size.is_power_of_two() && (1 << 20..=1 << 30).contains(&size);
+        if is_valid { Ok(()) } else { Err(WalScanError::SegmentSize(size)) }
     }
 
     /// The timelines to follow, each with its start, oldest first.

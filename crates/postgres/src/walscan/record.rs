@@ -42,14 +42,12 @@ struct Aborted {
 }
 
 impl Reader<'_> {
-    /// Reads the record at `at`, and passes its data to `sink`, in pieces. `prev` is the start of the
-    /// previous record, if it was read.
-    pub(super) fn record(
-        &mut self,
-        at: u64,
-        prev: Option<u64>,
-        mut sink: impl FnMut(&[u8]),
-    ) -> Result<Next, Stop> {
+    /// The first byte of the record at `at`, if the record has a valid length.
+    pub(super) fn record_start(&mut self, at: u64) -> Result<u64, Stop> {
+        self.begin(at).map(|cursor| cursor.page + cursor.offset as u64)
+    }
+
+    fn begin(&mut self, at: u64) -> Result<Cursor, Stop> {
         let page = self.load_containing(at)?;
         let mut offset = (at - page) as usize;
         if offset == 0 {
@@ -69,7 +67,19 @@ impl Reader<'_> {
         if !(HEADER..=MAX_LENGTH).contains(&total) {
             return end(format!("the record at {} has a length of {total}", Lsn(start)));
         }
-        let mut cursor = Cursor { page, offset, left: total };
+        Ok(Cursor { page, offset, left: total })
+    }
+
+    /// Reads the record at `at`, and passes its data to `sink`, in pieces. `prev` is the start of the
+    /// previous record, if it was read.
+    pub(super) fn record(
+        &mut self,
+        at: u64,
+        prev: Option<u64>,
+        mut sink: impl FnMut(&[u8]),
+    ) -> Result<Next, Stop> {
+        let mut cursor = self.begin(at)?;
+        let (start, total) = (cursor.page + cursor.offset as u64, cursor.left);
         let mut header = Vec::with_capacity(HEADER);
         let aborted = self.take(&mut cursor, HEADER, |part| header.extend_from_slice(part))?;
         if let Some(Aborted { resume }) = aborted {

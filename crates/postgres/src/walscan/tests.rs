@@ -160,6 +160,25 @@ fn truncation_and_bit_flips_end_the_wal() {
 }
 
 #[test]
+fn record_is_torn_only_if_it_is_incomplete_and_fills_its_segment() {
+    // With a first record of 8,128 bytes, the second one begins after a page header.
+    for (first, header) in [(100, 0), (8_128, 24)] {
+        for (written, is_torn) in
+            [(0, false), (20_000, false), (1_100_000, true), (2_200_000, true), (usize::MAX, false)]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let mut writer = Writer::new(1);
+            writer.record(&vec![1; first], HEAP, 0);
+            let at = writer.at;
+            writer.record_cut(&vec![2; 3_000_000], HEAP, 0, written);
+            writer.save(dir.path());
+            let found = scan(dir.path(), &[], 1).torn_record(Lsn(at));
+            assert_eq!(found, is_torn.then_some(Lsn(at + header)), "{first}, {written}");
+        }
+    }
+}
+
+#[test]
 fn rest_of_a_segment_after_a_switch_is_skipped() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::new(1);
