@@ -25,7 +25,7 @@ CORE := package(howdah-postgres) & binary(server) | package(howdah-guard) & bina
 
 # Switches off one safety rule after another; the simulation or the model checker must notice. Needs a build of its own.
 FAULT_INJECTION := cargo nextest run --locked -p howdah-core -p howdah-model \
-  --features howdah-core/fault-injection,howdah-model/fault-injection -E 'binary(fault_injection) | binary(rules)'
+  --features howdah-core/fault-injection,howdah-model/fault-injection --test fault_injection --test rules
 
 fault-injection: ## switch off one safety rule after another; simulation or model checker must notice
 	$(FAULT_INJECTION)
