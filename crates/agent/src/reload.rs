@@ -4,8 +4,8 @@
 //! replication and rewinding, and the role for monitoring take effect immediately, except
 //! parameters for which PostgreSQL must be restarted. Changes in `bootstrap` have no effect on an
 //! existing cluster, and are reported as ignored. Other changes are reported, and take effect when
-//! howdah is restarted. If the file contains an error, nothing changes. What only PostgreSQL refuses
-//! is left out.
+//! howdah is restarted. If the file contains an error, nothing changes. Parameters and lines that
+//! PostgreSQL refuses are left out, and the rest takes effect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -30,5 +30,13 @@ pub mod control {
     tonic::include_proto!("howdah.control.v1");
 }
 
+impl control::ClusterStatus {
+    /// Whether the member cannot write to the log, although a majority of the voters has sent it a recent status. This
+    /// happens during a Raft election, and for up to `ttl` after voters are lost.
+    pub fn lacks_only_a_raft_leader(&self) -> bool {
+        !self.quorum && self.quorum_reached > self.quorum_size / 2
+    }
+}
+
 /// Encoded descriptors of all services, for reflection and for the compatibility test.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -29,7 +29,7 @@ fn check(precondition: Precondition, found: Found, unmet: Option<OperationError>
 fn has_majority(cluster: &ClusterView<'_>) -> Check {
     let (reachable, total) = cluster.voters();
     let unmet = (!cluster.has_quorum()).then_some(OperationError::NoMajority);
-    let found = if unmet.is_some() && reachable * 2 > total {
+    let found = if cluster.cluster().lacks_only_a_raft_leader() {
         Found::NoRaftLeader
     } else {
         Found::Voters { reachable, total }

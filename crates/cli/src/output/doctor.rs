@@ -52,7 +52,7 @@ fn cluster_findings(status: &ClusterStatus) -> Vec<Finding> {
     let mut add = |severity, what: String, remedy: &str| {
         found.push(finding(severity, "", what, remedy));
     };
-    if super::status::lacks_only_a_raft_leader(status) {
+    if status.lacks_only_a_raft_leader() {
         let what = format!(
             "{} has no contact with a Raft leader: one is being elected, or voters have just been lost",
             status.answered_by

@@ -231,19 +231,13 @@ fn details(text: &mut String, member: &Member) {
     }
 }
 
-/// Whether the answering member cannot write to the log, although a majority of the voters has sent it a recent status.
-/// This happens during a Raft election, and for up to `ttl` after voters are lost.
-pub(super) fn lacks_only_a_raft_leader(status: &ClusterStatus) -> bool {
-    !status.quorum && status.quorum_reached > status.quorum_size / 2
-}
-
 fn title(status: &ClusterStatus) -> String {
     let identifier = match status.system_identifier {
         0 => "not bootstrapped".to_owned(),
         identifier => identifier.to_string(),
     };
     let raft_leader = if status.raft_leader.is_empty() { "none" } else { &status.raft_leader };
-    let lost = if status.quorum || lacks_only_a_raft_leader(status) { "" } else { " (lost)" };
+    let lost = if status.quorum || status.lacks_only_a_raft_leader() { "" } else { " (lost)" };
     format!(
         "Cluster {} ({identifier}, epoch {}, timeline {})   raft leader: {raft_leader}   quorum \
          {}/{}{lost}",
@@ -303,7 +297,7 @@ fn footer(status: &ClusterStatus) -> String {
     if !status.quorum {
         let member =
             if status.answered_by.is_empty() { "this member" } else { &status.answered_by };
-        let cause = if lacks_only_a_raft_leader(status) {
+        let cause = if status.lacks_only_a_raft_leader() {
             "has no contact with a Raft leader"
         } else {
             "cannot reach a majority of the voters"
