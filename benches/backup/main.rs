@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use howdah_benches::number_from_env;
 use howdah_tests::backups::{self, Hold, backed_up};
-use howdah_tests::checks::{start_writer, wait_for_ack_after};
+use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
 use howdah_tests::cluster::printed;
 use howdah_tests::writer::longest_gap;
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::{Cluster, Options, Writer, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(600);
 const MAX_DELAY: Duration = Duration::from_millis(500);
@@ -102,8 +102,8 @@ async fn data(scale: u64) -> Result<()> {
 async fn switchovers(what: &str, cluster: &Cluster, runs: u64) -> Result<Duration> {
     let mut gaps = Vec::new();
     for _ in 0..runs.max(1) {
-        let (leader, writer) =
-            (cluster.settle_quietly(LIMIT).await?, start_writer(cluster, 500).await?);
+        let (leader, writer) = (cluster.settle_quietly(LIMIT).await?, Writer::eager(cluster, None));
+        wait_for_acks(&writer, 500).await?;
         let began = Instant::now();
         cluster.switchover(&cluster.members[(leader + 1) % 3].name).await?;
         wait_for_ack_after(&writer, Instant::now()).await?;

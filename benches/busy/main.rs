@@ -1,12 +1,13 @@
 //! Measures interruptions of writes on a busy cluster, as a part of `make perf`: a crash of the postmaster with one and
 //! with four clients, and a switchover with an archive that works and with one that hangs.
 //!
-//! `busy [RUNS]` repeats each event RUNS times (10 by default). The exit code is 1 if an interruption exceeds its limit.
+//! `RUNS` (10) is the number of events of each kind. The exit code is 1 if an interruption exceeds its limit.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use howdah_benches::{is_started_by_cargo_bench, number_from_env};
 use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
 use howdah_tests::writer::longest_gap;
 use howdah_tests::{Cluster, Options, Writer};
@@ -28,9 +29,9 @@ async fn interruption(cluster: &Cluster, event: Event) -> Result<Duration> {
     // The same member restarts. Clients of the standbys would only log in again and again, and take its CPU time.
     let writers: Vec<Writer> = match event {
         Event::Crash { clients } => {
-            (0..clients).map(|_| Writer::on_member(cluster, leader)).collect()
+            (0..clients).map(|_| Writer::eager(cluster, Some(leader))).collect()
         }
-        Event::Switchover { .. } => vec![Writer::start(cluster)],
+        Event::Switchover { .. } => vec![Writer::eager(cluster, None)],
     };
     for writer in &writers {
         wait_for_acks(writer, 100).await?;
@@ -62,7 +63,10 @@ async fn interruption(cluster: &Cluster, event: Event) -> Result<Duration> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<ExitCode> {
-    let runs: usize = std::env::args().nth(1).map_or(Ok(10), |text| text.parse())?;
+    if !is_started_by_cargo_bench() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let runs = number_from_env("RUNS", 10)?;
     let mut cluster = Cluster::new("busy", Options::default())?;
     let hangs = cluster.test_env.dir.join("hangs");
     for member in &mut cluster.members {

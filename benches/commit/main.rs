@@ -1,4 +1,4 @@
-//! Measures the latency that Howdah adds to commits in quorum mode: `make commit-latency`.
+//! Measures the latency that Howdah adds to commits in quorum mode: `make long RUN=commit-latency`.
 //!
 //! Starts the demo with three members. A client writes alternately with and without Howdah. To
 //! measure without Howdah, the benchmark switches maintenance mode on, so that the guards have no
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_benches::demo::Demo;
-use howdah_benches::{newest_bin, number_from_env, process};
+use howdah_benches::{is_started_by_cargo_bench, newest_bin, number_from_env};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -26,8 +26,7 @@ const RESAMPLES: usize = 10_000;
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 
 fn main() -> Result<ExitCode> {
-    // `cargo test --benches` runs this program, too, but only `cargo bench` passes `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
+    if !is_started_by_cargo_bench() {
         return Ok(ExitCode::SUCCESS);
     }
     let runs = number_from_env("COMMIT_RUNS", 7)?;
@@ -67,7 +66,7 @@ fn main() -> Result<ExitCode> {
 /// The median latency while all agents and guards are suspended.
 fn median_without_howdah(demo: &Demo, client: &Client, seconds: u64) -> Result<u64> {
     demo.command(&["pause"])?;
-    let members = demo.members(&process::all())?;
+    let members = demo.members()?;
     let pids: Vec<i32> = members.iter().flat_map(|member| [member.agent, member.guard]).collect();
     for pid in &pids {
         kill(Pid::from_raw(*pid), Signal::SIGSTOP)?;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use howdah_benches::demo::Demo;
-use howdah_benches::process::{self, Groups};
+use howdah_benches::usage::{self, Groups};
+use howdah_tests::process::tree_pids;
 use serde_json::Value;
 
 use crate::{Node, SETTLE};
@@ -14,22 +15,21 @@ use crate::{Node, SETTLE};
 pub(crate) fn measure(time: Duration) -> Result<Vec<Node>> {
     let demo = Demo::start(&[])?;
     std::thread::sleep(SETTLE);
-    let processes = process::all();
     let mut groups: Groups<(String, &'static str)> = Groups::new();
     let mut logs = Vec::new();
-    for member in demo.members(&processes)? {
+    for member in demo.members()? {
         let name = member.name;
         groups.insert((name.clone(), "agent"), vec![member.agent]);
-        let postgres = process::tree(&processes, member.postmaster);
+        let postgres = tree_pids(member.postmaster);
         // The guard has a child process that writes its log.
-        let mut guard = process::tree(&processes, member.guard);
+        let mut guard = tree_pids(member.guard);
         guard.retain(|pid| *pid != member.agent && !postgres.contains(pid));
         groups.insert((name.clone(), "guard"), guard);
         groups.insert((name.clone(), "postgres"), postgres);
         logs.push((name, member.log));
     }
     let before = logs.iter().map(|(_, log)| lines(log)).collect::<Result<Vec<_>>>()?;
-    let usage = process::measure(&groups, time)?;
+    let usage = usage::measure(&groups, time)?;
     let roles = roles(&demo)?;
     let mut nodes = Vec::new();
     for ((name, log), before) in logs.iter().zip(before) {

@@ -1,4 +1,4 @@
-//! Measures the resource usage of an idle cluster: `make idle`.
+//! Measures the resource usage of an idle cluster: `make long RUN=idle`.
 //!
 //! Starts the demo with three members, and measures the memory (PSS), the CPU time and the log
 //! lines of agent and guard, and for comparison the memory and the CPU time of PostgreSQL. If `etcd`
@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use howdah_benches::{number_from_env, process};
+use howdah_benches::{is_started_by_cargo_bench, number_from_env, usage};
 
 /// After this time, the first base backups and checkpoints of a new cluster are complete.
 const SETTLE: Duration = Duration::from_secs(20);
@@ -30,8 +30,8 @@ struct Node {
     name: String,
     role: String,
     /// The resource usage of agent and guard, or of etcd and Patroni.
-    parts: Vec<(&'static str, process::Usage)>,
-    postgres: process::Usage,
+    parts: Vec<(&'static str, usage::Usage)>,
+    postgres: usage::Usage,
     log_lines_per_minute: Option<f64>,
 }
 
@@ -92,8 +92,7 @@ fn mean(nodes: &[Node], value: impl Fn(&Node) -> f64) -> f64 {
 }
 
 fn main() -> Result<ExitCode> {
-    // `cargo test --benches` runs this program, too, but only `cargo bench` passes `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
+    if !is_started_by_cargo_bench() {
         return Ok(ExitCode::SUCCESS);
     }
     let seconds = number_from_env("IDLE_SECONDS", 600)?;

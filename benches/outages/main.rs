@@ -1,14 +1,16 @@
 //! Compares the outages in the demo's tour with their limits. `make perf` starts this program; nothing else may run
-//! on the machine, and CI does not run the program.
+//! on the machine.
 //!
-//! `perf [RUNS]` runs the tour RUNS times (10 by default) with each profile. The exit code is 1 if an outage
+//! `RUNS` (10) is the number of tours with each profile. The exit code is 1 if an outage
 //! exceeds its limit. There are limits for the death of all processes of the leader, for a crash of the postmaster,
 //! and for a switchover (median and maximum).
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, ensure};
+use howdah_benches::{binary, is_started_by_cargo_bench, number_from_env};
 use serde_json::Value;
 
 /// Longest permitted outages in milliseconds. The other steps have no limit.
@@ -23,11 +25,11 @@ fn limits(profile: &str) -> [(&'static str, u64); 3] {
 
 const SWITCHOVER_MEDIAN_MS: u64 = 500;
 
-fn tour(howdah: &str, profile: &str) -> Result<Value> {
+fn tour(howdah: &Path, profile: &str) -> Result<Value> {
     let output = Command::new(howdah)
         .args(["demo", "--tour", "--profile", profile, "-o", "json"])
         .output()
-        .with_context(|| format!("run {howdah}"))?;
+        .with_context(|| format!("run {}", howdah.display()))?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(output.status.success(), "{profile}: {stdout}{stderr}");
@@ -35,8 +37,11 @@ fn tour(howdah: &str, profile: &str) -> Result<Value> {
 }
 
 fn main() -> Result<ExitCode> {
-    let runs: usize = std::env::args().nth(1).map_or(Ok(10), |text| text.parse())?;
-    let howdah = std::env::var("HOWDAH_TEST_BINARY").unwrap_or("target/debug/howdah".into());
+    if !is_started_by_cargo_bench() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let runs = number_from_env("RUNS", 10)?;
+    let howdah = binary()?;
     let mut passed = true;
     for profile in ["default", "fast"] {
         let mut outages: BTreeMap<String, Vec<u64>> = BTreeMap::new();

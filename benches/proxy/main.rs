@@ -1,4 +1,4 @@
-//! Compares Howdah's proxy with HAProxy and PgBouncer: `make proxy-throughput`.
+//! Compares Howdah's proxy with HAProxy and PgBouncer: `make long RUN=proxy-throughput`.
 //!
 //! Starts the demo. pgbench connects to the leader's PostgreSQL in four ways: directly, through
 //! Howdah's proxy, through HAProxy in TCP mode, and through PgBouncer with `pool_mode =
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_benches::demo::Demo;
-use howdah_benches::{newest_bin, number_from_env, process};
+use howdah_benches::{is_started_by_cargo_bench, newest_bin, number_from_env, usage};
 
 const CLIENTS: [u32; 3] = [1, 8, 64];
 const MIN_TPS_RATIO: f64 = 0.95;
@@ -55,8 +55,7 @@ struct Run {
 type Cell = (Workload, u32, Target);
 
 fn main() -> Result<ExitCode> {
-    // `cargo test --benches` runs this program, too, but only `cargo bench` passes `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
+    if !is_started_by_cargo_bench() {
         return Ok(ExitCode::SUCCESS);
     }
     let (runs, seconds) = (number_from_env("PROXY_RUNS", 5)?, number_from_env("PROXY_SECONDS", 5)?);
@@ -163,7 +162,7 @@ impl Servers {
         let password = password.context("the demo's password file is empty")?;
         let passfile = dir.join("pgpass");
         write_private(&passfile, &format!("*:*:*:demo:{password}\n"))?;
-        let agent = demo.members(&process::all())?.into_iter().find(|m| m.name == leader);
+        let agent = demo.members()?.into_iter().find(|m| m.name == leader);
         let agent = agent.context("the leader's agent is not running")?.agent;
         let children = vec![
             start_haproxy(dir, haproxy, postgres)?,
@@ -211,7 +210,7 @@ impl Servers {
             Workload::TpcB => "tpcb-like",
         };
         let cpu_time = || match self.pids.get(&target) {
-            Some(pid) => process::cpu(*pid).with_context(|| format!("{target:?} has ended")),
+            Some(pid) => usage::cpu(*pid).with_context(|| format!("{target:?} has ended")),
             None => Ok(Duration::ZERO),
         };
         let before = cpu_time()?;

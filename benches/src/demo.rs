@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
+use howdah_tests::process::{Process, process_tree};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Deserializer, Value};
 
-use crate::process::Process;
+use crate::binary;
 
 /// A running demo. Dropping it stops all members.
 pub struct Demo {
@@ -49,8 +50,6 @@ impl Demo {
         let mut child = Command::new(&binary)
             .args(["demo", "-o", "json"])
             .args(arguments)
-            // Members reject unknown variables that begin with HOWDAH_.
-            .env_remove("HOWDAH_BENCH_BINARY")
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
@@ -70,14 +69,15 @@ impl Demo {
         self.access["endpoint"].as_str().context("the demo printed no endpoint")
     }
 
-    /// Finds the processes of all members in `processes`, the processes of this machine.
+    /// Finds the processes of all members.
     ///
     /// # Errors
     /// If a process is missing.
-    pub fn members(&self, processes: &[Process]) -> Result<Vec<Member>> {
+    pub fn members(&self) -> Result<Vec<Member>> {
         let demo = i32::try_from(self.child.id())?;
+        let processes = process_tree(demo);
         let members = self.access["members"].as_array().context("the demo printed no members")?;
-        members.iter().map(|member| find_member(processes, demo, member)).collect()
+        members.iter().map(|member| find_member(&processes, demo, member)).collect()
     }
 
     /// Runs a command of Howdah, and returns its output.
@@ -89,7 +89,6 @@ impl Demo {
             .args(arguments)
             .args(["-o", "json", "--endpoint", self.endpoint()?])
             .args(["--keys", self.access["keys"].as_str().context("the demo printed no keys")?])
-            .env_remove("HOWDAH_BENCH_BINARY")
             .output()
             .context("run howdah")?;
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -103,32 +102,14 @@ fn find_member(processes: &[Process], demo: i32, member: &Value) -> Result<Membe
     let name = member["name"].as_str().context("a member has no name")?.to_owned();
     let config = member["config"].as_str().with_context(|| format!("{name} has no config"))?;
     let log = member["log"].as_str().with_context(|| format!("{name} has no log"))?.into();
-    let child = |parent: i32, argument: &str| {
-        let is_child = |p: &&Process| p.parent == parent && p.command.iter().any(|a| a == argument);
-        processes.iter().find(is_child).map(|process| process.pid)
+    let child = |parent: i32, what: &str, fits: &dyn Fn(&Process) -> bool| {
+        let found = processes.iter().find(|process| process.parent == parent && fits(process));
+        found.map(|process| process.pid).with_context(|| format!("{name} has no {what}"))
     };
-    let guard = child(demo, config).with_context(|| format!("{name} has no guard"))?;
-    let agent = child(guard, "agent").with_context(|| format!("{name} has no agent"))?;
-    let is_postmaster = |p: &&Process| {
-        p.parent == guard && p.command.first().is_some_and(|program| program.ends_with("postgres"))
-    };
-    let postmaster = processes.iter().find(is_postmaster);
-    let postmaster = postmaster.with_context(|| format!("{name} has no postmaster"))?.pid;
+    let guard = child(demo, "guard", &|process| process.has_argument(config))?;
+    let agent = child(guard, "agent", &|process| process.has_argument("agent"))?;
+    let postmaster = child(guard, "postmaster", &Process::is_postmaster)?;
     Ok(Member { name, log, guard, agent, postmaster })
-}
-
-/// The program in the directory of this benchmark's build, or the one that `HOWDAH_BENCH_BINARY`
-/// names.
-fn binary() -> Result<PathBuf> {
-    if let Some(path) = std::env::var_os("HOWDAH_BENCH_BINARY") {
-        return Ok(path.into());
-    }
-    let this = std::env::current_exe()?;
-    let dir =
-        this.parent().and_then(|deps| deps.parent()).context("cannot find the build directory")?;
-    let path = dir.join("howdah");
-    ensure!(path.exists(), "{} is missing; run `make release`", path.display());
-    Ok(path)
 }
 
 fn first_document(out: impl Read) -> Result<Value> {

@@ -1,11 +1,25 @@
 //! Functions that the benchmarks share. Each benchmark is a program of its own.
 
 pub mod demo;
-pub mod process;
+pub mod usage;
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+
+/// `cargo test --benches` starts the benchmarks, too, but only `cargo bench` passes `--bench`.
+pub fn is_started_by_cargo_bench() -> bool {
+    std::env::args().any(|arg| arg == "--bench")
+}
+
+/// The program to measure.
+///
+/// # Errors
+/// If `tools/with-test-root` has not named it.
+pub fn binary() -> Result<PathBuf> {
+    let path = std::env::var_os("HOWDAH_TEST_BINARY");
+    Ok(path.context("HOWDAH_TEST_BINARY is not set; start benchmarks with `make long`")?.into())
+}
 
 /// The value of an environment variable, or `default` if it is not set.
 ///

@@ -5,6 +5,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use howdah_tests::process::stat_fields;
 
 /// Resource usage of one or more processes during a measurement.
 #[derive(Clone, Copy, Debug, Default)]
@@ -16,41 +17,6 @@ pub struct Usage {
     pub cpu_percent: f64,
     /// How often a sleeping thread was woken up, which determines the CPU time of an idle process.
     pub wakeups_per_second: f64,
-}
-
-pub struct Process {
-    pub pid: i32,
-    pub parent: i32,
-    /// The arguments, including the program.
-    pub command: Vec<String>,
-}
-
-/// All processes of this machine.
-pub fn all() -> Vec<Process> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    pids.filter_map(|pid| {
-        let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let words = command.split(|byte| *byte == 0).filter(|word| !word.is_empty());
-        Some(Process {
-            pid,
-            parent: fields(pid)?.get(1)?.parse().ok()?,
-            command: words.map(|word| String::from_utf8_lossy(word).into_owned()).collect(),
-        })
-    })
-    .collect()
-}
-
-/// The ids of a process and all its descendants.
-pub fn tree(processes: &[Process], root: i32) -> Vec<i32> {
-    let mut found = vec![root];
-    let mut next = 0;
-    while next < found.len() {
-        let parent = found[next];
-        found.extend(processes.iter().filter(|p| p.parent == parent).map(|p| p.pid));
-        next += 1;
-    }
-    found
 }
 
 /// Process ids, by the name of their group.
@@ -87,7 +53,7 @@ pub fn measure<K: Ord + Clone>(groups: &Groups<K>, time: Duration) -> Result<BTr
             let (cpu_before, wakeups_before) = before.get(key).copied().unwrap_or_default();
             let (cpu, wakeups) = counters(pids);
             let first = pids.first().context("a group without processes")?;
-            fields(*first)
+            stat_fields(*first)
                 .with_context(|| format!("process {first} ended during the measurement"))?;
             let pss_mib = pss.get(key).copied().unwrap_or_default();
             let usage = Usage {
@@ -106,7 +72,7 @@ fn cpu_seconds(pids: &[i32]) -> f64 {
     let ticks: u64 = pids
         .iter()
         .filter_map(|pid| {
-            let fields = fields(*pid)?;
+            let fields = stat_fields(*pid)?;
             let number = |nth: usize| fields.get(nth)?.parse::<u64>().ok();
             // utime, stime, cutime and cstime.
             Some(number(11)? + number(12)? + number(13)? + number(14)?)
@@ -131,18 +97,10 @@ fn ticks_per_second() -> f64 {
     ticks.ok().flatten().map_or(100.0, |ticks| ticks as f64)
 }
 
-/// The fields of `/proc/PID/stat` after the name, which can contain blanks. Index 0 is the state,
-/// which is field 3 in proc(5).
-fn fields(pid: i32) -> Option<Vec<String>> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let (_, rest) = stat.rsplit_once(')')?;
-    Some(rest.split_whitespace().map(str::to_owned).collect())
-}
-
 /// CPU time of a process with all its threads, or `None` if it has ended.
 pub fn cpu(pid: i32) -> Option<Duration> {
     // utime and stime.
-    let fields = fields(pid)?;
+    let fields = stat_fields(pid)?;
     let used: f64 = fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?;
     Some(Duration::from_secs_f64(used / ticks_per_second()))
 }

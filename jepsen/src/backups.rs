@@ -50,7 +50,7 @@ pub(crate) async fn kill_runner(
         &cluster.members[index].name,
     ]);
     let command =
-        howdah_tests::member::KillOnDrop(command.stdout(std::process::Stdio::null()).spawn()?);
+        howdah_tests::process::KillOnDrop(command.stdout(std::process::Stdio::null()).spawn()?);
     let (runner, _) = backups::backup_process(cluster).await?;
     drop((hold, command));
     // The fault comes at any stage of the backup, depending on its random length.

@@ -5,31 +5,25 @@
 //! do. Patroni uses a watchdog device only if there is one, as its manual permits; most machines
 //! have none.
 
-mod node;
-
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use howdah_tests::cluster::printed;
+use anyhow::{Context, Result, ensure};
+use howdah_tests::cluster::PASSWORD;
 use howdah_tests::fault::suspend;
 use howdah_tests::net::Net;
+use howdah_tests::patroni::{Node, Patroni, RECOVERY_LIMIT, Reported, versions};
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Fault, wait_for};
+use howdah_tests::{Cluster, Fault, Options, wait_for};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, User};
+use nix::unistd::Pid;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use self::node::{ETCD, Installation, Node, POSTGRES, REST};
 use crate::clients::{Clients, Endpoint, Endpoints, tables};
 use crate::nemesis::{Nemesis, Ports, SecondFault, cut, repeat_sql};
 use crate::run::{Outcome, Plan, System, prepare, test_system};
 
-/// With a ttl of 30 s, a failover alone can take 40 s.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(180);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Upper limit for the duration of some faults.
 const SHORT: Duration = Duration::from_secs(5);
 
@@ -62,8 +56,7 @@ const KINDS: [Nemesis; 23] = [
 
 struct PatroniCluster<'a> {
     net: &'a Net,
-    nodes: Vec<Node>,
-    synchronous: bool,
+    patroni: Patroni,
 }
 
 /// Tests a cluster of Patroni and etcd, and writes the histories to `dir`.
@@ -75,73 +68,30 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     ensure!(Net::possible(), "a test of Patroni needs network namespaces, which need root");
     prepare(&plan, dir)?;
     let net = Net::new(plan.members)?;
-    let user = User::from_name("postgres")?.context("there is no user postgres")?;
-    let installation = Installation {
-        etcd: program("etcd", "JEPSEN_ETCD")?,
-        patroni: program("patroni", "JEPSEN_PATRONI")?,
-        bin_dir: howdah_tests::test_env::postgres_bin()?,
-        user: (user.uid.as_raw(), user.gid.as_raw()),
-        nodes: (1..=plan.members).map(|node| (format!("n{node}"), net.address(node))).collect(),
-        mode: plan.mode.clone(),
-    };
-    let home = tempfile::Builder::new().prefix("jepsen-patroni-").tempdir_in("/var/tmp")?;
-    std::os::unix::fs::chown(home.path(), Some(installation.user.0), Some(installation.user.1))?;
-    let node = |number: u16| {
-        Node::new(&installation, usize::from(number) - 1, net.name(number), home.path())
-    };
-    let nodes = (1..=plan.members).map(node).collect::<Result<Vec<_>>>()?;
-    net.enter(Net::CLIENTS)?;
-    let mut cluster = PatroniCluster { net: &net, nodes, synchronous: plan.mode != "off" };
-    if let Err(why) = cluster.start().await {
-        return Err(why.context(format!("logs of Patroni and etcd: {}", home.keep().display())));
+    let options = Options { members: plan.members, ..Options::default() };
+    let cluster = Cluster::in_network("jepsen-patroni", options, &net)?;
+    let mut system = PatroniCluster { net: &net, patroni: Patroni::new(&cluster, &plan.mode)? };
+    system.patroni.start().await?;
+    let sql = format!("CREATE ROLE tester LOGIN PASSWORD '{PASSWORD}'; {}", tables());
+    system.patroni.nodes[0].psql(&sql)?;
+    let clients = Clients::start(&system.endpoints(), dir, plan.seed)?;
+    let results = test_system(&plan, &KINDS, &mut system, clients, dir).await?;
+    if results.recovered {
+        cluster.passed();
     }
-    let clients = Clients::start(&cluster.endpoints(), dir, plan.seed)?;
-    let results = test_system(&plan, &KINDS, &mut cluster, clients, dir).await?;
-    let versions = cluster.versions(&installation);
-    if !results.recovered {
-        println!("Logs of Patroni and etcd: {}", home.keep().display());
-    }
-    Ok(results.outcome(plan, versions))
-}
-
-/// Path of a program: from the environment variable, or found in PATH.
-fn program(name: &str, variable: &str) -> Result<PathBuf> {
-    if let Some(path) = std::env::var_os(variable) {
-        return Ok(path.into());
-    }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|dir| dir.join(name)).find(|path| path.is_file());
-    found.with_context(|| {
-        format!("{name} is not installed; run `tools/needs patroni`, or set {variable}")
-    })
+    Ok(results.outcome(plan, versions(&cluster.test_env.bin_dir)?))
 }
 
 impl PatroniCluster<'_> {
-    async fn start(&mut self) -> Result<()> {
-        for node in &mut self.nodes {
-            node.start_etcd()?;
-        }
-        for node in &mut self.nodes {
-            node.start_patroni()?;
-        }
-        let leader = self.wait_until_healthy().await?;
-        let sql = format!(
-            "CREATE ROLE tester LOGIN PASSWORD '{}'; {}",
-            howdah_tests::cluster::PASSWORD,
-            tables()
-        );
-        printed(&mut self.nodes[leader].psql_command(&sql)).map(drop)
-    }
-
     fn endpoints(&self) -> Endpoints {
         let endpoint = |node: &Node| Endpoint {
             name: node.name.clone(),
             host: node.host.clone(),
-            port: POSTGRES,
+            port: node.pg_port,
             proxy_port: None,
-            netns: Some(node.netns.clone()),
+            netns: node.netns.clone(),
         };
-        let members = self.nodes.iter().map(endpoint).collect();
+        let members = self.patroni.nodes.iter().map(endpoint).collect();
         Endpoints {
             members,
             clients_netns: Some(self.net.name(Net::CLIENTS)),
@@ -149,57 +99,14 @@ impl PatroniCluster<'_> {
         }
     }
 
-    fn versions(&self, installation: &Installation) -> String {
-        let first = |program: &Path| {
-            let output = std::process::Command::new(program).arg("--version").output().ok()?;
-            Some(String::from_utf8_lossy(&output.stdout).lines().next()?.to_owned())
-        };
-        let all =
-            [&installation.patroni, &installation.etcd, &installation.bin_dir.join("postgres")];
-        all.into_iter().filter_map(|program| first(program)).collect::<Vec<_>>().join(", ")
-    }
-
     fn ports(&self) -> Ports {
-        let members = u16::try_from(self.nodes.len()).unwrap_or(u16::MAX);
-        Ports { peers: (ETCD, REST), postgres: (POSTGRES, POSTGRES), members }
-    }
-
-    /// Index, role and state of each member, as Patroni reports them.
-    async fn members(&self) -> Result<Vec<(usize, String, String)>> {
-        let mut last = anyhow::anyhow!("there are no nodes");
-        for node in &self.nodes {
-            match request(&node.host, "GET", "/cluster", None).await {
-                Ok(text) => {
-                    let cluster: Value = serde_json::from_str(&text)?;
-                    let members = cluster["members"].as_array().cloned().unwrap_or_default();
-                    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-                    let known = members.iter().filter_map(|one| {
-                        let index = self.nodes.iter().position(|node| one["name"] == *node.name)?;
-                        Some((index, text(&one["role"]), text(&one["state"])))
-                    });
-                    return Ok(known.collect());
-                }
-                Err(why) => last = why,
-            }
+        let nodes = &self.patroni.nodes;
+        let (first, last) = (&nodes[0], &nodes[nodes.len() - 1]);
+        Ports {
+            peers: (first.rest_port, last.peer_port),
+            postgres: (first.pg_port, last.pg_port),
+            members: u16::try_from(nodes.len()).unwrap_or(u16::MAX),
         }
-        Err(last)
-    }
-
-    /// The leader, if it accepts writes, all others stream, and there is a synchronous standby if
-    /// there should be one.
-    async fn healthy_leader(&self) -> Result<usize> {
-        let members = self.members().await?;
-        let leaders: Vec<usize> =
-            members.iter().filter(|(_, role, _)| role == "leader").map(|one| one.0).collect();
-        let streaming = members.iter().filter(|(_, _, state)| state == "streaming").count();
-        let [leader] = leaders[..] else { bail!("{} leaders: {members:?}", leaders.len()) };
-        ensure!(streaming + 1 == self.nodes.len(), "not all standbys stream: {members:?}");
-        request(&self.nodes[leader].host, "GET", "/primary", None).await?;
-        if self.synchronous {
-            let synchronous = members.iter().any(|(_, role, _)| role.ends_with("_standby"));
-            ensure!(synchronous, "no synchronous standby: {members:?}");
-        }
-        Ok(leader)
     }
 
     async fn inject_process_fault(
@@ -209,7 +116,7 @@ impl PatroniCluster<'_> {
         length: Duration,
         rng: &mut SeededRng,
     ) -> Result<()> {
-        let node = &mut self.nodes[index];
+        let node = &mut self.patroni.nodes[index];
         match fault {
             Fault::Agent => {
                 node.kill_patroni();
@@ -219,8 +126,8 @@ impl PatroniCluster<'_> {
             Fault::Node => {
                 node.kill();
                 tokio::time::sleep(length).await;
-                node.start_etcd()?;
-                node.start_patroni()
+                self.patroni.start_etcd(index)?;
+                self.patroni.nodes[index].start_patroni()
             }
             Fault::Frozen => suspend(&node.all_pids(), length).await,
             Fault::AgentStopped => suspend(&[node.patroni()?], length).await,
@@ -248,7 +155,7 @@ impl PatroniCluster<'_> {
 
     /// Commands of operators through Patroni's REST API, and SQL commands.
     async fn operate(&self, fault: Nemesis, index: usize, length: Duration) -> Result<()> {
-        let node = &self.nodes[index];
+        let node = &self.patroni.nodes[index];
         match fault {
             Nemesis::Pause => {
                 self.request_until_accepted(index, "PATCH", "/config", &json!({"pause": true}))
@@ -266,7 +173,8 @@ impl PatroniCluster<'_> {
             }
             Nemesis::Member(Fault::Switchover) => {
                 let leader = self.wait_until_healthy().await?;
-                let body = json!({"leader": self.nodes[leader].name, "candidate": node.name});
+                let body =
+                    json!({"leader": self.patroni.nodes[leader].name, "candidate": node.name});
                 self.request_until_accepted(leader, "POST", "/switchover", &body).await
             }
             _ => repeat_sql(fault, |sql| node.psql_command(sql), length.min(SHORT)).await,
@@ -282,39 +190,15 @@ impl PatroniCluster<'_> {
         body: &Value,
     ) -> Result<()> {
         wait_for(path, Duration::from_secs(60), || async {
-            request(&self.nodes[index].host, method, path, Some(body)).await.map(|_| ())
+            self.patroni.nodes[index].request(method, path, Some(body)).await.map(|_| ())
         })
         .await
     }
 }
 
-/// Sends an HTTP request, and returns the body of a successful response.
-async fn request(host: &str, method: &str, path: &str, body: Option<&Value>) -> Result<String> {
-    // Patroni responds to some commands, such as a restart, only when they are complete.
-    let limit = if body.is_some() { RECOVERY_LIMIT } else { CONNECT_TIMEOUT };
-    let response = async {
-        let connected =
-            tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect((host, REST)));
-        let mut stream = connected.await.context("timeout while connecting")??;
-        let body = body.map(Value::to_string).unwrap_or_default();
-        let request = format!(
-            "{method} {path} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        stream.write_all(request.as_bytes()).await?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await?;
-        let (head, text) = response.split_once("\r\n\r\n").context("incomplete response")?;
-        let good = head.split(' ').nth(1).is_some_and(|code| code.starts_with('2'));
-        ensure!(good, "{method} {path}: {} {text}", head.lines().next().unwrap_or_default());
-        Ok(text.to_owned())
-    };
-    tokio::time::timeout(limit, response).await.context("no response in time")?
-}
-
 impl System for PatroniCluster<'_> {
     fn names(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| node.name.clone()).collect()
+        self.patroni.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
     fn recovery_limit(&self) -> Duration {
@@ -322,16 +206,16 @@ impl System for PatroniCluster<'_> {
     }
 
     async fn wait_until_healthy(&self) -> Result<usize> {
-        wait_for("a healthy Patroni cluster", RECOVERY_LIMIT, || self.healthy_leader()).await
+        self.patroni.wait_until_healthy().await
     }
 
     async fn candidate(&self, wanted: usize) -> Result<usize> {
-        let members = self.members().await?;
-        let fits = |(index, role, _): &&(usize, String, String)| {
-            if self.synchronous { role.ends_with("_standby") } else { *index == wanted }
+        let members = self.patroni.members().await?;
+        let fits = |Reported { index, role, .. }: &&Reported| {
+            if self.patroni.synchronous { role.ends_with("_standby") } else { *index == wanted }
         };
-        let found = members.iter().filter(fits).max_by_key(|one| one.0 == wanted);
-        Ok(found.context("no standby can take over")?.0)
+        let found = members.iter().filter(fits).max_by_key(|one| one.index == wanted);
+        Ok(found.context("no standby can take over")?.index)
     }
 
     async fn inject(

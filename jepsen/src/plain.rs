@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use howdah_tests::cluster::printed;
-use howdah_tests::member::{KillOnDrop, all_processes};
+use howdah_tests::process::{KillOnDrop, all_processes};
 use howdah_tests::seeded_rng::SeededRng;
 use howdah_tests::{Fault, TestEnv, wait_for};
 use nix::sys::signal::{Signal, kill};

@@ -10,6 +10,7 @@ use anyhow::{Result, ensure};
 use howdah_jepsen::report;
 use howdah_jepsen::run::{Plan, run};
 use howdah_tests::seeded_rng::number;
+use howdah_tests::skip;
 
 const DEFAULT_SEED: u64 = 4;
 
@@ -34,5 +35,6 @@ async fn three_minutes_of_faults_cause_no_anomaly() -> Result<()> {
     let no_anomaly = outcome.verdicts.iter().all(|(_, verdict)| verdict.is_good());
     ensure!(no_anomaly, "a check failed; see {}", dir.display());
     ensure!(outcome.faults.len() >= 8, "only {} faults were injected", outcome.faults.len());
+    outcome.skipped.iter().try_for_each(skip)?;
     Ok(std::fs::remove_dir_all(&dir)?)
 }

@@ -7,38 +7,57 @@ from pathlib import Path
 from howdah_compat.cluster_scenario import observe_clusters
 from howdah_compat.command_line import check_command_line
 from howdah_compat.compare import compare
-from howdah_compat.configuration import check_configuration
+from howdah_compat.configuration import check_configuration, configuration_probe
 from howdah_compat.local_scenario import observe_local_commands
 from howdah_compat.observer import Observer
+from howdah_compat.operations_scenario import observe_operations
 from howdah_compat.process import Program
 from howdah_compat.report import Report, progress_log, run_checks
 from howdah_compat.versions import recorded_versions
 
 
-def check(program: Program, report: Report) -> None:
+def check_syntax(program: Program, report: Report) -> None:
     log = progress_log()
-    versions = recorded_versions()
-    contracts = [version.contract() for version in versions]
-    for version, contract in zip(versions, contracts, strict=True):
-        log(f"command line of {version.name}")
-        check_command_line(program, contract, report)
-        log(f"configuration of {version.name}")
-        check_configuration(program, contract, version.directory / "examples", report)
-    # One run of the scenario serves all versions.
+    with configuration_probe(program) as probe:
+        for version in recorded_versions():
+            contract = version.contract()
+            log(f"command line of {version.name}")
+            check_command_line(program, contract, report)
+            log(f"configuration of {version.name}")
+            check_configuration(probe, contract, version.directory / "examples", report)
+
+
+def check_cluster(program: Program, report: Report) -> None:
+    """One run of the scenario serves all versions."""
+    contracts = [version.contract() for version in recorded_versions()]
     rest_paths = [path for contract in contracts for path in contract["rest_paths"]]
-    observer = Observer(program, log)
+    observer = Observer(program, progress_log(), contracts)
     observe_local_commands(observer)
     observe_clusters(observer, list(dict.fromkeys(rest_paths)))
     for contract in contracts:
         compare(contract, observer.result(), report)
 
 
+def check_operations(program: Program, report: Report) -> None:
+    contracts = [version.contract() for version in recorded_versions()]
+    recorded = [contract["operations"] for contract in contracts if "operations" in contract]
+    observer = Observer(program, progress_log(), recorded)
+    observe_operations(observer)
+    for operations in recorded:
+        compare(operations, observer.result(), report)
+
+
+PARTS = {"syntax": check_syntax, "cluster": check_cluster, "operations": check_operations}
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path, help="howdah binary to check")
-    program = Program(parser.parse_args().binary)
+    parser.add_argument("part", choices=PARTS)
+    args = parser.parse_args()
     report = Report()
-    return run_checks(report, lambda: check(program, report), "interface")
+    check = PARTS[args.part]
+    return run_checks(report, lambda: check(Program(args.binary), report), f"interface-{args.part}")
 
 
 if __name__ == "__main__":

@@ -1,16 +1,26 @@
 """Checks that a howdah binary can use the data that a recorded version stored."""
 
 import argparse
-import os
 import sys
 from pathlib import Path
 
-from howdah_compat.fixtures import DATA_PARTS, FIXTURES, LOG_PARTS, find_postgres, restored_members
+from howdah_compat.fixtures import (
+    DATA_PARTS,
+    FIXTURES,
+    LOG_PARTS,
+    find_postgres,
+    restored_members,
+    restored_store,
+)
 from howdah_compat.members import NAMES, Members
-from howdah_compat.process import ClusterError
 from howdah_compat.report import Log, Report, progress_log, run_checks
-from howdah_compat.rolling_upgrade import check_rolling_upgrade
 from howdah_compat.sql_client import read_ledger, run_as_application
+from howdah_compat.stored_operations import (
+    check_restore,
+    compare_operations,
+    read_operations,
+    read_slots,
+)
 from howdah_compat.stored_state import (
     Expected,
     check_credentials,
@@ -30,17 +40,9 @@ def check_log(fixture: Path, expected: Expected, binary: Path, report: Report) -
         members.start()
         members.wait_for_quorum()
         compare_state(old, read_state(members), (expected["root"], root), subject, report)
+        if "backups" in old:
+            compare_operations(old, read_operations(members), subject, report)
         check_credentials(expected["tokens"], subject, report)
-
-
-def switch_over(members: Members) -> None:
-    """Repeats a switchover that is refused because the standbys are reconnecting."""
-    for _ in range(3):
-        done = members.program.run("switchover", "--yes")
-        if done.code == 0:
-            return
-        members.wait_until_healthy()
-    raise ClusterError(f"the switchover failed 3 times: {done.err or done.out}")
 
 
 def check_cluster(
@@ -58,61 +60,56 @@ def check_cluster(
         if old["list"]["pause"]:
             # `pause` is false until the leader has started; `pause_wanted` is the stored value.
             report.check(status["pause_wanted"], f"{name}, maintenance mode", "has ended")
-            members.run("resume")
-        members.wait_until_healthy(running=len(NAMES) - bool(fenced))
+            members.insist("resume")
+        leader = members.wait_until_healthy(running=len(NAMES) - bool(fenced))
         compare_state(old, read_state(members), roots, name, report)
         check_credentials(expected["tokens"], name, report)
         report.check_equal(f"{name}, rows", old["ledger"], read_ledger())
+        if "slots" in expected:
+            report.check_equal(f"{name}, slots", expected["slots"], read_slots(members, leader))
         if fenced:
-            members.run("unfence", fenced, "--yes")
+            members.insist("unfence", fenced, "--yes")
             members.wait_until_healthy()
             for member in old["list"]["members"]:
                 member["fenced"] = False
         run_as_application("insert into written values (1000000)")
 
         log(f"{name}: switchover, and restart of all members")
-        switch_over(members)
+        members.insist("switchover", "--yes")
         members.wait_until_healthy()
         report.check_equal(f"{name}, exit codes", [0, 0, 0], members.stop(*NAMES))
         members.start()
         members.wait_until_healthy()
         compare_state(old, read_state(members), roots, f"{name}, second start", report)
+        if "restore_point" in expected:
+            compare_operations(old, read_operations(members), f"{name}, second start", report)
+            log(f"{name}: restore from the recorded backup")
+            check_restore(members, expected, name, report)
 
 
-def check(version: Path, binary: Path, old_binary: Path | None, report: Report) -> None:
+def check(version: Path, binary: Path, report: Report) -> None:
     log = progress_log()
-    major = postgres_major(read_expected(version, FIXTURES[0]))
-    postgres_bin = find_postgres(major)
-    if not postgres_bin and os.environ.get("CI"):
-        raise ClusterError(f"PostgreSQL {major} is not installed")
-    for name in FIXTURES:
-        fixture = version / "fixtures" / name
-        expected = read_expected(version, name)
-        log(f"{name}: start with the log only")
-        check_log(fixture, expected, binary, report)
-        if postgres_bin:
-            log(f"{name}: start with all data")
+    fixtures = [(version / "fixtures" / name, read_expected(version, name)) for name in FIXTURES]
+    for fixture, expected in fixtures:
+        log(f"{fixture.name}: start with the log only")
+        with restored_store(fixture):
+            check_log(fixture, expected, binary, report)
+    for fixture, expected in fixtures:
+        postgres_bin = find_postgres(postgres_major(expected))
+        log(f"{fixture.name}: start with all data")
+        with restored_store(fixture):
             check_cluster(fixture, expected, binary, postgres_bin, report, log)
-    if not postgres_bin:
-        print(f"SKIPPED: PostgreSQL {major} is not installed, so only the log was tested")
-    elif old_binary is None:
-        print("SKIPPED: rolling upgrade, because there is no binary of the recorded version")
-    else:
-        check_rolling_upgrade(version, old_binary, binary, postgres_bin, report, log)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path, help="howdah binary to check")
     parser.add_argument("version", help="recorded version, for example 654b183")
-    parser.add_argument(
-        "old_binary", type=Path, nargs="?", help="binary of the recorded version, for the upgrade"
-    )
     args = parser.parse_args()
     report = Report()
     return run_checks(
         report,
-        lambda: check(ROOT / args.version, args.binary, args.old_binary, report),
+        lambda: check(ROOT / args.version, args.binary, report),
         f"stored data of {args.version}",
     )
 

@@ -1,6 +1,6 @@
 """Records the interface and the stored data of a howdah binary as a new version.
 
-The checked-out commit must be the one from which the binary was built. README.md lists the steps.
+README.md lists the steps.
 """
 
 import argparse
@@ -15,7 +15,6 @@ from howdah_compat.record_interface import record_interface
 from howdah_compat.report import progress_log
 from howdah_compat.versions import ROOT, RecordedVersion
 
-DOCS = ROOT.parent.parent / "docs"
 # How often the scenario runs. A JSON key that only some runs observe is marked in the contract.
 RUNS = 2
 
@@ -23,18 +22,25 @@ RUNS = 2
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path, help="howdah binary to record")
-    binary = parser.parse_args().binary
+    parser.add_argument("checkout", type=Path, help="checkout from which the binary was built")
+    parser.add_argument("name", help="abbreviated commit, the name of the version's directory")
+    args = parser.parse_args()
+    binary = args.binary
     git = ["git", "rev-parse", "HEAD"]
-    commit = subprocess.check_output(git, cwd=ROOT, text=True).strip()
-    version = RecordedVersion(ROOT / commit[:7])
+    commit = subprocess.check_output(git, cwd=args.checkout, text=True).strip()
+    if not commit.startswith(args.name):
+        parser.error(f"the checkout is at commit {commit}")
+    version = RecordedVersion(ROOT / args.name)
     for name in ("examples", "program.sh"):
         if not (version.directory / name).exists():
             parser.error(f"{version.directory / name} does not exist; see README.md")
     log = progress_log()
-    record_data(binary, version.directory, log)
-    contract = record_interface(Program(binary), DOCS, commit, RUNS, log)
-    text = json.dumps(contract, indent=1) + "\n"
-    (version.directory / "contract.json").write_text(text)
+    if not (version.directory / "fixtures").exists():
+        record_data(binary, version.directory, log)
+    path = version.directory / "contract.json"
+    if not path.exists():
+        contract = record_interface(Program(binary), args.checkout / "docs", commit, RUNS, log)
+        path.write_text(json.dumps(contract, indent=1) + "\n")
     version.write_checksums()
     log(f"wrote {version.directory}")
     return 0

@@ -12,19 +12,24 @@ from pathlib import Path
 from typing import Any
 
 from howdah_compat.command_line import check_command_line
-from howdah_compat.compare import compare, compare_document
+from howdah_compat.compare import agrees, compare, compare_document
 from howdah_compat.configuration import check_configuration_key, configuration_probe
 from howdah_compat.contract import Observations
+from howdah_compat.feature_level import HEADER, snapshot_level
 from howdah_compat.fixtures import FIXTURES
+from howdah_compat.mixed_commands import audit_problem
 from howdah_compat.observer import Observer
 from howdah_compat.process import Program, scratch_directory
 from howdah_compat.report import Report
+from howdah_compat.situations import describe_findings
+from howdah_compat.stored_operations import compare_operations
 from howdah_compat.stored_state import compare_state, read_expected
 from howdah_compat.versions import ROOT, RecordedVersion, recorded_versions
 
 BINARY = Path(os.environ["HOWDAH"])
 VERSION = RecordedVersion(ROOT / "654b183")
 CONTRACT = VERSION.contract()
+SECOND_VERSION = RecordedVersion(ROOT / "6b2bed83")
 Changes = list[tuple[str, Callable[[Any], object]]]
 
 
@@ -42,6 +47,10 @@ class RecordedFilesTest(ChecksTest):
             report = Report()
             version.check_files(report)
             self.assert_failures(report)
+
+    def test_all_recorded_versions_are_listed(self) -> None:
+        directories = {path.parent for path in ROOT.glob("*/contract.json")}
+        self.assertEqual(directories, {version.directory for version in recorded_versions()})
 
     def test_changed_files_are_detected(self) -> None:
         with scratch_directory() as directory:
@@ -161,6 +170,87 @@ class InterfaceTest(ChecksTest):
         self.assert_failures(self.compare(rename), f"gRPC field {name}: no longer", expected)
 
 
+class OperationsTest(ChecksTest):
+    def setUp(self) -> None:
+        self.contract = SECOND_VERSION.contract()["operations"]
+
+    def test_incompatible_changes_are_detected(self) -> None:
+        finding = "doctor [first standby stopped]: warning 1 about the first standby"
+        gauge = "metric of the leader [maintenance mode]: patroni_is_paused"
+        backups = "backup list [after a drill]"
+        changes: Changes = [
+            (f"`{finding}`: was true, is null", lambda seen: seen["values"].pop(finding)),
+            (f"`{gauge}`: was 1.0, is 0", lambda seen: seen["values"].update({gauge: 0})),
+            (
+                f"`{backups}`, `backups[].label`: is missing",
+                lambda seen: seen["documents"][backups].pop("backups[].label"),
+            ),
+            (
+                "metric howdah_wal_archive_gap (leader [healthy]): no longer exists",
+                lambda seen: seen["metrics"]["leader [healthy]"].pop("howdah_wal_archive_gap"),
+            ),
+        ]
+        for expected, change in changes:
+            with self.subTest(expected):
+                observed, report = copy.deepcopy(self.contract), Report()
+                change(observed)
+                compare(self.contract, observed, report)
+                self.assert_failures(report, expected)
+
+    def test_a_situation_is_settled_only_with_all_its_results(self) -> None:
+        observed = copy.deepcopy(self.contract)
+        del observed["values"]["list [healthy]: writable"]
+        self.assertFalse(agrees(self.contract, observed, "[healthy]"))
+        self.assertTrue(agrees(self.contract, observed, "[no majority]"))
+        self.assertTrue(agrees(self.contract, observed, None))
+        observed["exit_codes"]["flush"] = 1
+        self.assertFalse(agrees(self.contract, observed, None))
+
+    def test_findings_are_counted_without_their_wording(self) -> None:
+        warning = {"severity": "warning", "member": "", "local": False, "what": "a", "remedy": "b"}
+        changes: list[dict[str, object]] = [
+            {},
+            {"what": "c"},
+            {"member": "n2"},
+            {"local": True},
+            {"remedy": ""},
+        ]
+        self.assertEqual(
+            [
+                "warning 1 about the cluster",
+                "warning 2 about the cluster",
+                "warning 1 about the leader",
+                "warning 1 about the machine",
+            ],
+            describe_findings([warning | change for change in changes], {"n2": "leader"}),
+        )
+
+
+class UpgradeTest(ChecksTest):
+    def test_the_level_is_that_of_the_cluster(self) -> None:
+        for state, level in (
+            (b'{"members": {"n1": {"feature_level": 3}}, "feature_level": 2}', 2),
+            (b'{"members": {}}', 0),
+        ):
+            snapshot = HEADER.pack(b"magic", 2, 4, len(state)) + b"meta" + state + b"csum"
+            self.assertEqual(level, snapshot_level(snapshot))
+
+    def test_incomplete_audit_logs_are_detected(self) -> None:
+        create, revoke, pause = (
+            {"at": at, "who": "anna", "what": what, "outcome": "done"}
+            for at, what in enumerate(("create ci", "revoke ci", "pause"))
+        )
+        log = [create, revoke, pause]
+        self.assertIsNone(audit_problem([log, [create, revoke, pause | {"what": "P"}]], 3, "ci"))
+        for expected, other in (
+            ("2 entries for 3 commands", [create, revoke]),
+            ("2 entries for 3 commands", [create, revoke, pause | {"outcome": ""}]),
+            ("token ci is missing", [create, pause, pause]),
+            ("differs between members", [create, revoke, pause | {"who": "n1"}]),
+        ):
+            self.assertIn(expected, audit_problem([log, other], 3, "ci") or "")
+
+
 class BinaryTest(ChecksTest):
     """Checks a real binary, after changes to its output or to the contract."""
 
@@ -204,9 +294,9 @@ class BinaryTest(ChecksTest):
         check_command_line(Program(BINARY), contract, report)
         self.assert_failures(
             report,
+            "`howdah dsn --unknown-option`: is no longer accepted",
             "`howdah dsn --unknown-alias primary`: is no longer accepted",
             "`howdah dsn --format unknown-format`: is no longer accepted",
-            "`howdah dsn --unknown-option`: is no longer accepted",
             'default of `howdah pki issue --days`: was "30", is "90"',
             "command `howdah unknown`: no longer exists",
             "`howdah list --unknown-option`: is no longer accepted",
@@ -273,6 +363,23 @@ class StoredDataTest(ChecksTest):
         for expected, change in changes:
             with self.subTest(expected):
                 self.assert_failures(self.compare("async", change), f"async, {expected}")
+
+    def test_lost_operations_are_detected(self) -> None:
+        recorded = read_expected(SECOND_VERSION.directory, "async")["seen"]
+        changes: list[tuple[list[str], Callable[[Any], object]]] = [
+            ([], lambda seen: seen["backups"]["backups"].append({"label": "new"})),
+            (["config history"], lambda seen: seen["versions"][2].update(by=None)),
+            (["scheduled operations"], lambda seen: seen["scheduled"].pop()),
+            (["backup list, backups"], lambda seen: seen["backups"]["backups"].pop(0)),
+            (["backup list, tasks"], lambda seen: seen["backups"]["tasks"][2].update(done=False)),
+            (["backup list, archive"], lambda seen: seen["backups"].update(archive="other")),
+        ]
+        for expected, change in changes:
+            with self.subTest(expected):
+                current, report = copy.deepcopy(recorded), Report()
+                change(current)
+                compare_operations(recorded, current, "async", report)
+                self.assert_failures(report, *expected)
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use howdah_pki::{Role, files};
 use serde_json::Value;
 
-use crate::member::KillOnDrop;
+use crate::process::KillOnDrop;
 use crate::{Cluster, keys, wait_for};
 
 pub const PGBACKREST: &str = "/var/tmp/howdah-backups/pgbackrest";

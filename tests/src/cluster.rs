@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -82,6 +83,8 @@ pub struct Cluster {
     pub options: Options,
     /// The administrator's credentials with which the test calls the members.
     access: Access,
+    /// The connections of [`Self::status_of`], by the index of the member.
+    status_clients: Mutex<BTreeMap<usize, ControlClient<Channel>>>,
     /// Whether the test has passed. The directory of a failed test is kept.
     passed: AtomicBool,
 }
@@ -94,7 +97,8 @@ impl Cluster {
             .map(|index| Member::new(&test_env, &format!("n{}", index + 1), "127.0.0.1", index))
             .collect();
         let access = keys::access(&test_env.dir)?;
-        let cluster = Self { test_env, members, options, access, passed: AtomicBool::new(false) };
+        let (status_clients, passed) = Default::default();
+        let cluster = Self { test_env, members, options, access, status_clients, passed };
         cluster.configure()?;
         Ok(cluster)
     }
@@ -131,6 +135,7 @@ impl Cluster {
         let admin = keys::admin(&self.test_env.dir);
         keys::issue(&CertificateAuthority::load(dir)?, Role::Admin, "tester", &[], &admin, None)?;
         self.access = keys::access(&self.test_env.dir)?;
+        self.status_clients().clear();
         Ok(())
     }
 
@@ -151,6 +156,7 @@ impl Cluster {
     }
 
     pub fn start(&mut self, index: usize) -> Result<()> {
+        self.status_clients().remove(&index);
         let (flags, env) = (self.options.flags.clone(), self.options.env.clone());
         self.members[index].start(&flags, &env)
     }
@@ -181,12 +187,20 @@ impl Cluster {
 
     /// The status of the cluster as one member reports it.
     pub async fn status_of(&self, index: usize) -> Result<ClusterStatus> {
-        let mut client = self.client(index)?;
+        // Tests poll the status, so the connection is kept. After an error, it may lead to a process that is gone.
+        let kept = self.status_clients().remove(&index);
+        let mut client = kept.map_or_else(|| self.client(index), Ok)?;
         let status = async {
             let mut stream = client.status(StatusRequest { watch: false }).await?.into_inner();
             stream.message().await?.context("the member sent no status")
         };
-        tokio::time::timeout(Duration::from_secs(2), status).await?
+        let status = tokio::time::timeout(Duration::from_secs(2), status).await??;
+        self.status_clients().insert(index, client);
+        Ok(status)
+    }
+
+    fn status_clients(&self) -> MutexGuard<'_, BTreeMap<usize, ControlClient<Channel>>> {
+        self.status_clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The program with the certificate of an administrator.
@@ -235,10 +249,16 @@ impl Cluster {
         Err(last)
     }
 
+    /// The index of the leader, which must accept writes within a few seconds. Commits wait for a moment even in a
+    /// healthy cluster, when it changes its synchronous standbys.
+    pub async fn leader(&self) -> Result<usize> {
+        wait_for("a leader accepts writes", Duration::from_secs(5), || self.writable_leader()).await
+    }
+
     /// The index of the leader if it accepts writes, as reported by a member with a quorum. Other members are
     /// asked in turn, because a member that was suspended may not have received the newest leader record yet.
     /// If no member reports a writable leader, the error is the last response.
-    pub async fn leader(&self) -> Result<usize> {
+    async fn writable_leader(&self) -> Result<usize> {
         let mut last = anyhow::anyhow!("there are no members");
         for (index, member) in self.members.iter().enumerate() {
             let name = &member.name;
@@ -257,7 +277,7 @@ impl Cluster {
     /// Waits until a member other than `old` leads, and returns its index.
     pub async fn other_leader(&self, old: usize, limit: Duration) -> Result<usize> {
         wait_for("another leader", limit, || async {
-            let leader = self.leader().await?;
+            let leader = self.writable_leader().await?;
             ensure!(leader != old, "{} is still the leader", self.members[leader].name);
             Ok(leader)
         })
@@ -276,8 +296,10 @@ impl Cluster {
     /// Like [`Self::settle`], but prints nothing.
     pub async fn settle_quietly(&self, limit: Duration) -> Result<usize> {
         wait_for("a healthy cluster", limit, || async {
-            let leader = self.leader().await?;
+            let leader = self.writable_leader().await?;
             let status = self.status_of(leader).await?;
+            // After the death of an agent, the next one continues its switchover.
+            ensure!(status.switchover.is_none(), "a switchover is pending");
             for member in &status.members {
                 let streams = member.name == status.leader || member.state == "streaming";
                 ensure!(streams, "{} is {}: {}", member.name, member.state, member.reason);

@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
-use crate::member::KillOnDrop;
 use crate::net;
+use crate::process::KillOnDrop;
+use crate::test_env::skip;
 
 const ADMIN_SOCKET: &str = "haproxy.sock";
 
@@ -24,7 +25,7 @@ pub struct Haproxy {
 
 impl Haproxy {
     /// Starts HAProxy with the REST health checks that are usual with Patroni, in a network namespace if one is
-    /// given. If HAProxy is not installed, prints this and returns `None`.
+    /// given. If HAProxy is not installed, calls [`skip`] and returns `None`.
     pub fn start(cluster: &Cluster, netns: Option<&str>) -> Result<Option<Self>> {
         let (write, read) = (cluster.test_env.port + 30, cluster.test_env.port + 31);
         let servers: Vec<String> = cluster
@@ -85,8 +86,7 @@ impl Haproxy {
         let file = cluster.test_env.dir.join("haproxy.cfg");
         std::fs::write(&file, text)?;
         let Some(program) = program() else {
-            eprintln!("SKIPPED: haproxy is not installed; run `tools/needs haproxy`");
-            return Ok(None);
+            return skip("haproxy is not installed; run `tools/needs haproxy`").map(|()| None);
         };
         let checked = Command::new(program).args(["-c", "-f"]).arg(&file).output()?;
         let messages = String::from_utf8_lossy(&checked.stderr);

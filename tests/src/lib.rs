@@ -1,5 +1,5 @@
-//! Starts clusters of the built program with real PostgreSQL servers and injects faults, for the end-to-end tests and
-//! the chaos test.
+//! Starts clusters of the built program with real PostgreSQL servers and injects faults, for the end-to-end tests, the
+//! chaos test and the benchmarks.
 //!
 //! Each test has its own cluster, with its own ports on the loopback interface or its own network namespaces.
 //! Its files are below `$HOWDAH_TEST_ROOT`. PostgreSQL runs as user `postgres` if the tests run as root.
@@ -18,13 +18,14 @@ pub mod keys;
 pub mod manager;
 pub mod member;
 pub mod net;
+pub mod patroni;
 pub mod pgbouncer;
 pub mod power;
+pub mod process;
 pub mod proxy_clients;
 pub mod rest;
 pub mod seeded_rng;
 pub mod spec;
-pub mod suspended_leader;
 pub mod systemd_machine;
 pub mod test_env;
 pub mod volume;
@@ -38,6 +39,6 @@ pub use member::Member;
 pub use pgbouncer::Pgbouncer;
 pub use power::Machine;
 pub use proxy_clients::ProxyClients;
-pub use test_env::{TestEnv, wait_for};
+pub use test_env::{TestEnv, skip, wait_for};
 pub use volume::Volume;
 pub use writer::{Ack, Writer};

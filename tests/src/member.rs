@@ -9,8 +9,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use howdah_pki::Role;
 use howdah_pki::files::CA_KEY;
-use howdah_pki::{Role, files};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -18,6 +18,7 @@ use crate::backups::BACKUP_PORT;
 use crate::cluster::{Options, printed};
 use crate::keys;
 use crate::net;
+use crate::process::{Process, alive, all_processes, process_tree};
 use crate::rest;
 use crate::test_env::TestEnv;
 
@@ -45,14 +46,6 @@ pub struct Member {
     test_env: TestEnv,
     child: Option<Child>,
     starts: u32,
-}
-
-#[derive(Clone, Debug)]
-pub struct Process {
-    pub pid: i32,
-    pub parent: i32,
-    /// The command line, or the title that the process has set.
-    pub title: String,
 }
 
 impl Member {
@@ -102,11 +95,7 @@ impl Member {
         if !keys::covers(&tls, &self.host) {
             let ca = keys::authority(&self.test_env.dir)?;
             keys::issue(&ca, Role::Member, &self.name, &[&self.host], &tls, self.test_env.user)?;
-            let password = tls.join("rest.password");
-            files::write(&password, rest::PASSWORD, 0o600)?;
-            if let Some((uid, gid)) = self.test_env.user {
-                std::os::unix::fs::chown(&password, Some(uid), Some(gid))?;
-            }
+            self.test_env.write_private(&tls.join("rest.password"), rest::PASSWORD)?;
         }
         let Options { ttl, extra, dcs, proxy, rest: more, .. } = options;
         let extra = extra.replace(BACKUP_PORT, &(self.rest_port + 10).to_string());
@@ -144,7 +133,7 @@ impl Member {
             read = self.read_port,
             pg = self.pg_port,
             bin = self.test_env.bin_dir.display(),
-            net = if self.netns.is_some() { "10.77.0.0/16" } else { "127.0.0.1/32" },
+            net = net::subnet(self.netns.as_deref()),
         );
         fs::write(self.dir.join("howdah.yml"), text)?;
         if let Some((uid, gid)) = self.test_env.user {
@@ -161,7 +150,7 @@ impl Member {
         command.arg("run").arg("-c").arg(self.dir.join("howdah.yml")).args(flags);
         command.envs(env).envs(&self.env).env(
             "HOWDAH_LOG",
-            "info,howdah_agent=debug,howdah_consensus=debug,howdah_postgres=debug,openraft=error",
+            "info,howdah_agent=debug,howdah_api=debug,howdah_backup=debug,howdah_node=debug,howdah_consensus=debug,howdah_postgres=debug,openraft=error",
         );
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let child = command.spawn().with_context(|| format!("spawn {}", self.name))?;
@@ -225,19 +214,14 @@ impl Member {
 
     pub fn agent(&self) -> Result<i32> {
         let guard = self.guard()?;
-        let found = self
-            .processes()
-            .into_iter()
-            .find(|p| p.parent == guard && p.title.split('\0').any(|arg| arg == "agent"));
+        let found =
+            self.processes().into_iter().find(|p| p.parent == guard && p.has_argument("agent"));
         Ok(found.with_context(|| format!("{} has no agent", self.name))?.pid)
     }
 
     pub fn postmaster(&self) -> Result<i32> {
         let guard = self.guard()?;
-        let found = self.processes().into_iter().find(|p| {
-            let program = p.title.split('\0').next().unwrap_or_default();
-            p.parent == guard && program.ends_with("postgres")
-        });
+        let found = self.processes().into_iter().find(|p| p.parent == guard && p.is_postmaster());
         Ok(found.with_context(|| format!("{} has no postmaster", self.name))?.pid)
     }
 
@@ -350,49 +334,7 @@ impl Drop for Member {
     }
 }
 
-/// A process that is killed when the value is dropped.
-pub struct KillOnDrop(pub Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Copies a file or a directory with owners and modes.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     printed(Command::new("cp").arg("-a").arg(from).arg(to)).map(drop)
-}
-
-pub fn alive(pid: i32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    !stat.is_empty() && !stat.contains(") Z ")
-}
-
-/// A process, followed by all its descendants.
-pub fn process_tree(root: i32) -> Vec<Process> {
-    let all = all_processes();
-    let mut found: Vec<Process> = all.iter().filter(|p| p.pid == root).cloned().collect();
-    let mut next = 0;
-    while next < found.len() {
-        let parent = found[next].pid;
-        found.extend(all.iter().filter(|p| p.parent == parent).cloned());
-        next += 1;
-    }
-    found
-}
-
-/// All processes in `/proc`.
-pub fn all_processes() -> Vec<Process> {
-    let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
-    let pids = entries.flatten().filter_map(|e| e.file_name().to_str()?.parse::<i32>().ok());
-    pids.filter_map(|pid| {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let parent = stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?;
-        let title = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let title = String::from_utf8_lossy(&title).into_owned();
-        Some(Process { pid, parent, title })
-    })
-    .collect()
 }

@@ -11,6 +11,8 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, setns};
 
+use crate::test_env::skip;
+
 /// The namespaces of one test. A node is the namespace of a member or of the clients, not a node of the Raft group.
 pub struct Net {
     prefix: String,
@@ -75,17 +77,12 @@ impl Net {
         nix::unistd::geteuid().is_root() && ip("netns list").is_ok()
     }
 
-    /// A network for three members. If this host or this user cannot create it, this prints a message and returns
-    /// `None`; in CI, it is an error.
+    /// A network for three members. If this host or this user cannot create it, calls [`skip`] and returns `None`.
     pub fn or_skip() -> Result<Option<Self>> {
-        if Self::possible() {
-            return Self::new(3).map(Some);
+        if !Self::possible() {
+            return skip("network namespaces need root and iproute2").map(|()| None);
         }
-        if std::env::var_os("CI").is_some() {
-            bail!("network namespaces are not available; CI must run as root, with iproute2");
-        }
-        eprintln!("SKIPPED: network namespaces need root and iproute2");
-        Ok(None)
+        Self::new(3).map(Some)
     }
 
     /// Creates `members` namespaces for members, numbered from 1, and one for clients.
@@ -192,6 +189,11 @@ impl Net {
 pub fn enter(name: &str) -> Result<()> {
     let file = File::open(format!("/run/netns/{name}")).context("open the namespace")?;
     setns(file, CloneFlags::CLONE_NEWNET).context("enter the namespace")
+}
+
+/// The addresses from which a member in this namespace, or without one, gets connections.
+pub fn subnet(netns: Option<&str>) -> &'static str {
+    if netns.is_some() { "10.77.0.0/16" } else { "127.0.0.1/32" }
 }
 
 /// Runs a program in a namespace. Unlike `ip netns exec`, this does not create a mount namespace, which would

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::cluster::{Cluster, PASSWORD};
-use crate::member::KillOnDrop;
-use crate::test_env::wait_for;
+use crate::process::KillOnDrop;
+use crate::test_env::{skip, wait_for};
 
 /// A running PgBouncer. It ends when the value is dropped.
 pub struct Pgbouncer {
@@ -28,13 +28,12 @@ fn port(cluster: &Cluster) -> u16 {
 }
 
 impl Pgbouncer {
-    /// Starts PgBouncer for the read-write port of this member. If PgBouncer is not installed, prints this and
+    /// Starts PgBouncer for the read-write port of this member. If PgBouncer is not installed, calls [`skip`] and
     /// returns `None`.
     pub async fn start(cluster: &Cluster, index: usize) -> Result<Option<Self>> {
         const PROGRAM: &str = "/usr/sbin/pgbouncer";
         if !std::path::Path::new(PROGRAM).exists() {
-            eprintln!("SKIPPED: pgbouncer is not installed; run `tools/needs pgbouncer`");
-            return Ok(None);
+            return skip("pgbouncer is not installed; run `tools/needs pgbouncer`").map(|()| None);
         }
         let (dir, member) = (&cluster.test_env.dir, &cluster.members[index]);
         let port = port(cluster);

@@ -70,21 +70,31 @@ pub async fn session(config: &Config) -> Result<Client, tokio_postgres::Error> {
 impl ProxyClients {
     /// Starts a client for each index in `members`, at the proxy of this member.
     pub fn start(cluster: &Cluster, members: &[usize]) -> Self {
+        Self::with_configs(
+            members.iter().map(|index| read_write_config(cluster, *index)),
+            Duration::ZERO,
+        )
+    }
+
+    /// Starts a client for each configuration, which waits for `pause` after each attempt.
+    pub fn with_configs(configs: impl IntoIterator<Item = Config>, pause: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let attempts: Arc<Mutex<Vec<Attempt>>> = Arc::default();
-        let begin = |index: &usize| {
+        let begin = |config: Config| {
             let (stop, attempts) = (stop.clone(), attempts.clone());
-            let config = read_write_config(cluster, *index);
             tokio::spawn(async move {
                 while !stop.load(Ordering::SeqCst) {
                     let at = Instant::now();
                     let outcome = attempt(&config).await;
                     let attempt = Attempt { at, until: Instant::now(), outcome };
                     attempts.lock().unwrap_or_else(PoisonError::into_inner).push(attempt);
+                    if !pause.is_zero() {
+                        tokio::time::sleep(pause).await;
+                    }
                 }
             })
         };
-        let tasks = members.iter().map(begin).collect();
+        let tasks = configs.into_iter().map(begin).collect();
         Self { stop, attempts, tasks }
     }
 

@@ -71,7 +71,7 @@ pub async fn send(
     tokio::time::timeout(RESPONSE_LIMIT, response).await.context("no response in time")?
 }
 
-async fn exchange(
+pub(crate) async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     request: Request<'_>,
 ) -> Result<(u16, String)> {

@@ -22,3 +22,8 @@ impl SeededRng {
 pub fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
+
+/// The seed in `SEED`, or one that differs from run to run.
+pub fn seed() -> u64 {
+    number("SEED").unwrap_or(u64::from(std::process::id()))
+}

@@ -1,7 +1,7 @@
 //! Runs one member in an isolated systemd, with the unit file as it is shipped.
 //!
 //! `tests/fixtures/systemd/boot` starts systemd in its own namespaces for processes, mounts and cgroups, and in
-//! the network of the member. The files are at the paths in docs/systemd.md and in the unit (`/usr/bin/howdah`,
+//! the network of the member. The files are at the paths in docs/install.md and in the unit (`/usr/bin/howdah`,
 //! `/etc/howdah`, `/var/lib/howdah`, `/var/lib/postgresql`); outside of the namespaces they are below the
 //! member's directory.
 //!
@@ -20,14 +20,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::cluster::Cluster;
-use crate::member::{Member, Process, all_processes, copy, process_tree};
+use crate::member::{Member, copy};
 use crate::net;
-use crate::test_env::{TestEnv, wait_for};
+use crate::process::{Process, all_processes, process_tree};
+use crate::test_env::{TestEnv, skip, wait_for};
 
 pub const UNIT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/systemd/howdah.service");
 const BOOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/systemd/boot");
 /// Time limit for the start of systemd.
-const BOOT_LIMIT: Duration = Duration::from_secs(20);
+const BOOT_LIMIT: Duration = Duration::from_secs(60);
 /// Exit code of `boot` if this host cannot isolate a systemd.
 const UNSUPPORTED: i32 = 125;
 /// Units that the shipped unit refers to. The tests define them without content, so that systemd starts nothing
@@ -47,13 +48,8 @@ pub struct SystemdMachine {
     dir: PathBuf,
 }
 
-/// Returns whether systemd is installed, and prints a message if it is not.
-pub fn is_available() -> bool {
-    let installed = Path::new("/lib/systemd/systemd").exists();
-    if !installed {
-        eprintln!("SKIPPED: systemd is not installed");
-    }
-    installed
+pub fn is_installed() -> bool {
+    Path::new("/lib/systemd/systemd").exists()
 }
 
 /// Configures every member for its own machine.
@@ -106,15 +102,37 @@ fn write_files(member: &Member, test_env: &TestEnv) -> Result<()> {
 }
 
 impl SystemdMachine {
-    /// Starts systemd for a member, but not the unit of Howdah. Returns `None` and prints the reason if this
+    /// Starts systemd for a member, but not the unit of Howdah. Calls [`skip`] and returns `None` if this
     /// host cannot isolate a systemd.
     pub async fn boot(member: &Member, test_env: &TestEnv) -> Result<Option<Self>> {
-        let (dir, root) = (
-            machine_dir(member),
-            test_env.dir.parent().context("the directory of the test has no parent")?,
-        );
+        Self::boot_in(machine_dir(member), member.netns.as_deref(), test_env).await
+    }
+
+    /// Like [`Self::boot`], with an overlay of the complete system in the directory `system`.
+    pub async fn boot_system(
+        system: &Path,
+        netns: &str,
+        test_env: &TestEnv,
+    ) -> Result<Option<Self>> {
+        let dir = test_env.dir.join(netns);
+        fs::create_dir(&dir)?;
+        std::os::unix::fs::symlink(system, dir.join("system"))?;
+        Self::boot_in(dir, Some(netns), test_env).await
+    }
+
+    /// The id of the machine's first process on the host.
+    pub fn pid(&self) -> i32 {
+        self.init
+    }
+
+    async fn boot_in(
+        dir: PathBuf,
+        netns: Option<&str>,
+        test_env: &TestEnv,
+    ) -> Result<Option<Self>> {
+        let root = test_env.dir.parent().context("the directory of the test has no parent")?;
         let log = dir.join("boot.log");
-        let mut command = net::command(member.netns.as_deref(), BOOT);
+        let mut command = net::command(netns, BOOT);
         command.arg(&dir).arg(root).stdin(Stdio::null());
         command.stdout(File::create(&log)?).stderr(File::options().append(true).open(&log)?);
         let mut machine = Self { child: command.spawn().context("boot")?, init: 0, dir };
@@ -123,8 +141,8 @@ impl SystemdMachine {
             if let Some(status) = machine.child.try_wait()? {
                 let output = fs::read_to_string(&log)?;
                 ensure!(status.code() == Some(UNSUPPORTED), "`boot` failed: {status}: {output}");
-                eprintln!("SKIPPED: this host cannot isolate a systemd: {}", output.trim());
-                return Ok(None);
+                return skip(format!("this host cannot isolate a systemd: {}", output.trim()))
+                    .map(|()| None);
             }
             machine.init = machine.first_process();
             if machine.init != 0 && machine.systemctl(&["is-active", "multi-user.target"]).is_ok() {
@@ -217,11 +235,4 @@ pub fn settings() -> Result<BTreeMap<String, String>> {
     let lines = text.lines().filter(|line| !line.starts_with(['#', '[']));
     let pairs = lines.filter_map(|line| line.split_once('='));
     Ok(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
-}
-
-/// A value from `/proc/PID/status`.
-pub fn status_line(pid: i32, name: &str) -> Result<String> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix(&format!("{name}:")));
-    Ok(line.with_context(|| format!("{pid} has no {name}"))?.trim().to_owned())
 }

@@ -1,10 +1,10 @@
-//! The directory, ports, user and programs that a test uses, and `wait_for`.
+//! The directory, ports, user and programs that a test uses, `wait_for`, and `skip`.
 
 use std::ffi::OsStr;
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::future::Future;
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -63,6 +63,13 @@ impl TestEnv {
         Ok(Self { dir, howdah: binary(&root)?, bin_dir: postgres_bin()?, port, user })
     }
 
+    /// Writes a file that only PostgreSQL's user can read.
+    pub fn write_private(&self, path: &Path, text: &str) -> Result<()> {
+        howdah_pki::files::write(path, text, 0o600)?;
+        let (uid, gid) = self.user.unzip();
+        Ok(std::os::unix::fs::chown(path, uid, gid)?)
+    }
+
     /// A program of PostgreSQL, which runs as PostgreSQL's user.
     pub fn postgres_command(&self, program: &str) -> Command {
         let mut command = Command::new(self.bin_dir.join(program));
@@ -91,7 +98,7 @@ fn binary(root: &Path) -> Result<PathBuf> {
     }
     let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/debug/howdah");
     if !built.exists() {
-        bail!("{} does not exist; run `make build`", built.display());
+        bail!("{} does not exist; run `make test`", built.display());
     }
     let copy = root.join("howdah");
     let newer = |a: &Path, b: &Path| -> Result<bool> {
@@ -107,7 +114,7 @@ fn binary(root: &Path) -> Result<PathBuf> {
 
 /// The programs of the PostgreSQL under test: `HOWDAH_TEST_PG_BIN`, which `tools/with-test-root` sets, or those
 /// of Debian's PostgreSQL 15.
-pub fn postgres_bin() -> Result<PathBuf> {
+fn postgres_bin() -> Result<PathBuf> {
     let named = std::env::var_os("HOWDAH_TEST_PG_BIN").map(PathBuf::from);
     let bin = named.unwrap_or_else(|| "/usr/lib/postgresql/15/bin".into());
     if !bin.join("postgres").exists() {
@@ -138,7 +145,6 @@ fn next_block(path: &Path) -> Result<u16> {
     file.seek(SeekFrom::Start(0))?;
     file.set_len(0)?;
     write!(file, "{}", next + BLOCK)?;
-    nix::unistd::fsync(file.as_fd())?;
     Ok(next)
 }
 
@@ -152,15 +158,30 @@ pub async fn wait_for<T, F>(wanted: &str, limit: Duration, mut what: impl FnMut(
 where
     F: Future<Output = Result<T>>,
 {
-    let deadline = Instant::now() + limit;
+    let began = Instant::now();
     loop {
         let last = match what().await {
             Ok(answer) => return Ok(answer),
             Err(why) => why,
         };
-        if Instant::now() >= deadline {
+        if began.elapsed() >= limit {
             return Err(last.context(format!("timed out after {limit:?}, waiting for: {wanted}")));
         }
-        tokio::time::sleep(Duration::from_millis(25)).await;
+        tokio::time::sleep(pause_after(began.elapsed())).await;
     }
+}
+
+/// The pause between two attempts. It grows with the time that has passed, so that long waits need little CPU time.
+pub fn pause_after(waited: Duration) -> Duration {
+    (waited / 5).clamp(Duration::from_millis(25), Duration::from_millis(200))
+}
+
+/// Reports that this machine cannot run a test, or a part of it. `make test` lists these reports at its end. In CI,
+/// which must run all tests, the result is an error.
+pub fn skip(why: impl Display) -> Result<()> {
+    if std::env::var_os("CI").is_some_and(|value| !value.is_empty()) {
+        bail!("a test must not be skipped in CI: {why}");
+    }
+    eprintln!("SKIPPED: {why}");
+    Ok(())
 }

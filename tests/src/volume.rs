@@ -10,6 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::statvfs;
 
+use crate::test_env::skip;
+
 /// An ext4 file system on a loop device. It is unmounted when the value is dropped.
 pub struct Volume {
     pub mount_point: PathBuf,
@@ -27,15 +29,14 @@ fn run(program: &str, args: &[&str]) -> Result<()> {
 
 impl Volume {
     /// Creates and mounts a file system that belongs to `user`. If this host does not support loop mounts,
-    /// prints this and returns `None`.
+    /// calls [`skip`] and returns `None`.
     pub fn new(
         mount_point: &Path,
         megabytes: u64,
         user: Option<(u32, u32)>,
     ) -> Result<Option<Self>> {
         if !nix::unistd::geteuid().is_root() {
-            eprintln!("SKIPPED: loop mounts need root");
-            return Ok(None);
+            return skip("loop mounts need root").map(|()| None);
         }
         fs::create_dir_all(mount_point)?;
         let image = mount_point.with_extension("img");
@@ -43,8 +44,7 @@ impl Volume {
         let volume = Self { mount_point: mount_point.to_owned(), image };
         let made = run("mkfs.ext4", &["-q", "-F", "-m", "0", &volume.image.to_string_lossy()]);
         if let Err(why) = made.and_then(|()| volume.mount()) {
-            eprintln!("SKIPPED: loop mounts do not work on this host: {why}");
-            return Ok(None);
+            return skip(format!("loop mounts do not work on this host: {why}")).map(|()| None);
         }
         if let Some((uid, gid)) = user {
             std::os::unix::fs::chown(mount_point, Some(uid), Some(gid))?;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
+use tokio_postgres::types::Type;
 use tokio_postgres::{Config, NoTls};
 
 use crate::cluster::{Cluster, PASSWORD};
@@ -25,6 +26,15 @@ pub struct Ack {
     pub acked: Instant,
 }
 
+/// How much CPU time the clients may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    /// For measurements: the clients of standbys log in again after each rejected write. This takes most of a core.
+    Eager,
+    /// The clients of standbys wait in their sessions, and a write needs only one round trip.
+    Sparing,
+}
+
 /// One client for each member. They end when the value is dropped or finished.
 pub struct Writer {
     stop: Arc<AtomicBool>,
@@ -36,12 +46,13 @@ impl Writer {
     /// Starts one client for each member, which writes to this member whenever it accepts writes. Each write is
     /// a row in `t`.
     pub fn start(cluster: &Cluster) -> Self {
-        Self::with_statement(cluster, INSERT, None)
+        Self::with_statement(cluster, INSERT, None, Pace::Sparing)
     }
 
-    /// Like [`Self::start`], with a client for this member only.
-    pub fn on_member(cluster: &Cluster, index: usize) -> Self {
-        Self::with_statement(cluster, INSERT, Some(index))
+    /// Like [`Self::start`], for measurements of outages: the clients try again as soon as possible. With `only`, there
+    /// is a client for that member only.
+    pub fn eager(cluster: &Cluster, only: Option<usize>) -> Self {
+        Self::with_statement(cluster, INSERT, only, Pace::Eager)
     }
 
     /// Like [`Self::start`], but each write is appended to a list, so that the order of the writes can be checked. A
@@ -53,10 +64,16 @@ impl Writer {
             "INSERT INTO lists VALUES ($1::bigint / 50, ARRAY[$1::bigint]) \
              ON CONFLICT (k) DO UPDATE SET v = lists.v || excluded.v",
             None,
+            Pace::Sparing,
         )
     }
 
-    fn with_statement(cluster: &Cluster, sql: &'static str, only: Option<usize>) -> Self {
+    fn with_statement(
+        cluster: &Cluster,
+        sql: &'static str,
+        only: Option<usize>,
+        pace: Pace,
+    ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let acks: Arc<Mutex<Vec<Ack>>> = Arc::default();
         let tasks = cluster
@@ -69,7 +86,7 @@ impl Writer {
                 config.host(&member.host).port(member.pg_port).user("tester").password(PASSWORD);
                 config.dbname("postgres").connect_timeout(Duration::from_millis(300));
                 let (stop, acks) = (stop.clone(), acks.clone());
-                let member_writer = MemberWriter { index, config, sql, stop, acks };
+                let member_writer = MemberWriter { index, config, sql, pace, stop, acks };
                 member_writer.spawn(member.netns.clone())
             })
             .collect();
@@ -104,6 +121,7 @@ struct MemberWriter {
     index: usize,
     config: Config,
     sql: &'static str,
+    pace: Pace,
     stop: Arc<AtomicBool>,
     acks: Arc<Mutex<Vec<Ack>>>,
 }
@@ -130,9 +148,24 @@ impl MemberWriter {
             if let Ok(Ok((client, connection))) = connected {
                 let driver = tokio::spawn(connection);
                 self.write(&client).await;
+                if self.pace == Pace::Sparing {
+                    self.wait_while_in_recovery(&client).await;
+                }
                 driver.abort();
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Returns when the server is a primary, or when the session fails.
+    async fn wait_while_in_recovery(&self, client: &tokio_postgres::Client) {
+        while !self.stop.load(Ordering::SeqCst) {
+            let query = client.query_typed_one("SELECT pg_is_in_recovery()", &[]);
+            let response = tokio::time::timeout(Duration::from_millis(500), query).await;
+            if !matches!(response, Ok(Ok(row)) if row.get(0)) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(25)).await;
         }
     }
 
@@ -142,7 +175,12 @@ impl MemberWriter {
         while !self.stop.load(Ordering::SeqCst) {
             let id = NEXT.fetch_add(1, Ordering::SeqCst);
             let sent = Instant::now();
-            let insert = async { client.execute(self.sql, &[&id]).await };
+            let insert = async {
+                match self.pace {
+                    Pace::Eager => client.execute(self.sql, &[&id]).await,
+                    Pace::Sparing => client.execute_typed(self.sql, &[(&id, Type::INT8)]).await,
+                }
+            };
             match tokio::time::timeout(Duration::from_secs(5), insert).await {
                 Ok(Ok(_)) => {
                     let ack = Ack { id, member: self.index, sent, acked: Instant::now() };

@@ -17,7 +17,7 @@ use howdah_tests::cluster::printed;
 use howdah_tests::keys::{SCOPE, paths};
 use howdah_tests::net::Net;
 use howdah_tests::rest::{self, Request, get};
-use howdah_tests::{Cluster, Options, keys, wait_for};
+use howdah_tests::{Cluster, Options, keys, skip, wait_for};
 use serde_json::Value;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -439,8 +439,7 @@ async fn operation_that_cannot_be_recorded_is_not_started() -> Result<()> {
 #[tokio::test]
 async fn local_socket_rejects_other_users() -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
-        eprintln!("SKIPPED: only root can change to another user");
-        return Ok(());
+        return skip("only root can change to another user");
     }
     let cluster = Cluster::healthy("auth-socket", Options::default()).await?;
     let listed = over_local_socket(&cluster, &["list"])?;

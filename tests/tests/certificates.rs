@@ -20,7 +20,7 @@ use howdah_tests::calls::{call_error, calls};
 use howdah_tests::checks::{LeadershipSnapshot, check_uninterrupted_writes, start_writer};
 use howdah_tests::keys::{SCOPE, issue, paths};
 use howdah_tests::net::{self, Net};
-use howdah_tests::{Cluster, Options, keys, wait_for};
+use howdah_tests::{Cluster, Options, keys, skip, wait_for};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -317,7 +317,7 @@ async fn traffic_between_members_is_encrypted() -> Result<()> {
     cluster.start_all().await?;
     let first = cluster.leader().await?;
     if cluster.members[first].psql("SHOW ssl_library")?.is_empty() {
-        eprintln!("SKIPPED: this PostgreSQL was built without TLS");
+        skip("this PostgreSQL was built without TLS")?;
         sniffer.stop()?;
         cluster.passed();
         return Ok(());

@@ -1,14 +1,13 @@
-//! `make deaths`: during a change of leader, an agent is killed between a decision and its effect, or between the
-//! effect and its report; this is repeated for each of `POINTS`. After each change, the cluster must recover, no
-//! acknowledged write may be lost, and every server must be on a timeline that the replicated log has recorded.
+//! During a change of leader, an agent is killed between a decision and its effect, or between the effect and its
+//! report. After each change, the cluster must recover, no acknowledged write may be lost, and every server must be on a
+//! timeline that the replicated log has recorded.
 //!
-//! The program under test must have the feature `fault-injection`; the Make target builds it. The exit code is 1 if a
-//! point was not reached. `POINT` selects one point.
+//! The points are those of `howdah_postgres::failpoint`, which needs the feature `fault-injection`. A point consists of
+//! a name and a stage. The name is that of a `Request` or, if the request proposes a `Command`, that of the command.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -26,42 +25,6 @@ enum Change {
     /// All processes of the leader are killed.
     Failover,
 }
-
-/// Points of `howdah_postgres::failpoint`, each with a change of leader that reaches it. A point consists of a name and a
-/// stage. The name is that of a `Request` or, if the request proposes a `Command`, that of the command.
-const POINTS: [(&str, Change); 31] = [
-    ("HandOver begun", Change::Switchover),
-    ("HandOver stopped", Change::Switchover),
-    ("TransferLease begun", Change::Switchover),
-    ("TransferLease done", Change::Switchover),
-    ("OpenElection begun", Change::Failover),
-    ("OpenElection done", Change::Failover),
-    ("FindEnd begun", Change::Failover),
-    ("CastBallot begun", Change::Failover),
-    ("CastBallot done", Change::Failover),
-    ("CloseElection begun", Change::Failover),
-    ("CloseElection done", Change::Failover),
-    ("EndWalReceiver begun", Change::Switchover),
-    ("EndWalReceiver begun", Change::Failover),
-    ("EndWalReceiver done", Change::Switchover),
-    ("BlockClients begun", Change::Failover),
-    ("BlockClients done", Change::Switchover),
-    ("Promote reserved", Change::Failover),
-    ("Promote reserved", Change::Switchover),
-    ("Promote requested", Change::Failover),
-    ("Promote promoted", Change::Switchover),
-    ("Promote promoted", Change::Failover),
-    ("Promote done", Change::Failover),
-    ("RecordTimeline begun", Change::Switchover),
-    ("RecordTimeline done", Change::Failover),
-    ("SetCommitQuorum begun", Change::Failover),
-    ("SetCommitQuorum done", Change::Switchover),
-    ("Barrier begun", Change::Failover),
-    ("Barrier done", Change::Switchover),
-    ("AdmitClients begun", Change::Failover),
-    ("AdmitClients done", Change::Switchover),
-    ("PreparePrimary begun", Change::Failover),
-];
 
 /// The file that names the point. The agent that reaches the point removes the file and is killed.
 struct Failpoint(PathBuf);
@@ -91,10 +54,6 @@ impl Failpoint {
             Ok(())
         })
         .await
-    }
-
-    fn path(&self) -> &Path {
-        &self.0
     }
 }
 
@@ -153,29 +112,75 @@ async fn check_timelines(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<ExitCode> {
-    let selected = std::env::var("POINT").ok();
+/// Kills an agent at each of these points, in one cluster. Each point has a change of leader that reaches it.
+async fn kill_at(points: &[(&str, Change)]) -> Result<()> {
     let mut cluster = Cluster::new("deaths", Options::synchronous("quorum", true))?;
     let failpoint = Failpoint::new(&mut cluster)?;
     cluster.start_all().await?;
     let writer = start_writer(&cluster, 50).await?;
-    let mut missed = 0;
-    let points =
-        POINTS.iter().filter(|(point, _)| selected.as_ref().is_none_or(|one| one == point));
-    for (point, change) in points {
-        let done = change_leader(&mut cluster, &failpoint, &writer, (point, *change)).await;
-        match done {
-            Ok(seconds) => println!("{point:20} {change:?}: recovered after {seconds:.1} s"),
-            Err(why) if failpoint.path().exists() => {
-                println!("{point:20} {change:?}: not reached: {why:#}");
-                fs::remove_file(failpoint.path())?;
-                missed += 1;
-            }
-            Err(why) => return Err(why.context(format!("{point}, {change:?}"))),
-        }
+    for &(point, change) in points {
+        let seconds = change_leader(&mut cluster, &failpoint, &writer, (point, change)).await;
+        let seconds = seconds.with_context(|| format!("{point}, {change:?}"))?;
+        println!("{point:20} {change:?}: recovered after {seconds:.1} s");
     }
-    println!("{} writes acknowledged, none lost; {missed} points not reached", writer.acks().len());
-    cluster.check_logs()?;
-    Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn agent_is_killed_while_it_hands_over_or_ends_replication() -> Result<()> {
+    kill_at(&[
+        ("HandOver begun", Change::Switchover),
+        ("HandOver stopped", Change::Switchover),
+        ("TransferLease begun", Change::Switchover),
+        ("TransferLease done", Change::Switchover),
+        ("EndWalReceiver begun", Change::Switchover),
+        ("EndWalReceiver begun", Change::Failover),
+        ("EndWalReceiver done", Change::Switchover),
+        ("BlockClients begun", Change::Failover),
+        ("BlockClients done", Change::Switchover),
+    ])
+    .await
+}
+
+#[tokio::test]
+async fn agent_is_killed_while_it_elects() -> Result<()> {
+    kill_at(&[
+        ("OpenElection begun", Change::Failover),
+        ("OpenElection done", Change::Failover),
+        ("FindEnd begun", Change::Failover),
+        ("CastBallot begun", Change::Failover),
+        ("CastBallot done", Change::Failover),
+        ("CloseElection begun", Change::Failover),
+        ("CloseElection done", Change::Failover),
+    ])
+    .await
+}
+
+#[tokio::test]
+async fn agent_is_killed_while_it_promotes() -> Result<()> {
+    kill_at(&[
+        ("Promote reserved", Change::Failover),
+        ("Promote reserved", Change::Switchover),
+        ("Promote requested", Change::Failover),
+        ("Promote promoted", Change::Switchover),
+        ("Promote promoted", Change::Failover),
+        ("Promote done", Change::Failover),
+        ("RecordTimeline begun", Change::Switchover),
+        ("RecordTimeline done", Change::Failover),
+    ])
+    .await
+}
+
+#[tokio::test]
+async fn agent_is_killed_while_it_admits_clients() -> Result<()> {
+    kill_at(&[
+        ("SetCommitQuorum begun", Change::Failover),
+        ("SetCommitQuorum done", Change::Switchover),
+        ("Barrier begun", Change::Failover),
+        ("Barrier done", Change::Switchover),
+        ("AdmitClients begun", Change::Failover),
+        ("AdmitClients done", Change::Switchover),
+        ("PreparePrimary begun", Change::Failover),
+    ])
+    .await
 }

@@ -1,7 +1,7 @@
 //! Random faults, one after the other, with synchronous replication. A checker reads all writes: no
 //! acknowledged write may be missing, appended twice or out of order.
 //!
-//! Environment variables: `FAULTS` or `MINUTES` limit the run (4 faults by default; `make durable` runs for an
+//! Environment variables: `FAULTS` or `MINUTES` limit the run (4 faults by default; `make long` runs for an
 //! hour), `SEED` repeats a run, and `MODE` is `quorum` or `on` (always strict). If the tests run as root, the
 //! members have network namespaces, so that they can be isolated.
 
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{list_errors, lost, wait_for_ack_after, wait_for_acks};
 use howdah_tests::net::Net;
-use howdah_tests::seeded_rng::{SeededRng, number};
+use howdah_tests::seeded_rng::{SeededRng, number, seed};
 use howdah_tests::writer::longest_gap;
 use howdah_tests::{Ack, Cluster, Fault, Options, Writer, wait_for};
 
@@ -109,12 +109,12 @@ fn print_gaps(gaps: &mut BTreeMap<Fault, Vec<Duration>>) {
 
 #[tokio::test]
 async fn random_faults_lose_no_acknowledged_write() -> Result<()> {
-    let seed = number("SEED").unwrap_or(u64::from(std::process::id()));
+    let seed = seed();
     let mode = std::env::var("MODE").unwrap_or_else(|_| "quorum".into());
     println!("SEED={seed} MODE={mode}");
     let (mut rng, limit, options) =
         (SeededRng(seed), Limit::from_environment(), Options::synchronous(&mode, true));
-    let net = if Net::possible() { Some(Net::new(3)?) } else { None };
+    let net = Net::or_skip()?;
     let mut cluster = match &net {
         Some(net) => Cluster::in_network("durable", options, net)?,
         None => Cluster::new("durable", options)?,

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use howdah_tests::checks::{
     check_single_writer, lost, start_writer, wait_for_ack_after, wait_for_acks_by,
 };
-use howdah_tests::member::alive;
+use howdah_tests::process::alive;
 use howdah_tests::writer::longest_gap;
 use howdah_tests::{Ack, Cluster, Options, Volume, wait_for};
 use nix::sys::signal::Signal;
@@ -188,7 +188,7 @@ async fn a_leader_whose_guard_hangs_stops_postgresql_before_another_member_leads
     let writer = start_writer(&cluster, 50).await?;
     let guard = cluster.members[leader].guard()?;
     // A page fault must not make the guard hang. Without root, it may lack the permission to prevent this.
-    let is_locked = howdah_tests::systemd_machine::status_line(guard, "VmLck")? != "0 kB";
+    let is_locked = howdah_tests::process::status_line(guard, "VmLck")? != "0 kB";
     let has_tried = cluster.members[leader].log().contains("cannot lock its memory");
     ensure!(is_locked || has_tried, "the guard has not locked its memory");
     cluster.members[leader].signal(guard, Signal::SIGSTOP)?;

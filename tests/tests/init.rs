@@ -14,8 +14,9 @@ use howdah_pki::files::CA_KEY;
 use howdah_pki::{CertificateAuthority, Role};
 use howdah_tests::checks::{LeadershipSnapshot, check_uninterrupted_writes, start_writer};
 use howdah_tests::keys::{self, SCOPE, issue, issue_for, paths};
-use howdah_tests::member::{KillOnDrop, all_processes, copy};
+use howdah_tests::member::copy;
 use howdah_tests::net::{Net, command};
+use howdah_tests::process::{KillOnDrop, all_processes};
 use howdah_tests::rest;
 use howdah_tests::{Cluster, Options, TestEnv, wait_for};
 use serde_json::Value;
@@ -37,7 +38,9 @@ struct Machines<'n> {
 
 /// The first process of a machine: mounts the machine's own directories, and reaps orphaned processes.
 const INIT: &str = r#"
-mount --bind "$MACHINE/etc" /etc; mount --bind "$MACHINE/lib" /var/lib; touch "$MACHINE/up"
+mount --bind "$MACHINE/etc" /etc; mount --bind "$MACHINE/lib" /var/lib
+[ ! -d /run/postgresql ] || mount -t tmpfs tmpfs /run/postgresql
+touch "$MACHINE/up"
 while :; do sleep 3600 & wait $!; done
 "#;
 

@@ -1,11 +1,11 @@
 //! Kills random processes with SIGKILL, one after the other. The cluster must recover after each.
 //!
-//! `COUNT` is the number of processes (15 by default; `make kills` uses 200), and `SEED` repeats a run.
+//! `COUNT` is the number of processes (15 by default; `make long` uses 200), and `SEED` repeats a run.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use howdah_tests::seeded_rng::{SeededRng, number};
+use howdah_tests::seeded_rng::{SeededRng, number, seed};
 use howdah_tests::{Cluster, Fault, Options};
 
 const KINDS: [Fault; 4] = [Fault::Agent, Fault::Guard, Fault::Postmaster, Fault::Backend];
@@ -13,7 +13,7 @@ const KINDS: [Fault; 4] = [Fault::Agent, Fault::Guard, Fault::Postmaster, Fault:
 #[tokio::test]
 async fn kills() -> Result<()> {
     let count = number("COUNT").unwrap_or(15);
-    let seed = number("SEED").unwrap_or(u64::from(std::process::id()));
+    let seed = seed();
     println!("SEED={seed} COUNT={count}");
     let mut rng = SeededRng(seed);
     let mut cluster = Cluster::healthy("kills", Options::default()).await?;

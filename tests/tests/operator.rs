@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::member::KillOnDrop;
+use howdah_tests::process::KillOnDrop;
 use howdah_tests::{Cluster, Options, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::Value;

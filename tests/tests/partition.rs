@@ -1,7 +1,5 @@
 //! Members that are cut off from the others. Each member has its own network namespace, and the router between them
-//! discards packets.
-//!
-//! The tests need root. Otherwise they print `SKIPPED`, except in CI, where they fail.
+//! discards packets. The tests need root.
 
 use std::time::{Duration, Instant};
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::FailoverRequest;
 use howdah_tests::checks::{lost, start_writer, wait_for_ack_after};
-use howdah_tests::member::KillOnDrop;
-use howdah_tests::{Cluster, Disks, Options, Volume, wait_for};
+use howdah_tests::process::KillOnDrop;
+use howdah_tests::{Cluster, Disks, Options, Volume, skip, wait_for};
 use nix::sys::signal::Signal;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ async fn check_leader_stays(cluster: &Cluster, leader: usize, time: Duration) ->
         let status = cluster.status().await?;
         ensure!(status.epoch == epoch, "the epoch changed from {epoch} to {}", status.epoch);
         ensure!(status.leader == cluster.members[leader].name, "{} is the leader", status.leader);
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
     }
     Ok(())
 }
@@ -157,6 +157,8 @@ async fn wrong_owner_of_the_data_is_reported_and_wrong_mode_is_corrected() -> Re
         cluster.wait_for_no_problem(other, SOON).await?;
         ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
         ensure!(member.agent()? == agent, "the agent was restarted");
+    } else {
+        skip("only root can change the owner of the data")?;
     }
     ensure!(copies() == copies_before, "the member has copied the leader's data");
     check_leader_stays(&cluster, leader, Duration::from_secs(1)).await?;
@@ -316,7 +318,7 @@ async fn standby_is_copied_if_the_primary_has_removed_the_required_wal() -> Resu
 async fn member_ends_when_fsync_fails_and_rejoins_when_it_works() -> Result<()> {
     let mut cluster = Cluster::new("sync-fails", Options::synchronous("quorum", true))?;
     let disks = Disks::prepare(&mut cluster)?;
-    let disks = disks.context("the library is not built; run `cargo build -p howdah-test-shim`")?;
+    let disks = disks.context("the library is not built; `make test` builds it")?;
     cluster.start_all().await?;
     let leader = cluster.leader().await?;
     let writer = start_writer(&cluster, 50).await?;

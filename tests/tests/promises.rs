@@ -8,25 +8,22 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use howdah_tests::checks::{lost, start_writer, wait_for_ack_after};
+use howdah_tests::{Cluster, Member, Options, wait_for};
 use nix::sys::signal::Signal;
 
-use crate::checks::{lost, start_writer, wait_for_ack_after};
-use crate::cluster::{Cluster, Options};
-use crate::test_env::wait_for;
-
-#[derive(Debug)]
-pub struct Outcome {
+struct Outcome {
     /// The number of acknowledged writes.
-    pub acknowledged: usize,
+    acknowledged: usize,
     /// The acknowledged writes that are missing afterwards.
-    pub lost: BTreeSet<i64>,
+    lost: BTreeSet<i64>,
     /// The logs of all members.
-    pub logs: String,
+    logs: String,
 }
 
 /// Runs the schedule once, with `synchronous_mode: quorum`, strict, and with these environment variables for
 /// the members.
-pub async fn suspend_leader_during_election(test: &str, env: &[(&str, &str)]) -> Result<Outcome> {
+async fn suspend_leader_during_election(test: &str, env: &[(&str, &str)]) -> Result<Outcome> {
     let mut options = Options::synchronous("quorum", true);
     options.env = env.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
     let cluster = Cluster::healthy(test, options).await?;
@@ -54,12 +51,34 @@ pub async fn suspend_leader_during_election(test: &str, env: &[(&str, &str)]) ->
     for pid in suspended.into_iter().rev() {
         member.signal(pid, Signal::SIGCONT)?;
     }
-    cluster.settle(Duration::from_secs(60)).await?;
+    // Without promises, a standby can be past the fork point, and may not follow the new primary for a long time.
+    if env.is_empty() {
+        cluster.settle(Duration::from_secs(60)).await?;
+    }
     wait_for_ack_after(&writer, Instant::now()).await?;
     let acks = writer.finish().await;
     ensure!(acks.iter().any(|ack| ack.member == leader), "the old primary acknowledged no write");
-    let lost = lost(&cluster, &acks).await?;
-    let logs = cluster.members.iter().map(crate::member::Member::log).collect();
+    let lost = wait_for("the rows", Duration::from_secs(30), || lost(&cluster, &acks)).await?;
+    let logs = cluster.members.iter().map(Member::log).collect();
     cluster.check_logs()?;
     Ok(Outcome { acknowledged: acks.len(), lost, logs })
+}
+
+#[tokio::test]
+async fn primary_running_during_an_election_loses_no_acknowledged_write() -> Result<()> {
+    let Outcome { acknowledged, lost, .. } =
+        suspend_leader_during_election("promises", &[]).await?;
+    ensure!(lost.is_empty(), "lost {lost:?} of {acknowledged} acknowledged writes");
+    Ok(())
+}
+
+#[tokio::test]
+async fn without_promises_the_same_schedule_loses_acknowledged_writes() -> Result<()> {
+    let env = [("HOWDAH_TEST_RULE_OFF", "promise")];
+    let outcome = suspend_leader_during_election("no-promises", &env).await?;
+    let switched_off = outcome.logs.contains("the safety rule promise is switched off");
+    ensure!(switched_off, "the program lacks the feature `fault-injection`; `make test` builds it");
+    println!("{} of {} acknowledged writes lost", outcome.lost.len(), outcome.acknowledged);
+    ensure!(!outcome.lost.is_empty(), "no write was lost");
+    Ok(())
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::LeadershipSnapshot;
 use howdah_tests::cluster::PASSWORD;
 use howdah_tests::keys::paths;
-use howdah_tests::member::all_processes;
+use howdah_tests::process::all_processes;
 use howdah_tests::rest::{self, Request};
 use howdah_tests::{Cluster, Options, wait_for};
 use nix::sys::signal::Signal;
@@ -45,15 +45,16 @@ fn middle(path: &Path) -> Result<String> {
 struct ProcessWatch {
     stop: Arc<AtomicBool>,
     seen: Arc<Mutex<BTreeSet<Vec<u8>>>>,
-    thread: std::thread::JoinHandle<u64>,
+    rounds: Arc<AtomicU64>,
+    thread: std::thread::JoinHandle<()>,
 }
 
 impl ProcessWatch {
     fn start() -> Self {
         let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::<Mutex<BTreeSet<_>>>::default());
-        let (stopped, into) = (stop.clone(), seen.clone());
+        let rounds = Arc::<AtomicU64>::default();
+        let (stopped, into, counted) = (stop.clone(), seen.clone(), rounds.clone());
         let thread = std::thread::spawn(move || {
-            let mut rounds = 0;
             while !stopped.load(Ordering::Relaxed) {
                 for process in all_processes() {
                     for what in ["cmdline", "environ"] {
@@ -62,19 +63,17 @@ impl ProcessWatch {
                         }
                     }
                 }
-                rounds += 1;
+                counted.fetch_add(1, Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(10));
             }
-            rounds
         });
-        Self { stop, seen, thread }
+        Self { stop, seen, rounds, thread }
     }
 
-    fn end(self) -> Result<(u64, BTreeSet<Vec<u8>>)> {
+    fn end(self) -> Result<BTreeSet<Vec<u8>>> {
         self.stop.store(true, Ordering::Relaxed);
-        let rounds =
-            self.thread.join().map_err(|_| anyhow::anyhow!("the process watch panicked"))?;
-        Ok((rounds, std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner))))
+        self.thread.join().map_err(|_| anyhow::anyhow!("the process watch panicked"))?;
+        Ok(std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 }
 
@@ -156,7 +155,11 @@ async fn secrets_are_not_readable_by_other_users() -> Result<()> {
     let token = cluster.howdah(&["token", "create", "x", "--role", "viewer"])?.trim().to_owned();
     let (watch, mut printed) = (ProcessWatch::start(), Vec::new());
     use_secrets(&cluster, &mut printed).await?;
-    let (rounds, seen) = watch.end()?;
+    // On a busy machine, the watch reads the processes less often.
+    while watch.rounds.load(Ordering::Relaxed) <= 100 && !watch.thread.is_finished() {
+        use_secrets(&cluster, &mut printed).await?;
+    }
+    let seen = watch.end()?;
     words.extend(passwords(&cluster, 0)?.into_iter().map(|(_, word)| word));
     ensure!(words.iter().collect::<BTreeSet<_>>().len() == 4, "the passwords were not replaced");
     words.extend([token, rest::PASSWORD.to_owned()]);
@@ -192,20 +195,13 @@ async fn secrets_are_not_readable_by_other_users() -> Result<()> {
         let shown = String::from_utf8_lossy(&text[..text.len().min(60)]).into_owned();
         places.extend(found_words.map(|word| format!("process {shown}: {}...", &word[..6])));
     }
-    ensure!(
-        places.is_empty() && rounds > 100,
-        "found in processes, in {rounds} rounds: {places:#?}"
-    );
+    ensure!(places.is_empty(), "found in processes: {places:#?}");
     let logged = found_in(&cluster.test_env.dir, &words, true, &|path, _, _| is_log(path))?;
     ensure!(logged.is_empty(), "found in logs: {logged:#?}");
     let readable = |_: &Path, meta: &fs::Metadata, open: bool| open && meta.mode() & 0o004 != 0;
     let open = found_in(&cluster.test_env.dir, &words, true, &readable)?;
     ensure!(open.is_empty(), "readable by all users: {open:#?}");
-    eprintln!(
-        "{} secrets; {rounds} rounds, {} command lines and environments",
-        words.len(),
-        seen.len()
-    );
+    eprintln!("{} secrets; {} command lines and environments", words.len(), seen.len());
     cluster.check_logs()
 }
 

@@ -1,24 +1,45 @@
-//! The files in `tests/specs` whose subjects no other test covers. `make specs` runs all files.
+//! The scenarios in `tests/specs`: one test for each file.
+
+use std::collections::BTreeSet;
 
 use anyhow::Result;
 use howdah_tests::spec;
 
-#[tokio::test]
-async fn cascading() -> Result<()> {
-    spec::run("cascading").await.map(drop)
+macro_rules! specs {
+    ($($name:ident),* $(,)?) => {
+        const NAMES: &[&str] = &[$(stringify!($name)),*];
+        $(
+            #[tokio::test]
+            async fn $name() -> Result<()> {
+                spec::run(stringify!($name)).await
+            }
+        )*
+    };
 }
 
-#[tokio::test]
-async fn nostream() -> Result<()> {
-    spec::run("nostream").await.map(drop)
+specs! {
+    cascading,
+    crashes,
+    failover_priority,
+    lease,
+    logical_slot,
+    methods,
+    nostream,
+    quorum,
+    replication,
+    rest,
+    schedule,
+    slots,
+    sync_priority,
 }
 
-#[tokio::test]
-async fn methods() -> Result<()> {
-    spec::run("methods").await.map(drop)
-}
-
-#[tokio::test]
-async fn schedule() -> Result<()> {
-    spec::run("schedule").await.map(drop)
+#[test]
+fn each_file_has_a_test() -> Result<()> {
+    let mut files = BTreeSet::new();
+    for entry in std::fs::read_dir(spec::dir())? {
+        let name = entry?.file_name();
+        files.extend(name.to_string_lossy().strip_suffix(".spec").map(str::to_owned));
+    }
+    assert_eq!(files, NAMES.iter().map(ToString::to_string).collect());
+    Ok(())
 }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{lost, start_writer, wait_for_ack_after, wait_for_acks_by};
 use howdah_tests::cluster::PASSWORD;
-use howdah_tests::suspended_leader::suspend_leader_during_election;
 use howdah_tests::writer::longest_gap;
 use howdah_tests::{Ack, Cluster, Member, Options, wait_for};
 use nix::sys::signal::Signal;
@@ -150,19 +149,6 @@ async fn without_standbys_writes_wait_only_in_strict_mode() -> Result<()> {
         cluster.check_logs()?;
         drop(cluster);
     }
-    Ok(())
-}
-
-/// Without promises, this schedule always loses writes: see `make promises`.
-#[tokio::test]
-async fn primary_running_during_an_election_loses_no_acknowledged_write() -> Result<()> {
-    let outcome = suspend_leader_during_election("sync-directed", &[]).await?;
-    ensure!(
-        outcome.lost.is_empty(),
-        "lost {:?} of {} acknowledged writes",
-        outcome.lost,
-        outcome.acknowledged
-    );
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
 use howdah_tests::keys::paths;
-use howdah_tests::{Cluster, Options, keys};
+use howdah_tests::{Cluster, Options, keys, skip};
 
 /// Performs a handshake. Returns the protocol version and the cipher suite, or `None` if it failed.
 fn handshake(
@@ -54,8 +54,7 @@ fn is_secure(suite: &str) -> bool {
 #[tokio::test]
 async fn ports_accept_only_tls_1_2_and_1_3_with_secure_cipher_suites() -> Result<()> {
     if Command::new("openssl").arg("version").output().is_err() {
-        eprintln!("SKIPPED: openssl is not installed");
-        return Ok(());
+        return skip("openssl is not installed");
     }
     let options = Options { rest: ", tls: true".into(), ..Options::default() };
     let cluster = Cluster::healthy("suites", options).await?;
@@ -71,7 +70,7 @@ async fn ports_accept_only_tls_1_2_and_1_3_with_secure_cipher_suites() -> Result
     let pg = format!("{}:{}", member.host, member.pg_port);
     let mut ports = vec![("gRPC", member.control(), false), ("REST", rest, false)];
     if member.psql("SHOW ssl_library")?.is_empty() {
-        eprintln!("SKIPPED: the port of PostgreSQL, which was built without TLS");
+        skip("the port of PostgreSQL, which was built without TLS")?;
     } else {
         ports.push(("PostgreSQL", pg, true));
     }

@@ -5,10 +5,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::member::Process;
 use howdah_tests::net::Net;
+use howdah_tests::process::Process;
 use howdah_tests::systemd_machine::{self, SystemdMachine};
-use howdah_tests::{Cluster, Options, TestEnv, wait_for};
+use howdah_tests::{Cluster, Options, TestEnv, skip, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -28,8 +28,7 @@ fn systemd_accepts_the_unit_and_rates_its_exposure_as_low() -> Result<()> {
         Command::new("systemd-analyze").args(words).arg(file).output()
     };
     if analyze(&["--version"], Path::new("")).is_err() {
-        eprintln!("SKIPPED: systemd-analyze is not installed");
-        return Ok(());
+        return skip("systemd-analyze is not installed");
     }
     // systemd checks that the program exists.
     let text = std::fs::read_to_string(systemd_machine::UNIT)?;
@@ -92,7 +91,7 @@ fn granted() -> Result<String> {
 
 /// Checks the privileges, limits and cgroup of one process.
 fn check_process(process: &Process, granted: &str, uid: &str) -> Result<()> {
-    let line = |name| systemd_machine::status_line(process.pid, name);
+    let line = |name| howdah_tests::process::status_line(process.pid, name);
     // Effective, permitted, ambient and bounding set.
     let capabilities = [line("CapEff")?, line("CapPrm")?, line("CapAmb")?, line("CapBnd")?];
     let expected = if has_name(process, "howdah-vip") { granted } else { NONE };
@@ -164,8 +163,8 @@ fn check_sandbox(cluster: &Cluster, leader: usize) -> Result<()> {
 
 #[tokio::test]
 async fn cluster_runs_with_the_shipped_unit() -> Result<()> {
-    if !systemd_machine::is_available() {
-        return Ok(());
+    if !systemd_machine::is_installed() {
+        return skip("systemd is not installed");
     }
     let Some(net) = Net::or_skip()? else { return Ok(()) };
     let net = net.with_lan()?;
@@ -231,7 +230,7 @@ async fn check_cluster(cluster: &Cluster, net: &Net, machines: &[SystemdMachine]
     cluster.settle(SETTLE).await?;
     for machine in machines {
         let log = machine.log();
-        for text in ["panicked at", "cannot create a control group", "cannot announce"] {
+        for text in ["panicked at", "without a control group", "cannot announce"] {
             ensure!(!log.contains(text), "{text}: {log}");
         }
     }

@@ -24,7 +24,11 @@ const MAX_CHECKS: usize = 64;
 const REQUEST_LIMIT: Duration = Duration::from_secs(1);
 
 /// Runs until the agent ends.
-pub async fn serve(listener: TcpListener, me: MemberName, topologies: watch::Receiver<Topology>) {
+pub async fn serve(
+    listener: Arc<TcpListener>,
+    me: MemberName,
+    topologies: watch::Receiver<Topology>,
+) {
     let limit = Arc::new(Semaphore::new(MAX_CHECKS));
     loop {
         let Ok(permit) = limit.clone().acquire_owned().await else { return };

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::WallTime;
+use howdah_core::report::{MemberState, MemberStatus};
+use howdah_node::NodeHandle;
 use howdah_postgres::hooks::Callback;
-use howdah_rpc::peer::Status;
-use tokio::sync::oneshot;
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-
-use crate::context::Context;
 
 /// A callback may continue for this time after the next one is due.
 const GRACE: Duration = Duration::from_secs(1);
@@ -20,20 +20,22 @@ const RUN_LIMIT: Duration = Duration::from_secs(3600);
 #[derive(Debug, Default)]
 struct Reported {
     /// Whether the server was a standby, and when it started.
-    server: Option<(bool, u64)>,
+    server: Option<(bool, WallTime)>,
     is_stopped: bool,
 }
 
 impl Reported {
-    fn update(&mut self, status: &Status) -> Option<Callback> {
-        if !status.running || status.postmaster_start_ms == 0 {
-            let is_down =
-                matches!(status.state.as_str(), "stopped" | "creating replica" | "rewinding");
+    fn update(&mut self, status: &MemberStatus) -> Option<Callback> {
+        let Some(started_at) = status.started_at.filter(|_| status.running) else {
+            let is_down = matches!(
+                status.state,
+                MemberState::Stopped | MemberState::Copying | MemberState::Rewinding
+            );
             let has_stopped = is_down && self.server.is_some() && !self.is_stopped;
             self.is_stopped |= has_stopped;
             return has_stopped.then_some(Callback::Stop);
-        }
-        let now = (status.in_recovery, status.postmaster_start_ms);
+        };
+        let now = (status.in_recovery, started_at);
         match (self.server.replace(now), std::mem::take(&mut self.is_stopped)) {
             (Some(before), _) if before.0 != now.0 => Some(Callback::RoleChange),
             (None, _) | (_, true) => Some(Callback::Start),
@@ -46,26 +48,32 @@ impl Reported {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Callbacks {
-    end: oneshot::Sender<()>,
-    task: JoinHandle<()>,
+    agent_ends: Notify,
+    last_has_ended: Notify,
 }
 
 impl Callbacks {
-    pub fn start(context: Arc<Context>) -> Self {
-        let (end, ended) = oneshot::channel();
-        Self { end, task: tokio::spawn(watch(context, ended)) }
+    pub fn start(node: &Arc<NodeHandle>) -> Arc<Self> {
+        let callbacks = Arc::new(Self::default());
+        node.tasks.spawn("callbacks", (node.clone(), callbacks.clone()), |(node, it)| async move {
+            watch(&node, &it.agent_ends).await;
+            it.last_has_ended.notify_one();
+            std::future::pending().await
+        });
+        callbacks
     }
 
     /// Waits for a limited time for the callback that reports the stop.
-    pub async fn finish(self) {
-        drop(self.end);
-        let _ = tokio::time::timeout(FINISH_LIMIT, self.task).await;
+    pub async fn finish(&self) {
+        self.agent_ends.notify_one();
+        let _ = tokio::time::timeout(FINISH_LIMIT, self.last_has_ended.notified()).await;
     }
 }
 
-async fn watch(context: Arc<Context>, mut ended: oneshot::Receiver<()>) {
-    let (mut own, mut configured) = (context.peers.own(), context.current_config.subscribe());
+async fn watch(node: &NodeHandle, agent_ends: &Notify) {
+    let (mut own, mut configured) = (node.statuses.own_changes(), node.current_config.subscribe());
     let (mut reported, mut of_state, mut of_reload) = (Reported::default(), None, None);
     loop {
         let (callback, running) = tokio::select! {
@@ -73,10 +81,10 @@ async fn watch(context: Arc<Context>, mut ended: oneshot::Receiver<()>) {
             Ok(()) = own.changed() => (reported.update(&own.borrow_and_update()), &mut of_state),
             // A reload must not end a script that moves an address.
             Ok(()) = configured.changed() => (Some(Callback::Reload), &mut of_reload),
-            _ = &mut ended => break,
+            () = agent_ends.notified() => break,
         };
         if let Some(callback) = callback {
-            begin(&context, callback, reported.role(), running).await;
+            begin(node, callback, reported.role(), running).await;
         }
     }
     if let Some(task) = of_state {
@@ -85,12 +93,12 @@ async fn watch(context: Arc<Context>, mut ended: oneshot::Receiver<()>) {
 }
 
 async fn begin(
-    context: &Context,
+    node: &NodeHandle,
     callback: Callback,
     role: &'static str,
     running: &mut Option<JoinHandle<()>>,
 ) {
-    let hooks = context.current_config.borrow().postgresql.hooks.clone();
+    let hooks = node.configured().postgresql.hooks.clone();
     let (Some(script), name) = (hooks.callbacks.get(&callback).cloned(), callback.name()) else {
         return;
     };
@@ -100,7 +108,7 @@ async fn begin(
         tracing::warn!("killing the previous callback, because {name} is due");
         previous.abort();
     }
-    let scope = context.config.scope.clone();
+    let scope = node.config.scope.clone();
     *running = Some(tokio::spawn(async move {
         tracing::info!(role, "running the callback {name}");
         if let Err(why) = script.run(&[name, role, &scope], RUN_LIMIT).await {
@@ -129,10 +137,13 @@ mod tests {
             ("stopped", None, "on_stop replica"),
             ("running", Some((true, 4)), "on_start replica"),
         ] {
-            let (in_recovery, postmaster_start_ms) = server.unwrap_or_default();
-            let (state, running) = (state.to_owned(), server.is_some());
-            let status =
-                Status { state, running, in_recovery, postmaster_start_ms, ..Status::default() };
+            let status = MemberStatus {
+                state: state.into(),
+                running: server.is_some(),
+                in_recovery: server.is_some_and(|(in_recovery, _)| in_recovery),
+                started_at: server.map(|(_, at)| WallTime(at)),
+                ..MemberStatus::default()
+            };
             let found =
                 reported.update(&status).map(|it| format!("{} {}", it.name(), reported.role()));
             assert_eq!(found.unwrap_or_default(), expected, "{status:?}");

@@ -13,15 +13,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use howdah_config::Config;
 use howdah_core::Problem;
 use howdah_core::problem::Validity;
 use howdah_core::reason::Diagnostic;
+use howdah_core::report::ProblemKind;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::{Identity, Renewal, Role, TlsStore, check};
-use howdah_postgres::problems::ProblemKind;
 
 use crate::context::Context;
-use howdah_config::Config;
 
 /// The files are checked this often, so that no command is required after they were replaced.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ pub fn renew_at_start(config: &Config) {
 
 /// Runs until the agent ends.
 pub async fn run(tls_store: TlsStore, context: Arc<Context>) {
-    let renewal = context.config.renewal();
+    let renewal = context.node.config.renewal();
     let mut keeper = CertificateKeeper {
         tls_store,
         context,
@@ -70,7 +70,7 @@ pub async fn run(tls_store: TlsStore, context: Arc<Context>) {
             }
             Err(why) => Some(Problem::CertificatesNotLoaded(Diagnostic(why))),
         };
-        keeper.context.postgres.problems.set(ProblemKind::Certificates, problem);
+        keeper.context.node.problems.set(ProblemKind::Certificates, problem);
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
@@ -116,7 +116,7 @@ impl CertificateKeeper {
                 let loaded = self.tls_store.current();
                 tracing::info!(ends = %day(loaded.cert.not_after), "loaded new certificates");
                 // PostgreSQL uses the same certificates.
-                if let Err(why) = self.context.postgres.reload().await {
+                if let Err(why) = self.context.postgres.reload_certificates().await {
                     tracing::debug!(
                         %why,
                         "cannot reload PostgreSQL, which reads the certificates when it starts"

@@ -6,23 +6,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_config::Config;
 use howdah_proxy::Proxy;
 use howdah_proxy::route::Topology;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 use crate::context::Context;
 use crate::pgbouncer::PgBouncers;
 use crate::{agent_check, proxy_control, vip};
-use howdah_config::Config;
-
-/// How long a stopping member waits for the sessions that its proxy forwards to other members.
-const DRAIN_LIMIT: Duration = Duration::from_secs(10);
 
 pub struct ClientAccess {
     proxy: Option<Arc<Proxy>>,
-    agent_check: Option<TcpListener>,
+    agent_check: Option<Arc<TcpListener>>,
 }
 
 impl ClientAccess {
@@ -34,7 +30,7 @@ impl ClientAccess {
                 let bound = TcpListener::bind(address).await;
                 let why =
                     |error| format!("cannot listen on {address} (proxy.agent_check): {error}");
-                Some(bound.map_err(why)?)
+                Some(Arc::new(bound.map_err(why)?))
             }
         };
         let proxy = match config.proxy.listen.is_empty() {
@@ -48,34 +44,40 @@ impl ClientAccess {
     }
 
     /// Starts the tasks that serve the ports, PgBouncer and the virtual address.
-    pub fn begin(&mut self, context: &Arc<Context>) -> Vec<JoinHandle<()>> {
-        let pgbouncers = PgBouncers::start(&context.config.pgbouncer);
-        let agent_check = self.agent_check.take();
-        let has_vip = context.config.vip.is_some();
+    pub fn begin(&self, context: &Arc<Context>) {
+        let (node, tasks) = (&context.node, &context.node.tasks);
+        let pgbouncers = PgBouncers::start(&node.config.pgbouncer, tasks);
+        let agent_check = self.agent_check.clone();
+        let has_vip = node.config.vip.is_some();
         if self.proxy.is_none() && pgbouncers.is_none() && agent_check.is_none() && !has_vip {
-            return Vec::new();
+            return;
         }
         if let Some(proxy) = &self.proxy {
             context.metrics.set_proxy(proxy.clone());
         }
         let (topologies, topology) = watch::channel(Topology::default());
-        let updates =
-            proxy_control::run(context.clone(), self.proxy.clone(), pgbouncers, topologies);
-        let mut tasks = vec![tokio::spawn(updates)];
+        let input = (node.clone(), self.proxy.clone(), pgbouncers, topologies);
+        tasks.spawn("proxy control", input, |(node, proxy, pgbouncers, topologies)| {
+            proxy_control::run(node, proxy, pgbouncers, topologies)
+        });
         if has_vip {
-            tasks.push(tokio::spawn(vip::run(context.clone(), topology.clone())));
+            let input = (context.clone(), topology.clone());
+            tasks
+                .spawn("virtual address", input, |(context, topology)| vip::run(context, topology));
         }
         if let Some(listener) = agent_check {
-            tasks.push(tokio::spawn(agent_check::serve(listener, context.me.clone(), topology)));
+            let input = (listener, node.me.clone(), topology);
+            tasks.spawn("agent check", input, |(listener, me, topology)| {
+                agent_check::serve(listener, me, topology)
+            });
         }
-        tasks
     }
 
     /// Waits until the sessions that the proxy forwards to other members have ended, and resets
-    /// those that remain after [`DRAIN_LIMIT`].
-    pub async fn drain(&self) {
+    /// those that remain after `limit`.
+    pub async fn drain(&self, limit: Duration) {
         if let Some(proxy) = &self.proxy {
-            proxy.drain(DRAIN_LIMIT).await;
+            proxy.drain(limit).await;
         }
     }
 }

@@ -9,15 +9,14 @@
 use std::time::Duration;
 
 use howdah_core::member::host::Answer;
-use howdah_core::{Ballot, Epoch, Lsn, MemberName, Position, Timeline};
+use howdah_core::report::{ClusterView, MemberStatus};
+use howdah_core::{Ballot, Epoch, MemberName, Position};
 use howdah_postgres::actions::stop;
 use howdah_postgres::control::{ClusterControlState, ControlData};
 use howdah_postgres::failpoint;
 use howdah_postgres::local::RequestError;
 use howdah_postgres::session::Session;
-use howdah_rpc::peer::Status;
 
-use crate::clock;
 use crate::context::Context;
 
 /// Clients cannot write during the shutdown checkpoint, which takes about as long as the checkpoint before it. If that one
@@ -36,16 +35,16 @@ pub async fn run(
 ) -> Result<Answer, RequestError> {
     let postgres = &context.postgres;
     let pid = postgres.postmaster().await?;
-    let session = postgres.session(context.timings().ttl).await?;
+    let session = postgres.session(context.node.timings().checkpoint_login).await?;
     shorten_shutdown(&session, must_stop).await?;
-    let between = howdah_core::cascade::upstreams(&postgres.state(), to);
+    let between = howdah_core::cascade::upstreams(&context.node.state(), to);
     let is_needed = |member: &MemberName| member == to || between.contains(member);
     let dispensable = stop::other_walsenders(&session, is_needed).await?;
     drop(session);
     // The proxies of all members hold new connections until the job `SwitchOver` ends.
-    context.peers.update_proxy(|report| report.handing_over = true);
+    context.node.statuses.update_proxy(|report| report.handing_over = true);
     wait_for_proxies(context, epoch).await;
-    if !stop::stop(postgres, pid, dispensable, context.timings().ttl * 2).await? {
+    if !stop::stop(postgres, pid, dispensable, context.node.timings().shutdown_progress).await? {
         postgres.kill().await?;
         return Err(RequestError::Failed("the shutdown of PostgreSQL made no progress".into()));
     }
@@ -59,27 +58,17 @@ pub async fn run(
 /// because a PgBouncer pauses only when its clients' transactions have ended, and one of them may
 /// never end.
 async fn wait_for_proxies(context: &Context, epoch: Epoch) {
-    let ttl = context.timings().ttl;
-    let all_hold = async {
-        let (mut own, mut peer_changes) = (context.peers.own(), context.peers.changes());
-        loop {
-            // If `doors_epoch` is 0, the member has just started, or does not run `proxy_control`
-            // and never reports that it holds connections.
-            let holds =
-                |status: &Status| status.doors_epoch == 0 || status.doors_hold_epoch == epoch.0;
-            let (now, reports) = (clock::boot(), context.peers.all());
-            let mut recent = reports.values().filter(|report| now.since(report.at) < ttl);
-            let own_holds = holds(&own.borrow_and_update());
-            if own_holds && recent.all(|report| holds(&report.status)) {
-                return;
-            }
-            tokio::select! {
-                _ = own.changed() => {}
-                _ = peer_changes.changed() => {}
-            }
-        }
+    // A member without an epoch never reports that it holds connections.
+    let holds = |it: &MemberStatus| it.proxy.epoch.is_none() || it.proxy.hold_epoch == Some(epoch);
+    let all_hold = |view: &ClusterView<'_>| {
+        view.state
+            .members
+            .keys()
+            .filter_map(|name| view.recent_status(name))
+            .all(holds)
+            .then_some(())
     };
-    if tokio::time::timeout(ttl * 2 / 5, all_hold).await.is_err() {
+    if context.node.wait_until(context.node.timings().proxies_hold, all_hold).await.is_none() {
         tracing::info!("continuing the switchover although not all proxies hold new connections");
     }
 }
@@ -125,33 +114,26 @@ async fn target_ballot(
     to: &MemberName,
     end: Position,
 ) -> Result<Ballot, RequestError> {
-    let deadline = tokio::time::Instant::now() + context.timings().ttl;
-    loop {
-        let reports = context.peers.all();
-        if let Some(status) = reports.get(to).map(|report| &report.status)
-            && status.receive_lsn >= end.lsn.0
-            && status.timeline == end.timeline.0
-        {
-            let state = context.postgres.state();
-            let tags = state.members.get(to).map(|member| member.tags.clone());
-            return Ok(Ballot {
-                incarnation: howdah_core::Incarnation(status.incarnation),
-                data_id: howdah_core::DataId(status.data_id),
-                position: Position {
-                    timeline: Timeline(status.timeline),
-                    lsn: Lsn(status.receive_lsn),
-                },
-                history: Vec::new(),
-                ineligible: None,
-                non_electable: false,
-                priority: tags.unwrap_or_default().failover_priority,
-            });
-        }
-        if tokio::time::Instant::now() >= deadline {
-            return Err(RequestError::Failed(format!(
-                "{to} did not receive the last WAL, up to {end}"
-            )));
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let ballot = |view: &ClusterView<'_>| {
+        let (status, _) = view.status_of(to)?;
+        let has_all_wal =
+            status.position.timeline == end.timeline && status.position.lsn >= end.lsn;
+        let tags = view.state.members.get(to).map(|member| member.tags.clone());
+        has_all_wal.then(|| Ballot {
+            incarnation: status.incarnation,
+            data_id: status.data_id,
+            position: status.position,
+            history: Vec::new(),
+            ineligible: None,
+            non_electable: false,
+            priority: tags.unwrap_or_default().failover_priority,
+        })
+    };
+    let missing =
+        || RequestError::Failed(format!("{to} did not receive the last WAL, up to {end}"));
+    context
+        .node
+        .wait_until(context.node.timings().target_catch_up, ballot)
+        .await
+        .ok_or_else(missing)
 }

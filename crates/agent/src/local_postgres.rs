@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use howdah_consensus::Applied;
+use howdah_backup::worker;
+use howdah_config::{self as config, Config};
 use howdah_core::{ClusterState, Lsn, MemberName};
+use howdah_node::NodeHandle;
 use howdah_postgres::local::{Cluster, LocalConfig, Role};
 use howdah_postgres::passfile::Secret;
-use tokio::sync::watch;
-
-use crate::backups;
-use crate::peer_status::PeerStatusStore;
-use howdah_config::{self as config, Config};
 
 pub(crate) fn local_config(config: &Config, major: u32) -> LocalConfig {
     let (pg, bootstrap) = (&config.postgresql, &config.bootstrap);
@@ -27,8 +24,8 @@ pub(crate) fn local_config(config: &Config, major: u32) -> LocalConfig {
         socket_dir: config.socket_dir(),
         listen: pg.listen_hosts.join(","),
         port: pg.port,
-        parameters: pg.parameters.clone().into_iter().chain(backups::parameters(config)).collect(),
-        restore_command: backups::restore_command(config),
+        parameters: pg.parameters.clone().into_iter().chain(worker::parameters(config)).collect(),
+        restore_command: worker::restore_command(config),
         pg_hba: pg.pg_hba.clone(),
         pg_ident: pg.pg_ident.clone(),
         bootstrap_hba: (!bootstrap.has_dcs_hba).then(|| bootstrap.settings.pg_hba.clone()),
@@ -45,34 +42,32 @@ pub(crate) fn local_config(config: &Config, major: u32) -> LocalConfig {
         monitoring: pg.authentication.monitoring.as_ref().map(role),
         tls: config.tls.clone(),
         initdb: bootstrap.initdb.clone(),
+        first_contents: bootstrap.first_contents.clone(),
+        has_system_socket: pg.has_system_socket,
+        copies_log: config.log.with_postgresql,
         stop_timeout: config.stop_timeout,
         timings: config.timings(),
     }
 }
 
-pub(crate) struct KnownCluster {
-    pub applied: watch::Receiver<Applied>,
-    pub peers: Arc<PeerStatusStore>,
-}
+pub(crate) struct KnownCluster(pub Arc<NodeHandle>);
 
 impl Cluster for KnownCluster {
     fn state(&self) -> Arc<ClusterState> {
-        self.applied.borrow().state.clone()
+        self.0.state()
     }
 
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn> {
-        let oldest = self.peers.all().get(member)?.status.oldest_wal_lsn;
-        (oldest > 0).then_some(Lsn(oldest))
+        self.0.statuses.peer(member)?.oldest_wal
     }
 
     fn streamed_to(&self, member: &MemberName) -> Option<Lsn> {
-        let status = self.peers.all().remove(member)?.status;
-        (status.streaming_epoch == self.state().epoch().0).then_some(Lsn(status.receive_lsn))
+        let status = self.0.statuses.peer(member)?;
+        (status.streaming_epoch == Some(self.state().epoch())).then_some(status.position.lsn)
     }
 
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>> {
-        let status = self.peers.all().remove(member)?.status;
-        (status.running && !status.in_recovery)
-            .then(|| crate::status_facts::slot_positions(&status))
+        let status = self.0.statuses.peer(member)?;
+        status.is_primary().then(|| status.slot_positions.clone())
     }
 }

@@ -21,10 +21,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs until the agent ends.
 pub async fn run(context: Arc<Context>) {
-    let (mut applied, mut sources) = (context.node.applied(), context.peers.sources());
+    let (mut applied, mut sources) = (context.node.log.applied(), context.node.statuses.sources());
     let mut lookups = BTreeMap::new();
     loop {
-        let state = context.postgres.state();
+        let state = context.node.state();
         let mut addresses = resolve(&state, &mut lookups).await;
         let seen = sources.borrow_and_update().clone();
         addresses.sources.extend(state.members.keys().filter_map(|name| seen.get(name)));

@@ -10,8 +10,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::report::ProblemKind;
 use howdah_postgres::local::RequestError;
-use howdah_postgres::problems::ProblemKind;
 
 use crate::context::Context;
 
@@ -19,8 +19,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Runs until the agent ends.
 pub async fn run(context: Arc<Context>) {
-    let (mut applied, mut own) = (context.node.applied(), context.peers.own());
-    let mut configured = context.current_config.subscribe();
+    let (mut applied, mut own) = (context.node.log.applied(), context.node.statuses.own_changes());
+    let mut configured = context.node.current_config.subscribe();
     loop {
         applied.borrow_and_update();
         own.borrow_and_update();
@@ -40,22 +40,22 @@ pub async fn run(context: Arc<Context>) {
 
 async fn update(context: &Context) -> Result<(), RequestError> {
     let postgres = &context.postgres;
-    let state = context.node.applied().borrow().state.clone();
+    let state = context.node.state();
     let Some(version) = state.secrets.as_ref().map(|secrets| secrets.version) else {
         return Ok(());
     };
     // The file is written only if its content has changed.
     postgres.passfile_of(&state)?;
-    let own = context.peers.own().borrow().clone();
-    let held = state.held().filter(|record| record.holder == context.me);
-    let Some(record) = held.filter(|_| own.running && !own.in_recovery) else {
+    let own = context.node.statuses.own();
+    let held = state.held().filter(|record| record.holder == context.node.me);
+    let Some(record) = held.filter(|_| own.is_primary()) else {
         // Only the leader reports problems with the role for monitoring.
-        postgres.problems.set(ProblemKind::Monitoring, None);
+        context.node.problems.set(ProblemKind::Monitoring, None);
         return Ok(());
     };
     postgres.set_roles(&state, record.epoch).await?;
     // The version is irrelevant if the roles use configured passwords.
-    if !context.current_config.borrow().has_configured_passwords() {
+    if !context.node.configured().has_configured_passwords() {
         postgres.set_secrets_version(version);
     }
     Ok(())

@@ -10,12 +10,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_config::{PgbouncerConfig, parse_pgbouncer_address};
 use howdah_core::Epoch;
+use howdah_node::Supervisor;
 use howdah_postgres::pgbouncer::Console;
 use howdah_postgres::session::SessionError;
 use tokio::sync::watch;
-
-use howdah_config::{PgbouncerConfig, parse_pgbouncer_address};
 
 /// A paused PgBouncer is resumed after this time, even without a primary.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
@@ -36,6 +36,7 @@ pub enum PauseRequest {
 }
 
 /// The configured PgBouncers of this member.
+#[derive(Clone)]
 pub struct PgBouncers {
     request: watch::Sender<PauseRequest>,
     /// For each PgBouncer, the last epoch for which it has paused, or has failed to pause.
@@ -44,7 +45,7 @@ pub struct PgBouncers {
 
 impl PgBouncers {
     /// Starts a task for each configured PgBouncer.
-    pub fn start(config: &PgbouncerConfig) -> Option<Self> {
+    pub fn start(config: &PgbouncerConfig, tasks: &Supervisor) -> Option<Self> {
         if config.addresses.is_empty() {
             return None;
         }
@@ -58,7 +59,8 @@ impl PgBouncers {
                 paused_for,
                 connections_since: Epoch(0),
             };
-            tokio::spawn(pgbouncer.run(request.subscribe()));
+            let input = (pgbouncer, request.subscribe());
+            tasks.spawn(&format!("PgBouncer {address}"), input, |(it, request)| it.run(request));
             paused
         };
         let paused = config.addresses.iter().map(start_one).collect();
@@ -86,6 +88,7 @@ impl PgBouncers {
     }
 }
 
+#[derive(Clone)]
 struct PgBouncer {
     address: String,
     config: Arc<PgbouncerConfig>,

@@ -7,67 +7,44 @@
 //! If the task is delayed, the proxy continues with the last topology. The topology contains the
 //! primary's deadline, after which the proxy forwards no data from it to clients.
 
-pub(crate) mod topology;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_consensus::RaftStatus;
-use howdah_core::Epoch;
+use howdah_api::topology::{self, RecordTimes, old_sessions_limit};
+use howdah_node::{NodeHandle, clock};
 use howdah_proxy::Proxy;
 use howdah_proxy::route::Topology;
 use tokio::sync::watch;
 
-use crate::clock;
-use crate::context::Context;
 use crate::pgbouncer::{PauseRequest, PgBouncers};
-use crate::status::ClusterView;
-use topology::{RecordTimes, old_sessions_limit};
 
-/// A new topology is created at least this often.
-const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a switchover waits for clients that are logging in to the old primary. A client that
 /// needs longer, for example because its user types the password, has to connect again.
 const LOGIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the task checks whether these clients have logged in.
 const LOGIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Runs until the replicated log is closed.
+/// Runs until the agent ends.
 pub async fn run(
-    context: Arc<Context>,
+    node: Arc<NodeHandle>,
     proxy: Option<Arc<Proxy>>,
     mut pgbouncers: Option<PgBouncers>,
     topologies: watch::Sender<Topology>,
 ) {
-    let peers = &context.peers;
-    let mut applied = context.node.applied();
-    let (mut peer_changes, mut own, mut lease) = (peers.changes(), peers.own(), peers.lease());
+    let (mut changes, mut lease) = (node.changes(), node.statuses.lease());
     let mut old_sessions_ended = proxy.as_ref().map(|proxy| proxy.old_sessions_ended());
     let mut record_times = RecordTimes::new(clock::boot());
     let mut handing_over_since = None;
     loop {
-        let state = applied.borrow_and_update().state.clone();
-        let (status, own_lease) = (own.borrow_and_update().clone(), *lease.borrow_and_update());
-        let (now, reports) = (clock::boot(), peers.all());
-        record_times.take_in(state.leader.as_ref(), now);
-        // The topology does not depend on the state of the Raft group.
-        let raft = RaftStatus::default();
-        let view = ClusterView {
-            state: &state,
-            me: &context.me,
-            own: &status,
-            peers: &reports,
-            raft: &raft,
-            metrics: &context.metrics,
-            loop_age: Duration::ZERO,
-            now,
-        };
-        let config = &context.config.proxy;
-        let topology = topology::create(&view, config, own_lease, &record_times);
+        let own_lease = *lease.borrow_and_update();
+        let (topology, now) = node.with_view(|view| {
+            record_times.take_in(view.state.leader.as_ref(), view.now);
+            (topology::create(view, &node.config.proxy, own_lease, &record_times), view.now)
+        });
         topologies.send_replace(topology.clone());
         if let Some(proxy) = &proxy {
             proxy.update(&topology);
-            if status.stopping {
+            if node.statuses.own().stopping {
                 proxy.stop_accepting();
             }
         }
@@ -83,22 +60,17 @@ pub async fn run(
             pgbouncers.as_ref().is_none_or(|pgbouncers| pgbouncers.have_paused(record_times.epoch));
         let has_old_sessions = proxy.as_ref().is_some_and(|proxy| proxy.has_old_sessions());
         let holds_clients = handing_over && !clients_log_in && pgbouncers_have_paused;
-        report_progress(&context, &topology, has_old_sessions, holds_clients);
+        report_progress(&node, &topology, has_old_sessions, holds_clients);
         // The topology also changes when the lease expires, and when the time limit for sessions
         // with the old primary has passed.
         let lease_end = topology.leader.as_ref().and_then(|leader| leader.until);
-        let old_sessions_end = record_times.begun + old_sessions_limit(&state);
+        let old_sessions_end = record_times.begun + old_sessions_limit(&node.state());
         let times = [Some(old_sessions_end), lease_end].into_iter().flatten();
         let next = times.filter(|at| *at > now).map(|at| at.since(now)).min();
-        let interval = if clients_log_in {
-            LOGIN_CHECK_INTERVAL
-        } else {
-            next.unwrap_or(MAX_INTERVAL).min(MAX_INTERVAL)
-        };
+        let interval =
+            if clients_log_in { LOGIN_CHECK_INTERVAL } else { next.unwrap_or(Duration::MAX) };
         tokio::select! {
-            changed = applied.changed() => if changed.is_err() { return },
-            _ = peer_changes.changed() => {}
-            _ = own.changed() => {}
+            () = changes.next() => {}
             _ = lease.changed() => {}
             () = proxy_changed(&mut old_sessions_ended) => {}
             () = pgbouncers_changed(&mut pgbouncers) => {}
@@ -136,16 +108,16 @@ fn pause_request(topology: &Topology) -> PauseRequest {
 /// Reports to the other members which epoch the proxy has reached, and whether it holds new
 /// connections.
 fn report_progress(
-    context: &Context,
+    node: &NodeHandle,
     topology: &Topology,
     has_old_sessions: bool,
     holds_clients: bool,
 ) {
-    let epoch = topology.leader.as_ref().map_or(Epoch(0), |leader| leader.epoch);
-    context.peers.update_proxy(|report| {
-        if !has_old_sessions && epoch != Epoch(0) {
+    let epoch = topology.leader.as_ref().map(|leader| leader.epoch);
+    node.statuses.update_proxy(|report| {
+        if !has_old_sessions && epoch.is_some() {
             report.epoch = epoch;
         }
-        report.hold_epoch = if holds_clients { epoch } else { Epoch(0) };
+        report.hold_epoch = epoch.filter(|_| holds_clients);
     });
 }

@@ -10,13 +10,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use howdah_core::operation::Reloaded;
+use howdah_config::Config;
+use howdah_core::operation::{ReloadError, Reloaded};
 use tokio::sync::oneshot;
 
 use crate::context::Context;
-use crate::local_commands::ReloadError;
 use crate::local_postgres::local_config;
-use howdah_config::Config;
 
 /// Reloads the configuration, and sends or logs the result. It does not wait for a job, which may take hours or may fail
 /// because of the configuration.
@@ -41,7 +40,7 @@ pub(crate) async fn run(
 
 async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
     let postgres = &context.postgres;
-    let old = context.current_config.borrow().clone();
+    let old = context.node.configured();
     let (new, warnings) =
         Config::load(&old.file).map_err(|error| ReloadError::Invalid(error.to_string()))?;
     for warning in warnings {
@@ -79,7 +78,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
             return Err(ReloadError::Invalid(why.to_string()));
         }
     }
-    context.current_config.send_replace(Arc::new(config));
+    context.node.current_config.send_replace(Arc::new(config));
     match postgres.refusals() {
         Some(refusals) => Err(ReloadError::Partial(format!(
             "PostgreSQL refuses {refusals}; the rest of the configuration is in force"

@@ -16,11 +16,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Runs until the agent ends. A new agent repeats the last change, because the previous one may not have completed it.
 pub async fn run(context: Arc<Context>) {
     // Until the control loop has adopted a running server, files would be written that block its clients.
-    if context.peers.own().wait_for(|own| !own.state.is_empty()).await.is_err() {
+    if context.node.statuses.own_changes().wait_for(|own| own.is_known()).await.is_err() {
         return;
     }
     let (mut applied, mut old) =
-        (context.node.applied(), context.postgres.state().settings.clone());
+        (context.node.log.applied(), context.node.state().settings.clone());
     loop {
         let in_force = context.settings_version.load(Ordering::Relaxed);
         let changed = applied.wait_for(|it| it.state.settings_history.version() > in_force).await;
@@ -41,10 +41,10 @@ pub async fn run(context: Arc<Context>) {
 
 async fn apply(context: &Context, old: &Settings, new: &Settings) -> Result<(), RequestError> {
     let (postgres, _one_at_a_time) = (&context.postgres, context.reloading.lock().await);
-    let config = local_config(&context.current_config.borrow(), postgres.install.major);
+    let config = local_config(&context.node.configured(), postgres.install.major);
     postgres.reconfigure(config).await?;
     // Runs the callback for reloads.
-    context.current_config.send_modify(|_| ());
+    context.node.current_config.send_modify(|_| ());
     for name in old.slots.keys().filter(|name| !new.slots.contains_key(*name)) {
         if let Err(why) = postgres.drop_slot(name).await {
             tracing::warn!(slot = name, %why, "cannot drop a slot that is no longer permanent");

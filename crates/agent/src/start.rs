@@ -3,36 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_backup::worker::LocalBackups;
+use howdah_config::Config;
 use howdah_consensus::{Node, OpenError, Options};
-use howdah_core::{Command, Member, Timings};
+use howdah_core::Timings;
+use howdah_core::options::raft::MAX_VOTERS;
+use howdah_core::text::plain;
 use howdah_guard::client::GuardClient;
 use howdah_guard::wire::Event;
+use howdah_node::{LocalCommands, NodeHandle, PendingCommand};
 use howdah_postgres::install::Install;
 use howdah_postgres::local::LocalPostgres;
 use howdah_postgres::lock::DataDirLock;
 use howdah_rpc::access::Access;
 use nix::sys::resource::{Resource, setrlimit};
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 
-use crate::backups;
 use crate::callbacks::Callbacks;
-use crate::certificates;
 use crate::client_access::ClientAccess;
-use crate::clock;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, End, Inbox, LoopEvent};
-use crate::local_commands::LocalCommands;
 use crate::local_postgres::{KnownCluster, local_config};
-use crate::passwords;
-use crate::peer_status::PeerStatusStore;
-use crate::peers::PeerWatcher;
-use crate::services::access_control;
-use crate::services::control::ApiState;
-use howdah_config::Config;
+use crate::{certificates, directories, member_addresses, member_record, passwords, settings};
 
-/// Maximum number of voters in the Raft group. Further members join it without a vote.
-const MAX_VOTERS: usize = 5;
 /// Time limit for closing the store of the replicated log. A hanging disk must not prevent this
 /// agent from ending, and thereby the next one from starting.
 const CLOSE_LIMIT: Duration = Duration::from_secs(5);
@@ -70,6 +63,8 @@ pub fn run(
 ) -> ExitCode {
     #[cfg(feature = "fault-injection")]
     switch_off_rule();
+    // The default hook would bypass the log's format and its files.
+    std::panic::set_hook(Box::new(|panic| tracing::error!("{}", plain(&panic.to_string()))));
     // A core dump of this process would contain keys and passwords. PostgreSQL is a child of the
     // guard, so this limit does not apply to it.
     if let Err(error) = setrlimit(Resource::RLIMIT_CORE, 0, 0) {
@@ -135,6 +130,10 @@ async fn serve(
             tracing::error!("cannot use PostgreSQL: {why}");
             ExitCode::Foreign
         }
+        Err(StartError::Directory(why)) => {
+            tracing::error!("cannot start: {why}");
+            ExitCode::Foreign
+        }
         Err(StartError::Other(why)) => {
             tracing::error!("cannot start: {why}");
             ExitCode::Error
@@ -144,6 +143,7 @@ async fn serve(
 
 enum StartError {
     Store(OpenError),
+    Directory(directories::DirectoryError),
     /// PostgreSQL's programs cannot be used or do not match the data directory, or this directory is in use.
     Foreign(String),
     Other(String),
@@ -151,11 +151,9 @@ enum StartError {
 
 struct Agent {
     context: Arc<Context>,
-    api: ApiState,
     inbox: Inbox,
-    commands: mpsc::Receiver<crate::local_commands::PendingCommand>,
+    commands: mpsc::Receiver<PendingCommand>,
     client_access: ClientAccess,
-    tasks: Vec<JoinHandle<()>>,
     data_lock: DataDirLock,
 }
 
@@ -171,82 +169,51 @@ impl Agent {
         let install = Install::find(bin_dir, Some(&config.postgresql.data_dir));
         let install = install.map_err(|why| StartError::Foreign(why.to_string()))?;
         warn_if_unencrypted(&config, &install);
+        directories::prepare(&config, install.major).map_err(StartError::Directory)?;
         config.derive_certificates().map_err(|why| other(format!("raft.password: {why}")))?;
         certificates::renew_at_start(&config);
         let access = config.access().map_err(|why| other(format!("tls: {why}")))?;
-        let node = open_log(&config, timings, &access).await.map_err(StartError::Store)?;
-        let node = Arc::new(node);
+        let log = open_log(&config, timings, &access).await.map_err(StartError::Store)?;
         let data_lock = lock_data_dir(&config).await?;
-        let (peers, me) = (Arc::new(PeerStatusStore::default()), config.name.clone());
-        let cluster = Box::new(KnownCluster { applied: node.applied(), peers: peers.clone() });
-        let postgres =
-            LocalPostgres::new(local_config(&config, install.major), install, guard, cluster)
-                .map_err(|why| other(why.to_string()))?;
         let (local_commands, commands) = LocalCommands::channel();
+        let node = Arc::new(NodeHandle::new(config, access, log, local_commands));
+        let (local, cluster) =
+            (local_config(&node.config, install.major), KnownCluster(node.clone()));
+        let postgres =
+            LocalPostgres::new(local, install, guard, Box::new(cluster), node.problems.clone());
+        let postgres = Arc::new(postgres.map_err(|why| other(why.to_string()))?);
         let context = Arc::new(Context {
-            reloading: tokio::sync::Mutex::default(),
-            current_config: tokio::sync::watch::Sender::new(Arc::new(config.clone())),
-            config,
-            me: me.clone(),
-            settings_version: 1.into(),
+            backups: LocalBackups::new(node.clone(), postgres.clone()),
             node: node.clone(),
-            peers: peers.clone(),
-            postgres: Arc::new(postgres),
+            postgres,
             metrics: Arc::default(),
-            access,
-            backups: backups::Shared::default(),
+            reloading: tokio::sync::Mutex::default(),
+            settings_version: 1.into(),
         });
-        let (inbox_sender, inbox) = mpsc::unbounded_channel();
-        let api = ApiState {
-            me,
-            node: node.clone(),
-            peers,
-            commands: local_commands,
-            timings,
-            metrics: context.metrics.clone(),
-            data_dir: context.config.postgresql.data_dir.clone(),
-            configured: context.current_config.subscribe(),
-        };
-        let mut client_access = ClientAccess::open(&context.config).await.map_err(other)?;
-        let mut tasks = crate::servers::start(&context, &api).await.map_err(other)?;
+        let client_access = ClientAccess::open(&node.config).await.map_err(other)?;
+        let served = howdah_api::serve(&node, context.metrics.clone()).await;
+        served.map_err(|why| other(why.to_string()))?;
         node.start();
-        tasks.extend(watch_postgres(&context, inbox_sender.clone()));
-        tasks.push(tokio::spawn(maintain_member_record(context.clone())));
-        tasks.push(tokio::spawn(passwords::run(context.clone())));
-        tasks.push(tokio::spawn(crate::settings::run(context.clone())));
-        tasks.push(tokio::spawn(crate::services::schedule::run(api.clone())));
-        tasks.extend(backups::start(&context, &api, &inbox_sender).map_err(|why| other(why.0))?);
-        tasks.extend(client_access.begin(&context));
-        if let Access::Tls(tls_store) = &context.access {
-            tasks.push(tokio::spawn(certificates::run(tls_store.clone(), context.clone())));
-        }
-        let watcher = PeerWatcher {
-            scope: context.config.scope.clone(),
-            me: context.me.clone(),
-            timings,
-            node: node.clone(),
-            peers: context.peers.clone(),
-        };
-        tasks.push(tokio::spawn(watcher.run(node.applied())));
+        let (inbox_sender, inbox) = mpsc::unbounded_channel();
+        start_tasks(&context, inbox_sender.clone())?;
+        client_access.begin(&context);
         forward_guard_events(events, inbox_sender.clone());
-        let inbox = (inbox_sender, inbox);
-        Ok(Self { context, api, inbox, commands, client_access, tasks, data_lock })
+        Ok(Self { context, inbox: (inbox_sender, inbox), commands, client_access, data_lock })
     }
 
     async fn run(self) -> ExitCode {
-        let Agent { context, api, inbox, commands, client_access, tasks, data_lock: _data_lock } =
-            self;
-        let callbacks = Callbacks::start(context.clone());
+        let Agent { context, inbox, commands, client_access, data_lock: _data_lock } = self;
+        let callbacks = Callbacks::start(&context.node);
         let end = Box::pin(ControlLoop::run(context.clone(), inbox, commands)).await;
         if end == End::Orderly {
-            client_access.drain().await;
-            api.node.transfer_leadership().await;
+            // First, because a container can be killed while sessions remain.
+            context.node.log.transfer_leadership().await;
+            client_access.drain(context.node.config.proxy.drain_timeout).await;
             callbacks.finish().await;
         }
-        for task in &tasks {
-            task.abort();
-        }
-        match tokio::time::timeout(CLOSE_LIMIT, context.node.shutdown()).await {
+        context.node.tasks.stop();
+        context.postgres.copy_log_lines().await;
+        match tokio::time::timeout(CLOSE_LIMIT, context.node.log.shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::warn!("cannot close the replicated log: {error}");
@@ -265,20 +232,30 @@ impl Agent {
     }
 }
 
-/// Starts the tasks that observe the local PostgreSQL.
-fn watch_postgres(
+/// Starts the tasks that observe and maintain the local PostgreSQL.
+fn start_tasks(
     context: &Arc<Context>,
     inbox_sender: mpsc::UnboundedSender<LoopEvent>,
-) -> Vec<JoinHandle<()>> {
-    let postgres = &context.postgres;
+) -> Result<(), StartError> {
+    let (tasks, postgres) = (&context.node.tasks, &context.postgres);
     // Fails only if the control loop has ended.
     let report = move |event| drop(inbox_sender.send(LoopEvent::Member(event)));
-    vec![
-        tokio::spawn(postgres.clone().watch(report.clone())),
-        tokio::spawn(postgres.clone().watch_disk(report)),
-        tokio::spawn(howdah_postgres::problems::watch(postgres.clone())),
-        tokio::spawn(crate::member_addresses::run(context.clone())),
-    ]
+    let reporting = (postgres.clone(), report.clone());
+    tasks.spawn("PostgreSQL probe", reporting.clone(), |(it, report)| it.watch(report));
+    tasks.spawn("disk probe", reporting, |(it, report)| it.watch_disk(report));
+    tasks.spawn("regular checks", postgres.clone(), howdah_postgres::problems::watch);
+    tasks.spawn("member addresses", context.clone(), member_addresses::run);
+    tasks.spawn("member record", context.clone(), member_record::run);
+    tasks.spawn("passwords", context.clone(), passwords::run);
+    tasks.spawn("cluster-wide settings", context.clone(), settings::run);
+    if context.node.config.log.with_postgresql {
+        tasks.spawn("PostgreSQL's log", postgres.clone(), LocalPostgres::copy_log);
+    }
+    if let Access::Tls(store) = &context.node.access {
+        let input = (store.clone(), context.clone());
+        tasks.spawn("certificates", input, |(store, context)| certificates::run(store, context));
+    }
+    context.backups.start(report).map_err(|why| StartError::Other(why.0))
 }
 
 /// Warns if certificates are configured, but PostgreSQL was built without TLS.
@@ -362,68 +339,4 @@ fn forward_guard_events(
         // Fails only if the control loop has ended.
         let _ = inbox_sender.send(LoopEvent::Guard(Event::GuardGone));
     });
-}
-
-/// Keeps this member's record in the replicated log up to date, and generates the cluster's
-/// passwords once.
-async fn maintain_member_record(context: Arc<Context>) {
-    let mut applied = context.node.applied();
-    let mut status = context.node.status_changes();
-    let mut configured = context.current_config.subscribe();
-    loop {
-        let state = applied.borrow_and_update().state.clone();
-        let node = context.node.status();
-        let me = member_record(&context, node.node_id);
-        let limit = context.timings().ttl;
-        if node.cluster_id.is_some() && state.cluster_id != howdah_core::ClusterId(0) {
-            let up_to_date = state.members.get(&context.me) == Some(&me);
-            let result = if !up_to_date {
-                let (name, at) = (context.me.clone(), clock::wall());
-                context.propose(Command::UpsertMember { name, member: me, at }, limit).await
-            } else if state.secrets.is_none() {
-                context
-                    .propose(Command::SetSecrets { secrets: access_control::draw() }, limit)
-                    .await
-            } else {
-                Ok(())
-            };
-            if let Err(why) = result {
-                tracing::debug!(why, "cannot update the member record yet");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        }
-        tokio::select! {
-            changed = applied.changed() => if changed.is_err() { return },
-            changed = status.changed() => if changed.is_err() { return },
-            changed = configured.changed() => if changed.is_err() { return },
-        }
-    }
-}
-
-/// What the other members must know about this member.
-fn member_record(context: &Context, node_id: howdah_core::NodeId) -> Member {
-    let config = context.current_config.borrow().clone();
-    let tags = &config.tags;
-    Member {
-        node_id,
-        control_address: config.raft.self_addr.clone(),
-        postgres_address: config.postgresql.connect_address.to_string(),
-        api_url: format!(
-            "{}://{}/patroni",
-            if config.restapi.is_encrypted() { "https" } else { "http" },
-            config.restapi.connect_address
-        ),
-        tags: howdah_core::Tags {
-            nofailover: tags.nofailover,
-            noloadbalance: tags.noloadbalance,
-            clonefrom: tags.clonefrom,
-            nosync: tags.nosync,
-            sync_priority: tags.sync_priority,
-            failover_priority: tags.failover_priority,
-            other: tags.written(),
-        },
-        postgres_major: context.postgres.install.major,
-        feature_level: howdah_core::FEATURE_LEVEL,
-    }
 }

@@ -22,7 +22,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn run(context: Arc<Context>, mut topologies: watch::Receiver<Topology>) {
     let mut held = None;
     loop {
-        let wanted = wanted(&topologies.borrow_and_update(), &context.me);
+        let wanted = wanted(&topologies.borrow_and_update(), &context.node.me);
         if wanted.is_some() || held.is_some() {
             match context.postgres.vip(wanted).await {
                 Ok(()) => held = wanted,

@@ -3,11 +3,12 @@
 //! start at zero again.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch, WallTime};
 use howdah_proxy::{ListenerStatus, Proxy};
+use parking_lot::Mutex;
 
 /// In milliseconds.
 const BUCKET_BOUNDS_MS: [u64; 12] =
@@ -86,12 +87,12 @@ pub struct LocalFacts {
 impl Metrics {
     /// If `quorum_seen` is `None`, the previous time is kept.
     pub fn observe(&self, facts: LocalFacts) {
-        let mut local = self.local.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut local = self.local.lock();
         *local = LocalFacts { quorum_seen: facts.quorum_seen.or(local.quorum_seen), ..facts };
     }
 
     pub fn local(&self) -> LocalFacts {
-        *self.local.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.local.lock()
     }
 
     pub fn set_proxy(&self, proxy: Arc<Proxy>) {

@@ -3,13 +3,11 @@
 
 use std::time::Duration;
 
-use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch, LeaderRecord, Lsn, MemberName};
-use howdah_proxy::route::{Backend, Leader, ReadExclusion, Topology};
-use howdah_rpc::peer::Status;
-
-use crate::peer_status::OwnLease;
-use crate::status::ClusterView;
 use howdah_config::ProxyConfig;
+use howdah_core::report::{ClusterView, MemberStatus};
+use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch, LeaderRecord, MemberName};
+use howdah_node::OwnLease;
+use howdah_proxy::route::{Backend, Leader, ReadExclusion, Topology};
 
 /// The tag with a member's zone.
 const ZONE: &str = "zone";
@@ -46,7 +44,7 @@ impl RecordTimes {
 /// After a switchover, a proxy forwards no clients to the new primary while another member's proxy
 /// still has sessions with the old one. It waits at most this long.
 pub fn old_sessions_limit(state: &ClusterState) -> Duration {
-    state.settings.ttl() / 10
+    state.settings.timings().old_sessions
 }
 
 /// Creates the topology from this member's point of view.
@@ -62,7 +60,7 @@ pub fn create(
         .map(|record| leader(view, record, lease, record_times))
         .filter(|leader| leader.until.is_none_or(|until| until > view.now));
     let why_none = match (held, view.why_not_writable()) {
-        (_, Some(why)) => why,
+        (_, Some(why)) => why.to_string(),
         (Some(record), None) => {
             format!("the lease of {} was not renewed in time", record.holder)
         }
@@ -91,10 +89,10 @@ fn leader(
         // renewal was sent.
         Some(record_times.renewed + Duration::from_millis(record.ttl_ms))
     };
-    let status = recent_status(view, name);
-    let opened = status.is_some_and(|status| status.open_epoch == record.epoch.0);
+    let status = view.recent_status(name);
+    let opened = status.is_some_and(|status| status.open_epoch == Some(record.epoch));
     let why_not = match view.why_not_writable() {
-        Some(why) => why,
+        Some(why) => why.to_string(),
         None => format!("the leader {name} does not accept clients yet"),
     };
     let address = state.members.get(name).map(|member| member.postgres_address.clone());
@@ -106,7 +104,7 @@ fn leader(
         until,
         open,
         why_not: if open { String::new() } else { why_not },
-        handing_over: status.is_some_and(|status| status.closing),
+        handing_over: status.is_some_and(|status| status.proxy.handing_over),
         members_with_old_sessions: members_with_old_sessions(view, record.epoch, record_times),
     }
 }
@@ -127,15 +125,10 @@ fn members_with_old_sessions(
         return Vec::new();
     }
     let names = view.state.members.keys().filter(|name| *name != view.me);
-    // The epoch is 0 if `proxy_control` does not run on the member, which then has no proxy.
+    // There is no epoch if `proxy_control` does not run on the member, which then has no proxy.
     let has_old_sessions =
-        |status: &Status| status.doors_epoch != 0 && status.doors_epoch < epoch.0;
-    names.filter(|name| recent_status(view, name).is_some_and(has_old_sessions)).cloned().collect()
-}
-
-/// The member's status, if it is recent.
-fn recent_status<'a>(view: &'a ClusterView<'_>, name: &MemberName) -> Option<&'a Status> {
-    view.status_of(name).filter(|(_, age)| view.is_recent(*age)).map(|(status, _)| status)
+        |status: &MemberStatus| status.proxy.epoch.is_some_and(|reached| reached < epoch);
+    names.filter(|name| view.recent_status(name).is_some_and(has_old_sessions)).cloned().collect()
 }
 
 fn zone(state: &ClusterState, name: &MemberName) -> String {
@@ -147,20 +140,17 @@ fn zone(state: &ClusterState, name: &MemberName) -> String {
 fn backend(view: &ClusterView<'_>, config: &ProxyConfig, name: &MemberName) -> Backend {
     let state = view.state;
     let member = state.members.get(name);
-    let status = recent_status(view, name);
-    let serves = status.is_some_and(|status| status.running && status.open_for_clients);
+    let status = view.recent_status(name);
+    let serves = status.is_some_and(|status| status.running && status.admits_clients);
     let standby = status.filter(|status| status.in_recovery);
-    let lag = standby.and_then(|status| {
-        let end = view.leader_lsn()?;
-        (status.replay_lsn > 0).then(|| end.bytes_since(Lsn(status.replay_lsn)))
-    });
+    let lag = standby.and_then(|status| Some(view.leader_lsn()?.bytes_since(status.replay_lsn?)));
     // Without a primary that accepts clients, standbys serve reads even if they do not stream,
     // because no server has newer data.
     let has_open_primary = state.held().is_some_and(|record| {
-        let primary = recent_status(view, &record.holder);
-        primary.is_some_and(|status| status.open_epoch == record.epoch.0)
+        let primary = view.recent_status(&record.holder);
+        primary.is_some_and(|status| status.open_epoch == Some(record.epoch))
     });
-    let streams = standby.is_some_and(|status| status.streaming_epoch != 0);
+    let streams = standby.is_some_and(|status| status.streaming_epoch.is_some());
     let read_exclusion = if view.leader() == Some(name) {
         Some(ReadExclusion::Leads)
     } else if member.is_some_and(|member| member.tags.noloadbalance) {
@@ -188,36 +178,53 @@ mod tests {
     use std::collections::{BTreeMap, VecDeque};
     use std::sync::Arc;
 
-    use howdah_consensus::RaftStatus;
-    use howdah_core::{LeaseState, Member};
+    use howdah_core::event::ChangeReason;
+    use howdah_core::report::{ProxyReport, RaftStatus, ReceivedStatus, Reported};
+    use howdah_core::{Change, LeaseState, Lsn, Member, Position, WallTime};
 
     use super::*;
-    use crate::explain::tests::change;
-    use crate::metrics::Metrics;
-    use crate::peer_status::ReceivedStatus;
 
     const SECOND: u64 = 1_000_000_000;
 
     /// The members n1, n2 and n3. n2 leads in epoch 3, and n1 creates the topology at second 100.
     struct Scenario {
         state: ClusterState,
-        own: Status,
+        own: MemberStatus,
         peers: BTreeMap<MemberName, ReceivedStatus>,
         lease: OwnLease,
         record_times: RecordTimes,
         config: ProxyConfig,
     }
 
-    fn standby() -> Status {
-        Status {
+    fn standby() -> MemberStatus {
+        MemberStatus {
             running: true,
             in_recovery: true,
-            open_for_clients: true,
-            streaming_epoch: 3,
-            replay_lsn: 0x1000,
-            receive_lsn: 0x1000,
-            doors_epoch: 3,
-            ..Status::default()
+            admits_clients: true,
+            streaming_epoch: Some(Epoch(3)),
+            replay_lsn: Some(Lsn(0x1000)),
+            position: Position { lsn: Lsn(0x1000), ..Position::default() },
+            proxy: ProxyReport { epoch: Some(Epoch(3)), ..ProxyReport::default() },
+            ..MemberStatus::default()
+        }
+    }
+
+    fn change(epoch: u64, kind: ChangeKind) -> Change {
+        Change {
+            epoch: Epoch(epoch),
+            kind,
+            from: Some("n1".into()),
+            to: "n2".into(),
+            at: WallTime(0),
+            reason: ChangeReason::Reclaimed,
+            verdicts: Vec::new(),
+            required_position: None,
+            waited_ms: 0,
+            missing: Vec::new(),
+            timeline: None,
+            former_wal_lsn: Lsn(0),
+            allow_data_loss: false,
+            synchronous: true,
         }
     }
 
@@ -239,8 +246,12 @@ mod tests {
                 ..LeaderRecord::default()
             });
             state.bootstrap = howdah_core::Bootstrap::Done { system_identifier: 1 };
-            let leads =
-                Status { in_recovery: false, streaming_epoch: 0, open_epoch: 3, ..standby() };
+            let leads = MemberStatus {
+                in_recovery: false,
+                streaming_epoch: None,
+                open_epoch: Some(Epoch(3)),
+                ..standby()
+            };
             let at = BootInstant(100 * SECOND);
             let peers = [("n2", leads), ("n3", standby())]
                 .map(|(name, status)| (name.into(), ReceivedStatus { status: status.into(), at }))
@@ -255,7 +266,7 @@ mod tests {
             self.state.leader.as_mut().unwrap()
         }
 
-        fn status(&mut self, name: &str) -> &mut Status {
+        fn status(&mut self, name: &str) -> &mut MemberStatus {
             Arc::make_mut(&mut self.peers.get_mut(&MemberName::from(name)).unwrap().status)
         }
 
@@ -266,8 +277,6 @@ mod tests {
                 own: &self.own,
                 peers: &self.peers,
                 raft: &RaftStatus::default(),
-                metrics: &Metrics::default(),
-                loop_age: Duration::ZERO,
                 now: BootInstant(100 * SECOND),
             };
             create(&view, &self.config, self.lease, &self.record_times)
@@ -291,12 +300,12 @@ mod tests {
         assert!(leader.open, "{leader:?}");
         assert_eq!(leader.until, Some(BootInstant(104 * SECOND)));
         // A status of an earlier epoch is ignored.
-        scenario.status("n2").open_epoch = 2;
+        scenario.status("n2").open_epoch = Some(Epoch(2));
         let leader = scenario.topology().leader.unwrap();
         assert!(!leader.open);
         assert_eq!(leader.why_not, "the leader n2 does not accept clients yet");
-        scenario.status("n2").open_for_clients = false;
-        scenario.status("n2").reason = "promotes".into();
+        scenario.status("n2").admits_clients = false;
+        scenario.status("n2").reason = Reported::Text("promotes".into());
         assert_eq!(
             scenario.topology().leader.unwrap().why_not,
             "the leader n2 is not ready: promotes"
@@ -335,7 +344,7 @@ mod tests {
     #[test]
     fn old_sessions_delay_the_leader_only_briefly_and_only_after_a_switchover() {
         let mut scenario = Scenario::new();
-        scenario.status("n3").doors_epoch = 2;
+        scenario.status("n3").proxy.epoch = Some(Epoch(2));
         let members_with_old_sessions =
             |scenario: &Scenario| scenario.topology().leader.unwrap().members_with_old_sessions;
         assert!(members_with_old_sessions(&scenario).is_empty());
@@ -344,9 +353,9 @@ mod tests {
         scenario.record_times.begun = BootInstant(100 * SECOND - 1);
         assert_eq!(members_with_old_sessions(&scenario), ["n3".into()]);
         // A member without a proxy has no sessions.
-        scenario.status("n3").doors_epoch = 0;
+        scenario.status("n3").proxy.epoch = None;
         assert!(members_with_old_sessions(&scenario).is_empty());
-        scenario.status("n3").doors_epoch = 2;
+        scenario.status("n3").proxy.epoch = Some(Epoch(2));
         scenario.state.changes = VecDeque::from([change(3, ChangeKind::Election)]);
         assert!(members_with_old_sessions(&scenario).is_empty());
     }
@@ -359,10 +368,10 @@ mod tests {
             (None, Some(ReadExclusion::Leads))
         );
         assert_eq!(scenario.read_exclusion("n3"), None);
-        scenario.status("n2").receive_lsn = 0x1000 + (16 << 20) + 1;
+        scenario.status("n2").position.lsn = Lsn(0x1000 + (16 << 20) + 1);
         assert_eq!(scenario.read_exclusion("n3"), Some(ReadExclusion::Behind));
-        scenario.status("n2").receive_lsn = 0x1000 + (16 << 20);
-        scenario.status("n3").streaming_epoch = 0;
+        scenario.status("n2").position.lsn = Lsn(0x1000 + (16 << 20));
+        scenario.status("n3").streaming_epoch = None;
         assert_eq!(scenario.read_exclusion("n3"), Some(ReadExclusion::NotStreaming));
         // Without a primary, no server has newer data.
         scenario.record().state = LeaseState::Revoked;

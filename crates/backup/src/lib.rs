@@ -1,4 +1,4 @@
-//! The store of backups and WAL, and the recovery of data from it.
+//! The store of backups and WAL, the recovery of data from it, and the tasks that archive, back up and restore.
 
 pub mod branches;
 pub mod drill;
@@ -7,6 +7,7 @@ pub mod plan;
 pub mod recovery;
 pub mod scripts;
 pub mod wal;
+pub mod worker;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -110,7 +111,7 @@ pub trait Engine: Sync {
 
 /// The directory for the engine's configuration, the scripts and temporary files.
 pub fn work_dir(data_dir: &Path) -> PathBuf {
-    howdah_postgres::files::beside(data_dir, ".backup")
+    howdah_postgres::SideFile::Backup.path(data_dir)
 }
 
 /// The name of the file of the segment that begins at this position.

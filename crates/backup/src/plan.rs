@@ -100,7 +100,7 @@ impl Plan {
     /// The time of the last commit that the restore will contain; `None` if it was not found.
     ///
     /// # Errors
-    /// Also if the archive ends before the target, because the recovery would then fail.
+    /// Fails also if the archive ends before the target, because the recovery would then fail.
     pub async fn last_commit(
         &self,
         engine: &impl Engine,

@@ -6,12 +6,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use howdah_config::{Config, DEFAULT_PATH, HostPort};
+use howdah_config::{Config, HostPort, default_path};
+use howdah_core::report::ClusterReport;
 use howdah_pki::{Paths, TlsStore, TokenClientTls, files, token};
 use howdah_rpc::access::Access;
-use howdah_rpc::channel;
+use howdah_rpc::channel::{self, root_cause};
+use howdah_rpc::control::StatusRequest;
 use howdah_rpc::control::control_client::ControlClient;
-use howdah_rpc::control::{ClusterStatus, StatusRequest};
 use tokio::task::JoinSet;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -36,7 +37,7 @@ const DEFAULT_ADDRESS: &str = "127.0.0.1:7432";
 /// A connection to a member, and the member's view of the cluster.
 pub struct Reached {
     pub client: Client,
-    pub status: ClusterStatus,
+    pub status: ClusterReport,
 }
 
 /// Where to connect, and how to authenticate.
@@ -105,10 +106,7 @@ impl Endpoints {
 /// # Errors
 /// `Failure::Usage` if the specified configuration, keys or token cannot be used.
 pub fn endpoints(global: &Global) -> Result<Endpoints, Failure> {
-    let file = match &global.config {
-        Some(file) => Some(file.as_path()),
-        None => Some(Path::new(DEFAULT_PATH)).filter(|path| path.exists()),
-    };
+    let file = global.config.as_deref().or(default_path());
     let has_credentials =
         global.keys.is_some() || (global.token_file.is_some() && global.ca.is_some());
     // With --endpoint, the configuration is needed only for its credentials, and only if --config names it.
@@ -242,7 +240,7 @@ pub async fn reach(endpoints: &Endpoints) -> Result<Reached, Failure> {
     let mut failed = Vec::new();
     while let Some(joined) = requests.join_next().await {
         match joined {
-            Ok(Ok(reached)) if reached.status.quorum => return Ok(reached),
+            Ok(Ok(reached)) if reached.status.voters.has_quorum => return Ok(reached),
             Ok(Ok(reached)) => {
                 without_quorum.get_or_insert(reached);
             }
@@ -271,7 +269,7 @@ async fn ask(address: &str, endpoints: &Endpoints) -> Result<Reached, String> {
     let answer = client.status(StatusRequest { watch: false }).await;
     let mut stream = answer.map_err(|status| root_cause(&status))?.into_inner();
     match stream.message().await {
-        Ok(Some(status)) => Ok(Reached { client, status }),
+        Ok(Some(status)) => Ok(Reached { client, status: status.into() }),
         Ok(None) => Err("an empty answer".to_owned()),
         Err(status) => Err(root_cause(&status)),
     }
@@ -291,17 +289,6 @@ pub async fn ask_one<T>(
         Ok(answer) => answer.map(tonic::Response::into_inner).map_err(|status| root_cause(&status)),
         Err(_) => Err("no answer".to_owned()),
     }
-}
-
-/// The innermost cause: `Connection refused` rather than `transport error`.
-fn root_cause(status: &tonic::Status) -> String {
-    let mut cause: Option<&dyn std::error::Error> = std::error::Error::source(status);
-    let mut text = status.message().to_owned();
-    while let Some(inner) = cause {
-        text = inner.to_string();
-        cause = inner.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -6,12 +6,14 @@ use std::fmt::Write as _;
 use clap::{Arg, Command, CommandFactory};
 use howdah_core::Epoch;
 use howdah_core::operation::{CopyProgress, Found, Precondition, Step, Success};
+use howdah_core::report::{ClusterReport, MemberReport, MemberState, Severity};
 use howdah_rpc::control::{
-    Backup, BackupTask, BackupsResponse, Check, ClusterStatus, Event, Member, Progress, RestorePlan,
+    Backup, BackupTask, BackupsResponse, Check, Event, Progress, RestorePlan,
 };
 use serde::Serialize;
 
-use crate::args::{Cli, Format};
+use crate::args::Format;
+use crate::commands::Cli;
 use crate::commands::config::Verdict;
 use crate::commands::config::explain::View;
 use crate::commands::doctor::DoctorView;
@@ -22,7 +24,7 @@ use crate::commands::reload::ReloadView;
 use crate::commands::version::{MemberVersion, VersionView};
 use crate::output::backups::{BackupsView, PlanView};
 use crate::output::changes::{ChangeView, EventView, ExplainView};
-use crate::output::doctor::{Finding, Severity};
+use crate::output::doctor::Finding;
 use crate::output::progress::OperationView;
 use crate::output::render;
 use crate::output::settings;
@@ -164,7 +166,8 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
     Some(match name {
         "howdah init" => (one, json(&InitView::example())),
         "howdah list" | "howdah topology" => {
-            let status = ClusterStatus { members: vec![Member::default()], ..Default::default() };
+            let status =
+                ClusterReport { members: vec![MemberReport::default()], ..Default::default() };
             (watched, json(&StatusView::from(&status)))
         }
         "howdah history" => (one, json(&[ChangeView::from(&change)])),
@@ -246,7 +249,7 @@ fn action_sample(name: &str) -> Option<OperationView> {
         "howdah reinit" => {
             let copying = Step::MemberProgress {
                 member: "n3".into(),
-                state: "creating replica".into(),
+                state: MemberState::Copying,
                 progress: Some(CopyProgress { percent: 40, bytes: 16 << 20 }),
             };
             let steps = vec![Step::RebuildStarted { member: "n3".into() }, copying];

@@ -11,6 +11,8 @@ pub const ERROR: u8 = 2;
 pub const USAGE: u8 = 64;
 /// An internal error, or a failed fsync.
 pub const INTERNAL: u8 = 70;
+/// The member cannot run until an operator has changed its machine or container.
+pub const UNUSABLE: u8 = 78;
 
 /// Why a command failed. The text states what happened, where, and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +26,9 @@ pub enum Failure {
     /// The command line or the configuration is invalid.
     #[error("{0}")]
     Usage(String),
+    /// See [`UNUSABLE`].
+    #[error("{0}")]
+    Unusable(String),
     /// The reader of the output exited, for example `head`. This is not reported, and the exit code is 0.
     #[error("the reader of the output exited")]
     BrokenPipe,
@@ -35,6 +40,7 @@ impl Failure {
             Failure::Refused(_) => REFUSED,
             Failure::Error(_) => ERROR,
             Failure::Usage(_) => USAGE,
+            Failure::Unusable(_) => UNUSABLE,
             Failure::BrokenPipe => DONE,
         }
     }

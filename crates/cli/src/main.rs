@@ -6,7 +6,7 @@ use clap::Parser;
 
 /// Must not start a thread or a runtime, because `howdah run` forks.
 fn main() -> ExitCode {
-    match howdah_cli::args::Cli::try_parse() {
+    match howdah_cli::commands::Cli::try_parse() {
         Ok(cli) => howdah_cli::commands::dispatch(cli),
         Err(error) => howdah_cli::args::report(&error),
     }

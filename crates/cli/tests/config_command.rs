@@ -175,7 +175,7 @@ fn invalid_configurations_exit_with_64_and_change_nothing() {
 #[test]
 fn variables_of_the_commands_are_accepted() {
     let machine = Machine::new();
-    let command = howdah_cli::args::Cli::command();
+    let command = howdah_cli::commands::Cli::command();
     let global = command.get_arguments().filter_map(|arg| arg.get_env());
     let names: Vec<_> = global.filter(|name| *name != "HOWDAH_CONFIG").collect();
     assert!(names.contains(&std::ffi::OsStr::new("HOWDAH_TOKEN_FILE")), "{names:?}");

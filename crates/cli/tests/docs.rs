@@ -17,7 +17,7 @@ fn command_line_page_is_up_to_date() {
 
 #[test]
 fn every_command_has_an_example() {
-    let mut commands = vec![howdah_cli::args::Cli::command()];
+    let mut commands = vec![howdah_cli::commands::Cli::command()];
     while let Some(command) = commands.pop() {
         let subcommands: Vec<_> =
             command.get_subcommands().filter(|c| !c.is_hide_set()).cloned().collect();

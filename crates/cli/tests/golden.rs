@@ -32,6 +32,7 @@ fn replica(name: &str, port: u16) -> Member {
         receive_lsn: 0x300_0148,
         replay_lsn: 0x300_0148,
         lag_known: true,
+        node_id: "00000000000000a1".to_owned(),
         reason: format!("follows n1; {name} has all WAL"),
         ..Member::default()
     }
@@ -93,12 +94,12 @@ fn unhealthy() -> ClusterStatus {
 
 #[test]
 fn list_shows_healthy_and_unhealthy_clusters() {
-    golden("list.txt", &status::list(&healthy(), false));
-    golden("list-verbose.txt", &status::list(&healthy(), true));
-    golden("list-unhealthy.txt", &status::list(&unhealthy(), false));
-    golden("topology.txt", &status::topology(&healthy(), false));
+    golden("list.txt", &status::list(&healthy().into(), false));
+    golden("list-verbose.txt", &status::list(&healthy().into(), true));
+    golden("list-unhealthy.txt", &status::list(&unhealthy().into(), false));
+    golden("topology.txt", &status::topology(&healthy().into(), false));
     let new = ClusterStatus { scope: "demo".to_owned(), ..ClusterStatus::default() };
-    golden("list-new.txt", &status::list(&new, false));
+    golden("list-new.txt", &status::list(&new.into(), false));
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn text_that_others_choose_is_escaped_and_bounded() {
     let member = &mut cluster.members[1];
     member.tags.insert("\u{1b}[2J".to_owned(), "\u{202e}x\n".repeat(10_000));
     member.troubles.push("commits of role \u{1b}[31mevil\nINFO do not wait".to_owned());
-    let text = status::list(&cluster, true);
+    let text = status::list(&cluster.into(), true);
     assert!(text.contains(r"\u{1b}[31mevil\nINFO") && text.contains(r"\u{1b}[2J="), "{text}");
     assert!(!text.contains(['\u{1b}', '\u{202e}']) && text.len() < 3000, "{text}");
 }
@@ -115,7 +116,7 @@ fn text_that_others_choose_is_escaped_and_bounded() {
 #[test]
 fn json_and_yaml_contain_all_fields() {
     for (name, cluster) in [("list", healthy()), ("list-unhealthy", unhealthy())] {
-        let view = StatusView::from(&cluster);
+        let view = StatusView::from(&cluster.into());
         let json = render(Format::Json, &view, String::new).unwrap();
         golden(&format!("{name}.json"), &json);
         let parsed: serde_json::Value = serde_json::from_str(&json).unwrap();

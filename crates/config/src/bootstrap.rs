@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use howdah_core::sync::choose::Mode;
 use howdah_core::{Profile, Settings, Timings};
+use howdah_postgres::first_contents::FirstContents;
 
 use super::reader::{Section, boolean};
 use super::{BootstrapConfig, PostgresqlConfig, cluster, hba, options, parameters, slots, units};
 
 /// Maximum size of the cluster-wide settings, as JSON. They must fit into one command of the replicated log.
-const MAX_SETTINGS_BYTES: usize = howdah_consensus::MAX_COMMAND_BYTES - 1024;
+const MAX_SETTINGS_BYTES: usize = howdah_core::options::raft::MAX_COMMAND_BYTES - 1024;
 
 /// Also sets what this section says about the local PostgreSQL in `pg`.
 pub(super) fn read(
@@ -35,7 +36,13 @@ pub(super) fn read(
     }
     check_size(&section, &settings);
     warn_about_weak_commits(&top.section("postgresql"), &pg.parameters, settings.synchronous_mode);
-    BootstrapConfig { settings, initdb, has_dcs_hba, has_dcs: section.has("dcs") }
+    let database = section.text("database");
+    if database.as_ref().is_some_and(|name| !(1..=63).contains(&name.len()) || name.contains('\0'))
+    {
+        section.error("database", "is not a valid name", "use 1 to 63 bytes");
+    }
+    let first_contents = FirstContents { database, scripts: section.get("init_dir") };
+    BootstrapConfig { settings, initdb, first_contents, has_dcs_hba, has_dcs: section.has("dcs") }
 }
 
 pub(super) fn check_size(bootstrap: &Section<'_>, settings: &Settings) {

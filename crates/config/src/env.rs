@@ -3,6 +3,8 @@
 //! They are merged into the tree before any section is read, so that their values are checked in the same way as those
 //! in files. The name of a variable follows from the key ([`super::keys::variable`]).
 
+use howdah_pki::container;
+
 use super::keys::{self, patroni};
 use super::reader::{Report, nearest};
 use super::source::Sources;
@@ -22,12 +24,15 @@ const ALIASES: [(&str, &str); 3] = [
 const ELSEWHERE: &[&str] = &[
     "HOWDAH_CA",
     "HOWDAH_CONFIG",
+    container::VARIABLE,
     "HOWDAH_ENDPOINT",
     "HOWDAH_GUARD_FD",
+    "HOWDAH_IMAGE",
     "HOWDAH_KEYS",
     "HOWDAH_LOG",
     "HOWDAH_TOKEN_FILE",
 ];
+/// Howdah inherits such variables when a test starts it. A release ignores them.
 const ELSEWHERE_PREFIXES: &[&str] = &["HOWDAH_TEST_", "HOWDAH_SIM_", "HOWDAH_DSN_"];
 
 /// Sets the values in the tree, and reports unknown variables.
@@ -35,6 +40,10 @@ pub(super) fn apply(root: &mut Node, sources: &Sources, report: &Report) {
     for name in sources.unreadable.iter().filter(|name| !read_elsewhere(name)) {
         let place = Place::Env(name.clone());
         report.error(&place, "", "its value is not valid UTF-8", "correct or unset it");
+    }
+    if sources.variables.get(container::VARIABLE).is_some_and(|it| it != "true" && it != "false") {
+        let place = Place::Env(container::VARIABLE.to_owned());
+        report.error(&place, "", "has an invalid value", "write true or false");
     }
     for prefix in [PATRONI, PREFIX] {
         for (name, value) in &sources.variables {

@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 
 use crate::reader::{Origin, Report, one_line};
+use crate::shared::RAFT_PORT;
 use crate::value::{Entry, Node, Place, Value, joined};
 use crate::{ConfigError, Finding, HostPort, Sources, sections};
 
-const RAFT_PORT: u16 = 7432;
 const PASSWORD_FILE: &str = "/etc/howdah/raft.password";
 
 /// A configuration for Howdah.

@@ -18,6 +18,7 @@ mod error;
 mod explain;
 mod hba;
 mod hooks;
+mod image;
 pub mod import;
 pub mod keys;
 mod log;
@@ -33,6 +34,8 @@ mod reader;
 mod rest;
 mod secret;
 mod sections;
+mod separate_proxy;
+mod shared;
 mod slots;
 mod source;
 mod tags;
@@ -50,18 +53,23 @@ use std::time::Duration;
 pub use addresses::{HostList, is_host};
 pub use error::{ConfigError, Finding, Warning};
 pub use explain::{Explanation, Layer, Values};
+use howdah_core::options::vip::Vip;
 use howdah_core::{MemberName, Profile, Settings, Timings};
-use howdah_guard::vip::Vip;
-use howdah_pki::{CaError, CertificateRequest, Identity, Paths, Renewal, TlsStore, TlsStoreError};
+use howdah_pki::{
+    Access, CaError, CertificateRequest, Container, Identity, Paths, Renewal, TlsStore,
+    TlsStoreError,
+};
+use howdah_postgres::SideFile;
+use howdah_postgres::first_contents::FirstContents;
 use howdah_postgres::hooks::Hooks;
-use howdah_rpc::access::Access;
 pub use log::{LogConfig, LogFiles};
 pub use parameters::missing_in;
 pub use pgbouncer::{PgbouncerConfig, parse_address as parse_pgbouncer_address};
 pub use proxy::ProxyConfig;
 pub use rest::{Allowed, Allowlist, Anonymous, BasicAuth, RestConfig};
 pub use secret::Secret;
-pub use source::{SourceFile, Sources};
+pub use separate_proxy::SeparateProxyConfig;
+pub use source::{SourceFile, Sources, default_path};
 pub use tags::{KNOWN_TAGS, Tags};
 pub use value::Place;
 
@@ -89,6 +97,8 @@ pub struct Config {
     pub tls: Option<Paths>,
     /// The file with the key of a CA in `tls.ca`. With this key, the member renews its certificate itself.
     pub ca_key: Option<PathBuf>,
+    /// Further hosts for a certificate that is derived from `raft.password`.
+    pub extra_hosts: Vec<String>,
     /// The virtual address, which only the primary's machine has.
     pub vip: Option<Vip>,
     pub postgresql: PostgresqlConfig,
@@ -104,6 +114,7 @@ pub struct Config {
     /// When Howdah stops on the leader, it can begin a switchover only within this time. The guard's time limit for an
     /// orderly stop includes it.
     pub handover_timeout: Duration,
+    pub container: Container,
     pub values: Values,
 }
 
@@ -158,6 +169,10 @@ pub struct PostgresqlConfig {
     pub pg_ident: Vec<String>,
     /// The directory from which the configuration of existing data is taken over.
     pub config_dir: Option<PathBuf>,
+    /// The directory from which existing data is moved to `data_dir`.
+    pub adopt_from: Option<PathBuf>,
+    /// PostgreSQL also has a socket where psql looks for it.
+    pub has_system_socket: bool,
     /// Further arguments for pg_basebackup, for example `--max-rate=100M`.
     pub basebackup: Vec<String>,
     /// Where new data gets its `pg_wal`, if not in the data directory.
@@ -192,6 +207,7 @@ pub struct BootstrapConfig {
     pub settings: Settings,
     /// Arguments for initdb, for example `--encoding=UTF8`.
     pub initdb: Vec<String>,
+    pub first_contents: FirstContents,
     /// The HBA lines in `settings` are from `bootstrap.dcs`, so they also apply to existing data.
     pub has_dcs_hba: bool,
     /// The section `bootstrap.dcs` exists. A member that joins a cluster does not need it.
@@ -238,7 +254,7 @@ impl Config {
     /// of a value.
     fn read(sources: &Sources) -> Result<(Config, Vec<Warning>, value::Node), ConfigError> {
         let read_with = |server_parameters, dynamic: Option<&value::Node>| {
-            let mut report = reader::Report::new(sources.named.clone(), sources.modes());
+            let mut report = sources.report();
             report.server_parameters = server_parameters;
             let root = sources.complete_tree(dynamic, &report)?;
             let config = sections::read(&sources.named, &root, &report);
@@ -263,12 +279,7 @@ impl Config {
             (config, report, root) = read_with(Some(names), dynamic.as_ref())?;
         }
         config.files = sources.files.iter().map(|file| file.path.clone()).collect();
-        let (findings, warnings) = report.into_findings();
-        if findings.is_empty() {
-            Ok((config, warnings, root))
-        } else {
-            Err(ConfigError::Invalid { file: sources.named.clone(), findings, warnings })
-        }
+        Ok((config, report.into_warnings()?, root))
     }
 
     /// Determines the value of a key, and where it is set.
@@ -322,7 +333,11 @@ impl Config {
         let hosts = named.chain([self.postgresql.connect_address.clone()]).map(|at| at.host);
         let request = CertificateRequest {
             identity: Identity::new(&self.scope, howdah_pki::Role::Member, &self.name.0)?,
-            hosts: hosts.collect::<BTreeSet<_>>().into_iter().collect(),
+            hosts: hosts
+                .chain(self.extra_hosts.clone())
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect(),
             lifetime: howdah_pki::ca::LIFETIME,
         };
         howdah_pki::derived::ensure(&self.scope, password.reveal(), &request, &renewal)
@@ -343,14 +358,12 @@ impl Config {
     pub fn control_socket(&self) -> PathBuf {
         // Not beside the data directory: an open socket there would prevent an operator from unmounting the volume of
         // the data for a repair. The volume of the Raft directory is in use anyway.
-        self.raft.data_dir.join(howdah_consensus::SOCKET)
+        self.raft.data_dir.join(howdah_core::options::raft::SOCKET)
     }
 
     /// The directory of PostgreSQL's socket. Other users cannot enter it.
     pub fn socket_dir(&self) -> PathBuf {
-        let mut name = self.postgresql.data_dir.clone().into_os_string();
-        name.push(".sock");
-        name.into()
+        SideFile::Sockets.path(&self.postgresql.data_dir)
     }
 
     /// The gRPC addresses of all members. This member's is the first.

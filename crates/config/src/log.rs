@@ -11,6 +11,8 @@ pub struct LogConfig {
     pub level: String,
     /// Whether to write each log line as a JSON object.
     pub json: bool,
+    /// Whether the log gets a copy of PostgreSQL's.
+    pub with_postgresql: bool,
     pub files: Option<LogFiles>,
 }
 
@@ -27,7 +29,12 @@ pub struct LogFiles {
 pub(super) fn read(top: &Section<'_>) -> LogConfig {
     let section = top.section("log");
     let json = section.value::<String>("type") == "json";
-    LogConfig { level: section.value("level"), json, files: files(&section) }
+    LogConfig {
+        level: section.value("level"),
+        json,
+        with_postgresql: section.value("postgresql"),
+        files: files(&section),
+    }
 }
 
 /// Version 0.1.0 has ignored these keys, so values out of range are not errors.

@@ -31,6 +31,23 @@ pub(super) fn check(config: &Config, running: bool) -> (Vec<Finding>, Vec<Warnin
     (network.errors, network.warnings)
 }
 
+/// The remedy if one of the clusters that Debian's packages create has this port.
+fn debian_cluster(port: u16) -> Option<String> {
+    let lock = std::fs::read_to_string(format!("/var/run/postgresql/.s.PGSQL.{port}.lock")).ok()?;
+    let data_dir = lock.lines().nth(1)?;
+    let (version, name) = data_dir.strip_prefix("/var/lib/postgresql/")?.split_once('/')?;
+    let start =
+        std::fs::read_to_string(format!("/etc/postgresql/{version}/{name}/start.conf")).ok()?;
+    let is_of_member = std::path::Path::new(data_dir).join(howdah_postgres::hba::HBA_FILE).exists();
+    (start.trim() != "disabled" && !is_of_member).then(|| {
+        format!(
+            "Debian's cluster {version}/{name} has this port: stop it with `systemctl disable --now postgresql`; to use \
+             its data, also give `howdah init` the option `--data-dir {data_dir}`; to delete it with all its data, run \
+             `pg_dropcluster --stop {version} {name}`"
+        )
+    })
+}
+
 struct Network<'a> {
     config: &'a Config,
     errors: Vec<Finding>,
@@ -82,7 +99,7 @@ impl Network<'_> {
                      if this member is running, use --running",
                     address.port()
                 );
-                self.error(key, what, remedy);
+                self.error(key, what, debian_cluster(address.port()).unwrap_or(remedy));
             }
             ErrorKind::AddrNotAvailable => {
                 let what = format!("{} is not an address of this machine", address.ip());

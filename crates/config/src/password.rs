@@ -22,7 +22,7 @@ pub(super) fn read(section: &Section<'_>) -> Option<Secret> {
     }
     if inline.is_some() && section.report.readable_by_all(&section.place("password")) {
         let what = "is in a file that all users can read";
-        section.error("password", what, "run `chmod o-r` on the file, or use `password_file`");
+        section.exposed("password", what, "run `chmod o-r` on the file, or use `password_file`");
     }
     let password = match (inline, file) {
         (Some(text), _) => Some(text),
@@ -50,11 +50,7 @@ fn read_password_file(section: &Section<'_>, key: &str, path: &Path) -> Option<S
         section.error(key, "is not an absolute path", "write the path of a file");
         return None;
     }
-    // Only regular files: reading from a pipe could block.
-    let read = std::fs::metadata(path).and_then(|meta| match meta.is_file() {
-        true => Ok((meta, read_limited(path)?)),
-        false => Err(std::io::Error::other("not a regular file")),
-    });
+    let read = std::fs::metadata(path).and_then(|meta| Ok((meta, read_limited(path)?)));
     let (meta, bytes) = match read {
         Ok(read) => read,
         Err(error) => {
@@ -65,7 +61,7 @@ fn read_password_file(section: &Section<'_>, key: &str, path: &Path) -> Option<S
     };
     if meta.permissions().mode() & 0o007 != 0 {
         let what = format!("all users can access {}", path.display());
-        section.error(key, what, &format!("run `chmod 600 {}`", path.display()));
+        section.exposed(key, what, &format!("run `chmod 600 {}`", path.display()));
     }
     let text = howdah_pki::text::decode(&bytes);
     let (what, remedy) = match text.as_deref().map(|text| text.trim_end_matches(['\n', '\r'])) {
@@ -81,7 +77,11 @@ fn read_password_file(section: &Section<'_>, key: &str, path: &Path) -> Option<S
 /// Maximum size of a password file, in bytes.
 const MAX_PASSWORD: u64 = 64 << 10;
 
-fn read_limited(path: &Path) -> std::io::Result<Vec<u8>> {
+pub(super) fn read_limited(path: &Path) -> std::io::Result<Vec<u8>> {
+    // Reading from a pipe could block.
+    if !std::fs::metadata(path)?.is_file() {
+        return Err(std::io::Error::other("not a regular file"));
+    }
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(MAX_PASSWORD + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_PASSWORD {

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use howdah_core::settings::STANDBY_LIMITS;
+use howdah_postgres::SideFile;
+use howdah_postgres::install::data_major;
 use howdah_postgres::settings::max_socket_dir;
 
 use super::addresses::{self, HostList, host_port, parse_connect_address};
@@ -22,11 +24,14 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
     let section = top.section("postgresql");
     let data_dir: PathBuf = section.value("data_dir");
     let (listen_hosts, port) = parse_listen_address(&section);
-    let bin_dir = section.get("bin_dir").or_else(find_bin_dir).unwrap_or_else(|| {
-        let remedy = "install it, or write the directory that contains `postgres`";
-        section.error("bin_dir", "cannot find PostgreSQL on this machine", remedy);
-        PathBuf::new()
-    });
+    let bin_dir = section
+        .get("bin_dir")
+        .or_else(|| find_bin_dir(data_major(&data_dir)))
+        .unwrap_or_else(|| {
+            let remedy = "install it, or write the directory that contains `postgres`";
+            section.error("bin_dir", "cannot find PostgreSQL on this machine", remedy);
+            PathBuf::new()
+        });
     section.resolved("bin_dir", bin_dir.display());
     let (basebackup, wal_dir) = options::basebackup(&section);
     PostgresqlConfig {
@@ -39,6 +44,8 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
         pg_hba: hba::lines(&section, "pg_hba"),
         pg_ident: hba::ident_lines(&section, "pg_ident"),
         config_dir: section.get("config_dir").filter(|dir| *dir != data_dir),
+        adopt_from: section.get("adopt_from").filter(|dir| *dir != data_dir),
+        has_system_socket: section.value("system_socket"),
         data_dir,
         basebackup,
         wal_dir,
@@ -49,8 +56,8 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
 /// Checks the rules that concern several keys.
 pub(super) fn check(section: &Section<'_>, config: &Config) {
     let (pg, cluster) = (&config.postgresql, &config.bootstrap.settings);
-    // PostgreSQL's socket is in `<data_dir>.sock`.
-    let (length, limit) = (pg.data_dir.as_os_str().len(), max_socket_dir(pg.port) - ".sock".len());
+    let length = pg.data_dir.as_os_str().len();
+    let limit = max_socket_dir(pg.port) - SideFile::Sockets.suffix().len();
     if length > limit {
         let what =
             format!("is {length} bytes long; the paths of the sockets beside it would be too long");
@@ -187,8 +194,8 @@ pub(super) fn read_role(section: &Section<'_>) -> Role {
     Role { username, password: password::read(section) }
 }
 
-/// Finds the newest PostgreSQL in the directories of Debian and Red Hat, or else in PATH.
-fn find_bin_dir() -> Option<PathBuf> {
+/// Finds PostgreSQL in the directories of Debian and Red Hat, or else in PATH: the version of the data, or the newest.
+fn find_bin_dir(of_data: Option<u32>) -> Option<PathBuf> {
     let versioned = [("/usr/lib/postgresql", ""), ("/usr", "pgsql-")];
     let mut found: Vec<(u32, PathBuf)> = Vec::new();
     for (parent, prefix) in versioned {
@@ -204,7 +211,9 @@ fn find_bin_dir() -> Option<PathBuf> {
             }
         }
     }
-    if let Some((_, bin)) = found.into_iter().max() {
+    if let Some((_, bin)) =
+        found.into_iter().max_by_key(|(major, _)| (Some(*major) == of_data, *major))
+    {
         return Some(bin);
     }
     let search = std::env::var_os("PATH")?;

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use howdah_proxy::route::PrimaryReads;
-use howdah_proxy::{Kind, Limits, Options};
+use howdah_core::options::proxy::{Kind, Limits, Options, PrimaryReads};
 
 use super::reader::{Section, defaults};
 
@@ -16,6 +15,8 @@ pub struct ProxyConfig {
     pub limits: Limits,
     /// `None` means one per core, but at most four.
     pub threads: Option<usize>,
+    /// How long a stop waits for the sessions with the servers of other members.
+    pub drain_timeout: Duration,
     /// Standbys with a larger lag get no read-only connections.
     pub max_lag_bytes: u64,
     /// Whether the read-only port may lead to the primary.
@@ -63,6 +64,7 @@ pub(super) fn read(top: &Section<'_>) -> ProxyConfig {
             send_proxy_protocol: section.value("send_proxy_protocol"),
         },
         threads: threads.map(|count| section.resolved("threads", count.min(64))),
+        drain_timeout: section.value("drain_timeout"),
         max_lag_bytes: section.value("max_lag"),
         primary_reads: match section.value::<String>("primary_reads").as_str() {
             "always" => PrimaryReads::Always,

@@ -8,7 +8,7 @@ mod unknown;
 
 use std::fmt::Display;
 
-use howdah_core::access_control::plain;
+use howdah_core::text::plain;
 pub(super) use report::{Origin, Report};
 
 use super::keys::{self, Unset};
@@ -100,6 +100,19 @@ impl<'a> Section<'a> {
     pub(super) fn warn(&self, key: &str, what: impl Into<String>, remedy: &str) {
         if !self.is_absent {
             self.report.warn(&self.place(key), &self.path(key), what, remedy);
+        }
+    }
+
+    /// Reports a secret that other users can read. Docker and Kubernetes provide secrets in this way.
+    pub(super) fn exposed(&self, key: &str, what: impl Into<String>, remedy: &str) {
+        if self.report.container.is_some() {
+            self.warn(
+                key,
+                what,
+                "this is accepted in a container, but protect the file on its host",
+            );
+        } else {
+            self.error(key, what, remedy);
         }
     }
 

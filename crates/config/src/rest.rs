@@ -59,7 +59,7 @@ impl Default for Anonymous {
     }
 }
 
-const PORT: u16 = 8008;
+pub(super) const PORT: u16 = 8008;
 
 pub(super) fn read(top: &Section<'_>, raft: &RaftConfig, has_certificate: bool) -> RestConfig {
     let section = top.section("restapi");
@@ -87,7 +87,7 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig, has_certificate: bool) 
 }
 
 /// As in Patroni, the host can be a name, which is returned too, and an empty one means all addresses.
-fn listen(section: &Section<'_>, default: SocketAddr) -> (SocketAddr, Option<String>) {
+pub(super) fn listen(section: &Section<'_>, default: SocketAddr) -> (SocketAddr, Option<String>) {
     let Some(text) = section.text("listen") else {
         return (section.resolved("listen", default), None);
     };

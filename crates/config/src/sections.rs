@@ -24,7 +24,8 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
     let mut postgresql = postgresql::read(&top, &raft);
     let (tls, ca_key) = tls::read(&top, &postgresql.data_dir);
     let bootstrap = bootstrap::read(&top, profile, &mut postgresql);
-    let handover_timeout = top.get("handover_timeout").unwrap_or(bootstrap.settings.ttl() * 2);
+    let handover_timeout =
+        top.get("handover_timeout").unwrap_or(bootstrap.settings.timings().switchover);
     top.resolved("handover_timeout", units::written(handover_timeout));
     let config = Config {
         file: file.to_owned(),
@@ -38,6 +39,7 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
         pgbouncer: pgbouncer::read(&top),
         vip: vip::read(&top, &raft, &postgresql),
         backup: backup::read(&top),
+        extra_hosts: tls::extra_hosts(&top),
         tags: tags::read(&top),
         user: top.value("user"),
         insecure: top.value("insecure"),
@@ -48,11 +50,13 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
         ca_key,
         postgresql,
         bootstrap,
+        container: report.container,
         values: Values(report.values.take()),
     };
     check_directories(&top, &config.raft.data_dir, &config.postgresql.data_dir);
     check_ports(&top, &config);
     postgresql::check(&top.section("postgresql"), &config);
+    crate::image::check(&top, &config);
     backup::check(&top, &config);
     top.report_unknown_keys();
     config
@@ -110,6 +114,8 @@ fn raft(top: &Section<'_>) -> RaftConfig {
         top.error("raft", "is missing", remedy);
     }
     let section = top.section("raft");
+    // Only for `howdah config explain`: other keys were derived from it.
+    section.list("members");
     let self_addr: String = section.value("self_addr");
     let own = parse_connect_address(&section, "self_addr", &self_addr);
     let bind_addr = section.get("bind_addr").or(own.as_ref().map(bind_for));
@@ -118,13 +124,13 @@ fn raft(top: &Section<'_>) -> RaftConfig {
         bind_addr: section
             .resolved("bind_addr", bind_addr.unwrap_or((Ipv4Addr::LOCALHOST, 0).into())),
         partner_addrs: partners(&section, &self_addr),
-        password: password(&section).filter(|_| !top.has("tls")),
+        password: password(&section).filter(|_| !tls::names_files(top)),
         self_addr,
     }
 }
 
 /// Anyone who can connect gets a certificate of the CA, and can test guesses of the password with it.
-fn password(section: &Section<'_>) -> Option<Secret> {
+pub(super) fn password(section: &Section<'_>) -> Option<Secret> {
     let password = crate::password::read(section)?;
     if password.reveal().chars().count() < 20 {
         let what = "has fewer than 20 characters: an attacker who can connect may guess it";

@@ -10,12 +10,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use howdah_pki::Container;
 use howdah_postgres::hba::HBA_FILE;
 
 use super::error::{ConfigError, Finding};
 use super::reader::{Origin, Report};
 use super::value::{self, Node, Place, Value};
-use super::{env, translate};
+use super::{DEFAULT_PATH, env, image, shared, translate};
 
 /// Maximum size in bytes. Some files, such as devices, never end.
 const MAX_SIZE: u64 = 1 << 20;
@@ -43,12 +44,19 @@ pub struct Sources {
     pub named: PathBuf,
     /// The files in the order in which they are merged.
     pub files: Vec<SourceFile>,
-    /// Environment variables. Only those that begin with `HOWDAH_` or `PATRONI_` are used.
+    /// The environment variables that begin with `HOWDAH_` or `PATRONI_`.
     pub variables: BTreeMap<String, String>,
+    /// The other variables, for `${VARIABLE}` and for those of the image.
+    pub other_variables: BTreeMap<String, String>,
+    /// The name of this machine.
+    pub host_name: Option<String>,
     /// The names of `HOWDAH_*` variables that are not valid UTF-8.
     pub unreadable: Vec<String>,
     /// Whether this machine's data directory may be read, and its `postgres` asked about unknown parameters.
     pub ask_postgres: bool,
+    pub container: Container,
+    /// The configuration is that of `howdah proxy`, which is not one of the members.
+    pub is_for_proxy: bool,
 }
 
 impl Sources {
@@ -57,20 +65,31 @@ impl Sources {
     /// # Errors
     /// If something cannot be read.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let mut sources =
-            Sources { named: path.to_owned(), ask_postgres: true, ..Sources::default() };
-        for file in files(path)? {
-            sources.files.push(read_file(file)?);
+        let mut sources = Sources {
+            named: path.to_owned(),
+            ask_postgres: true,
+            container: Container::detect(),
+            ..Sources::default()
+        };
+        let is_absent = path == Path::new(DEFAULT_PATH) && matches!(path.try_exists(), Ok(false));
+        if !(is_absent && variables_suffice()) {
+            for file in files(path)? {
+                sources.files.push(read_file(file)?);
+            }
         }
+        sources.host_name = std::fs::read_to_string("/proc/sys/kernel/hostname")
+            .ok()
+            .map(|it| it.trim().to_owned());
         sources.take_variables(std::env::vars_os());
         Ok(sources)
     }
 
-    /// Stores the variables that can set keys.
+    /// Stores the environment.
     pub fn take_variables(&mut self, variables: impl Iterator<Item = (OsString, OsString)>) {
         for (name, value) in variables {
             let name = name.to_string_lossy().into_owned();
             if !name.starts_with("HOWDAH_") && !name.starts_with("PATRONI_") {
+                self.other_variables.extend(value.into_string().ok().map(|value| (name, value)));
                 continue;
             }
             match value.into_string() {
@@ -124,6 +143,10 @@ impl Sources {
             report.origin.set(Origin::Patroni);
         }
         translate::apply(&mut root, report);
+        shared::apply(&mut root, self, report);
+        if self.container == Container::Image {
+            image::apply(&mut root, self, report);
+        }
         Ok(root)
     }
 
@@ -150,10 +173,25 @@ impl Sources {
         }
     }
 
-    /// Returns the mode of each file.
-    pub(super) fn modes(&self) -> BTreeMap<Arc<Path>, u32> {
-        self.files.iter().map(|file| (Arc::from(file.path.as_path()), file.mode)).collect()
+    /// An empty report about these sources.
+    pub(super) fn report(&self) -> Report {
+        let modes = self.files.iter().map(|file| (Arc::from(file.path.as_path()), file.mode));
+        let mut report = Report::new(self.named.clone(), modes.collect());
+        report.container = self.container;
+        report
     }
+}
+
+/// [`DEFAULT_PATH`], if this machine has a configuration: that file, or variables that replace it.
+pub fn default_path() -> Option<&'static Path> {
+    Some(Path::new(DEFAULT_PATH)).filter(|path| path.exists() || variables_suffice())
+}
+
+fn variables_suffice() -> bool {
+    let is_set = |name| std::env::var_os(name).is_some();
+    Container::detect() == Container::Image
+        || is_set("HOWDAH_RAFT_MEMBERS")
+        || is_set("HOWDAH_RAFT_SELF_ADDR")
 }
 
 fn files(path: &Path) -> Result<Vec<PathBuf>, ConfigError> {

@@ -6,7 +6,7 @@ use super::reader::{Section, boolean, nearest};
 use super::value::Value;
 
 /// Maximum size of a member's tags, as JSON. They must fit into one command of the replicated log, with its addresses.
-const MAX_TAGS_BYTES: usize = howdah_consensus::MAX_COMMAND_BYTES - 2048;
+const MAX_TAGS_BYTES: usize = howdah_core::options::raft::MAX_COMMAND_BYTES - 2048;
 
 /// Tags with a field of their own in [`Tags`].
 pub const KNOWN_TAGS: [&str; 6] =

@@ -52,6 +52,12 @@ pub(super) struct Entry {
     pub(super) node: Node,
 }
 
+impl From<&str> for Value {
+    fn from(text: &str) -> Self {
+        Self::Text(text.to_owned())
+    }
+}
+
 /// The path of `key` in the section `path`.
 pub(super) fn joined(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
@@ -120,6 +126,20 @@ impl Node {
             entries.len() - 1
         });
         entries[at].node.put(rest, new);
+    }
+
+    /// Whether a key such as `raft.self_addr` has a value.
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.find(key).is_some_and(|node| !matches!(node.value, Value::Null))
+    }
+
+    /// Sets such a key, unless it has a value. A mistaken value in the place of a section stays, so that it is reported.
+    pub(super) fn set_default(&mut self, key: &str, value: impl Into<Value>, place: &Place) {
+        let path: Vec<&str> = key.split('.').collect();
+        let mut sections = (0..path.len()).filter_map(|length| self.at(&path[..length]));
+        if !self.has(key) && sections.all(|it| matches!(it.value, Value::Map(_) | Value::Null)) {
+            self.put(&path, Node { place: place.clone(), value: value.into() });
+        }
     }
 
     /// Removes the entry at a path, and returns it.

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use howdah_guard::vip::Vip;
+use howdah_core::options::vip::Vip;
 
 use super::PostgresqlConfig;
 use super::RaftConfig;

@@ -6,6 +6,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "config/containers.rs"]
+mod containers;
 #[path = "config/corpus.rs"]
 mod corpus;
 #[path = "config/import.rs"]

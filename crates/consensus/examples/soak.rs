@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use howdah_consensus::{Node, Options, Timings};
+use howdah_core::command::Renew;
 use howdah_core::{Command, Epoch, Incarnation, Lsn, MemberName, Nonce, Settings};
 
 const LIMIT_BYTES: u64 = 64 * 1024 * 1024;
@@ -41,7 +42,7 @@ fn options(dir: &Path) -> Options {
 }
 
 fn renewal(number: u64) -> Command {
-    Command::Renew {
+    Command::from(Renew {
         epoch: Epoch(1),
         incarnation: Incarnation(0x1234_5678_9ABC_DEF0),
         nonce: Nonce(number),
@@ -49,7 +50,7 @@ fn renewal(number: u64) -> Command {
         wal_lsn: Lsn(number * 8192),
         paused: false,
         seen: 0,
-    }
+    })
 }
 
 /// Size of the files in `dir` and its subdirectories, in bytes.

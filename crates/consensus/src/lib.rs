@@ -28,6 +28,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+pub use howdah_core::report::RaftStatus;
 use howdah_core::{Command, MemberName, Settings};
 use howdah_rpc::access::Access;
 use howdah_rpc::channel::BadAddress;
@@ -38,11 +41,10 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
 pub use crate::context::Fatal;
-pub use crate::node::{GroupNode, RaftStatus};
 pub use crate::propose::{ProposeError, Proposed, UnknownCause};
 pub use crate::service::RaftService;
-pub use crate::store::{Applied, OpenError, SOCKET};
-pub use crate::types::{MAX_COMMAND_BYTES, MAX_MESSAGE_BYTES};
+pub use crate::store::{Applied, OpenError};
+pub use crate::types::MAX_MESSAGE_BYTES;
 
 use crate::context::NodeContext;
 use crate::network::{Network, SNAPSHOT_TIMEOUT};
@@ -88,6 +90,9 @@ pub struct Options {
     /// Maximum number of voters. Further nodes are learners.
     pub max_voters: usize,
 }
+
+/// Starts a background task of a node. The task ends only if it panics.
+pub type Task = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// One node of the Raft group. Clones share the same node.
 #[derive(Clone)]
@@ -164,15 +169,26 @@ impl Node {
     /// Starts Raft, joins or founds a group, and then maintains the membership. Further calls have no effect.
     pub fn start(&self) {
         let mut tasks = context::lock(&self.tasks);
-        if !tasks.is_empty() {
-            return;
+        if tasks.is_empty() {
+            self.start_with(|_, task| tasks.push(tokio::spawn(task())));
         }
+    }
+
+    /// Like [`Node::start`], but `spawn` gets the name of each background task, and a function that starts it. The caller
+    /// must end the tasks before [`Node::shutdown`], and call this function only once.
+    pub fn start_with(&self, mut spawn: impl FnMut(&'static str, Task)) {
         self.core.raft.run();
-        tasks.push(tokio::spawn(maintenance::watch_status(Arc::clone(&self.core))));
-        tasks.push(tokio::spawn(maintenance::watch_store(Arc::clone(&self.core))));
-        tasks.push(tokio::spawn(maintenance::maintain_membership(Arc::clone(&self.core))));
-        tasks.push(tokio::spawn(maintenance::pause_election_timer(Arc::clone(&self.core))));
-        tasks.push(tokio::spawn(maintenance::record_feature_level(Arc::clone(&self.core))));
+        spawn("Raft status", self.task(maintenance::watch_status));
+        spawn("Raft store", self.task(maintenance::watch_store));
+        spawn("Raft membership", self.task(maintenance::maintain_membership));
+        spawn("Raft timers", self.task(maintenance::pause_election_timer));
+        spawn("Raft feature level", self.task(maintenance::record_feature_level));
+    }
+
+    fn task<F: Future<Output = ()> + Send + 'static>(&self, run: fn(Arc<NodeCore>) -> F) -> Task {
+        let core = Arc::clone(&self.core);
+        // These tasks return when their work is complete, or after they have reported a fatal error.
+        Arc::new(move || Box::pin(run(Arc::clone(&core)).then(|()| std::future::pending())))
     }
 
     /// The channel to a peer, for the agent's calls. Raft's messages use the same connection, so that its keep-alive

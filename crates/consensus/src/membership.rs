@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use howdah_core::command::{FoundGroup, RetireNode};
 use howdah_core::format1::TYPED_FACTS;
 use howdah_core::membership::JoinRefusal;
 use howdah_core::reason::Diagnostic;
@@ -119,7 +120,7 @@ async fn replace(core: &NodeCore, id: u64, node: &Peer) -> JoinRefusal {
     if core.has_recent_response(id) {
         return JoinRefusal::PreviousNodeResponded(previous);
     }
-    let retire = Command::RetireNode { node_id: previous };
+    let retire = Command::from(RetireNode { node_id: previous });
     match propose(core, &retire, CHANGE_TIMEOUT).await {
         Ok(_) => JoinRefusal::RemovesPreviousNode(previous),
         Err(error) => JoinRefusal::PreviousNodeNotRemoved {
@@ -169,7 +170,7 @@ fn next_step(core: &NodeCore, metrics: &RaftMetrics<Types>) -> Option<(Change, b
 async fn remove_regressed_nodes(core: &NodeCore) {
     let regressed = core.context.ack_history().regressed_nodes();
     for id in regressed.into_iter().filter(|id| !core.is_removed(*id)) {
-        let retire = Command::RetireNode { node_id: NodeId(id) };
+        let retire = Command::from(RetireNode { node_id: NodeId(id) });
         if let Err(error) = propose(core, &retire, CHANGE_TIMEOUT).await {
             tracing::warn!(node = %NodeId(id), %error, "cannot remove a node that has lost acknowledged entries; trying again");
         }
@@ -184,11 +185,11 @@ pub(crate) async fn maintain(core: &NodeCore) -> bool {
         return false;
     }
     if core.applied.borrow().state.cluster_id == ClusterId(0) {
-        let found = Command::FoundGroup {
+        let found = Command::from(FoundGroup {
             cluster_id: ClusterId(core.context.cluster_id()),
             scope: core.context.options.scope.clone(),
             settings: core.context.options.settings.clone(),
-        };
+        });
         if let Err(error) = propose(core, &found, CHANGE_TIMEOUT).await {
             tracing::warn!(%error, "cannot record the founding of the group; trying again");
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::report::{GroupNode, RaftStatus};
 use howdah_core::{ClusterId, MemberName, NodeId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, Raft, RaftMetrics};
@@ -12,45 +13,6 @@ use tokio::time::Instant;
 use crate::context::NodeContext;
 use crate::store::{Applied, StateMachine};
 use crate::types::Types;
-
-/// A node of the group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupNode {
-    pub node_id: NodeId,
-    /// Name of the member.
-    pub member: String,
-    /// `HOST:PORT` of its gRPC services.
-    pub address: String,
-}
-
-/// A node's current view of the group. In this crate, "leader" always means the Raft leader.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RaftStatus {
-    /// Id of this node.
-    pub node_id: NodeId,
-    /// `None` until this node has founded or joined a group.
-    pub cluster_id: Option<ClusterId>,
-    /// `None` if there was no recent contact with a leader.
-    pub leader: Option<NodeId>,
-    pub leader_name: Option<String>,
-    pub leader_address: Option<String>,
-    /// Whether this node is the leader.
-    pub is_leader: bool,
-    /// Voters in the last membership that is known to be committed.
-    pub voters: Vec<GroupNode>,
-    /// Nodes that receive the log but do not vote.
-    pub learners: Vec<GroupNode>,
-    pub term: u64,
-    /// Index of the last log entry.
-    pub last_log: u64,
-    /// Index of the last applied entry.
-    pub last_applied: u64,
-    /// On the leader: number of voters that have responded recently, including the leader itself. On other nodes: 0.
-    pub reached: usize,
-    /// On the leader: whether a quorum has responded recently. On other nodes: whether there was recent contact with
-    /// the leader.
-    pub quorum: bool,
-}
 
 pub(crate) struct NodeCore {
     pub context: Arc<NodeContext>,

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use howdah_core::command::MembersTooOld;
+use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::{Command, Outcome};
 use openraft::error::{ClientWriteError, RaftError};
 use serde::{Deserialize, Serialize};
@@ -12,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 
 use crate::node::NodeCore;
-use crate::types::{Logged, MAX_COMMAND_BYTES, Reply};
+use crate::types::{Logged, Reply};
 
 /// Pause before a command is sent again if no leader accepted it.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -36,6 +38,9 @@ pub enum ProposeError {
     /// The command is not in the log.
     #[error("the command was refused: {0}")]
     Refused(String),
+    /// The command is not in the log.
+    #[error("the command was refused: {0}")]
+    MembersTooOld(#[from] MembersTooOld),
 }
 
 /// Why it is not known whether a command was applied.
@@ -140,14 +145,7 @@ pub(crate) async fn propose(
     timeout: Duration,
 ) -> Result<Proposed, ProposeError> {
     let level = core.applied.borrow().state.feature_level;
-    let required = command.required_level();
-    // The level is 0 until the first member has reported its own. All members support level 1.
-    if required > level.max(1) {
-        return Err(ProposeError::Refused(format!(
-            "not all members support the command; upgrade them first (feature level {required})"
-        )));
-    }
-    let logged = Logged::new(&command.clone().for_level(level))
+    let logged = Logged::new(&command.clone().for_level(level)?)
         .map_err(|error| ProposeError::Refused(error.to_string()))?;
     if logged.len() > MAX_COMMAND_BYTES {
         return Err(ProposeError::Refused(format!(

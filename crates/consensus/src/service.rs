@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::membership::JoinRefusal;
+use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::{MemberName, NodeId};
 use howdah_rpc::access::Caller;
 use howdah_rpc::raft::raft_server::Raft;
@@ -24,7 +25,7 @@ use crate::context::{ENCODING, REMOVED_KEY};
 use crate::membership;
 use crate::node::NodeCore;
 use crate::propose::propose_here;
-use crate::types::{Logged, MAX_COMMAND_BYTES, SnapshotMeta, Types, Vote};
+use crate::types::{Logged, SnapshotMeta, Types, Vote};
 
 /// Time limit for commands from other nodes. The caller usually has a shorter one.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,8 +13,6 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::error::Category;
 
-/// Maximum size of a command in the log, as JSON, in bytes. Members of version 0.1.0 reject longer ones.
-pub const MAX_COMMAND_BYTES: usize = 64 * 1024;
 /// Maximum size of a gRPC message that is sent or accepted, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 

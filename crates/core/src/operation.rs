@@ -2,13 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::access_control::clip;
 use crate::backup::Task;
 use crate::command::Rejection;
 use crate::eligibility::{Ineligible, Requirement};
+use crate::event::Event;
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, MemberName, WallTime};
+use crate::level::levels;
 use crate::reason::Diagnostic;
+use crate::report::MemberState;
+use crate::text::clip;
 use crate::view::Job;
 
 /// What an operator requested. Names are as the operator wrote them.
@@ -61,12 +64,17 @@ pub enum Operation {
     Format1(Format1Text),
 }
 
-impl Operation {
-    /// The operation as version 0.1.0 stores it: as its text.
-    pub(crate) fn to_format1(&self) -> Self {
-        Self::Format1(Format1Text(self.to_string()))
-    }
+levels!(enum Operation {
+    V0_1_0: [Format1],
+    V0_2_0: [
+        Switchover, Failover, Restart, Reload, Reinit, Pause, Resume, Fence, Unfence, CreateToken,
+        RevokeToken, ReplacePasswords, EditConfig, BackupTask(task), CancelRestore, ExportBackupKey,
+        Schedule { operation }, CancelScheduled(operation),
+    ],
+    V0_3_0: [],
+});
 
+impl Operation {
     /// The names in it, which an operator or a program chose.
     pub(crate) fn names_mut(&mut self) -> Vec<&mut String> {
         match self {
@@ -111,7 +119,7 @@ pub enum Step {
     /// What the member reports while its data is replaced.
     MemberProgress {
         member: MemberName,
-        state: String,
+        state: MemberState,
         progress: Option<CopyProgress>,
     },
     RestartStarted {
@@ -123,6 +131,24 @@ pub enum Step {
         fenced: bool,
     },
     PasswordsRecorded,
+}
+
+/// What a client receives while an operation is carried out.
+#[derive(Clone, Debug)]
+pub enum Progress {
+    Step(Step),
+    /// An event in the replicated log during the operation.
+    Event(Box<Event>),
+    /// The preconditions, which are the result of a dry run.
+    Checks(Vec<Check>),
+    Ended(Ending),
+}
+
+#[derive(Clone, Debug)]
+pub struct Ending {
+    pub result: Result<Success, OperationError>,
+    /// The leader at the end of the operation.
+    pub leader: Option<MemberName>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,6 +200,15 @@ pub enum Success {
     KeyExported,
 }
 
+levels!(enum Success {
+    V0_2_0: [
+        LeaderChanged, Rebuilt, RebuildStarted, Restarted, Reloaded, Paused, Resumed, Fenced,
+        Unfenced, TokenCreated, TokenRevoked, PasswordsReplaced, SettingsInForce, Scheduled,
+        Cancelled, TaskBegun, RestoreCancelled, KeyExported,
+    ],
+    V0_3_0: [],
+});
+
 /// What a reload of the configuration changed: names of settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reloaded {
@@ -185,6 +220,25 @@ pub struct Reloaded {
     /// Settings in `bootstrap` that have no effect, because the cluster has other values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
+}
+
+/// Why the configuration was not reloaded.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    /// The configuration has an error, or PostgreSQL could not reload its part.
+    #[error("{0}")]
+    Invalid(String),
+    /// PostgreSQL refuses some parameters or lines. The rest is in force.
+    #[error("{0}")]
+    Partial(String),
+    #[error("{0}")]
+    Failed(OperationError),
+}
+
+impl From<OperationError> for ReloadError {
+    fn from(error: OperationError) -> Self {
+        Self::Failed(error)
+    }
 }
 
 /// Why an operation was not carried out, or is not known to have been.
@@ -259,6 +313,19 @@ pub enum OperationError {
     Interrupted,
 }
 
+levels!(enum OperationError {
+    V0_2_0: [
+        NoMajority, NotRecorded, NoLeader, OtherLeader, SwitchoverPending, IsLeader, NoSuchMember,
+        NoCandidate, CandidateNotReady { reason }, Rejected(rejection), OutcomeUnknown,
+        MemberBehindLog, RestartCondition(condition), MemberUnreachable, RefusedByMember(refusal),
+        InvalidConfiguration, PartlyReloaded, MembersTooOld, InvalidRequest, TimeHasPassed,
+        InMaintenanceMode, PasswordsInConfiguration, NoPasswords, NoChange(unchanged), OtherWinner,
+        LeaderUnchanged, JobFailed { job }, TimedOut { waiting_for }, ClientDisconnected,
+        Interrupted,
+    ],
+    V0_3_0: [],
+});
+
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
 pub fn postgres_version_number(text: &str) -> Option<u32> {
     let (major, minor) = text.split_once('.').unwrap_or((text, "0"));
@@ -285,6 +352,10 @@ pub enum RestartCondition {
     },
 }
 
+levels!(enum RestartCondition {
+    V0_2_0: [OtherRole, UnknownRole, NoParameterPending, Version, InvalidVersion],
+});
+
 /// Why a member refuses a command that concerns its own PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LocalRefusal {
@@ -299,6 +370,10 @@ pub enum LocalRefusal {
     Unspecified,
 }
 
+levels!(enum LocalRefusal {
+    V0_2_0: [Busy(job), Fenced, NoData, ChangingLeader, IsLeader, NoLeader, Stopping, Unspecified],
+});
+
 /// The cluster is already in the requested state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unchanged {
@@ -307,6 +382,10 @@ pub enum Unchanged {
     AlreadyFenced { member: MemberName },
     NotFenced { member: MemberName },
 }
+
+levels!(enum Unchanged {
+    V0_2_0: [AlreadyPaused, NotPaused, AlreadyFenced, NotFenced],
+});
 
 /// What an operation was waiting for when its time limit expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -320,6 +399,10 @@ pub enum WaitingFor {
     Start { member: MemberName },
     Passwords,
 }
+
+levels!(enum WaitingFor {
+    V0_2_0: [NewLeader, Status, Restart, Pause, Resume, Stop, Start, Passwords],
+});
 
 /// One precondition of a change of leader, as `--dry-run` lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -418,6 +501,8 @@ pub struct AuditEnd {
     pub result: AuditResult,
 }
 
+levels!(struct AuditEnd { result });
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditResult {
     Done(Success),
@@ -425,6 +510,11 @@ pub enum AuditResult {
     #[serde(untagged)]
     Format1(Format1Text),
 }
+
+levels!(enum AuditResult {
+    V0_1_0: [Format1],
+    V0_2_0: [Done(success), Failed(error)],
+});
 
 impl AuditEnd {
     /// Limits the length of texts that a client chose, and escapes control characters.

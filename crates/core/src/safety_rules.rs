@@ -36,7 +36,7 @@ rules! {
     /// switch this rule off.
     drift_margin,
     /// The guard shortens its deadline before a shorter ttl is proposed (S2).
-    cut_first,
+    deadline_before_shorter_ttl,
     /// A member votes only after its promise is proven (S7).
     promise,
     /// An election needs enough votes that at least one voter has each acknowledged commit (S7).
@@ -47,7 +47,7 @@ rules! {
     flushed_first,
     /// The commit quorum is changed only when no earlier proposal to change the election quorum can still be
     /// applied (S8).
-    settled,
+    no_pending_quorum_change,
     /// Clients are blocked until enough synchronous standbys have flushed all earlier WAL (S9).
     barrier,
     /// Clients are blocked until the log, too, records that the barrier was passed (S9).
@@ -59,11 +59,11 @@ rules! {
     /// A member follows a timeline only after it was recorded in the log.
     recorded_first,
     /// A reserved timeline number is never assigned again.
-    numbers_once,
+    unique_timeline_numbers,
     /// A promise or a new data id counts only when it is on disk.
     saved_first,
     /// A question to the guard that was not answered proves nothing.
-    unknown,
+    guard_answer_required,
     /// If the end of a server is reported before its start, the server is not treated as running.
     running_server,
     /// The position that the WAL has reached is recorded regularly, so that a disk that has lost WAL is noticed.

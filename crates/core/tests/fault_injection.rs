@@ -28,7 +28,7 @@ fn first_seed(name: &str) -> u64 {
         "data_id" => 430,
         "promise" => 340,
         "running_server" => 1000,
-        "unknown" => 350,
+        "guard_answer_required" => 350,
         "restore_decided" => 140,
         _ => 0,
     }
@@ -59,7 +59,8 @@ macro_rules! rules {
     )*};
 }
 
-// The model checker detects that the other rules are missing: `settled`, `drift_margin` and `cut_first`.
+// The model checker detects that the other rules are missing: `no_pending_quorum_change`, `drift_margin` and
+// `deadline_before_shorter_ttl`.
 rules!(
     nonce,
     promise,
@@ -71,9 +72,9 @@ rules!(
     data_id,
     required_position_first,
     recorded_first,
-    numbers_once,
+    unique_timeline_numbers,
     saved_first,
-    unknown,
+    guard_answer_required,
     running_server,
     floor,
 );

@@ -36,8 +36,8 @@ fn every_action_and_reason_occurs_in_a_script() {
         goldenscript::generate(&mut golden, &input).expect("the script runs");
         seen.extend(golden.seen());
     }
-    let mut wanted = variants(include_str!("../src/action.rs"), "Action");
-    wanted.extend(variants(include_str!("../src/reason.rs"), "Reason"));
+    let mut wanted = variants(include_str!("../src/member/action.rs"), "Action");
+    wanted.extend(variants(include_str!("../src/member/reason.rs"), "Reason"));
     let missing: Vec<_> = wanted.difference(&seen).collect();
     assert!(missing.is_empty(), "these occur in no script: {missing:#?}");
 }

@@ -1,6 +1,11 @@
 //! Properties of `apply`, elections and timelines. Random sequences of commands contain commands that suit the
 //! present state, and late or repeated copies of earlier ones.
 
+use howdah_core::command::{
+    CastBallot, CloseElection, Failover, FinishBootstrap, FoundGroup, GrantBootstrap, OpenElection,
+    Reclaim, RecordTimeline, Release, Renew, RequestSwitchover, SetFence, SetPause, TransferLease,
+    UpsertMember,
+};
 use howdah_core::election::{self, count};
 use howdah_core::{
     Ballot, ClusterId, ClusterState, Command, DataId, Epoch, HistoryEntry, Incarnation,
@@ -90,16 +95,20 @@ impl World {
             past: Vec::new(),
         };
         let settings = Settings::default();
-        world.commit(Command::FoundGroup { cluster_id: ClusterId(1), scope: "p".into(), settings });
+        world.commit(Command::from(FoundGroup {
+            cluster_id: ClusterId(1),
+            scope: "p".into(),
+            settings,
+        }));
         for index in 0..NAMES.len() {
             let node_id = NodeId(index as u64 + 1);
             let tags = Tags { failover_priority: index as i32 % 3, ..Tags::default() };
             let member = Member { node_id, tags, ..Member::default() };
-            world.commit(Command::UpsertMember { name: name(index), member, at: AT });
+            world.commit(Command::from(UpsertMember { name: name(index), member, at: AT }));
         }
         let (member, incarnation) = (name(0), incarnation_of(0));
-        world.commit(Command::GrantBootstrap { attempt: 1, member, incarnation, at: AT });
-        world.commit(Command::FinishBootstrap {
+        world.commit(Command::from(GrantBootstrap { attempt: 1, member, incarnation, at: AT }));
+        world.commit(Command::from(FinishBootstrap {
             attempt: 1,
             member: name(0),
             incarnation: incarnation_of(0),
@@ -107,7 +116,7 @@ impl World {
             position: start,
             history: Vec::new(),
             at: AT,
-        });
+        }));
         world
     }
 
@@ -162,7 +171,7 @@ impl World {
         let (record, holder, epoch) = self.record(unusual);
         let proposer = if unusual { member } else { holder };
         match kind {
-            Kind::Renew | Kind::RenewPaused => Command::Renew {
+            Kind::Renew | Kind::RenewPaused => Command::from(Renew {
                 epoch,
                 incarnation: incarnation_of(proposer),
                 nonce: Nonce(bytes),
@@ -170,32 +179,37 @@ impl World {
                 wal_lsn: self.ends[holder].0.lsn,
                 paused: matches!(kind, Kind::RenewPaused),
                 seen: record.renewals,
-            },
-            Kind::Release => Command::Release {
+            }),
+            Kind::Release => Command::from(Release {
                 epoch,
                 renewals: record.renewals,
                 holder: name(proposer),
                 wal_lsn: unusual.then_some(Lsn(bytes)),
                 reason: howdah_core::event::ReleaseReason::Stopping,
                 at: AT,
-            },
-            _ => Command::OpenElection {
+            }),
+            _ => Command::from(OpenElection {
                 observed_epoch: epoch,
                 observed_renewals: record.renewals,
                 reason: OpenReason::LeaseRanOut,
                 by: name(member),
                 at: AT,
-            },
+            }),
         }
     }
 
     fn election_command(&self, kind: Kind, member: usize, other: usize, unusual: bool) -> Command {
         let epoch = self.state.epoch().next();
         if matches!(kind, Kind::CloseElection) {
-            return Command::CloseElection { epoch, waited_ms: 7, missing: Vec::new(), at: AT };
+            return Command::from(CloseElection {
+                epoch,
+                waited_ms: 7,
+                missing: Vec::new(),
+                at: AT,
+            });
         }
         let ballot = self.ballot(member, unusual, other as i32 % 2);
-        Command::CastBallot { epoch, member: name(member), ballot, at: AT }
+        Command::from(CastBallot { epoch, member: name(member), ballot, at: AT })
     }
 
     fn change_command(
@@ -223,20 +237,25 @@ impl World {
                     self.ends[holder] = (fork, history.clone());
                 }
                 let timeline = Timeline(record.reserved.0 + u32::from(unusual));
-                Command::RecordTimeline {
+                Command::from(RecordTimeline {
                     epoch,
                     incarnation: incarnation_of(proposer),
                     timeline,
                     history,
                     at: AT,
-                }
+                })
             }
             Kind::RequestSwitchover => {
                 // Another member copies the holder's data, which is on the newest timeline.
                 self.ends[member] = self.ends[holder].clone();
-                Command::RequestSwitchover { epoch, from: name(proposer), to: name(other), at: AT }
+                Command::from(RequestSwitchover {
+                    epoch,
+                    from: name(proposer),
+                    to: name(other),
+                    at: AT,
+                })
             }
-            Kind::TransferLease => Command::TransferLease {
+            Kind::TransferLease => Command::from(TransferLease {
                 from: name(holder),
                 incarnation: incarnation_of(holder),
                 epoch,
@@ -245,17 +264,25 @@ impl World {
                 ballot: self.ballot(index_of(&to), unusual, 1),
                 to,
                 at: AT,
-            },
+            }),
             Kind::Reclaim => {
                 let incarnation = incarnation_of(index_of(&source));
-                Command::Reclaim { epoch, by: source, incarnation, at: AT }
+                Command::from(Reclaim { epoch, by: source, incarnation, at: AT })
             }
-            Kind::SetPause => Command::SetPause { paused: unusual, at: AT },
-            Kind::SetFence => Command::SetFence { member: name(member), fenced: unusual, at: AT },
+            Kind::SetPause => Command::from(SetPause { paused: unusual, at: AT }),
+            Kind::SetFence => {
+                Command::from(SetFence { member: name(member), fenced: unusual, at: AT })
+            }
             _ => {
                 let candidate = Some(name(other));
                 let (allow_data_loss, holder_is_stopped) = (unusual, other == 0);
-                Command::Failover { epoch, candidate, allow_data_loss, holder_is_stopped, at: AT }
+                Command::from(Failover {
+                    epoch,
+                    candidate,
+                    allow_data_loss,
+                    holder_is_stopped,
+                    at: AT,
+                })
             }
         }
     }
@@ -372,17 +399,17 @@ proptest! {
                 world.ends[index].0.lsn.0 += bytes;
             }
             let (by, reason) = (name(0), OpenReason::LeaseRanOut);
-            world.commit(Command::OpenElection {
+            world.commit(Command::from(OpenElection {
                 observed_epoch: Epoch(1), observed_renewals: 0, reason, by, at: AT,
-            });
+            }));
             for index in order {
                 let (_, priority, unusual) = ends[*index];
                 let ballot = world.ballot(*index, unusual, priority);
                 let member = name(*index);
-                world.commit(Command::CastBallot { epoch: Epoch(2), member, ballot, at: AT });
+                world.commit(Command::from(CastBallot { epoch: Epoch(2), member, ballot, at: AT }));
             }
             let missing = Vec::new();
-            world.commit(Command::CloseElection { epoch: Epoch(2), waited_ms: 0, missing, at: AT });
+            world.commit(Command::from(CloseElection { epoch: Epoch(2), waited_ms: 0, missing, at: AT }));
             world.state.leader
         };
         let usual = elect(&[0, 1, 2, 3]);
@@ -397,16 +424,16 @@ proptest! {
         let base = Lsn(0x0300_0000);
         let parent = HistoryEntry { timeline: Timeline(1), end: Lsn(base.0 + fork) };
         let (by, reason) = (name(1), OpenReason::LeaseRanOut);
-        world.commit(Command::OpenElection {
+        world.commit(Command::from(OpenElection {
             observed_epoch: Epoch(1), observed_renewals: 0, reason, by, at: AT,
-        });
+        }));
         let ballot = world.ballot(1, false, 1);
-        world.commit(Command::CastBallot { epoch: Epoch(2), member: name(1), ballot, at: AT });
+        world.commit(Command::from(CastBallot { epoch: Epoch(2), member: name(1), ballot, at: AT }));
         let missing = Vec::new();
-        world.commit(Command::CloseElection { epoch: Epoch(2), waited_ms: 0, missing, at: AT });
-        world.commit(Command::RecordTimeline {
+        world.commit(Command::from(CloseElection { epoch: Epoch(2), waited_ms: 0, missing, at: AT }));
+        world.commit(Command::from(RecordTimeline {
             epoch: Epoch(2), incarnation: incarnation_of(1), timeline: Timeline(2), history: vec![parent], at: AT,
-        });
+        }));
         let stale = Position { timeline: Timeline(1), lsn: Lsn(parent.end.0 + 1 + old) };
         let fresh = Position { timeline: Timeline(2), lsn: Lsn(parent.end.0 + new) };
         let reach = |at, history: &[HistoryEntry]| world.state.timelines.reach(at, history);
@@ -435,13 +462,13 @@ fn commands_are_rejected_when_a_counter_is_exhausted() {
         let mut state = World::new().state;
         exhaust(&mut state);
         let (before, record) = (state.clone(), state.leader.clone().expect("it leads"));
-        let open = Command::OpenElection {
+        let open = Command::from(OpenElection {
             observed_epoch: record.epoch,
             observed_renewals: record.renewals,
             reason: OpenReason::LeaseRanOut,
             by: name(1),
             at: AT,
-        };
+        });
         let outcome = state.apply(99, open);
         assert!(
             matches!(outcome, Outcome::Rejected(Rejection::CounterExhausted(_))),
@@ -465,12 +492,16 @@ fn first_data_with_an_unusable_history_is_rejected() {
         let mut state = ClusterState::default();
         let (member, incarnation) = (name(0), incarnation_of(0));
         state.members.insert(name(0), Member::default());
-        let grant =
-            Command::GrantBootstrap { attempt: 1, member: member.clone(), incarnation, at: AT };
+        let grant = Command::from(GrantBootstrap {
+            attempt: 1,
+            member: member.clone(),
+            incarnation,
+            at: AT,
+        });
         assert_eq!(state.apply(1, grant), Outcome::Applied);
         let position = Position { timeline: Timeline(timeline), lsn: Lsn(10) };
         let (attempt, system_identifier, at) = (1, 7, AT);
-        let finish = Command::FinishBootstrap {
+        let finish = Command::from(FinishBootstrap {
             attempt,
             member,
             incarnation,
@@ -478,7 +509,7 @@ fn first_data_with_an_unusable_history_is_rejected() {
             position,
             history,
             at,
-        };
+        });
         assert!(matches!(state.apply(2, finish), Outcome::Rejected(_)), "timeline {timeline}");
         assert_eq!(state.leader, None);
     }
@@ -509,15 +540,14 @@ fn random_sequences_apply_every_kind_of_command() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
     let mut runner = TestRunner::deterministic();
-    let mut applied = std::collections::BTreeMap::<String, usize>::new();
+    let mut applied = std::collections::BTreeMap::<&str, usize>::new();
     for _ in 0..500 {
         let steps = steps().new_tree(&mut runner).expect("a sequence").current();
         let mut world = World::new();
         for step in &steps {
             let command = world.command(step);
-            let kind = format!("{command:?}");
+            let kind = command.name();
             if world.commit(command) == Outcome::Applied {
-                let kind = kind.split(' ').next().unwrap_or_default().to_owned();
                 *applied.entry(kind).or_default() += 1;
             }
         }
@@ -550,7 +580,8 @@ fn new_node_of_the_leader_is_noticed() {
         feature_level: howdah_core::FEATURE_LEVEL,
         ..Member::default()
     };
-    let join = |node_id| Command::UpsertMember { name: name(0), member: member(node_id), at: AT };
+    let join =
+        |node_id| Command::from(UpsertMember { name: name(0), member: member(node_id), at: AT });
     assert_eq!(state.apply(1, join(1)), Outcome::Applied);
     state.leader = Some(LeaderRecord { holder: name(0), ..LeaderRecord::default() });
     let replaced = |state: &ClusterState| state.leader.as_ref().map(|record| record.node_replaced);

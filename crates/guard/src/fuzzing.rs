@@ -4,11 +4,12 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use howdah_core::options::vip::Vip;
 use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
 
 use crate::run::link;
-use crate::vip::{Vip, netlink};
+use crate::vip::netlink;
 use crate::wire::Request;
 use crate::{cgroup, procfs};
 

@@ -20,6 +20,7 @@
 mod cgroup;
 pub mod client;
 pub mod clock;
+mod fault_injection;
 mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -37,6 +38,6 @@ mod version1;
 pub mod vip;
 pub mod wire;
 
-pub use options::{AgentCommand, CgroupMode, GuardOptions, disabled_by_environment};
+pub use options::{AgentCommand, CgroupMode, GuardOptions};
 pub use procfs::title as process_title;
 pub use run::{GuardError, run};

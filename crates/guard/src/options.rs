@@ -2,10 +2,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::vip::Vip;
-
-/// Set to 1 in negative control tests: the guard then does not enforce the deadline.
-const DISABLED: &str = "HOWDAH_TEST_GUARD_DISABLED";
+use howdah_core::options::vip::Vip;
 
 /// Whether PostgreSQL gets a control group of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,8 +31,6 @@ pub struct GuardOptions {
     pub parent_death: bool,
     /// The virtual address that moves with the primary.
     pub vip: Option<Vip>,
-    /// For tests only: the guard records the deadline, but does not enforce it.
-    pub disabled_deadline: bool,
 }
 
 impl Default for GuardOptions {
@@ -48,14 +43,8 @@ impl Default for GuardOptions {
             agent_timeout: Duration::from_secs(30),
             parent_death: false,
             vip: None,
-            disabled_deadline: false,
         }
     }
-}
-
-/// Whether HOWDAH_TEST_GUARD_DISABLED=1 is set.
-pub fn disabled_by_environment() -> bool {
-    std::env::var_os(DISABLED).is_some_and(|value| value == "1")
 }
 
 /// The program that runs as the agent. It finds its connection to the guard with `HOWDAH_GUARD_FD`.

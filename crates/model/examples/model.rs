@@ -1,4 +1,4 @@
-//! `make model`: explores the states of a lease with inaccurate clocks, with larger limits than the tests. Then it
+//! `make long RUN=model`: explores the states of a lease with inaccurate clocks, with larger limits than the tests. Then it
 //! repeats events such as a switchover with two deviations in each run (faults, requests, failures or delays), until
 //! MINUTES (60 by default) have passed. If something fails, the program prints the steps that lead to
 //! the failure, and its exit code is 1.

@@ -1,5 +1,6 @@
 //! The steps that are possible in a state.
 
+use howdah_core::command::OpenElection;
 use howdah_core::view::{AgentView, ClusterData, DataView, LocalView, PgView, RunningPg, View};
 use howdah_core::{Action, BootInstant, Command, LeaseState, OpenReason, Position, decide};
 
@@ -185,7 +186,7 @@ fn opens(world: &World, id: Id) -> Option<OpenReason> {
     };
     decide(&view).actions.into_iter().find_map(|action| match action {
         Action::Propose(command) => match *command {
-            Command::OpenElection { reason, .. } => Some(reason),
+            Command::OpenElection(OpenElection { reason, .. }) => Some(reason),
             _ => None,
         },
         _ => None,

@@ -137,9 +137,7 @@ fn holder_limit(ttl_ms: u64) -> Duration {
 /// The time limits for `decide`. Only the ttl matters here.
 fn timings(ttl_ms: u64) -> Timings {
     let ttl = Duration::from_millis(ttl_ms);
-    let known = Timings::for_profile(Profile::Default, Profile::Default.ttl())
-        .expect("the default profile is valid");
-    Timings { ttl, holder: holder_limit(ttl_ms), renew_every: ttl / 5, window: ttl / 5, ..known }
+    Timings { holder: holder_limit(ttl_ms), ..Timings::new(Profile::Default, ttl) }
 }
 
 /// The model.

@@ -96,7 +96,7 @@ impl LogState {
         let mut twice = after.clone();
         twice.apply(2, command.clone());
         if let (Some(twice), Some(once)) = (&mut twice.leader, &after.leader)
-            && matches!(command, Command::Renew { .. })
+            && matches!(command, Command::Renew(_))
         {
             // A renewal that is applied twice is counted twice. This does not extend the lease, because the holder
             // calculates its deadline from the time when it sent the renewal with this nonce.

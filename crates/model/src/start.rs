@@ -1,5 +1,6 @@
 //! The replicated state with which each exploration starts.
 
+use howdah_core::command::{FinishBootstrap, FoundGroup, GrantBootstrap, UpsertMember};
 use howdah_core::{
     ClusterId, ClusterState, Command, Incarnation, Lsn, NodeId, Outcome, Position, Settings,
     Timeline, WallTime,
@@ -16,7 +17,7 @@ pub const FIRST: Position = Position { timeline: Timeline(1), lsn: Lsn(100) };
 pub fn founded(settings: Settings, members: Id) -> ClusterState {
     let (at, scope, cluster_id) = (WallTime(0), "model".to_owned(), ClusterId(1));
     let mut state = ClusterState::default();
-    apply_all(&mut state, [Command::FoundGroup { cluster_id, scope, settings }]);
+    apply_all(&mut state, [Command::from(FoundGroup { cluster_id, scope, settings })]);
     let announced = (0..members).map(|id| {
         let node_id = NodeId(u64::from(id) + 1);
         let member = howdah_core::Member {
@@ -24,12 +25,13 @@ pub fn founded(settings: Settings, members: Id) -> ClusterState {
             feature_level: howdah_core::FEATURE_LEVEL,
             ..Default::default()
         };
-        Command::UpsertMember { name: name(id), member, at }
+        Command::from(UpsertMember { name: name(id), member, at })
     });
     apply_all(&mut state, announced);
     let (member, incarnation) = (name(0), incarnation(0));
-    let grant = Command::GrantBootstrap { attempt: 1, member: member.clone(), incarnation, at };
-    let finish = Command::FinishBootstrap {
+    let grant =
+        Command::from(GrantBootstrap { attempt: 1, member: member.clone(), incarnation, at });
+    let finish = Command::from(FinishBootstrap {
         attempt: 1,
         member,
         incarnation,
@@ -37,7 +39,7 @@ pub fn founded(settings: Settings, members: Id) -> ClusterState {
         position: FIRST,
         history: Vec::new(),
         at,
-    };
+    });
     apply_all(&mut state, [grant, finish]);
     state
 }

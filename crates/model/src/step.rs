@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::command::{CastBallot, CloseElection, OpenElection, Renew};
 use howdah_core::member::host::Arming;
 use howdah_core::member::lease::{ForGuard, Lease};
 use howdah_core::{Ballot, Command, Incarnation, LeaderRecord, Nonce, Position, WallTime};
@@ -35,7 +36,7 @@ impl World {
             Act::Commit(nth) => {
                 let Proposal { epoch, incarnation, nonce, ttl_ms, seen, .. } =
                     self.proposals.remove(nth);
-                self.commit(&Command::Renew {
+                self.commit(&Command::from(Renew {
                     epoch,
                     incarnation,
                     nonce,
@@ -43,7 +44,7 @@ impl World {
                     wal_lsn: FIRST.lsn,
                     paused: false,
                     seen,
-                });
+                }));
             }
             Act::ApplyNext(id) => self.apply_next(id),
             Act::CheckDeadline(id) => self.check_deadline(id)?,
@@ -57,13 +58,13 @@ impl World {
             }
             Act::Open(id, reason) => {
                 let record = self.member(id).applied.state.leader.clone()?;
-                self.commit(&Command::OpenElection {
+                self.commit(&Command::from(OpenElection {
                     observed_epoch: record.epoch,
                     observed_renewals: record.renewals,
                     reason,
                     by: name(id),
                     at: WallTime(0),
-                });
+                }));
             }
             Act::Win(id) => self.win(id)?,
             Act::Suspend(id) => {
@@ -174,8 +175,8 @@ impl World {
             ..Ballot::default()
         };
         self.remaining.epochs = self.remaining.epochs.checked_sub(1)?;
-        self.commit(&Command::CastBallot { epoch, member: name(id), ballot, at });
-        self.commit(&Command::CloseElection { epoch, waited_ms: 0, missing: Vec::new(), at });
+        self.commit(&Command::from(CastBallot { epoch, member: name(id), ballot, at }));
+        self.commit(&Command::from(CloseElection { epoch, waited_ms: 0, missing: Vec::new(), at }));
         Some(())
     }
 }

@@ -1,5 +1,5 @@
 //! Explores what can go wrong, within limits that are suitable for CI. `cargo nextest run -p howdah-model --no-capture`
-//! prints the number of runs and states. `make model` uses larger limits.
+//! prints the number of runs and states. `make long RUN=model` uses larger limits.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,7 +11,8 @@ use howdah_model::{Budget, Clocks, KINDS};
 use howdah_testkit::sim::explore::{Explorer, Scenario};
 
 /// Time limit for exploring the model [`Clocks`] with one budget. An exploration that is not complete by then fails.
-const LIMIT: Duration = Duration::from_secs(240);
+/// The limit is long, because the exploration gets only the CPU time that the other tests leave.
+const LIMIT: Duration = Duration::from_secs(1500);
 
 /// The scenarios, the longest first.
 const SCENARIOS: [(Scenario, Mode); 6] = [

@@ -10,7 +10,8 @@ use howdah_model::explore::explore;
 use howdah_model::{Budget, Clocks};
 use howdah_testkit::sim::explore::{Explorer, Scenario};
 
-const LIMIT: Duration = Duration::from_secs(120);
+/// The budget limits the work. The time depends on how much CPU time the other tests leave.
+const LIMIT: Duration = Duration::from_secs(1500);
 
 fn scenario(what: &str, rules: SafetyRules, scenario: Scenario) {
     assert_ne!(rules, ALL);
@@ -41,10 +42,10 @@ macro_rules! scenarios {
 scenarios! {
     votes: Switchover,
     log_first: Switchover,
-    numbers_once: Switchover,
+    unique_timeline_numbers: Switchover,
     recorded_first: Switchover,
     saved_first: MachineCrash,
-    settled: StandbyCrash,
+    no_pending_quorum_change: StandbyCrash,
 }
 
 const CLOCKS: Budget = Budget {
@@ -81,7 +82,11 @@ fn nonce() {
 }
 
 #[test]
-fn cut_first() {
+fn deadline_before_shorter_ttl() {
     let budget = Budget { ttl_reductions: 1, renewals: 2, ..CLOCKS };
-    clocks("cut_first", SafetyRules { cut_first: false, ..ALL }, budget);
+    clocks(
+        "deadline_before_shorter_ttl",
+        SafetyRules { deadline_before_shorter_ttl: false, ..ALL },
+        budget,
+    );
 }

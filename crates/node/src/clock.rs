@@ -14,8 +14,8 @@ pub fn wall() -> WallTime {
     WallTime(since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))
 }
 
-/// A time in milliseconds since 1970, for display.
-pub fn rfc3339(ms: u64) -> String {
-    let ms = i64::try_from(ms).unwrap_or(i64::MAX);
+/// A time for display.
+pub fn rfc3339(at: WallTime) -> String {
+    let ms = i64::try_from(at.0).unwrap_or(i64::MAX);
     jiff::Timestamp::from_millisecond(ms).map(|at| at.to_string()).unwrap_or_default()
 }

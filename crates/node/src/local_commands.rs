@@ -1,9 +1,10 @@
-//! Commands for this member's control loop.
+//! Commands for the control loop of this member, or of another one.
 
-use std::fmt;
-
-use howdah_core::operation::{LocalRefusal, OperationError, Reloaded, Success};
+use howdah_core::MemberName;
+use howdah_core::operation::{LocalRefusal, OperationError, ReloadError, Reloaded};
 use tokio::sync::{mpsc, oneshot};
+
+use crate::handle::NodeHandle;
 
 #[derive(Debug)]
 pub enum LocalCommand {
@@ -13,37 +14,6 @@ pub enum LocalCommand {
     Restart,
     /// Read the configuration again, and send the result.
     Reload(oneshot::Sender<Result<Reloaded, ReloadError>>),
-}
-
-/// Why the configuration was not reloaded.
-#[derive(Debug)]
-pub enum ReloadError {
-    /// The configuration has an error, or PostgreSQL could not reload its part.
-    Invalid(String),
-    /// PostgreSQL refuses some parameters or lines. The rest is in force.
-    Partial(String),
-    Failed(OperationError),
-}
-
-impl ReloadError {
-    /// The result of a reload for the audit log.
-    pub(crate) fn summary(result: &Result<Reloaded, Self>) -> Result<Success, OperationError> {
-        match result {
-            Ok(reloaded) => Ok(Success::Reloaded(reloaded.clone())),
-            Err(Self::Invalid(_)) => Err(OperationError::InvalidConfiguration),
-            Err(Self::Partial(_)) => Err(OperationError::PartlyReloaded),
-            Err(Self::Failed(error)) => Err(error.clone()),
-        }
-    }
-}
-
-impl fmt::Display for ReloadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Invalid(text) | Self::Partial(text) => f.write_str(text),
-            Self::Failed(error) => error.fmt(f),
-        }
-    }
 }
 
 /// A command, and the channel on which the control loop reports whether it accepts the command.
@@ -79,5 +49,39 @@ impl LocalCommands {
         let (answer, answered) = oneshot::channel();
         self.send(LocalCommand::Reload(answer)).await.map_err(refused)?;
         answered.await.unwrap_or(Err(refused(LocalRefusal::Stopping)))
+    }
+}
+
+impl NodeHandle {
+    /// Returns when the member has accepted to replace its data.
+    pub async fn request_reinit(&self, member: &MemberName) -> Result<(), OperationError> {
+        if *member == self.me {
+            return self
+                .commands
+                .send(LocalCommand::Reinit)
+                .await
+                .map_err(OperationError::RefusedByMember);
+        }
+        self.remote(member)?.reinit(self.timings().member_response).await
+    }
+
+    /// Returns when the member has accepted to restart its PostgreSQL.
+    pub async fn request_restart(&self, member: &MemberName) -> Result<(), OperationError> {
+        if *member == self.me {
+            return self
+                .commands
+                .send(LocalCommand::Restart)
+                .await
+                .map_err(OperationError::RefusedByMember);
+        }
+        self.remote(member)?.restart(self.timings().member_response).await
+    }
+
+    /// Returns when the member has reloaded its configuration.
+    pub async fn request_reload(&self, member: &MemberName) -> Result<Reloaded, ReloadError> {
+        if *member == self.me {
+            return self.commands.reload().await;
+        }
+        self.remote(member)?.reload(self.timings().member_response).await
     }
 }

@@ -88,14 +88,19 @@ impl CertificateAuthority {
         lifetime: Duration,
         (cert_file, key_file): (&Path, &Path),
     ) -> Result<Self, CaError> {
+        let (key_text, ca) = (key.serialize_pem(), Self::with_key(key, scope, lifetime)?);
+        // The certificate is written last, so that its existence proves that the CA is complete.
+        files::write(key_file, &key_text, 0o600)?;
+        files::write(cert_file, &ca.cert, 0o644)?;
+        Ok(ca)
+    }
+
+    pub(crate) fn with_key(key: KeyPair, scope: &str, lifetime: Duration) -> Result<Self, CaError> {
         let mut params = params(&format!("{SUBJECT}{scope}"), lifetime);
         // The CA cannot issue certificates for other CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let cert = params.self_signed(&key)?.pem();
-        // The certificate is written last, so that its existence proves that the CA is complete.
-        files::write(key_file, &key.serialize_pem(), 0o600)?;
-        files::write(cert_file, &cert, 0o644)?;
         Ok(Self { issuer: Issuer::new(params, key), cert })
     }
 

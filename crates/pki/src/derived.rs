@@ -65,6 +65,14 @@ pub fn ensure(
     Ok(files::write(&stamp_file, &stamp().unwrap_or_default(), 0o600)?)
 }
 
+/// The CA, in memory only.
+///
+/// # Errors
+/// If its certificate cannot be created.
+pub fn authority(scope: &str, password: &str) -> Result<CertificateAuthority, CaError> {
+    CertificateAuthority::with_key(key(scope, password)?, scope, LIFETIME)
+}
+
 /// The result of PBKDF2 is the private key. It is one of ECDSA, because PostgreSQL's channel binding fails with
 /// certificates that Ed25519 has signed.
 fn key(scope: &str, password: &str) -> Result<KeyPair, rcgen::Error> {

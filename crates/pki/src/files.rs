@@ -7,8 +7,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::pem;
 use crate::text::{self, EncodingError};
+use crate::{Container, pem};
 
 /// The trusted CAs; in a CA's directory, the CA's certificate.
 pub const CA_CERT: &str = "ca.crt";
@@ -68,6 +68,16 @@ pub fn read(path: &Path) -> Result<String, FileError> {
     Ok(text)
 }
 
+/// Reads only the certificates in a PEM file, which can also contain a key.
+///
+/// # Errors
+/// As for [`read`], and if the file contains no valid certificate.
+pub fn read_certificates(path: &Path) -> Result<String, FileError> {
+    let invalid = |why: String| io("read", path)(io::Error::other(why));
+    let all = pem::certificates(&read(path)?).map_err(|why| invalid(why.to_string()))?;
+    Ok(all.iter().map(|der| pem::encode(der)).collect())
+}
+
 /// Reads a PEM file with a private key. The file's group may have read permission (0640), other users none.
 ///
 /// # Errors
@@ -93,11 +103,15 @@ pub fn read_secret(path: &Path) -> Result<String, FileError> {
 
 fn check_private(path: &Path) -> Result<(), FileError> {
     let mode = fs::metadata(path).map_err(io("read", path))?.mode() & 0o7777;
-    if is_private(mode) { Ok(()) } else { Err(FileError::Exposed { path: path.to_owned(), mode }) }
+    if is_private(mode) || Container::detect().is_some() {
+        Ok(())
+    } else {
+        Err(FileError::Exposed { path: path.to_owned(), mode })
+    }
 }
 
 /// Whether only the owner can write the file, and only the owner and the group can read it.
-pub(crate) fn is_private(mode: u32) -> bool {
+pub fn is_private(mode: u32) -> bool {
     mode & 0o027 == 0
 }
 

@@ -2,11 +2,13 @@
 //!
 //! A certificate identifies its holder only if the cluster's CA issued it *and* it contains an [`Identity`] of this
 //! cluster. The CA's signature alone is not sufficient. Private keys are never written where other users can read them,
-//! and keys that other users can read are rejected.
+//! and keys that other users can read are rejected, except in a [`Container`].
 
+mod access;
 pub mod ca;
 pub mod certificate_info;
 pub mod check;
+pub mod container;
 pub mod derived;
 pub mod files;
 pub mod foreign;
@@ -20,7 +22,9 @@ pub mod token;
 mod token_client;
 mod verify;
 
+pub use access::Access;
 pub use ca::{CaError, CertificateAuthority, CertificateRequest};
+pub use container::Container;
 pub use identity::{Identity, Role};
 pub use renewal::Renewal;
 pub use tls_store::{Paths, TlsStore, TlsStoreError};

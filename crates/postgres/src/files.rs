@@ -34,7 +34,7 @@ impl<T> IoContext<T> for io::Result<T> {
 /// The path with `suffix` appended: `/pg/main` and `.old` give `/pg/main.old`. It has the same
 /// parent, so it is never inside the directory, and on the same file system unless the directory is
 /// a mount point.
-pub fn beside(path: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
     // Rebuilding the path from its components removes a trailing slash.
     let mut name: OsString = path.components().collect::<PathBuf>().into_os_string();
     name.push(suffix);

@@ -7,10 +7,10 @@ use tokio_postgres::{Config, NoTls};
 
 use howdah_core::member::Identity;
 
-use crate::identity;
-use crate::saved_wal::{self, Transaction};
-use crate::session::{Probe, Session, SessionError};
-use crate::{clone, install};
+use crate::data::{clone, identity};
+use crate::install;
+use crate::server::session::{Probe, Session, SessionError};
+use crate::wal::saved_wal::{self, Transaction};
 
 /// Parses an identity file.
 pub fn identity(bytes: &[u8]) -> Result<Identity, String> {

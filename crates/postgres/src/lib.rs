@@ -13,46 +13,24 @@
 //! functions that link or remove many files, on a blocking thread.
 
 pub mod actions;
-pub mod adopted_conf;
-pub mod adopted_hba;
-pub mod args;
-pub mod clone;
-pub mod control;
-pub mod datadir;
+mod conf;
+mod data;
 pub mod failpoint;
 pub mod files;
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod hba;
-pub mod history;
 pub mod hooks;
-pub mod identity;
-pub mod initdb;
 pub mod install;
-pub mod judge;
-pub mod kept_wal;
-pub mod layout;
-pub mod limits;
-pub mod local;
-pub mod lock;
-pub mod passfile;
-pub mod pgbouncer;
-pub mod prepare;
-pub mod problems;
-pub mod procs;
-pub mod restored;
-pub mod rewind;
-mod rewind_timeline;
-pub mod roles;
-pub mod saved_wal;
-pub mod server_log;
-pub mod session;
-pub mod settings;
-pub mod signals;
-pub mod slots;
-pub mod sockets;
-pub mod swap;
+mod server;
 pub mod tool;
 pub mod versions;
-pub mod wal_sample;
-pub mod walscan;
+mod wal;
+
+// What other crates and the tests use of the folders.
+pub use conf::{args, hba, judge, passfile, prepare, settings};
+pub use data::{
+    SideFile, adopt, clone, control, datadir, first_contents, initdb, layout, lock, modes, mounts,
+    restored, rewind, signals, swap,
+};
+pub use server::{local, pgbouncer, problems, procs, roles, session, slots};
+pub use wal::{history, saved_wal, walscan};

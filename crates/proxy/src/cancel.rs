@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::connect;
 use crate::listener::Listener;
 
 /// Time limit for each server.
@@ -19,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 pub async fn forward(listener: &Listener, request: &[u8]) {
     for address in listener.addresses() {
         let forwarded = async {
-            let mut server = connect::to_server(&address).await?;
+            let mut server = listener.connector.connect(&address).await?;
             server.write_all(request).await?;
             // PostgreSQL closes the connection after it has sent a signal to the backend.
             server.read(&mut [0]).await

@@ -1,9 +1,13 @@
 //! Opens and monitors connections.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::mem::MaybeUninit;
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
+use howdah_rpc::lookup::Lookup;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -11,12 +15,45 @@ use tokio::net::TcpStream;
 /// Time limit for connecting to a server. Then a new session tries again or uses another server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connects to a server at HOST:PORT.
-pub async fn to_server(address: &str) -> io::Result<TcpStream> {
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let stream = connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    prepare(&stream)?;
-    Ok(stream)
+/// Names are resolved at this interval even without clients, so that recent addresses are known when DNS fails.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Connects to servers. While a name cannot be resolved, its last known address is used.
+#[derive(Debug, Default)]
+pub struct Connector {
+    /// By HOST:PORT, with the time of the last regular lookup.
+    lookups: Mutex<BTreeMap<String, (Lookup, Option<Instant>)>>,
+}
+
+impl Connector {
+    /// Forgets all other servers, and begins the lookups that are due.
+    pub fn set_servers(&self, servers: &[&str]) {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let mut lookups = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
+        lookups.retain(|server, _| servers.contains(&server.as_str()));
+        for server in servers.iter().filter(|it| it.parse::<SocketAddr>().is_err()) {
+            let (lookup, last) =
+                lookups.entry((*server).to_owned()).or_insert_with(|| (Lookup::new(server), None));
+            if last.is_none_or(|at| at.elapsed() >= LOOKUP_INTERVAL) {
+                *last = Some(Instant::now());
+                let lookup = lookup.clone();
+                runtime.spawn(async move { lookup.addresses(CONNECT_TIMEOUT).await });
+            }
+        }
+    }
+
+    /// Connects to the server at HOST:PORT.
+    pub async fn connect(&self, server: &str) -> io::Result<TcpStream> {
+        let known =
+            self.lookups.lock().unwrap_or_else(PoisonError::into_inner).get(server).cloned();
+        let lookup = known.map_or_else(|| Lookup::new(server), |(lookup, _)| lookup);
+        let addresses = lookup.addresses_promptly(CONNECT_TIMEOUT).await?;
+        let connected =
+            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&*addresses)).await;
+        let stream = connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        prepare(&stream)?;
+        Ok(stream)
+    }
 }
 
 /// Disables the delay of small packets, and enables the detection of unreachable peers.
@@ -57,7 +94,7 @@ mod tests {
     #[tokio::test]
     async fn a_peer_that_does_not_read_has_no_time_limit() -> io::Result<()> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-        let stream = to_server(&listener.local_addr()?.to_string()).await?;
+        let stream = Connector::default().connect(&listener.local_addr()?.to_string()).await?;
         let socket = SockRef::from(&stream);
         assert_eq!((socket.keepalive()?, socket.tcp_user_timeout()?), (true, None));
         Ok(())

@@ -33,22 +33,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use connect::Connector;
 pub use counters::Counts;
+pub use howdah_core::options::proxy::{Kind, Limits, Options};
 use howdah_core::{Epoch, MemberName};
 use lease_gate::LeaseGate;
-pub use listener::{Kind, Limits};
 use listener::{Listener, RoutingState};
 use route::{ReadExclusion, Routes, Topology, Write, routes};
 use threads::Threads;
 use tokio::sync::watch;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
-    pub listen: BTreeMap<Kind, SocketAddr>,
-    pub limits: Limits,
-    /// Threads that forward data.
-    pub threads: usize,
-}
 
 /// Why the proxy could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -80,6 +73,7 @@ pub struct ListenerStatus {
 pub struct Proxy {
     listeners: Vec<(SocketAddr, Arc<Listener>)>,
     threads: Threads,
+    connector: Arc<Connector>,
     routing: watch::Sender<Arc<RoutingState>>,
     /// Gates that were closed, and whose sessions may not all have ended.
     closed_gates: Mutex<Vec<Arc<LeaseGate>>>,
@@ -99,21 +93,35 @@ impl Proxy {
         let routing = RoutingState { routes: nowhere, primary: None, standbys: BTreeMap::new() };
         let routing = watch::Sender::new(Arc::new(routing));
         let threads = Threads::start(options.threads).map_err(OpenError::Threads)?;
-        let mut listeners = Vec::new();
+        let (mut listeners, connector) = (Vec::new(), Arc::<Connector>::default());
         for (kind, address) in &options.listen {
-            let listener = Arc::new(Listener::new(*kind, options.limits, routing.subscribe()));
+            let listener = Arc::new(Listener::new(
+                *kind,
+                options.limits,
+                connector.clone(),
+                routing.subscribe(),
+            ));
             let bound = threads
                 .listen(*address, listener.clone())
                 .map_err(|why| OpenError::Listen { kind: *kind, address: *address, why })?;
             listeners.push((bound, listener));
         }
         let old_sessions_ended = Arc::new(watch::Sender::new(0));
-        Ok(Self { listeners, threads, routing, closed_gates: Mutex::default(), old_sessions_ended })
+        Ok(Self {
+            listeners,
+            threads,
+            connector,
+            routing,
+            closed_gates: Mutex::default(),
+            old_sessions_ended,
+        })
     }
 
     /// Applies a new topology: resets sessions that are no longer permitted, and wakes waiting
     /// connections.
     pub fn update(&self, topology: &Topology) {
+        let servers: Vec<&str> = topology.members.iter().map(|it| it.address.as_str()).collect();
+        self.connector.set_servers(&servers);
         let current = self.routing.borrow().clone();
         let primary = self.primary_gate(current.primary.as_ref(), topology);
         let standbys = self.standby_gates(&current.standbys, topology);

@@ -11,12 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use howdah_core::MemberName;
+use howdah_core::options::proxy::{Kind, Limits};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use crate::connect;
+use crate::connect::{self, Connector};
 use crate::counters::Counters;
 use crate::error_response::{CANNOT_CONNECT_NOW, ErrorResponse};
 use crate::lease_gate::LeaseGate;
@@ -27,44 +28,6 @@ use crate::route::{Candidate, Routes, Write};
 const CONCURRENT_CONNECTS: usize = 16;
 /// Pause before the next attempt, if the routes do not change.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    /// Leads to the primary.
-    Write,
-    /// Leads to a standby or, if `primary_reads` permits it, to the primary.
-    Read,
-    /// Leads to any running server.
-    Any,
-}
-
-impl Kind {
-    pub const ALL: [Kind; 3] = [Kind::Write, Kind::Read, Kind::Any];
-
-    /// The name in the configuration and in metrics.
-    pub fn name(self) -> &'static str {
-        match self {
-            Kind::Write => "read_write",
-            Kind::Read => "read_only",
-            Kind::Any => "any",
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// How long a connection waits for a server.
-    pub hold_timeout: Duration,
-    /// How many connections may wait.
-    pub hold_limit: usize,
-    pub max_connections: usize,
-    /// A session without any data for this long is ended. `None`: never.
-    pub idle_timeout: Option<Duration>,
-    /// Clients must begin with a PROXY header.
-    pub accept_proxy_protocol: bool,
-    /// Servers get a PROXY header first.
-    pub send_proxy_protocol: bool,
-}
 
 /// The current routes, with the gates of their servers.
 #[derive(Debug)]
@@ -114,6 +77,7 @@ pub enum NoServer {
 pub struct Listener {
     pub kind: Kind,
     pub limits: Limits,
+    pub connector: Arc<Connector>,
     routing: watch::Receiver<Arc<RoutingState>>,
     connect_slots: Semaphore,
     waiting: AtomicUsize,
@@ -158,10 +122,16 @@ impl Drop for Counted<'_> {
 }
 
 impl Listener {
-    pub fn new(kind: Kind, limits: Limits, routing: watch::Receiver<Arc<RoutingState>>) -> Self {
+    pub fn new(
+        kind: Kind,
+        limits: Limits,
+        connector: Arc<Connector>,
+        routing: watch::Receiver<Arc<RoutingState>>,
+    ) -> Self {
         Self {
             kind,
             limits,
+            connector,
             routing,
             connect_slots: Semaphore::new(CONCURRENT_CONNECTS),
             waiting: AtomicUsize::new(0),
@@ -202,7 +172,7 @@ impl Listener {
             let why = match self.target(&current, &avoid) {
                 Ok(target) => {
                     let connected = tokio::select! {
-                        connected = connect::to_server(&target.address) => connected,
+                        connected = self.connector.connect(&target.address) => connected,
                         // The route has changed, and the previous server may never answer.
                         () = target_changed(&mut routing, &target) => continue,
                     };

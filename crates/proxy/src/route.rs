@@ -5,6 +5,7 @@
 //! record, and only while it admits clients (rule S9) under the epoch of this record.
 //! [`Write::Wait`] contains the reason.
 
+pub use howdah_core::options::proxy::PrimaryReads;
 use howdah_core::{BootInstant, Epoch, MemberName};
 
 /// The state of the cluster on which routing depends, from this member's point of view.
@@ -23,7 +24,7 @@ pub struct Topology {
 }
 
 /// The holder of the lease.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Leader {
     pub name: MemberName,
     /// HOST:PORT of its PostgreSQL.
@@ -42,19 +43,8 @@ pub struct Leader {
     pub members_with_old_sessions: Vec<MemberName>,
 }
 
-/// When the read-only port may lead to the primary.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PrimaryReads {
-    #[default]
-    Never,
-    /// If no standby is suitable.
-    Fallback,
-    /// In the same way as to a standby.
-    Always,
-}
-
 /// A member as a possible server.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Backend {
     pub name: MemberName,
     /// HOST:PORT of its PostgreSQL.
@@ -67,7 +57,7 @@ pub struct Backend {
     pub read_exclusion: Option<ReadExclusion>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReadExclusion {
     /// It is the leader.
     Leads,

@@ -18,9 +18,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::Kind;
 use crate::counters::Counters;
 use crate::error_response::{self, CANNOT_CONNECT_NOW, ErrorResponse, PROTOCOL_VIOLATION};
-use crate::listener::{Kind, Listener, NoServer, Server, Target};
+use crate::listener::{Listener, NoServer, Server, Target};
 use crate::packet::{self, StartupRequest};
 use crate::response_filter::ResponseFilter;
 use crate::{cancel, connect, header};

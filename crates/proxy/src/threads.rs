@@ -16,8 +16,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
 
+use crate::Kind;
 use crate::counters::{Counters, Counts};
-use crate::listener::{Kind, Listener};
+use crate::listener::Listener;
 use crate::session;
 
 /// Connections that the kernel queues for a busy port.

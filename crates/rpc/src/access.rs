@@ -6,20 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use howdah_core::MemberName;
-use howdah_pki::{Identity, Role, TlsStore, TokenClientTls};
+pub use howdah_pki::Access;
+use howdah_pki::{Identity, Role};
 use tonic::Status;
-
-/// How connections are secured.
-#[derive(Clone, Debug, Default)]
-pub enum Access {
-    /// Neither encryption nor certificates: for `insecure: true`, REST without TLS, local sockets and tests.
-    #[default]
-    Insecure,
-    /// Both sides present certificates.
-    Tls(TlsStore),
-    /// For clients with a token: only the server presents a certificate.
-    TokenClientTls(TokenClientTls),
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthMethod {

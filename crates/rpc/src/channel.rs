@@ -123,6 +123,17 @@ async fn connect_tcp(lookup: &Lookup, connect_timeout: Duration) -> io::Result<T
     Ok(stream)
 }
 
+/// The innermost cause: `Connection refused` rather than `transport error`.
+pub fn root_cause(status: &tonic::Status) -> String {
+    let mut cause: Option<&dyn std::error::Error> = std::error::Error::source(status);
+    let mut text = status.message().to_owned();
+    while let Some(inner) = cause {
+        text = inner.to_string();
+        cause = inner.source();
+    }
+    text
+}
+
 fn timed_out(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, what.to_owned())
 }

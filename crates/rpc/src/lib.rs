@@ -6,10 +6,12 @@ pub mod access;
 pub mod auth_layer;
 pub mod channel;
 mod connection_limit;
+pub mod convert;
 pub mod error_reason;
 pub mod incoming;
 pub mod log_throttle;
 pub mod lookup;
+pub mod peer_client;
 pub mod permissions;
 
 /// Messages and services of `howdah.raft.v1`.
@@ -28,14 +30,6 @@ pub mod peer {
 pub mod control {
     #![allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::too_many_lines)]
     tonic::include_proto!("howdah.control.v1");
-}
-
-impl control::ClusterStatus {
-    /// Whether the member cannot write to the log, although a majority of the voters has sent it a recent status. This
-    /// happens during a Raft election, and for up to `ttl` after voters are lost.
-    pub fn lacks_only_a_raft_leader(&self) -> bool {
-        !self.quorum && self.quorum_reached > self.quorum_size / 2
-    }
 }
 
 /// Encoded descriptors of all services, for reflection and for the compatibility test.

@@ -12,6 +12,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+/// Enough for a name server that works again, and whose answer may be another address.
+const AFTER_FAILURE: Duration = Duration::from_millis(150);
+
 type Found = Result<Vec<SocketAddr>, String>;
 
 /// Finds the addresses of `HOST:PORT`. Clones share their lookups.
@@ -26,6 +29,8 @@ struct State {
     /// The last lookup; its value is `None` until it has ended.
     last: Option<watch::Receiver<Option<Found>>>,
     known: Vec<SocketAddr>,
+    /// The last caller got no answer from the name server.
+    has_failed: bool,
 }
 
 impl Lookup {
@@ -46,6 +51,18 @@ impl Lookup {
         .await
     }
 
+    /// Like [`Self::addresses`], but does not wait for a name server that has just failed.
+    ///
+    /// # Errors
+    /// See [`Self::addresses`].
+    pub async fn addresses_promptly(&self, limit: Duration) -> io::Result<Vec<SocketAddr>> {
+        let uses_known = {
+            let state = self.lock();
+            state.has_failed && !state.known.is_empty()
+        };
+        self.addresses(if uses_known { AFTER_FAILURE } else { limit }).await
+    }
+
     /// Whether the last lookup has failed, or has not ended yet.
     pub fn is_failing(&self) -> bool {
         self.lock().last.as_ref().is_some_and(|last| !matches!(*last.borrow(), Some(Ok(_))))
@@ -64,6 +81,7 @@ impl Lookup {
         let limit = if self.lock().known.is_empty() { limit } else { limit / 3 };
         let found = timeout(limit, running.wait_for(Option::is_some)).await;
         let found = found.ok().and_then(Result::ok).and_then(|found| found.clone());
+        self.lock().has_failed = !matches!(found, Some(Ok(_)));
         let known = self.lock().known.clone();
         match found {
             Some(Ok(addresses)) => Ok(addresses),

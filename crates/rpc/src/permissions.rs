@@ -1,46 +1,17 @@
 //! The role that each gRPC method requires.
 //!
-//! Methods that are missing in the table require the role admin, so that a forgotten entry does not open a method to
-//! everyone. A test checks that the table contains all methods.
+//! The roles are, from the lowest to the highest: viewer, operator, admin, member. An unknown method requires the role
+//! admin.
 
 use howdah_pki::Role;
 
-/// The path of a method, or of a service if it ends with `/`, and the lowest role that can call it. The roles are, from
-/// the lowest to the highest: viewer, operator, admin, member.
-const REQUIRED_ROLES: [(&str, Role); 34] = [
+/// The path of each method of the control API, with the role that its comment in the `.proto` file names.
+const CONTROL_METHODS: &[(&str, Role)] = include!(concat!(env!("OUT_DIR"), "/control_roles.rs"));
+
+/// The services whose methods all require the same role.
+const SERVICES: &[(&str, Role)] = &[
     ("/howdah.raft.v1.Raft/", Role::Member),
     ("/howdah.peer.v1.Peer/", Role::Member),
-    ("/howdah.control.v1.Control/Status", Role::Viewer),
-    ("/howdah.control.v1.Control/History", Role::Viewer),
-    ("/howdah.control.v1.Control/Lost", Role::Viewer),
-    ("/howdah.control.v1.Control/Explain", Role::Viewer),
-    ("/howdah.control.v1.Control/Events", Role::Viewer),
-    ("/howdah.control.v1.Control/GetConfig", Role::Viewer),
-    ("/howdah.control.v1.Control/ConfigHistory", Role::Viewer),
-    // Parameters such as archive_command run programs on all members.
-    ("/howdah.control.v1.Control/EditConfig", Role::Admin),
-    ("/howdah.control.v1.Control/Switchover", Role::Operator),
-    ("/howdah.control.v1.Control/Failover", Role::Operator),
-    ("/howdah.control.v1.Control/Reinit", Role::Operator),
-    ("/howdah.control.v1.Control/Restart", Role::Operator),
-    ("/howdah.control.v1.Control/Schedule", Role::Operator),
-    ("/howdah.control.v1.Control/Flush", Role::Operator),
-    ("/howdah.control.v1.Control/Reload", Role::Operator),
-    ("/howdah.control.v1.Control/Pause", Role::Operator),
-    ("/howdah.control.v1.Control/Resume", Role::Operator),
-    ("/howdah.control.v1.Control/Fence", Role::Operator),
-    ("/howdah.control.v1.Control/Unfence", Role::Operator),
-    ("/howdah.control.v1.Control/Audit", Role::Viewer),
-    ("/howdah.control.v1.Control/CreateToken", Role::Admin),
-    ("/howdah.control.v1.Control/ListTokens", Role::Admin),
-    ("/howdah.control.v1.Control/RevokeToken", Role::Admin),
-    ("/howdah.control.v1.Control/RotateSecrets", Role::Admin),
-    ("/howdah.control.v1.Control/Backups", Role::Viewer),
-    ("/howdah.control.v1.Control/StartBackupTask", Role::Operator),
-    ("/howdah.control.v1.Control/Restore", Role::Admin),
-    ("/howdah.control.v1.Control/BackupKey", Role::Admin),
-    // The response contains a checksum that also covers the replication password.
-    ("/howdah.control.v1.Control/Log", Role::Admin),
     ("/grpc.health.v1.Health/", Role::Viewer),
     ("/grpc.reflection.v1.ServerReflection/", Role::Viewer),
     ("/grpc.reflection.v1alpha.ServerReflection/", Role::Viewer),
@@ -48,9 +19,14 @@ const REQUIRED_ROLES: [(&str, Role); 34] = [
 
 /// The lowest role that can call the method with this path.
 pub fn required_role(path: &str) -> Role {
-    let matches =
-        |known: &str| if known.ends_with('/') { path.starts_with(known) } else { path == known };
-    REQUIRED_ROLES.iter().find(|(known, _)| matches(known)).map_or(Role::Admin, |(_, role)| *role)
+    listed_role(path).unwrap_or(Role::Admin)
+}
+
+fn listed_role(path: &str) -> Option<Role> {
+    let method = CONTROL_METHODS.iter().find(|(known, _)| path == *known);
+    method
+        .or_else(|| SERVICES.iter().find(|(known, _)| path.starts_with(known)))
+        .map(|(_, role)| *role)
 }
 
 #[cfg(test)]
@@ -75,13 +51,33 @@ mod tests {
         }
         assert!(paths.len() > 20, "{paths:?}");
         for path in &paths {
-            let listed = REQUIRED_ROLES.iter().any(|(known, _)| {
-                if known.ends_with('/') { path.starts_with(known) } else { path == known }
-            });
-            assert!(listed, "{path} is missing in the table");
+            assert!(listed_role(path).is_some(), "{path} is missing in the table");
         }
-        for (known, _) in REQUIRED_ROLES.iter().filter(|(known, _)| known.starts_with("/howdah")) {
-            assert!(paths.iter().any(|path| path.starts_with(known)), "{known} does not exist");
+    }
+
+    #[test]
+    fn released_methods_keep_their_roles() {
+        for (role, methods) in [
+            (
+                Role::Viewer,
+                "Status History Lost Explain Events GetConfig ConfigHistory Audit Backups",
+            ),
+            (
+                Role::Operator,
+                "Switchover Failover Reinit Restart Schedule Flush Reload Pause Resume Fence Unfence StartBackupTask",
+            ),
+            (
+                Role::Admin,
+                "EditConfig CreateToken ListTokens RevokeToken RotateSecrets Restore BackupKey Log",
+            ),
+        ] {
+            for method in methods.split(' ') {
+                assert_eq!(
+                    listed_role(&format!("/howdah.control.v1.Control/{method}")),
+                    Some(role),
+                    "{method}"
+                );
+            }
         }
     }
 

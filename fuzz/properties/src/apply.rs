@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use howdah_consensus::{MAX_COMMAND_BYTES, fuzzing};
-use howdah_core::command::Command;
+use howdah_consensus::fuzzing;
+use howdah_core::command::{Command, SetSecrets};
+use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::{ClusterState, Outcome};
 use howdah_testkit::invariant;
 
@@ -60,7 +61,7 @@ fn command(json: &[u8]) -> Option<Command> {
             let again = serde_json::to_vec(&command).expect("commands can be represented in JSON");
             assert_eq!(fuzzing::command(&again).as_ref(), Ok(&command));
             let shown = format!("{command:?}");
-            if let Command::SetSecrets { secrets } = &command {
+            if let Command::SetSecrets(SetSecrets { secrets }) = &command {
                 for secret in [&secrets.replication, &secrets.rewind] {
                     // Short texts can also occur by chance.
                     assert!(
@@ -84,7 +85,7 @@ fn command(json: &[u8]) -> Option<Command> {
 
 /// Whether the command's `Debug` output contains this text even if the secrets are empty.
 fn is_shown_without_secrets(secret: &str) -> bool {
-    format!("{:?}", Command::SetSecrets { secrets: Default::default() }).contains(secret)
+    format!("{:?}", Command::from(SetSecrets { secrets: Default::default() })).contains(secret)
 }
 
 fn contains(bytes: &[u8], what: &[u8]) -> bool {

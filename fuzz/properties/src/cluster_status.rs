@@ -2,15 +2,16 @@
 //! proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use howdah_agent::fuzzing::{RecordTimes, topology as current_topology};
-use howdah_agent::peer_status::OwnLease;
-use howdah_agent::{explain, fuzzing};
+use howdah_agent::fuzzing;
+use howdah_api::topology::{RecordTimes, create as current_topology};
 use howdah_config::ProxyConfig;
+use howdah_core::message::explain::explain;
+use howdah_core::report::{ClusterReport, MemberStatus};
 use howdah_core::{Epoch, MemberName};
+use howdah_node::OwnLease;
 use howdah_proxy::route::{Topology, Write, routes};
-use howdah_rpc::control::{FailoverRequest, SwitchoverRequest};
+use howdah_rpc::control::{ClusterStatus, Event};
 use howdah_rpc::peer::Status;
 use prost::Message;
 
@@ -18,7 +19,7 @@ use crate::parts;
 use crate::situation::{NOW, Situation};
 
 /// Paths that are requested, with and without parameters.
-const PATHS: [&str; 26] = [
+const PATHS: [&str; 27] = [
     "patroni",
     "cluster",
     "history",
@@ -40,6 +41,7 @@ const PATHS: [&str; 26] = [
     "health",
     "liveness",
     "readiness",
+    "ready",
     "writable",
     "switchover",
     "restart",
@@ -57,7 +59,9 @@ pub fn cluster_status(bytes: &[u8]) -> bool {
     let parts = parts(bytes, 5);
     for status in &parts[1..] {
         if let Ok(status) = Status::decode(*status) {
-            assert_eq!(Status::decode(&*status.encode_to_vec()), Ok(status));
+            assert_eq!(Status::decode(&*status.encode_to_vec()), Ok(status.clone()));
+            let view = MemberStatus::from(status.clone()).peer_view(Default::default());
+            assert_eq!(view.position.lsn.0, status.receive_lsn);
         }
     }
     let Some(situation) = Situation::of(&parts) else { return false };
@@ -67,10 +71,6 @@ pub fn cluster_status(bytes: &[u8]) -> bool {
     check_status(&situation);
     check_routes(&situation);
     check_operations(&situation);
-    for report in situation.peers.values() {
-        let view = fuzzing::peer(&report.status, Duration::ZERO);
-        assert_eq!(view.position.lsn.0, report.status.receive_lsn);
-    }
     true
 }
 
@@ -83,7 +83,7 @@ fn check_responses(situation: &Situation) {
     ]);
     for path in PATHS {
         for query in [&BTreeMap::new(), &parameters] {
-            let (code, kind, body) = fuzzing::rest_response(&view, path, query);
+            let (code, kind, body) = howdah_api::fuzzing::rest_response(&view, path, query);
             assert!(STATUS_CODES.contains(&code), "{path}: {code}");
             if kind == "application/json" && !body.is_empty() {
                 serde_json::from_str::<serde_json::Value>(&body).expect(path);
@@ -127,17 +127,18 @@ fn are_quoted(labels: &str) -> bool {
 
 fn check_status(situation: &Situation) {
     let view = situation.cluster_view();
-    let shown = view.cluster();
+    let shown = ClusterStatus::from(view.report());
+    assert_eq!(ClusterStatus::from(ClusterReport::from(shown.clone())), shown);
     let names: BTreeSet<&str> = shown.members.iter().map(|member| member.name.as_str()).collect();
     assert_eq!(names.len(), situation.state.members.len());
     assert_eq!(shown.leader.is_empty(), view.leader().is_none_or(|name| name.0.is_empty()));
     // Epoch 0 stands for the present one.
     assert!(
-        explain::explain(&situation.state, Epoch(0)).is_some(),
+        explain(&situation.state, Epoch(0), |at| at.0.to_string()).is_some(),
         "the present epoch is not explained"
     );
     for event in &situation.state.events {
-        assert_eq!(explain::event(event).text, event.text());
+        assert_eq!(Event::from(event).text, event.text());
     }
     assert!(howdah_config::cluster::to_json(&situation.state)["postgresql"].is_object());
 }
@@ -170,23 +171,17 @@ fn check_routes(situation: &Situation) {
 /// A switchover is only possible from the leader to another member that is not fenced.
 fn check_operations(situation: &Situation) {
     let view = situation.cluster_view();
-    let members = situation.state.members.keys().take(3).map(|name| name.0.clone());
-    for candidate in members.chain([String::new(), "unknown".to_owned()]) {
-        let leader = situation.state.leader.as_ref().map(|record| record.holder.0.clone());
-        let request = SwitchoverRequest {
-            leader: leader.unwrap_or_default(),
-            candidate: candidate.clone(),
-            dry_run: true,
-        };
-        let (checks, chosen) = fuzzing::switchover(&view, &request);
+    let members = situation.state.members.keys().take(3).cloned().map(Some);
+    for candidate in members.chain([None, Some("unknown".into())]) {
+        let leader = situation.state.leader.as_ref().map(|record| &record.holder);
+        let (checks, chosen) = view.switchover_checks(leader, candidate.as_ref());
         if checks.iter().all(|check| check.unmet.is_none()) {
             let chosen = chosen.expect("a switchover without a new leader");
             assert!(situation.state.members.contains_key(&chosen), "{chosen} is not a member");
             let held = situation.state.held().expect("a switchover without a leader");
             assert!(held.holder != chosen && !situation.state.fenced.contains(&chosen), "{chosen}");
         }
-        let request = FailoverRequest { candidate, dry_run: true, ..FailoverRequest::default() };
-        let more = fuzzing::failover(&view, &request);
+        let more = view.failover_checks(candidate.as_ref(), false);
         assert!(checks.iter().chain(&more).all(|check| !check.precondition.to_string().is_empty()));
     }
 }

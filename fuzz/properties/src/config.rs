@@ -86,7 +86,9 @@ fn check_finding(finding: &Finding, lines: u64) {
         // A missing key has no line.
         Place::Whole => finding.what == "is missing" || finding.key.is_empty(),
         Place::Line { line, column, .. } => (1..=lines + 1).contains(line) && *column >= 1,
-        Place::Env(name) => name.starts_with("HOWDAH_"),
+        Place::Env(name) => {
+            ["HOWDAH_", "POSTGRES_", "PGDATA"].iter().any(|it| name.starts_with(it))
+        }
     };
     let message = finding.to_string();
     assert!(placed && !finding.what.is_empty() && !finding.remedy.is_empty(), "{finding:?}");

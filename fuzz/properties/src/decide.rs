@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use howdah_agent::fuzzing::peer;
 use howdah_core::cascade::WalSource;
 use howdah_core::event::ReleaseReason;
 use howdah_core::reason::Diagnostic;
@@ -87,7 +86,7 @@ fn view<'a>(draw: &mut Draw<'_>, situation: &'a Situation) -> View<'a> {
     let peers: BTreeMap<MemberName, _> = situation
         .peers
         .iter()
-        .map(|(name, report)| (name.clone(), peer(&report.status, NOW.since(report.at))))
+        .map(|(name, report)| (name.clone(), report.status.peer_view(NOW.since(report.at))))
         .collect();
     View {
         state: &situation.state,

@@ -12,9 +12,11 @@ use crate::config::check_error;
 const BASE: &str = include_str!("../../corpus/config/good-every-section.yml");
 /// If the name of a variable contains one of these, the variable belongs to another program or is
 /// not a configuration key.
-const FOREIGN: [&str; 13] = [
+const FOREIGN: [&str; 15] = [
     "HOWDAH_CONFIG",
+    "HOWDAH_CONTAINER",
     "HOWDAH_ENDPOINT",
+    "HOWDAH_IMAGE",
     "HOWDAH_KEYS",
     "HOWDAH_LOG",
     "HOWDAH_GUARD_FD",
@@ -43,7 +45,7 @@ pub fn environment(bytes: &[u8]) -> bool {
             let at = pair.iter().position(|byte| *byte == b'=')?;
             Some((&pair[..at], &pair[at + 1..]))
         })
-        .filter(|(name, _)| !name.is_empty() && !ends_with(name, b"PASSWORD_FILE"))
+        .filter(|(name, _)| !name.is_empty() && !ends_with(name, b"_FILE"))
         .take(MAX_VARIABLES)
         .collect();
     let file = SourceFile { path: "base.yml".into(), text: BASE.to_owned(), mode: 0o600 };
@@ -51,6 +53,7 @@ pub fn environment(bytes: &[u8]) -> bool {
     let owned = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
     sources.take_variables(pairs.iter().map(|(name, value)| (owned(name), owned(value))));
     assert!(sources.variables.keys().chain(&sources.unreadable).all(|name| has_prefix(name)));
+    check_in_image(&sources);
     match Config::from_sources(&sources) {
         Err(error) => {
             check_error(&error, BASE.lines().count() as u64);
@@ -62,6 +65,20 @@ pub fn environment(bytes: &[u8]) -> bool {
             sources.variables.keys().for_each(|name| check_variable_sets_key(&sources, name));
             !sources.variables.is_empty()
         }
+    }
+}
+
+/// In the image, the variables alone are a configuration, with `raft.members`, `${VARIABLE}` and `POSTGRES_*`.
+fn check_in_image(sources: &Sources) {
+    let (container, host_name) = (howdah_pki::Container::Image, Some("n1".to_owned()));
+    match Config::from_sources(&Sources {
+        container,
+        host_name,
+        files: Vec::new(),
+        ..sources.clone()
+    }) {
+        Ok((config, _)) => assert!(!config.raft.partner_addrs.contains(&config.raft.self_addr)),
+        Err(error) => check_error(&error, 0),
     }
 }
 

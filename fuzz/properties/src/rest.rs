@@ -3,20 +3,16 @@
 use std::cell::OnceCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response};
-use howdah_agent::local_commands::LocalCommands;
-use howdah_agent::metrics::Metrics;
-use howdah_agent::peer_status::PeerStatusStore;
-use howdah_agent::rest::{Rest, router};
-use howdah_agent::services::control::ApiState;
+use howdah_api::rest::{Rest, router};
 use howdah_config::{Anonymous, Config, RestConfig};
 use howdah_consensus::{Node, Options, Timings as RaftTimings};
 use howdah_core::{MemberName, Profile, Settings, Timings};
-use howdah_rpc::access::{Caller, NoTokens, Principal};
+use howdah_node::{LocalCommands, NodeHandle};
+use howdah_rpc::access::{Caller, Principal};
 use tokio::runtime::{Builder, Runtime};
 use tower::ServiceExt;
 
@@ -107,8 +103,7 @@ fn configuration() -> Config {
 fn create_member() -> (Runtime, Router, Router) {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     let dir = tempfile::tempdir().expect("a directory");
-    let mut timings =
-        Timings::for_profile(Profile::Default, Profile::Default.ttl()).expect("timings");
+    let timings = Timings::for_profile(Profile::Default, Profile::Default.ttl()).expect("timings");
     let options = Options {
         dir: dir.path().join("raft"),
         scope: "demo".to_owned(),
@@ -129,20 +124,11 @@ fn create_member() -> (Runtime, Router, Router) {
     let node = runtime.block_on(Node::open(options)).expect("a node");
     // The node is never started, and writes nothing.
     drop(dir);
-    // The group has no Raft leader. Without this limit, requests would wait for one.
-    timings.election_max = Duration::ZERO;
+    // The group has no Raft leader. With this clock, requests that wait for one take no time.
+    runtime.block_on(async { tokio::time::pause() });
     // Without a receiver, each local command fails immediately.
     let (commands, _) = LocalCommands::channel();
-    let api = ApiState {
-        me: MemberName::from("n1"),
-        node: Arc::new(node),
-        peers: Arc::new(PeerStatusStore::default()),
-        commands,
-        timings,
-        metrics: Arc::new(Metrics::default()),
-        data_dir: "/nonexistent".into(),
-        configured: tokio::sync::watch::channel(Arc::new(configuration())).1,
-    };
+    let node = Arc::new(NodeHandle::new(configuration(), Default::default(), node, commands));
     let config = Arc::new(RestConfig {
         listen: "127.0.0.1:8008".parse().expect("an address"),
         connect_address: "127.0.0.1:8008".to_owned(),
@@ -154,8 +140,8 @@ fn create_member() -> (Runtime, Router, Router) {
         authentication: None,
     });
     let restricted = Rest {
-        api,
-        tokens: Arc::new(NoTokens),
+        node,
+        metrics: Arc::default(),
         config,
         insecure: false,
         log_throttle: Arc::default(),

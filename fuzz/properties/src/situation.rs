@@ -1,12 +1,8 @@
 //! The information that a member has about its cluster.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use howdah_agent::metrics::Metrics;
-use howdah_agent::peer_status::ReceivedStatus;
-use howdah_agent::status::ClusterView;
-use howdah_consensus::RaftStatus;
+use howdah_core::report::{ClusterView, MemberStatus, RaftStatus, ReceivedStatus};
 use howdah_core::{BootInstant, ClusterState, MemberName};
 use howdah_rpc::peer::Status;
 use prost::Message;
@@ -18,10 +14,9 @@ pub(crate) const NOW: BootInstant = BootInstant(100_000_000_000);
 pub(crate) struct Situation {
     pub state: ClusterState,
     pub me: MemberName,
-    pub own: Status,
+    pub own: MemberStatus,
     pub peers: BTreeMap<MemberName, ReceivedStatus>,
     raft: RaftStatus,
-    metrics: Metrics,
 }
 
 impl Situation {
@@ -30,8 +25,9 @@ impl Situation {
     pub fn of(parts: &[&[u8]]) -> Option<Self> {
         let (state, statuses) = parts.split_first()?;
         let state: ClusterState = serde_json::from_slice(state).ok()?;
-        let mut statuses = statuses.iter().map(|status| Status::decode(*status).ok());
-        let own = statuses.next().unwrap_or_else(|| Some(Status::default()))?;
+        let mut statuses =
+            statuses.iter().map(|status| Status::decode(*status).ok().map(MemberStatus::from));
+        let own = statuses.next().unwrap_or_else(|| Some(MemberStatus::default()))?;
         let mut peers = BTreeMap::new();
         for status in statuses {
             let status = status?;
@@ -39,14 +35,11 @@ impl Situation {
             // status.
             let at =
                 BootInstant(NOW.0.saturating_sub(status.replay_lag_ms.wrapping_mul(1_000_000)));
-            peers.insert(
-                MemberName(status.member.clone()),
-                ReceivedStatus { status: status.into(), at },
-            );
+            peers.insert(status.member.clone(), ReceivedStatus { status: status.into(), at });
         }
-        let me = MemberName(own.member.clone());
-        let raft = RaftStatus { quorum: own.quorum, ..RaftStatus::default() };
-        Some(Self { state, me, own, peers, raft, metrics: Metrics::default() })
+        let me = own.member.clone();
+        let raft = RaftStatus { quorum: own.has_quorum, ..RaftStatus::default() };
+        Some(Self { state, me, own, peers, raft })
     }
 
     /// The view from which responses are derived.
@@ -57,8 +50,6 @@ impl Situation {
             own: &self.own,
             peers: &self.peers,
             raft: &self.raft,
-            metrics: &self.metrics,
-            loop_age: Duration::ZERO,
             now: NOW,
         }
     }

@@ -12,7 +12,7 @@ CONTENTS = {
     "configuration": rf"n\d/({re.escape(STORED_CONFIGURATION)}|rest\.password)",
     "certificates": r"pki/.*|admin/.*|n\d/tls/.*",
     "raft": r"n\d/raft/(?!lock$|control$).*",
-    "state": r"n\d/data\.(howdah|pgpass|lost|rewinding|cloning).*",
+    "state": r"n\d/data\.(?!sock).*",
     "data": r"n\d/data/(?!log/.).*",
 }
 WAL_FILE = re.compile(r"[0-9A-F]{24}")
@@ -31,16 +31,19 @@ def write_archives(root: Path, fixture: Path, log: Log) -> None:
     paths.sort(key=lambda path: (path.partition("/")[2], path))
     for part, pattern in CONTENTS.items():
         names = [path for path in paths if re.fullmatch(pattern, path)]
-        archive = fixture / f"{part}.tar.zst"
-        owner = ["--owner=0", "--group=0", "--numeric-owner"]
-        compress = "--use-compress-program=zstd -q --ultra -20 --long=27"
-        subprocess.run(
-            ["tar", "-C", root, "--no-recursion", *owner, compress, "-cf", archive, "-T", "-"],
-            input="\n".join(names),
-            text=True,
-            check=True,
-        )
-        log(f"  {part}: {len(names)} files, {archive.stat().st_size} bytes")
+        write_archive(root, names, fixture / f"{part}.tar.zst", log, "--no-recursion")
+
+
+def write_archive(root: Path, names: list[str], archive: Path, log: Log, *options: str) -> None:
+    owner = ["--owner=0", "--group=0", "--numeric-owner"]
+    compress = "--use-compress-program=zstd -q -17 --long=27"
+    subprocess.run(
+        ["tar", "-C", root, *options, *owner, compress, "-cf", archive, "-T", "-"],
+        input="\n".join(names),
+        text=True,
+        check=True,
+    )
+    log(f"  {archive.name}: {archive.stat().st_size} bytes")
 
 
 def is_recycled_wal(path: Path) -> bool:

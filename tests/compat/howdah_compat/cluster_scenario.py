@@ -3,15 +3,16 @@
 import json
 import re
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
+from howdah_compat.contract import CHANGING
 from howdah_compat.demo import DemoCluster, demo_cluster
 from howdah_compat.grpc_api import read_grpc_api
-from howdah_compat.observer import CHANGING, Observer
-from howdah_compat.process import ClusterError, write_private
+from howdah_compat.observer import Observer
+from howdah_compat.process import ClusterError, poll, write_private
 from howdah_compat.rest_api import parse_metrics, send
 
 IS_STANDBY = "select pg_is_in_recovery()"
@@ -42,7 +43,8 @@ def observe_clusters(observer: Observer, rest_paths: list[str]) -> None:
     for mode in ("on", "quorum"):
         observer.log(f"synchronous_mode: {mode}")
         with demo_cluster(observer.program, "--synchronous-mode", mode) as cluster:
-            observe_synchronous_mode(observer, cluster, mode)
+            observe = partial(observe_synchronous_mode, cluster=cluster, mode=mode)
+            observer.settled(observe, f"synchronous_mode {mode}")
 
 
 @contextmanager
@@ -70,8 +72,11 @@ def watched_list(observer: Observer, cluster: DemoCluster) -> Iterator[None]:
 def observe_rest_queries(observer: Observer, cluster: DemoCluster, rest_paths: list[str]) -> None:
     observer.log("REST requests that only read")
     observer.structure.add("demo", cluster.access)
+    observer.settled(lambda trial: query_members(trial, cluster, rest_paths))
+
+
+def query_members(observer: Observer, cluster: DemoCluster, rest_paths: list[str]) -> None:
     roles = cluster.wait_until_healthy()
-    cluster.wait_until_replayed()
     urls = {
         "leader": cluster.rest_url(roles.leader),
         "standby": cluster.rest_url(roles.standbys[0]),
@@ -227,9 +232,16 @@ def observe_rest_operations(
     change_leader(cluster, switchover)
     change_leader(cluster, failover)
     standby_url = cluster.rest_url(cluster.wait_until_healthy().standbys[1])
+    started = start_time(standby_url)
     operation("reinitialize", "/reinitialize", {"force": True}, url=standby_url)
     # The member rebuilds its data after the response.
-    time.sleep(1)
+    if not poll(lambda: start_time(standby_url) not in (None, started)):
+        raise ClusterError("POST /reinitialize did not restart PostgreSQL")
+
+
+def start_time(url: str) -> object:
+    response = send(f"{url}/patroni")
+    return json.loads(response.body).get("postmaster_start_time") if response.code == 200 else None
 
 
 def observe_leader_changes(observer: Observer, cluster: DemoCluster) -> None:
@@ -284,7 +296,7 @@ def observe_maintenance(observer: Observer, cluster: DemoCluster) -> None:
     observer.command("unfence", "unfence", fenced, "--yes")
     observer.exit_code("fence an unknown member", "fence", "unknown", "--yes")
     cluster.wait_until_healthy()
-    observer.exit_code("doctor", "doctor")
+    observer.settled(lambda trial: trial.exit_code("doctor", "doctor"))
 
 
 def observe_credentials(observer: Observer, cluster: DemoCluster, tokens: dict[str, str]) -> None:
@@ -314,7 +326,6 @@ def observe_records(observer: Observer, cluster: DemoCluster) -> None:
 def observe_synchronous_mode(observer: Observer, cluster: DemoCluster, mode: str) -> None:
     """Records the results that differ with synchronous replication."""
     leader = cluster.wait_until_healthy().leader
-    cluster.wait_until_replayed()
     name = f"synchronous_mode {mode}"
     status = observer.command(f"list, {name}", "list")
     # The rest of the value names the synchronous standbys.
@@ -323,6 +334,8 @@ def observe_synchronous_mode(observer: Observer, cluster: DemoCluster, mode: str
     observer.values[f"roles in list, {name}"] = " / ".join(roles)
     leader_url = cluster.rest_url(leader)
     synchronous = [one["name"] for one in status["members"] if one["role"].endswith("Standby")]
+    if not synchronous:
+        return
     standby_url = cluster.rest_url(synchronous[0])
     for path in SYNCHRONOUS_PATHS:
         observer.query(f"synchronous standby, {name}", standby_url, path)

@@ -2,6 +2,8 @@
 
 import re
 from collections.abc import Iterator
+from functools import cache
+from itertools import chain, zip_longest
 from typing import NamedTuple
 
 from howdah_compat.contract import Command, Contract, Option
@@ -27,12 +29,13 @@ class Help(NamedTuple):
     command: Command
 
 
-def accepts(program: Program, command: list[str], *arguments: str) -> bool:
+@cache
+def accepts(program: Program, *arguments: str) -> bool:
     """Returns whether a command line is valid.
 
     --help prevents the execution, but invalid options and values before it are still rejected.
     """
-    return program.run(*command, *arguments, "--help").code == 0
+    return program.run(*arguments, "--help").code == 0
 
 
 def read_help(program: Program, command: list[str]) -> Help:
@@ -65,9 +68,10 @@ def parse_usage(text: str) -> list[str]:
     usage = re.search(r"^Usage:.*$", text, re.MULTILINE)
     if not usage:
         return []
-    without_options = re.sub(r"--[\w-]+ (<[^>]+>|\[[^\]]+\])", "", usage[0])
+    without_groups = re.sub(r"<--(<[^>]+>|[^<>])+>", "", usage[0])
+    without_options = re.sub(r"--[\w-]+ (<[^>]+>|\[[^\]]+\])", "", without_groups)
     found = re.findall(r"((?:<[^>]+>|\[[^\]]+\])(?:\.\.\.)?)", without_options)
-    return [one for one in found if one not in ("[OPTIONS]", "<COMMAND>") and one[:3] != "<--"]
+    return [one for one in found if one not in ("[OPTIONS]", "<COMMAND>")]
 
 
 def parse_options(lines: list[str]) -> Iterator[tuple[str, Option]]:
@@ -101,6 +105,7 @@ def add_details(option: Option, text: str) -> None:
         option["env"] = match[1]
 
 
+@cache
 def read_commands(program: Program) -> dict[str, Command]:
     """Returns all commands by their path, for example "pki issue". The root has an empty path."""
     commands: dict[str, Command] = {}
@@ -122,13 +127,13 @@ def spellings(option: Option) -> list[str]:
 
 def check_command_line(program: Program, contract: Contract, report: Report) -> None:
     """Checks that each recorded option, alias and value is accepted, and has the same default."""
-    if accepts(program, ["list"], "--unknown-option"):
+    if accepts(program, "list", "--unknown-option"):
         raise ClusterError("the binary accepts an unknown option before --help")
     current = read_commands(program)
     for path, command in contract["commands"].items():
         check_command(program, path, command, current.get(path), report)
     for line in contract["other_command_lines"]:
-        report.check(accepts(program, line.split()), f"`howdah {line}`", "is no longer accepted")
+        report.check(accepts(program, *line.split()), f"`howdah {line}`", "is no longer accepted")
 
 
 def check_command(
@@ -137,23 +142,29 @@ def check_command(
     words = path.split()
     name = " ".join(["howdah", *words])
 
-    def check(*arguments: str) -> None:
-        ok = accepts(program, words, *arguments)
-        report.check(ok, f"`{' '.join([name, *arguments])}`", "is no longer accepted")
-
-    exists = accepts(program, words)
+    exists = current is not None or accepts(program, *words)
     report.check(exists, f"command `{name}`", "no longer exists")
     if not exists:
         return
+    uses = [option_uses(option) for option in recorded["options"].values()]
+    if recorded["arguments"]:
+        uses.append([recorded["sample_arguments"]])
+    # One process checks a use of each option. Only a rejected line is checked in parts.
+    for line in zip_longest(*uses):
+        parts = [use for use in line if use is not None]
+        all_accepted = accepts(program, *words, *chain(*parts))
+        for use in parts:
+            ok = all_accepted or accepts(program, *words, *use)
+            report.check(ok, f"`{' '.join([name, *use])}`", "is no longer accepted")
     for option_name, option in recorded["options"].items():
-        sample = [option["sample"]] if option.get("sample") else []
-        names = spellings(option)
-        for spelling in names:
-            check(spelling, *sample)
-        for value in option.get("values", []):
-            check(names[0], value)
         if "default" in option and current and option_name in current["options"]:
             default = current["options"][option_name].get("default")
             report.check_equal(f"default of `{name} {option_name}`", option["default"], default)
-    if recorded["arguments"]:
-        check(*recorded["sample_arguments"])
+
+
+def option_uses(option: Option) -> list[list[str]]:
+    """Returns the words for each name of an option, and for each of its values."""
+    sample = [option["sample"]] if option.get("sample") else []
+    names = spellings(option)
+    with_values = [[names[0], value] for value in option.get("values", [])]
+    return [*([name, *sample] for name in names), *with_values]

@@ -6,13 +6,14 @@ depend on the timing can be missing.
 """
 
 import json
+from collections.abc import Container
 
-from howdah_compat.contract import Contract, GrpcApi, KeyPath, KeyPaths, Metric, Observations
-from howdah_compat.observer import CHANGING
+from howdah_compat.contract import CHANGING, GrpcApi, KeyPath, KeyPaths, Metric, Observations
+from howdah_compat.process import Value
 from howdah_compat.report import Report
 
 
-def compare(contract: Contract, observed: Observations, report: Report) -> None:
+def compare(contract: Observations, observed: Observations, report: Report) -> None:
     for name, paths in contract["documents"].items():
         compare_document(name, paths, observed["documents"].get(name), report)
     for name, code in contract["exit_codes"].items():
@@ -29,6 +30,33 @@ def compare(contract: Contract, observed: Observations, report: Report) -> None:
             current_metric = observed["metrics"].get(role, {}).get(name)
             compare_metric(f"metric {name} ({role})", metric, current_metric, report)
     compare_grpc(contract["grpc"], observed["grpc"], report)
+
+
+def agrees(contract: Observations, observed: Observations, tag: str | None) -> bool:
+    """Returns whether a part of a scenario has the recorded results.
+
+    With a tag, the part consists of the results whose names contain it. Otherwise, it consists of
+    the observed results except for the documents, to which other parts add keys.
+    """
+
+    def select(recorded: dict[str, Value], current: Container[str]) -> dict[str, Value]:
+        return {
+            name: value
+            for name, value in recorded.items()
+            if (tag in name if tag else name in current)
+        }
+
+    part: Observations = {
+        "documents": select(contract["documents"], ()),
+        "exit_codes": select(contract["exit_codes"], observed["exit_codes"]),
+        "values": select(contract["values"], observed["values"]),
+        "rest": select(contract["rest"], observed["rest"]),
+        "metrics": select(contract["metrics"], observed["metrics"]),
+        "grpc": observed["grpc"],
+    }
+    report = Report()
+    compare(part, observed, report)
+    return not report.failures
 
 
 def compare_document(

@@ -3,11 +3,12 @@
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from howdah_compat.contract import ConfigurationKey, Contract
-from howdah_compat.process import ClusterError, Program, scratch_directory, write_private
+from howdah_compat.process import ClusterError, Program, Result, scratch_directory, write_private
 from howdah_compat.report import Report
 
 # A minimal valid configuration. No command in this module uses the directories.
@@ -18,6 +19,20 @@ MINIMAL = {
     "raft.data_dir": "/var/tmp/compat-none/raft",
     "raft.self_addr": "127.0.0.1:7932",
     "postgresql.data_dir": "/var/tmp/compat-none/data",
+}
+FILE = "/var/tmp/compat-none/x"
+REST_TLS = {"restapi.certfile": FILE, "restapi.keyfile": FILE}
+# `config check --static` and `config explain` do not connect to a store.
+BACKUP: dict[str, Any] = {"backup.destination_path": "/var/tmp/compat-none/backups"}
+S3 = {
+    "backup.destination_path": "s3://bucket/x",
+    "backup.s3_credentials.access_key_id_file": FILE,
+    "backup.s3_credentials.secret_access_key_file": FILE,
+}
+AZURE = {
+    "backup.destination_path": "azure://bucket/x",
+    "backup.azure_credentials.storage_account": "account",
+    "backup.azure_credentials.storage_key_file": FILE,
 }
 # Keys that are valid only together with other keys.
 REQUIRED_WITH = {
@@ -33,11 +48,36 @@ REQUIRED_WITH = {
     "postgresql.authentication.monitoring.password_file": {
         "postgresql.authentication.monitoring.username": "watcher"
     },
+    "restapi.certfile": {"restapi.keyfile": FILE},
+    "restapi.keyfile": {"restapi.certfile": FILE},
+    "restapi.cafile": REST_TLS,
+    "restapi.verify_client": {**REST_TLS, "restapi.cafile": FILE},
+    "backup.endpoint_url": S3,
+    "backup.endpoint_ca": S3,
+    "backup.region": S3,
+    "backup.s3_credentials.access_key_id_file": S3,
+    "backup.s3_credentials.secret_access_key_file": S3,
+    "backup.s3_credentials.inherit_from_iam_role": {"backup.destination_path": "s3://bucket/x"},
+    "backup.google_credentials.application_credentials_file": {
+        "backup.destination_path": "gs://bucket/x"
+    },
+    "backup.azure_credentials.storage_account": AZURE,
+    "backup.azure_credentials.storage_key_file": AZURE,
+    "backup.encryption_key_file": {"backup.encryption": "AES256"},
+    "backup.bootstrap.archive": {"backup.bootstrap.time": "latest"},
     "vip.address": {"vip.interface": "lo"},
     "vip.interface": {"vip.address": "10.0.0.100/24"},
 }
 # Keys that need a complete set of certificate files; `insecure` needs it only if it is false.
-REQUIRED_WITH_TLS = {"insecure", "tls.ca", "tls.cert", "tls.key", "tls.ca_key", "restapi.tls"}
+REQUIRED_WITH_TLS = {
+    "insecure",
+    "tls.ca",
+    "tls.cert",
+    "tls.key",
+    "tls.ca_key",
+    "restapi.tls",
+    "backup.host",
+}
 # What a change of a key can require. A later version may require less.
 CHANGE_REQUIRES = ["reload", "restart", "new cluster"]
 
@@ -53,7 +93,9 @@ class ConfigurationProbe:
     def __init__(self, program: Program, directory: Path) -> None:
         self.program = program
         self.directory = directory
-        self.files = 0
+        # The contracts have most keys in common, so files and results are reused.
+        self.files: dict[str, Path] = {}
+        self.run = cache(self._run)
         pki = directory / "pki"
         program.run("pki", "init", "--scope", "compat", "--dir", str(pki))
         program.run("pki", "issue", "member", "n1", "--host", "127.0.0.1", "--dir", str(pki))
@@ -76,27 +118,32 @@ class ConfigurationProbe:
             for name in sections:
                 section = section.setdefault(name, {})
             section[last] = value
-        self.files += 1
-        path = self.directory / f"{self.files}.yml"
-        write_private(path, json.dumps(tree))
-        return path
+        text = json.dumps(tree)
+        if text not in self.files:
+            self.files[text] = self.directory / f"{len(self.files)}.yml"
+            write_private(self.files[text], text)
+        return self.files[text]
+
+    def _run(self, *arguments: str, **env: str) -> Result:
+        return self.program.run("config", *arguments, "-o", "json", env=env)
 
     def complete(self, key: str, value: Any) -> dict[str, Any]:
         """Returns the key and all keys that it requires. Replaces a sample path by a real one."""
-        keys: dict[str, Any] = {**REQUIRED_WITH.get(key, {}), key: value}
-        if key.endswith("password_file"):
-            keys[key] = str(self.password_file)
+        keys = dict(BACKUP) if key.startswith("backup.") else {}
+        keys |= REQUIRED_WITH.get(key, {})
+        keys[key] = value
         if key in REQUIRED_WITH_TLS:
-            keys = {**keys, **self.tls}
+            keys |= self.tls
             if key == "insecure":
                 keys[key] = value
             elif key == "tls.ca_key":
                 keys[key] = self.ca_key
-        return keys
+        secrets = [name for name in keys if name.endswith("_file")]
+        return keys | dict.fromkeys(secrets, str(self.password_file))
 
     def check_file(self, path: Path) -> Verdict:
         """Runs `config check`."""
-        done = self.program.run("config", "check", "--static", "-o", "json", str(path))
+        done = self.run("check", "--static", str(path))
         try:
             document = json.loads(done.out)
             errors = "; ".join(f"{one['key']}: {one['what']}" for one in document["errors"])
@@ -109,7 +156,7 @@ class ConfigurationProbe:
 
     def explain(self, path: Path, key: str, env: Mapping[str, str] | None = None) -> Any:
         """Returns the output of `config explain`, or None if the key is unknown."""
-        done = self.program.run("config", "explain", key, "-c", str(path), "-o", "json", env=env)
+        done = self.run("explain", key, "-c", str(path), **(env or {}))
         return json.loads(done.out) if done.code == 0 else None
 
     def sets_key(self, variable: str, key: str, value: Any) -> bool:
@@ -130,6 +177,8 @@ def variable_text(value: Any) -> str:
     """Returns a value in the syntax of environment variables."""
     if isinstance(value, bool):
         return str(value).lower()
+    if isinstance(value, dict) and "type" in value:
+        return json.dumps(value)
     if isinstance(value, dict):
         return ",".join(f"{key}={entry}" for key, entry in value.items())
     if isinstance(value, list):
@@ -138,25 +187,23 @@ def variable_text(value: Any) -> str:
 
 
 def check_configuration(
-    program: Program, contract: Contract, examples: Path, report: Report
+    probe: ConfigurationProbe, contract: Contract, examples: Path, report: Report
 ) -> None:
     """Checks that each key accepts the recorded values, and that its variables still set it.
 
     Also checks the defaults, and the complete files in the directory `examples`.
     """
-    with configuration_probe(program) as probe:
-        if probe.check_key("unknown_key", 1).accepted:
-            raise ClusterError("`config check` accepts an unknown key")
-        for example in sorted(examples.iterdir()):
-            copy = probe.directory / example.name
-            write_private(copy, example.read_text())
-            verdict = probe.check_file(copy)
-            report.check(
-                verdict.accepted, f"examples/{example.name}", f"is rejected: {verdict.errors[:300]}"
-            )
-        minimal = probe.write({})
-        for name, key in contract["configuration"].items():
-            check_configuration_key(probe, minimal, name, key, report)
+    if probe.check_key("unknown_key", 1).accepted:
+        raise ClusterError("`config check` accepts an unknown key")
+    for example in sorted(examples.iterdir()):
+        name = f"{examples.parent.name}/examples/{example.name}"
+        copy = probe.directory / name.replace("/", "-")
+        write_private(copy, example.read_text())
+        verdict = probe.check_file(copy)
+        report.check(verdict.accepted, name, f"is rejected: {verdict.errors[:300]}")
+    minimal = probe.write({})
+    for name, key in contract["configuration"].items():
+        check_configuration_key(probe, minimal, name, key, report)
 
 
 def check_configuration_key(

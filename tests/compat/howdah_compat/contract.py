@@ -5,6 +5,9 @@ from pathlib import Path
 from typing import Any, NotRequired, TypedDict, cast
 
 FORMAT = 1
+# Prefix for the names of documents that are read while the cluster changes. Which keys they
+# contain depends on the moment, so that only the types are compared.
+CHANGING = "~"
 
 
 class Option(TypedDict):
@@ -98,6 +101,8 @@ class Contract(Observations):
     configuration: dict[str, ConfigurationKey]
     environment: dict[str, str]
     rest_paths: list[str]
+    # The results of the scenario "operations". Version 0.1.0 has none.
+    operations: NotRequired[Observations]
 
 
 def read_contract(path: Path) -> Contract:

@@ -9,10 +9,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from howdah_compat.process import ClusterError, Program, scratch_directory
+from howdah_compat.process import ClusterError, Program, poll, scratch_directory
 
-START_LIMIT = 180
-MAX_REPLAY_LAG = 100_000
+START_LIMIT = 300
+# The lease is long enough for a busy machine.
+TIMERS = ("--profile", "fast", "--ttl", "4")
 
 
 class Roles(NamedTuple):
@@ -49,31 +50,15 @@ class DemoCluster:
         url: str = self.access["rest"][names.index(member)]
         return url
 
-    def wait_until_healthy(self, limit: float = 60) -> Roles:
-        deadline = time.monotonic() + limit
-        while time.monotonic() < deadline:
+    def wait_until_healthy(self) -> Roles:
+        def roles() -> Roles | None:
             done = self.program.run("list", "-o", "json")
-            if done.code == 0:
-                roles = roles_if_healthy(json.loads(done.out), len(self.access["members"]))
-                if roles:
-                    return roles
-            time.sleep(0.2)
-        raise ClusterError(f"the cluster is not healthy after {limit} s: {done.out or done.err}")
+            members = len(self.access["members"])
+            return roles_if_healthy(json.loads(done.out), members) if done.code == 0 else None
 
-    def wait_until_replayed(self, limit: float = 30) -> None:
-        """Waits until the standbys have replayed the WAL and stay up to date for one second."""
-        deadline = time.monotonic() + limit
-        up_to_date = 0
-        lags: list[int | None] = []
-        while up_to_date < 5 and time.monotonic() < deadline:
-            done = self.program.run("list", "-o", "json")
-            members = json.loads(done.out)["members"] if done.code == 0 else []
-            lags = [member["replay_lag"] for member in members if member["role"] != "Leader"]
-            is_up_to_date = all(lag is not None and lag < MAX_REPLAY_LAG for lag in lags)
-            up_to_date = up_to_date + 1 if is_up_to_date else 0
-            time.sleep(0.2)
-        if up_to_date < 5:
-            raise ClusterError(f"the standbys are behind after {limit} s: {lags}")
+        if found := poll(roles):
+            return found
+        raise ClusterError(f"the cluster is not healthy: {self.program.run('list')}")
 
 
 @contextmanager
@@ -81,7 +66,7 @@ def demo_cluster(program: Program, *options: str) -> Iterator[DemoCluster]:
     """Starts a cluster, and makes it the one that the commands of `program` connect to."""
     with scratch_directory() as directory:
         output, log = directory / "demo.json", directory / "demo.log"
-        command = ["demo", "--dir", str(directory / "demo"), "--profile", "fast", "-o", "json"]
+        command = ["demo", "--dir", str(directory / "demo"), *TIMERS, "-o", "json"]
         with output.open("w") as stdout, log.open("w") as stderr:
             process = subprocess.Popen(
                 [program.binary, *command, *options],

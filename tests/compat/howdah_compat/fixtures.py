@@ -1,20 +1,32 @@
 """Restores the members of a recorded cluster from the archives of a fixture."""
 
+import fcntl
+import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from howdah_compat.members import NAMES
-from howdah_compat.process import give_to_postgres, postgres_user, scratch_directory, write_private
+from howdah_compat.process import (
+    NotInstalledError,
+    give_to_postgres,
+    postgres_user,
+    scratch_directory,
+    write_private,
+)
 
 FIXTURES = ("async", "quorum")
 # These parts are sufficient to open the log. The others contain the PostgreSQL data.
 LOG_PARTS = ("configuration", "certificates", "raft")
 DATA_PARTS = ("state", "data")
-# The configuration files in the archives contain placeholders for the directory and the user.
+# The configuration files in the archives contain placeholders for what depends on the machine.
 STORED_CONFIGURATION = "howdah.yml.stored"
-ROOT, USER = "@ROOT@", "@USER@"
+ROOT, USER, PGBACKREST = "@ROOT@", "@USER@", "@PGBACKREST@"
+# The log names the destination of the backups, and another one would begin a new archive.
+STORE = Path("/var/tmp/howdah-compat-store")
+STORE_ARCHIVE = "store.tar.zst"
 
 
 @contextmanager
@@ -22,11 +34,44 @@ def restored_members(fixture: Path, *parts: str) -> Iterator[Path]:
     """Extracts parts of a fixture into a new directory."""
     with scratch_directory() as root:
         for part in parts:
-            archive = fixture / f"{part}.tar.zst"
-            options = ["--use-compress-program=zstd --long=27", "--no-same-owner", "-xpf"]
-            subprocess.run(["tar", "-C", root, *options, archive], check=True)
+            extract(fixture / f"{part}.tar.zst", root)
         write_configuration(root)
         yield root
+
+
+def extract(archive: Path, directory: Path) -> None:
+    options = ["--use-compress-program=zstd --long=27", "--no-same-owner", "-xpf"]
+    subprocess.run(["tar", "-C", directory, *options, archive], check=True)
+
+
+@contextmanager
+def empty_store() -> Iterator[None]:
+    """Creates the directory STORE, after any other check on the machine has finished with it."""
+    with os.fdopen(os.open(f"{STORE}.lock", os.O_RDONLY | os.O_CREAT, 0o644)) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        shutil.rmtree(STORE, ignore_errors=True)
+        create_store(STORE)
+        try:
+            yield
+        finally:
+            shutil.rmtree(STORE, ignore_errors=True)
+
+
+@contextmanager
+def restored_store(fixture: Path) -> Iterator[None]:
+    """Extracts the backups of a fixture, if it has any."""
+    if not (fixture / STORE_ARCHIVE).exists():
+        yield
+        return
+    with empty_store():
+        extract(fixture / STORE_ARCHIVE, STORE)
+        give_to_postgres(STORE)
+        yield
+
+
+def create_store(path: Path) -> None:
+    path.mkdir(0o700)
+    give_to_postgres(path)
 
 
 def write_configuration(root: Path) -> None:
@@ -35,12 +80,24 @@ def write_configuration(root: Path) -> None:
         home = root / name
         text = (home / STORED_CONFIGURATION).read_text()
         text = text.replace(ROOT, str(root)).replace(USER, postgres_user())
+        if PGBACKREST in text:
+            text = text.replace(PGBACKREST, find_pgbackrest())
         write_private(home / "howdah.yml", text)
         home.chmod(0o700)
         give_to_postgres(home)
 
 
-def find_postgres(major: int) -> Path | None:
+def find_pgbackrest() -> str:
+    """Prefers the program that `tools/needs backups` has installed."""
+    path = shutil.which("/var/tmp/howdah-backups/pgbackrest") or shutil.which("pgbackrest")
+    if not path:
+        raise NotInstalledError("pgBackRest is not installed; run `tools/needs backups`")
+    return path
+
+
+def find_postgres(major: int) -> Path:
     """Returns the directory of the server programs of a PostgreSQL version."""
-    paths = [Path(f"/usr/lib/postgresql/{major}/bin"), Path(f"/usr/pgsql-{major}/bin")]
-    return next((path for path in paths if (path / "postgres").exists()), None)
+    for path in (Path(f"/usr/lib/postgresql/{major}/bin"), Path(f"/usr/pgsql-{major}/bin")):
+        if (path / "postgres").exists():
+            return path
+    raise NotInstalledError(f"PostgreSQL {major} is not installed; the recorded data requires it")

@@ -5,11 +5,17 @@ import shutil
 import signal
 import socket
 import subprocess
-import time
 from pathlib import Path
 
 from howdah_compat.observer import Observer
-from howdah_compat.process import give_to_postgres, postgres_user, scratch_directory, write_private
+from howdah_compat.process import (
+    WAIT_LIMIT,
+    give_to_postgres,
+    poll,
+    postgres_user,
+    scratch_directory,
+    write_private,
+)
 from howdah_compat.rest_api import send
 
 REST_ADDRESS = "127.0.0.1:7972"
@@ -114,20 +120,17 @@ def observe_single_member(observer: Observer, directory: Path) -> None:
 
     member = start(directory / "rejected.log")
     name = "run with an unknown file in the raft directory"
-    observer.exit_codes[name] = wait_or_kill(member, 20)
+    observer.exit_codes[name] = wait_or_kill(member, WAIT_LIMIT)
 
     shutil.rmtree(home / "raft")
     log = directory / "member.log"
     member = start(log, "--log-format", "json", HOWDAH_LOG="debug")
-    deadline = time.monotonic() + 40
-    while (code := send(f"http://{REST_ADDRESS}/primary").code) != 200:
-        if time.monotonic() > deadline:
-            break
-        time.sleep(0.2)
-    observer.values["single member without TLS: /primary"] = code
+    primary = f"http://{REST_ADDRESS}/primary"
+    poll(lambda: send(primary).code == 200)
+    observer.values["single member without TLS: /primary"] = send(primary).code
     observer.values["HAProxy agent check of the leader"] = read_agent_check()
     member.send_signal(signal.SIGTERM)
-    observer.exit_codes["run until SIGTERM"] = wait_or_kill(member, 45)
+    observer.exit_codes["run until SIGTERM"] = wait_or_kill(member, WAIT_LIMIT)
     observe_log(observer, log)
 
 

@@ -1,11 +1,12 @@
 """Runs a cluster with three members whose files are in one directory.
 
-The members use the ports 27101 to 27127 on 127.0.0.1, because a restored cluster must have the
+The members use the ports 27101 to 27131 on 127.0.0.1, because a restored cluster must have the
 addresses in its log.
 """
 
 import json
 import os
+import shlex
 import signal
 import socket
 import subprocess
@@ -16,7 +17,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from howdah_compat.demo import Roles, roles_if_healthy
-from howdah_compat.process import ClusterError, Program
+from howdah_compat.process import WAIT_LIMIT, ClusterError, Program, Result, poll
 
 NAMES = ("n1", "n2", "n3")
 PORTS = ("control", "rest", "postgres", "read_write", "read_only", "any", "agent_check")
@@ -25,6 +26,7 @@ ADDRESSES = {
     for member, name in enumerate(NAMES)
 }
 ENDPOINT = ",".join(addresses["control"] for addresses in ADDRESSES.values())
+BACKUP_PORT = 27131
 KILLED = -signal.SIGKILL
 
 
@@ -69,7 +71,7 @@ class Members:
                     start_new_session=True,
                 )
 
-    def stop(self, *names: str, limit: float = 40) -> list[int]:
+    def stop(self, *names: str, limit: float = WAIT_LIMIT) -> list[int]:
         """Stops these members and returns their exit codes. Kills them after `limit` seconds."""
         processes = [self.running.pop(name) for name in names]
         for process in processes:
@@ -118,7 +120,7 @@ class Members:
 
     def wait_for_quorum(self) -> Any:
         """Waits until a member responds and reaches a majority. Returns the status."""
-        return self.wait_for(lambda status: status["quorum"], 40, "no quorum")
+        return self.wait_for(lambda status: status["quorum"], "no quorum")
 
     def wait_until_healthy(self, running: int = len(NAMES), without: str | None = None) -> str:
         """Waits until `running` members are running and the cluster accepts writes.
@@ -130,18 +132,26 @@ class Members:
             found = roles_if_healthy(status, running)
             return found if found and found.leader != without else None
 
-        leader: str = self.wait_for(roles, 60, "the cluster is not healthy")["leader"]
+        leader: str = self.wait_for(roles, "the cluster is not healthy")["leader"]
         return leader
 
-    def wait_for(self, condition: Callable[[Any], object], limit: float, problem: str) -> Any:
-        """Waits until the output of `list` fulfils a condition, and returns it."""
-        deadline = time.monotonic() + limit
-        while time.monotonic() < deadline:
-            done = self.program.run("list", "-o", "json", timeout=20)
-            if done.code == 0 and condition(status := json.loads(done.out)):
-                return status
-            time.sleep(0.2)
-        raise self.error(f"{problem} after {limit} s: {done.out or done.err}")
+    def wait_for(
+        self, condition: Callable[[Any], object], problem: str, command: str = "list"
+    ) -> Any:
+        """Waits until the output of a command fulfils a condition, and returns it."""
+        results: list[Result] = []
+
+        def is_met() -> object:
+            results.append(self.program.run(*shlex.split(command), "-o", "json"))
+            return results[-1].code == 0 and condition(json.loads(results[-1].out))
+
+        if not poll(is_met):
+            raise self.error(f"{problem} after {WAIT_LIMIT} s: {results[-1]}")
+        return json.loads(results[-1].out)
+
+    def insist(self, *arguments: str) -> Any:
+        """Repeats a command while it is refused, as during an election or another task."""
+        return self.wait_for(lambda _: True, f"{arguments} fails", shlex.join(arguments))
 
 
 def require_free_ports() -> None:
@@ -153,7 +163,7 @@ def require_free_ports() -> None:
                 try:
                     listener.bind((host, int(port)))
                 except OSError as error:
-                    message = f"{address} is in use; run only one check at a time"
+                    message = f"{address} is in use"
                     raise ClusterError(message) from error
 
 

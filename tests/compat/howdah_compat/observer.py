@@ -6,28 +6,31 @@ import re
 import select
 import subprocess
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from howdah_compat.compare import agrees
 from howdah_compat.contract import GrpcApi, Metric, Observations, RestResult
-from howdah_compat.process import Program
+from howdah_compat.process import WAIT_LIMIT, Program, poll
 from howdah_compat.report import Log
-from howdah_compat.rest_api import send
+from howdah_compat.rest_api import Response, send
 from howdah_compat.structure import StructureRecorder
 
 # REST paths that return their own document. All others are health checks with a common document.
 DOCUMENT_PATHS = {"/cluster", "/history", "/config", "/events", "/explain", "/writable"}
-# Prefix for the names of documents that are read while the cluster changes. Which keys they
-# contain depends on the moment, so that only the types are compared.
-CHANGING = "~"
+# Seconds for which a recording requires equal results, and after which a check accepts other ones.
+STABLE_TIME = 3
+SETTLE_LIMIT = 45
 
 
 class Observer:
     """The names of the results are keys of contract.json: a new name requires a new recording."""
 
-    def __init__(self, program: Program, log: Log) -> None:
+    def __init__(self, program: Program, log: Log, contracts: Sequence[Observations] = ()) -> None:
+        """Without contracts, the observer records a new one."""
         self.program = program
+        self.contracts = contracts
         self.log = log
         self.structure = StructureRecorder()
         self.exit_codes: dict[str, int] = {}
@@ -45,6 +48,33 @@ class Observer:
             "metrics": self.metrics,
             "grpc": self.grpc,
         }
+
+    def settled(self, observe: Callable[["Observer"], None], tag: str | None = None) -> None:
+        """Repeats observations that change nothing, until the cluster has reached its state.
+
+        The members learn of a change at different times. A check therefore waits for the recorded
+        results, and a recording for results that no longer change. `agrees` describes the tag.
+        """
+        last, since = Observer(self.program, self.log), time.monotonic()
+
+        def is_settled() -> bool:
+            nonlocal last, since
+            previous, last = last, Observer(self.program, lambda _: None)
+            observe(last)
+            if self.contracts:
+                return all(agrees(one, last.result(), tag) for one in self.contracts)
+            if last.result() != previous.result():
+                since = time.monotonic()
+            return time.monotonic() - since >= STABLE_TIME
+
+        if not poll(is_settled, SETTLE_LIMIT):
+            self.log(f"  {tag or 'the results'}: not settled after {SETTLE_LIMIT} s")
+            self.log(self.program.run("doctor").out)
+        self.structure.update(last.structure)
+        self.exit_codes.update(last.exit_codes)
+        self.values.update(last.values)
+        self.rest.update(last.rest)
+        self.metrics.update(last.metrics)
 
     def command(
         self, name: str, *arguments: str, cwd: Path | None = None, expected_code: int = 0
@@ -88,7 +118,7 @@ class Observer:
         )
         assert process.stdout
         output = b""
-        deadline = time.monotonic() + 15
+        deadline = time.monotonic() + WAIT_LIMIT
         while output.count(b"\n") < lines and time.monotonic() < deadline:
             if select.select([process.stdout], [], [], 0.2)[0]:
                 part = os.read(process.stdout.fileno(), 1 << 16)
@@ -104,7 +134,7 @@ class Observer:
             except ValueError:
                 self.structure.add(name, line)
 
-    def query(self, role: str, url: str, path: str, method: str = "GET") -> None:
+    def query(self, role: str, url: str, path: str, method: str = "GET") -> Response:
         """Sends a REST request that only reads, and records the result for the member's role."""
         response = send(f"{url}{path}", method)
         result: RestResult = {"code": response.code}
@@ -114,6 +144,7 @@ class Observer:
                 name = f"REST {role}, {document_name(path, response.code)}"
                 self.structure.add(name, json.loads(response.body))
         self.rest[f"{role} {method} {path}"] = result
+        return response
 
     def operation(
         self,

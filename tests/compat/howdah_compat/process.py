@@ -4,16 +4,34 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 TIMED_OUT = 124
+# Seconds until a condition must be true. The machine can be busy with other clusters.
+WAIT_LIMIT = 120
+POLL_INTERVAL = 0.2
+
+Value = TypeVar("Value")
 
 
 class ClusterError(Exception):
     """A check or recording cannot continue, for example because a cluster is not healthy."""
+
+
+class NotInstalledError(Exception):
+    """The remaining checks need a program that this machine does not have."""
+
+
+def poll(condition: Callable[[], Value], limit: float = WAIT_LIMIT) -> Value:
+    """Calls a function until its result is true, or for `limit` seconds. Returns the last one."""
+    deadline = time.monotonic() + limit
+    while not (result := condition()) and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL)
+    return result
 
 
 class Result(NamedTuple):
@@ -35,7 +53,7 @@ class Program:
         self,
         *arguments: str,
         env: Mapping[str, str] | None = None,
-        timeout: float = 90,
+        timeout: float = 2 * WAIT_LIMIT,
         cwd: Path | None = None,
     ) -> Result:
         """Runs a command. The exit code is TIMED_OUT if it does not end before the timeout."""

@@ -34,6 +34,14 @@ TYPE_SAMPLES: dict[str, list[Any]] = {
     "name of an interface": ["lo"],
     "list of lines": [["local all all peer"]],
     "list of options": [[{"encoding": "UTF8"}, "data-checksums"]],
+    "file mode": ["0640"],
+    "command": ["/bin/true --option"],
+    "cron expression": ["0 2 * * 0"],
+    "as in libpq": ["/var/tmp/compat-none/x"],
+    "URL": ["https://127.0.0.1:9000"],
+    "path or name": ["pgbackrest", "/usr/bin/pgbackrest"],
+    "name of a member": ["n2"],
+    "list of addresses, networks or names": [["127.0.0.1", "10.0.0.0/8"]],
     "text, number or boolean": ["a", 3, True],
 }
 # Sample values for the keys whose type does not determine them.
@@ -48,9 +56,28 @@ KEY_SAMPLES: dict[str, list[Any]] = {
     "pgbouncer.pause_timeout": ["1s"],
     "proxy.max_connections": [500],
     "proxy.hold_limit": [100],
+    "backup.destination_path": ["/var/tmp/compat-none/x"],
+    "backup.host": ["n1"],
+    "backup.time_zone": ["Europe/Madrid"],
+    "backup.retention_policy": ["7d", "4w", "2m"],
+    "backup.port": [8433],
+    "backup.s3_credentials.inherit_from_iam_role": [True],
+    "backup.bootstrap.time": ["latest", "2020-05-01 14:30:00+02"],
+    "postgresql.basebackup": [[{"max-rate": "100M"}]],
+    "postgresql.create_replica_methods": [["basebackup"]],
+    "postgresql.authentication.replication.sslmode": ["require", "disable"],
+    "postgresql.authentication.replication.sslnegotiation": ["postgres"],
+    "postgresql.authentication.replication.gssencmode": ["disable"],
+    "postgresql.authentication.replication.channel_binding": ["prefer"],
+    "bootstrap.method": ["initdb"],
+    "bootstrap.dcs.slots.barman": [{"type": "physical"}],
 }
 # The last part of a documented key that stands for any name, and a real name for it.
-ANY_NAME = {"parameters.NAME": "parameters.work_mem", "tags.NAME": "tags.zone"}
+ANY_NAME = {
+    "parameters.NAME": "parameters.work_mem",
+    "tags.NAME": "tags.zone",
+    "slots.NAME": "slots.barman",
+}
 # Defaults that depend on the machine.
 MACHINE_DEFAULTS = {"postgresql.bin_dir"}
 
@@ -58,6 +85,7 @@ MACHINE_DEFAULTS = {"postgresql.bin_dir"}
 class DocumentedKey(NamedTuple):
     variable: str
     type: str
+    range: str
     default: str
 
 
@@ -68,20 +96,20 @@ def documented_keys(text: str) -> dict[str, DocumentedKey]:
     for line in text.replace("`", "").splitlines():
         if line.startswith("### "):
             section = line.removeprefix("### ").strip() + "."
-        elif row := re.match(r"\| (\S+)<br>(HOWDAH_\w+) \| (.*?) \| (.*?) \|", line):
-            keys[section + row[1]] = DocumentedKey(row[2], row[3], row[4])
+        elif row := re.match(r"\| (\S+)<br>(HOWDAH_\w+) \| (.*?) \| (.*?) \| (.*?) \|", line):
+            keys[section + row[1]] = DocumentedKey(row[2], row[3], row[4], row[5])
     if not keys:
         raise ClusterError("docs/configuration.md contains no configuration keys")
     return keys
 
 
-def samples(key: str, type_name: str) -> list[Any]:
+def samples(key: str, documented: DocumentedKey) -> list[Any]:
     if key in KEY_SAMPLES:
         return KEY_SAMPLES[key]
-    if type_name in TYPE_SAMPLES:
-        return TYPE_SAMPLES[type_name]
-    # All other types list the values: "a, b or c".
-    return re.split(r",\s*| or ", type_name)
+    if documented.type == "word":
+        # The range lists the values: "a, b or c".
+        return re.split(r",\s*| or ", documented.range)
+    return TYPE_SAMPLES[documented.type]
 
 
 def record_configuration(program: Program, text: str, log: Log) -> dict[str, ConfigurationKey]:
@@ -104,7 +132,7 @@ def record_key(
     probe: ConfigurationProbe, key: str, documented: DocumentedKey, explanation: Any, log: Log
 ) -> ConfigurationKey:
     accepted = []
-    for value in samples(key, documented.type):
+    for value in samples(key, documented):
         verdict = probe.check_key(key, value)
         if verdict.accepted:
             accepted.append(value)

@@ -1,8 +1,9 @@
 """Creates clusters with a howdah binary and records their stored data as fixtures.
 
 The fixture "async" has a log that was compacted into a snapshot, a failover with a lost
-transaction, and a fenced member. The fixture "quorum" is in maintenance mode; a member has an
-expired certificate, which it must renew when it starts.
+transaction, and a fenced member. Its settings, slots, schedules and backups are partly in the
+snapshot, and partly in the log after it. The fixture "quorum" is in maintenance mode; a member has
+an expired certificate, which it must renew when it starts.
 """
 
 import http.client
@@ -14,74 +15,23 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from howdah_compat.archive import write_archives
-from howdah_compat.fixtures import ROOT, STORED_CONFIGURATION, USER, write_configuration
+from howdah_compat.archive import write_archive, write_archives
+from howdah_compat.fixtures import STORE, STORE_ARCHIVE, empty_store
 from howdah_compat.members import ADDRESSES, NAMES, Members, with_descendants
-from howdah_compat.process import ClusterError, Program, scratch_directory, write_private
-from howdah_compat.report import Log
-from howdah_compat.sql_client import (
-    APPLICATION_PASSWORD,
-    read_ledger,
-    run_as_application,
-    run_as_superuser,
+from howdah_compat.new_cluster import (
+    RENEWING_MEMBER,
+    VALID_DAYS,
+    backup_section,
+    create_configuration,
+    create_tables,
+    insert_rows,
 )
-from howdah_compat.stored_state import Expected, read_state
+from howdah_compat.process import ClusterError, Program, poll, scratch_directory
+from howdah_compat.report import Log
+from howdah_compat.sql_client import read_ledger, run_as_application, run_as_superuser
+from howdah_compat.stored_operations import FAR_FUTURE, read_operations, read_slots, wait_for_backup
+from howdah_compat.stored_state import Expected, RestorePoint, read_state
 
-CONFIGURATION = """\
-scope: shop
-name: {name}
-profile: fast
-user: {USER}
-log: {{ level: info, type: plain }}
-tls:
-  ca: {ROOT}/{name}/tls/ca.crt
-  cert: {ROOT}/{name}/tls/tls.crt
-  key: {ROOT}/{name}/tls/tls.key
-  {ca_key}
-raft:
-  data_dir: {ROOT}/{name}/raft
-  self_addr: {control}
-  bind_addr: {control}
-  partner_addrs: [{partners}]
-restapi:
-  listen: {rest}
-  connect_address: {rest}
-  authentication: {{ username: ops, password_file: {ROOT}/{name}/rest.password }}
-proxy:
-  read_write: {read_write}
-  read_only: {read_only}
-  any: {any}
-  agent_check: {agent_check}
-  hold_timeout: 20s
-  max_lag: 32MB
-postgresql:
-  listen: {postgres}
-  connect_address: {postgres}
-  data_dir: {ROOT}/{name}/data
-  authentication:
-    monitoring: {{ username: watcher, password: watch-today }}
-  parameters: {{ work_mem: 5MB }}
-  pg_hba: [ host all all 127.0.0.0/8 scram-sha-256 ]
-bootstrap:
-  dcs:
-    ttl: 2s
-    maximum_lag_on_failover: 2MB
-    primary_start_timeout: 60s
-    synchronous_mode: {mode}
-    postgresql:
-      use_pg_rewind: true
-      parameters:
-        shared_buffers: 16MB
-        max_connections: 60
-        max_wal_size: 64MB
-        min_wal_size: 32MB
-        log_min_duration_statement: 1s
-      pg_hba: [ local all all peer, host all all 127.0.0.0/8 scram-sha-256 ]
-  initdb: [ encoding: UTF8, locale: C, data-checksums ]
-tags: {{ zone: {zone}, failover_priority: {priority} }}
-"""
-# The member of the fixture "quorum" that has the CA key and an expired certificate.
-RENEWING_MEMBER = "n3"
 # Enough for 5000 log entries, after which Howdah creates a snapshot.
 REQUEST_LIMIT = 20_000
 
@@ -89,10 +39,14 @@ REQUEST_LIMIT = 20_000
 def record_data(binary: Path, directory: Path, log: Log) -> None:
     """Writes the directories `fixtures` and `expected`."""
     (directory / "expected").mkdir()
-    for name, mode, create in (("async", "off", create_async), ("quorum", "quorum", create_quorum)):
+    for name, mode, create, more in (
+        ("async", "off", create_async, backup_section(STORE)),
+        ("quorum", "quorum", create_quorum, ""),
+    ):
         log(f"fixture {name}")
-        with scratch_directory() as root:
-            create_configuration(root, Program(binary), mode)
+        fixture = directory / "fixtures" / name
+        with scratch_directory() as root, empty_store():
+            create_configuration(root, Program(binary), mode, more)
             with Members(root, binary) as members:
                 members.start()
                 expected = create(members, log)
@@ -100,59 +54,9 @@ def record_data(binary: Path, directory: Path, log: Log) -> None:
                 expire_certificate(root, binary)
             text = json.dumps(expected, indent=1) + "\n"
             (directory / f"expected/{name}.json").write_text(text)
-            write_archives(root, directory / "fixtures" / name, log)
-
-
-def create_configuration(root: Path, program: Program, mode: str) -> None:
-    """Creates the certificates and the configuration files as a user does."""
-
-    def run(*arguments: str) -> None:
-        done = program.run("pki", *arguments, "--dir", str(root / "pki"))
-        if done.code != 0:
-            raise ClusterError(f"howdah pki {' '.join(arguments)}: {done.err}")
-
-    run("init", "--scope", "shop", "--days", "36500")
-    run("issue", "admin", "anna", "--out", str(root / "admin"), "--days", "3650")
-    for position, name in enumerate(NAMES):
-        home = root / name
-        home.mkdir()
-        issue = ("issue", "member", name, "--host", "127.0.0.1", "--days", "3650")
-        run(*issue, "--out", str(home / "tls"))
-        ca_key = ""
-        if mode == "quorum" and name == RENEWING_MEMBER:
-            shutil.copy(root / "pki/ca.key", home / "tls/ca.key")
-            ca_key = f"ca_key: {ROOT}/{name}/tls/ca.key"
-        partners = [ADDRESSES[other]["control"] for other in NAMES if other != name]
-        text = CONFIGURATION.format(
-            name=name,
-            mode=mode,
-            ca_key=ca_key,
-            partners=", ".join(partners),
-            zone="ab"[position % 2],
-            priority=2 if name == "n2" else 1,
-            ROOT=ROOT,
-            USER=USER,
-            **ADDRESSES[name],
-        )
-        (home / STORED_CONFIGURATION).write_text(text)
-        write_private(home / "rest.password", "rest-today\n")
-    write_configuration(root)
-
-
-def create_tables(members: Members) -> None:
-    run_as_superuser(
-        members,
-        f"create role app login password '{APPLICATION_PASSWORD}';"
-        "create table ledger (id int primary key, amount int, word text);"
-        "create table written (id int primary key);"
-        "grant all on ledger, written to app;",
-    )
-    insert_rows(1, 2000)
-
-
-def insert_rows(first: int, last: int) -> None:
-    rows = f"select n, n * 7, md5(n::text) from generate_series({first}, {last}) n"
-    run_as_application(f"insert into ledger {rows}")
+            write_archives(root, fixture, log)
+            if more:
+                write_archive(STORE, ["."], fixture / STORE_ARCHIVE, log)
 
 
 def create_async(members: Members, log: Log) -> Expected:
@@ -165,7 +69,7 @@ def create_async(members: Members, log: Log) -> Expected:
 
     tokens = {
         "grafana": create_token("grafana", "viewer"),
-        "deploy": create_token("deploy", "operator", "--days", "3650"),
+        "deploy": create_token("deploy", "operator", "--days", VALID_DAYS),
     }
     create_token("revoked", "admin")
     members.run("token", "revoke", "revoked")
@@ -177,10 +81,24 @@ def create_async(members: Members, log: Log) -> Expected:
     members.run("resume")
     members.wait_until_healthy()
 
+    log("  settings, slots, a scheduled restart, and a full backup")
+    create_slots(members)
+    members.run("edit-config", "-p", "statement_timeout=1h", "-s", "ttl=5", "--yes")
+    members.run("restart", "n1", "--pg-version", "99.0", "--scheduled", FAR_FUTURE, "--yes")
+    wait_for_backup(members)
+    members.run("backup", "key")
+    leader = members.wait_until_healthy()
+
     log("  requests until the log is compacted")
     token = create_token("batch", "operator")
     send_until_snapshot(members, leader, token)
     members.run("token", "revoke", "batch")
+
+    log("  an incremental backup, and further settings")
+    insert_rows(2001, 2020)
+    members.insist("backup", "run")
+    members.run("config", "rollback", "2", "--yes")
+    members.run("edit-config", "-p", "lock_timeout=1h", "-s", "primary_start_timeout=90", "--yes")
 
     log("  failure of the leader with a lost transaction")
     lose_transaction(members, leader)
@@ -188,18 +106,50 @@ def create_async(members: Members, log: Log) -> Expected:
     members.start(*(name for name in NAMES if name not in members.running))
     leader = members.wait_until_healthy()
 
-    log("  new passwords, and a fenced member")
+    log("  new passwords, a drill, further schedules, and a fenced member")
     members.run("rotate-passwords")
-    insert_rows(2001, 2100)
+    point = create_restore_point()
+    members.insist("backup", "drill")
     fenced = next(name for name in reversed(NAMES) if name != leader)
+    members.run("switchover", "--scheduled", FAR_FUTURE, "--yes")
+    members.run("restart", "n2", "--scheduled", FAR_FUTURE, "--yes")
     members.run("fence", fenced, "--yes")
 
     def is_stopped(status: Any) -> bool:
         states = {member["name"]: member["state"] for member in status["members"]}
         return bool(states[fenced] == "stopped")
 
-    members.wait_for(is_stopped, 40, f"{fenced} is not stopped")
-    return finish(members, tokens, fenced)
+    members.wait_for(is_stopped, f"{fenced} is not stopped")
+    operations = read_operations(members)
+    slots = read_slots(members, members.wait_until_healthy(running=2))
+    expected = finish(members, tokens, fenced)
+    expected["seen"] |= operations
+    return {**expected, "slots": slots, "restore_point": point}
+
+
+def create_slots(members: Members) -> None:
+    """Creates permanent slots, and waits until the standbys have their copies."""
+    logical = "slots.cdc={type: logical, database: postgres, plugin: test_decoding}"
+    members.run("edit-config", "-s", "slots.barman.type=physical", "-s", logical, "--yes")
+
+    def has_copies() -> bool:
+        count = "select count(*) from pg_replication_slots where slot_name in ('barman', 'cdc')"
+        try:
+            return all(run_as_superuser(members, name, count) == "2" for name in NAMES)
+        except ClusterError:
+            return False  # A standby restarts to load its copy.
+
+    if not poll(has_copies):
+        raise members.error("not all members have the permanent slots")
+    members.wait_until_healthy()
+
+
+def create_restore_point() -> RestorePoint:
+    """Returns a time after a change of timeline. Rows are inserted before and after it."""
+    insert_rows(2021, 2050)
+    point: RestorePoint = {"time": run_as_application("select now()"), "ledger": read_ledger()}
+    insert_rows(2051, 2100)
+    return point
 
 
 def create_quorum(members: Members, log: Log) -> Expected:
@@ -222,8 +172,8 @@ def finish(
 ) -> Expected:
     """Records what the cluster shows, and stops all members."""
     running = len(NAMES) - bool(fenced)
-    run_as_superuser(members, "checkpoint", running)
     leader = members.wait_until_healthy(running)
+    run_as_superuser(members, leader, "checkpoint")
     if pause:
         members.run("pause")
     seen: dict[str, Any] = {**read_state(members), "ledger": read_ledger()}

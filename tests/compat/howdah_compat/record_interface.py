@@ -8,7 +8,6 @@ import datetime
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TypeVar
 
 from howdah_compat.cluster_scenario import observe_clusters
 from howdah_compat.command_line import accepts, read_commands, spellings
@@ -23,15 +22,15 @@ from howdah_compat.contract import (
 )
 from howdah_compat.local_scenario import observe_local_commands
 from howdah_compat.observer import Observer
-from howdah_compat.process import ClusterError, Program
+from howdah_compat.operations_scenario import observe_operations
+from howdah_compat.process import ClusterError, Program, Value
 from howdah_compat.record_configuration import record_configuration
 from howdah_compat.report import Log
-
-Value = TypeVar("Value")
 
 # Command lines that are accepted although the help does not list them: the syntax of patronictl,
 # and aliases of values.
 OTHER_COMMAND_LINES = [
+    "dsn --door 5000",
     "pause --wait",
     "resume --wait",
     "restart --role leader",
@@ -61,11 +60,19 @@ OPTION_SAMPLES = {
     "<PG_VERSION>": "15.4",
     "<TIMEOUT>": "10",
     "<MAX_CONNECTIONS>": "50",
+    "<TIME>": "2090-05-01T02:00+02:00",
+    "<LSN>": "0/3000148",
+    "<KEY=VALUE>": "ttl=10",
+    "<NAME=VALUE>": "work_mem=8MB",
     "<ADDRESS>": "*:5000",
 }
 ARGUMENT_SAMPLES = {
     "<NAME=HOST>...": ["n1=10.0.0.1", "n2=10.0.0.2"],
     "<HOLDER>": ["member"],
+    "<ROLE>": ["member"],
+    "<OPERATION>": ["restart"],
+    "<VERSION>": ["3"],
+    "[MEMBER]...": ["n1", "n2"],
     "[EPOCH]": ["7"],
     "<SHELL>": ["bash"],
     "[MEMBERS]...": ["n1", "n2"],
@@ -88,17 +95,21 @@ def record_interface(program: Program, docs: Path, commit: str, runs: int, log: 
     """Runs the scenario several times, and merges the results."""
     log("command line")
     commands = record_commands(program, log)
-    other_command_lines = [line for line in OTHER_COMMAND_LINES if accepts(program, line.split())]
+    other_command_lines = [line for line in OTHER_COMMAND_LINES if accepts(program, *line.split())]
     log("configuration")
     configuration = record_configuration(program, (docs / "configuration.md").read_text(), log)
     rest_paths = documented_rest_paths((docs / "rest.md").read_text())
     observed: list[Observations] = []
+    operations: list[Observations] = []
     for run in range(runs):
         log(f"run {run + 1} of {runs}")
         observer = Observer(program, log)
         observe_local_commands(observer)
         observe_clusters(observer, rest_paths)
         observed.append(observer.result())
+        observer = Observer(program, log)
+        observe_operations(observer)
+        operations.append(observer.result())
     return {
         "format": FORMAT,
         "recorded": {
@@ -111,6 +122,13 @@ def record_interface(program: Program, docs: Path, commit: str, runs: int, log: 
         "configuration": configuration,
         "environment": environment_variables(commands, configuration),
         "rest_paths": rest_paths,
+        **merge_runs(observed, log),
+        "operations": merge_runs(operations, log),
+    }
+
+
+def merge_runs(observed: list[Observations], log: Log) -> Observations:
+    return {
         "documents": merge_documents([one["documents"] for one in observed]),
         "exit_codes": common("exit codes", [one["exit_codes"] for one in observed], log),
         "values": common("values", [one["values"] for one in observed], log),
@@ -130,14 +148,14 @@ def record_commands(program: Program, log: Log) -> dict[str, Command]:
                 sample = OPTION_SAMPLES.get(option["value_name"], "word")
                 option["sample"] = values[0] if values else sample
             line = [spellings(option)[0], *([option["sample"]] if "sample" in option else [])]
-            if not accepts(program, path.split(), *line):
+            if not accepts(program, *path.split(), *line):
                 log(f"  not accepted: {path} {' '.join(line)}")
         command["sample_arguments"] = [
             word
             for argument in command["arguments"]
             for word in ARGUMENT_SAMPLES.get(argument, ["word"])
         ]
-        if not accepts(program, path.split(), *command["sample_arguments"]):
+        if not accepts(program, *path.split(), *command["sample_arguments"]):
             log(f"  not accepted: {path} {' '.join(command['sample_arguments'])}")
     return commands
 

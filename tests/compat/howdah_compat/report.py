@@ -9,11 +9,11 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from howdah_compat.process import ClusterError
+from howdah_compat.process import ClusterError, NotInstalledError
 
 Log = Callable[[str], None]
 
-PASSED, FAILED, INCOMPLETE = 0, 1, 2
+PASSED, FAILED, NOT_PERFORMED = 0, 1, 2
 
 
 class TimeLimitExceededError(BaseException):
@@ -61,13 +61,13 @@ def progress_log() -> Log:
 
 def finish_incomplete(report: Report, name: str, problem: str) -> int:
     report.print_failures()
-    print(f"FAILED  {problem}\n{name}: incomplete; some checks were not performed", flush=True)
-    return INCOMPLETE
+    print(f"FAILED  {problem}\n{name}: the checks could not be completed", flush=True)
+    return FAILED
 
 
 def run_checks(report: Report, checks: Callable[[], None], name: str) -> int:
-    """Runs checks within the time limit of LIMIT seconds (default: 400). Returns the exit code."""
-    seconds = int(os.environ.get("LIMIT", "400"))
+    """Runs checks within the time limit of LIMIT seconds (default: 900). Returns the exit code."""
+    seconds = int(os.environ.get("LIMIT", "900"))
 
     def stop(_signal: int, _frame: FrameType | None) -> None:
         raise TimeLimitExceededError(f"the time limit of {seconds} s expired (set LIMIT)")
@@ -78,6 +78,9 @@ def run_checks(report: Report, checks: Callable[[], None], name: str) -> int:
         checks()
     except (ClusterError, TimeLimitExceededError) as error:
         return finish_incomplete(report, name, str(error))
+    except NotInstalledError as error:
+        print(f"SKIPPED  {error}")
+        return report.finish(name) or NOT_PERFORMED
     except (LookupError, TypeError, ValueError) as error:
         # The scenario requires some keys of the output, for example the roles of the members.
         traceback.print_exc()

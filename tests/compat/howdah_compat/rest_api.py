@@ -7,6 +7,7 @@ import urllib.request
 from typing import Any, NamedTuple
 
 from howdah_compat.contract import Metric
+from howdah_compat.process import WAIT_LIMIT
 
 NO_RESPONSE = 0
 
@@ -32,7 +33,7 @@ def send(
     if authorization:
         request.add_header("Authorization", authorization)
     try:
-        with urllib.request.urlopen(request, timeout=60) as response:
+        with urllib.request.urlopen(request, timeout=WAIT_LIMIT) as response:
             content_type = response.headers.get_content_type()
             return Response(response.status, content_type, response.read().decode())
     except urllib.error.HTTPError as error:

@@ -1,86 +1,98 @@
 """Upgrades the members of a cluster one by one while a client inserts rows."""
 
 import json
-import time
 from pathlib import Path
 
-from howdah_compat.fixtures import DATA_PARTS, LOG_PARTS, restored_members
+from howdah_compat.feature_level import stored_levels
+from howdah_compat.fixtures import (
+    DATA_PARTS,
+    LOG_PARTS,
+    STORED_CONFIGURATION,
+    create_store,
+    find_postgres,
+    restored_members,
+    write_configuration,
+)
 from howdah_compat.members import ADDRESSES, NAMES, Members
-from howdah_compat.process import ClusterError
+from howdah_compat.mixed_commands import check_commands
+from howdah_compat.new_cluster import backup_section
+from howdah_compat.process import WAIT_LIMIT, ClusterError, Program, poll
 from howdah_compat.report import Log, Report
 from howdah_compat.sql_client import Writer
-from howdah_compat.stored_state import compare_state, read_expected, read_state
+from howdah_compat.stored_operations import wait_for_backup
+from howdah_compat.stored_state import compare_state, postgres_major, read_expected, read_state
+from howdah_compat.versions import RecordedVersion
 
 FIXTURE = "quorum"
-# The lowest snapshot format that the recorded version rejects.
-SNAPSHOT_FORMAT = 2
 
 
 def check_rolling_upgrade(
-    version: Path, old_binary: Path, binary: Path, postgres_bin: Path, report: Report, log: Log
+    version: RecordedVersion, old_binary: Path, binary: Path, report: Report, log: Log
 ) -> None:
-    log("rolling upgrade: start with the old binary")
+    expected = read_expected(version.directory, FIXTURE)
+    postgres_bin = find_postgres(postgres_major(expected))
+    contract = version.contract()
+    has_operations = "operations" in contract
+    log("start with the old binary")
     with (
-        restored_members(version / "fixtures" / FIXTURE, *LOG_PARTS, *DATA_PARTS) as root,
+        restored_members(version.directory / "fixtures" / FIXTURE, *LOG_PARTS, *DATA_PARTS) as root,
         Members(root, old_binary, postgres_bin) as members,
     ):
-        members.start()
-        members.wait_for_quorum()
-        members.run("resume")
-        leader = members.wait_until_healthy()
+        start(members, with_backups=has_operations)
+        old_level = max(stored_levels(root).values())
         writer = Writer()
         try:
-            upgraded = select_first(members, leader)
-            log(f"rolling upgrade: upgrade {upgraded}; {leader} remains the leader")
-            upgrade(members, upgraded, binary)
-            expected = read_expected(version, FIXTURE)
+            first = select_first(members, members.wait_until_healthy())
+            second, last = (name for name in NAMES if name != first)
+            log(f"upgrade {first}, a standby")
+            upgrade(members, first, binary)
             roots = (expected["root"], root)
-            subject = "rolling upgrade, one member upgraded"
-            compare_state(expected["seen"], read_state(members), roots, subject, report)
+            compare_state(expected["seen"], read_state(members), roots, "one new member", report)
+            # Each program talks to a member of the other version.
+            clients = {first: old_binary, last: binary}
+            check_commands(members, clients, has_operations, "old leader", report)
 
-            log(f"rolling upgrade: switchover to {upgraded}")
-            move_leader(members, upgraded)
-            check_mixed_versions(members, upgraded, report)
+            log(f"make {first} the leader and the Raft leader")
+            move_leaders(members, first)
+            check_commands(members, clients, has_operations, "new leader", report)
+            if has_operations:
+                log("backup by an old standby, and verification by the new leader")
+                members.insist("backup", "run", "--member", last)
+                members.insist("backup", "verify", "--member", first)
+            check_members(members, report)
 
-            members.binary = binary
-            for name in NAMES:
-                if name != upgraded:
-                    log(f"rolling upgrade: upgrade {name}")
-                    upgrade(members, name, binary)
-            check_snapshots(root, report)
+            log(f"upgrade {second}, and restart {last} with the old binary")
+            upgrade(members, second, binary)
+            upgrade(members, last, old_binary)
+            levels = stored_levels(root)
+            problem = f"was {old_level}, is {levels} while a member is old"
+            report.check(max(levels.values()) == old_level, "feature level", problem)
+
+            log(f"upgrade {last}")
+            upgrade(members, last, binary)
         finally:
             writer.stop()
-        lost = writer.lost_rows()
-        log(f"rolling upgrade: {len(writer.acknowledged)} of {writer.attempts} inserts succeeded")
-        report.check(len(writer.acknowledged) >= 10, "rolling upgrade, inserts", "fewer than 10")
-        problem = f"{len(lost)} of {len(writer.acknowledged)} lost: {lost[:5]}"
-        report.check(not lost, "rolling upgrade, acknowledged rows", problem)
-        endpoints = [addresses["control"] for addresses in ADDRESSES.values()]
-        histories = {members.run("history", "-o", "json", "--endpoint", one) for one in endpoints}
-        report.check(len(histories) == 1, "rolling upgrade, history", "differs between members")
+        check_rows(writer, report, log)
+        check_histories(members, report)
+        if Program(binary).run("--version").out.split()[-1] != contract["recorded"]["version"]:
+            check_new_level(members, old_level, last, report)
 
 
-def check_snapshots(root: Path, report: Report) -> None:
-    """Checks that no member can start with the old version by mistake after the upgrade.
-
-    The log can contain commands that the old version does not know. Each member therefore writes a
-    snapshot of a newer format, which the old version rejects.
-    """
-    deadline = time.monotonic() + 30
-    old = list(NAMES)
-    while old and time.monotonic() < deadline:
-        old = [name for name in NAMES if snapshot_format(root / name / "raft") < SNAPSHOT_FORMAT]
-        time.sleep(0.2)
-    report.check(not old, "rolling upgrade, snapshots", f"still have the old format: {old}")
-
-
-def snapshot_format(raft: Path) -> int:
-    """Returns the format of the newest snapshot, or 0 if there is none."""
-    snapshots = sorted(path for path in raft.glob("snap-*") if path.suffix != ".tmp")
-    try:
-        return int.from_bytes(snapshots[-1].read_bytes()[8:12], "little") if snapshots else 0
-    except FileNotFoundError:
-        return 0  # Replaced by a newer one at this moment.
+def start(members: Members, with_backups: bool) -> None:
+    """Starts the old version, and ends the maintenance mode of the fixture."""
+    if with_backups:
+        create_store(members.root / "store")
+        for name in NAMES:
+            path = members.root / name / STORED_CONFIGURATION
+            path.write_text(path.read_text() + backup_section(members.root / "store"))
+        write_configuration(members.root)
+    members.start()
+    members.wait_for_quorum()
+    members.insist("resume")
+    members.wait_until_healthy()
+    if with_backups:
+        wait_for_backup(members)
+        members.insist("backup", "key")
 
 
 def select_first(members: Members, leader: str) -> str:
@@ -99,40 +111,69 @@ def upgrade(members: Members, name: str, binary: Path) -> None:
     members.wait_until_healthy()
 
 
-def check_mixed_versions(members: Members, upgraded: str, report: Report) -> None:
-    """Checks the members while the upgraded one is the leader and the Raft leader.
+def move_leaders(members: Members, name: str) -> None:
+    """Makes a member the leader, and restarts the Raft leader until it has that role, too.
 
     An old Raft leader rejects the commands of a newer version. They reach the log, and thereby the
-    old members, only if the upgraded member is the Raft leader.
+    old members, only if an upgraded member is the Raft leader.
     """
-    move_raft_leader(members, upgraded)
-    time.sleep(2)
+    for _ in range(16):
+        leader = members.wait_until_healthy()
+        status = members.wait_for(lambda status: status["raft_leader"], "no Raft leader")
+        if leader != name:
+            members.program.run("switchover", "--candidate", name, "--yes")
+        elif status["raft_leader"] != name:
+            members.stop(status["raft_leader"])
+            members.start(status["raft_leader"])
+        else:
+            return
+    raise ClusterError(f"{name} did not become the leader and the Raft leader")
+
+
+def check_members(members: Members, report: Report) -> None:
+    """Checks that all members are running, and that they agree on the state."""
+
+    def errors() -> list[str]:
+        findings = json.loads(members.program.run("doctor", "-o", "json").out)["findings"]
+        return [finding["what"] for finding in findings if finding["severity"] == "error"]
+
     members.wait_until_healthy()
     exited = members.exited()
-    report.check(not exited, "rolling upgrade, running members", f"exited: {exited}")
-    findings = json.loads(members.program.run("doctor", "-o", "json").out)["findings"]
-    errors = [finding["what"] for finding in findings if finding["severity"] == "error"]
-    report.check(not errors, "rolling upgrade, doctor", f"reports errors: {errors}")
-    members.run("token", "create", "mixed-versions", "--role", "viewer")
+    report.check(not exited, "running members", f"exited: {exited}")
+    # An election on a busy machine is an error, too, but it passes.
+    found = [] if poll(lambda: not errors()) else errors()
+    report.check(not found, "doctor", f"reports errors: {found}")
 
 
-def move_leader(members: Members, name: str) -> None:
-    """Repeats the switchover if another member wins the election, as on a busy machine."""
-    for _ in range(3):
-        done = members.program.run("switchover", "--candidate", name, "--yes")
-        if members.wait_until_healthy() == name:
-            return
-    raise ClusterError(f"{name} did not become the leader after 3 switchovers: {done.err}")
+def check_rows(writer: Writer, report: Report, log: Log) -> None:
+    lost = writer.lost_rows()
+    log(f"{len(writer.acknowledged)} of {writer.attempts} inserts succeeded")
+    report.check(len(writer.acknowledged) >= 10, "inserts", "fewer than 10")
+    problem = f"{len(lost)} of {len(writer.acknowledged)} lost: {lost[:5]}"
+    report.check(not lost, "acknowledged rows", problem)
 
 
-def move_raft_leader(members: Members, name: str) -> None:
-    """Restarts the Raft leader until the member `name` is elected."""
-    for _ in range(8):
-        status = members.wait_for(lambda status: status["raft_leader"], 20, "no Raft leader")
-        raft_leader = status["raft_leader"]
-        if raft_leader == name:
-            return
-        members.stop(raft_leader)
-        members.start(raft_leader)
-        members.wait_until_healthy()
-    raise ClusterError(f"{name} did not become the Raft leader after 8 elections")
+def check_histories(members: Members, report: Report) -> None:
+    def are_equal() -> bool:
+        endpoints = [addresses["control"] for addresses in ADDRESSES.values()]
+        return (
+            len({members.run("history", "-o", "json", "--endpoint", one) for one in endpoints}) == 1
+        )
+
+    report.check(poll(are_equal), "history", "differs between members")
+
+
+def check_new_level(members: Members, old_level: int, name: str, report: Report) -> None:
+    """Checks that no member can start with the old version by mistake after the upgrade.
+
+    The log can contain commands that the old version does not know. Each member therefore writes a
+    snapshot with the new feature level, which the old version rejects.
+    """
+    has_risen = poll(lambda: min(stored_levels(members.root).values()) > old_level)
+    problem = f"was {old_level}, is {stored_levels(members.root)} after the upgrade"
+    report.check(has_risen, "feature level", problem)
+    members.stop(name)
+    members.start(name)
+    poll(members.exited, WAIT_LIMIT if has_risen else 0)
+    code = members.running[name].poll()
+    report.check(code, "old binary after the upgrade", f"does not refuse to start: {code}")

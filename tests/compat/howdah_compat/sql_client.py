@@ -3,30 +3,34 @@
 import os
 import subprocess
 import threading
-import time
 
 from howdah_compat.members import ADDRESSES, Members
-from howdah_compat.process import ClusterError, postgres_user
+from howdah_compat.process import WAIT_LIMIT, ClusterError, postgres_user
 
 APPLICATION_PASSWORD = "stored-today"
+WRITE_INTERVAL = 0.2
 
 
-def run_as_superuser(members: Members, sql: str, running: int = 3) -> None:
-    """Runs SQL through the Unix-domain socket of the leader's PostgreSQL."""
-    leader = members.wait_until_healthy(running=running)
-    port = ADDRESSES[leader]["postgres"].split(":")[1]
-    command = ["psql", "-X", "-q", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-d", "postgres"]
-    command += ["-h", str(members.root / leader / "data.sock"), "-p", port, "-c", sql]
+def run_as_superuser(members: Members, name: str, sql: str) -> str:
+    """Runs SQL through the Unix-domain socket of a member's PostgreSQL. Returns the output."""
+    port = ADDRESSES[name]["postgres"].split(":")[1]
+    command = ["psql", "-AtXq", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-d", "postgres"]
+    command += ["-h", str(members.root / name / "data.sock"), "-p", port, "-c", sql]
     if os.geteuid() == 0:
         command = ["runuser", "-u", postgres_user(), "--", *command]
-    subprocess.run(command, check=True, cwd="/", stdin=subprocess.DEVNULL)
+    done = subprocess.run(
+        command, check=False, cwd="/", stdin=subprocess.DEVNULL, capture_output=True, text=True
+    )
+    if done.returncode != 0:
+        raise ClusterError(f"{sql}: {done.stderr}")
+    return done.stdout.strip()
 
 
 def run_as_application(sql: str) -> str:
     """Runs SQL through the read-write ports of the members. Returns the output."""
     addresses = [one["read_write"].split(":") for one in ADDRESSES.values()]
     hosts, ports = (",".join(parts) for parts in zip(*addresses, strict=True))
-    connection = f"host={hosts} port={ports} user=app dbname=postgres connect_timeout=5"
+    connection = f"host={hosts} port={ports} user=app dbname=postgres connect_timeout=30"
     done = subprocess.run(
         ["psql", "-AtX", "-v", "ON_ERROR_STOP=1", connection, "-c", sql],
         env={**os.environ, "PGPASSWORD": APPLICATION_PASSWORD},
@@ -67,11 +71,11 @@ class Writer:
             except ClusterError:
                 # The outcome is unknown. The next row has another number.
                 pass
-            time.sleep(0.05)
+            self.stopped.wait(WRITE_INTERVAL)
 
     def stop(self) -> None:
         self.stopped.set()
-        self.thread.join(40)
+        self.thread.join(WAIT_LIMIT)
 
     def lost_rows(self) -> list[int]:
         """Returns the rows that were acknowledged but are not in the table."""

@@ -3,7 +3,7 @@
 import base64
 import json
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from howdah_compat.members import ADDRESSES, NAMES, Members
 from howdah_compat.report import Report
@@ -17,10 +17,16 @@ AUDIT_FIELDS = ("at", "who", "what", "outcome")
 REST_CREDENTIALS = "ops:rest-today"
 
 
+class RestorePoint(TypedDict):
+    time: str
+    # The result of `read_ledger` at that time.
+    ledger: str
+
+
 class Expected(TypedDict):
     """The contents of expected/*.json."""
 
-    # The output of `read_state`, and the result of `read_ledger`.
+    # The results of `read_state`, `read_operations` and `read_ledger`.
     seen: dict[str, Any]
     # Valid tokens, by name.
     tokens: dict[str, str]
@@ -28,6 +34,9 @@ class Expected(TypedDict):
     fenced: str | None
     # The directory of the members, which is a part of some paths.
     root: str
+    # The result of `read_slots`, and a time that can be restored.
+    slots: NotRequired[dict[str, str]]
+    restore_point: NotRequired[RestorePoint]
 
 
 def read_state(members: Members) -> dict[str, Any]:
@@ -156,10 +165,11 @@ def check_credentials(tokens: dict[str, str], subject: str, report: Report) -> N
         code, _, body = send(f"{url}/restart", "POST", restart, token)
         problem = f"request returned {code} {body}"
         report.check(code in accepted[name], f"{subject}, token {name} over REST", problem)
-    # The response is 404 because no switchover is scheduled. Without credentials, it is 401.
+    # Without credentials, the response is 401.
     basic = base64.b64encode(REST_CREDENTIALS.encode()).decode()
-    code = send(f"{url}/switchover", "DELETE", authorization=f"Basic {basic}").code
-    report.check_equal(f"{subject}, password in restapi.authentication", 404, code)
+    code = send(f"{url}/restart", "POST", restart, authorization=f"Basic {basic}").code
+    item = f"{subject}, password in restapi.authentication"
+    report.check(code in accepted["deploy"], item, f"request returned {code}")
 
 
 def read_expected(version: Path, fixture: str) -> Expected:

@@ -15,7 +15,10 @@ MAPS = {
     "tags",
     "pending_restart_reason",
     "postgresql.parameters",
+    "slots",
 }
+# Null for a time that a scenario can miss: from the start of a standby until it replays a commit.
+BRIEFLY_NULL = {"xlog.replayed_timestamp"}
 ROOT = "."
 
 
@@ -38,9 +41,19 @@ class StructureRecorder:
     def add(self, name: str, value: Any) -> None:
         self._add(self.documents[name], "", value)
 
+    def update(self, other: "StructureRecorder") -> None:
+        for name, paths in other.documents.items():
+            for path, added in paths.items():
+                occurrences = self.documents[name][path]
+                occurrences.types |= added.types
+                occurrences.count += added.count
+                occurrences.objects += added.objects
+
     def _add(self, paths: defaultdict[str, Occurrences], path: str, value: Any) -> None:
         occurrences = paths[path]
         occurrences.types.add(type_name(value))
+        if path in BRIEFLY_NULL:
+            occurrences.types.add("null")
         occurrences.count += 1
         if isinstance(value, dict) and path in MAPS:
             for entry in value.values():

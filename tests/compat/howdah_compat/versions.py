@@ -8,6 +8,7 @@ from howdah_compat.contract import Contract, read_contract
 from howdah_compat.report import Report
 
 ROOT = Path(__file__).resolve().parent.parent
+RELEASES = ROOT / "RELEASES"
 CHECKSUMS = "SHA256SUMS"
 
 
@@ -51,4 +52,5 @@ class RecordedVersion:
 
 
 def recorded_versions() -> list[RecordedVersion]:
-    return [RecordedVersion(path.parent) for path in sorted(ROOT.glob("*/contract.json"))]
+    """Returns the released versions, the oldest first."""
+    return [RecordedVersion(ROOT / name) for name in RELEASES.read_text().split()]

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use crate::cluster::printed;
+use crate::test_env::pause_after;
 use crate::{Cluster, Options};
 
 /// The members are called `n1` to `n5`.
 const MEMBERS: u16 = 5;
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 struct Run {
     cluster: Cluster,
@@ -31,23 +31,21 @@ pub fn dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("specs")
 }
 
-/// Runs the scenarios of a file on one cluster, and returns their number.
-pub async fn run(name: &str) -> Result<usize> {
+/// Runs the scenarios of a file on one cluster.
+pub async fn run(name: &str) -> Result<()> {
     let text = std::fs::read_to_string(dir().join(format!("{name}.spec")))?;
     let cluster = Cluster::new(name, Options { members: MEMBERS, ..Options::default() })?;
     let mut run = Run { cluster, founders: Vec::new(), additions: BTreeMap::new(), line: 0 };
-    let (mut scenarios, began) = (0, Instant::now());
+    let began = Instant::now();
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if let Some(title) = line.strip_prefix("Scenario: ") {
             println!("{:>4} s  {name}: {title}", began.elapsed().as_secs());
-            scenarios += 1;
         } else if !line.is_empty() && !line.starts_with('#') {
             run.line = number;
             run.timed(line).await.with_context(|| format!("{name}.spec:{number}: {line}"))?;
         }
     }
-    run.cluster.check_logs()?;
-    Ok(scenarios)
+    run.cluster.check_logs()
 }
 
 impl Run {
@@ -60,13 +58,13 @@ impl Run {
         let Some((word @ ("within" | "for"), seconds, step)) = prefix else {
             return self.step(line).await;
         };
-        let deadline = Instant::now() + Duration::from_secs(seconds);
+        let (began, limit) = (Instant::now(), Duration::from_secs(seconds));
         loop {
             let result = self.step(step).await;
-            if result.is_ok() == (word == "within") || Instant::now() >= deadline {
+            if result.is_ok() == (word == "within") || began.elapsed() >= limit {
                 return result;
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(pause_after(began.elapsed())).await;
         }
     }
 

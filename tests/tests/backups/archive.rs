@@ -192,7 +192,7 @@ async fn without_howdah_a_recovery_to_the_latest_timeline_passes_unused_numbers(
         ),
     )?;
     fs::write(data.join("pg_hba.conf"), "local all all trust\n")?;
-    let _server = howdah_tests::member::KillOnDrop(
+    let _server = howdah_tests::process::KillOnDrop(
         env.postgres_command("postgres").arg("-D").arg(&data).spawn()?,
     );
     wait_for("the recovery", LIMIT, || async {

@@ -50,7 +50,7 @@ async fn write_through_faults(cluster: &mut Cluster, count: u64) -> Result<Vec<(
         .collect()
 }
 
-/// `make restores` runs it with more faults and restores.
+/// `make long RUN=restores` runs it with more faults and restores.
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_to_random_moments_contain_exactly_the_earlier_commits() -> Result<()> {
     let (faults, seed) = (number("FAULTS").unwrap_or(3), number("SEED").unwrap_or(1));

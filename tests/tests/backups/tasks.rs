@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::backups::{self, Hold, backed_up, backup_process};
-use howdah_tests::member::alive;
+use howdah_tests::process::alive;
 use howdah_tests::{Cluster, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::Value;

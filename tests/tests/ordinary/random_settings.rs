@@ -1,4 +1,4 @@
-//! Random but valid settings from the server's own catalog. `make settings` tries more of them.
+//! Random but valid settings from the server's own catalog. `make long RUN=settings` tries more of them.
 
 use anyhow::{Result, ensure};
 use howdah_tests::seeded_rng::{SeededRng, number};

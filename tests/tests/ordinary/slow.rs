@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{start_writer, wait_for_ack_after};
-use howdah_tests::member::KillOnDrop;
+use howdah_tests::process::KillOnDrop;
 use howdah_tests::writer::longest_gap;
 use howdah_tests::{Cluster, Disks, Member, Options, wait_for};
 use nix::sys::signal::Signal;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use howdah_core::command::RecordIncident;
 use howdah_core::incident::Incident;
 use howdah_core::reason::Diagnostic;
 use howdah_core::view::Job;
 use howdah_core::{BootInstant, Command, WallTime};
+use howdah_node::{Proposer, clock};
 
 use super::ControlLoop;
-use crate::clock;
 use crate::context::Context;
 
 /// A server that ends again and again is recorded only this often, because the log keeps a limited number of events.
@@ -25,7 +26,7 @@ pub(super) struct Incidents {
 impl ControlLoop {
     /// Called after each decision.
     pub(super) fn note_reason_of_job(&mut self) {
-        let (decision, state) = (self.member.decision(), self.context.postgres.state());
+        let (decision, state) = (self.member.decision(), self.context.node.state());
         let leader = state.held().filter(|_| !decision.actions.is_empty());
         if let Some(incident) =
             leader.and_then(|record| Incident::of_job(&decision.reason, &record.holder))
@@ -62,12 +63,15 @@ impl ControlLoop {
 }
 
 async fn record(context: &Context, incident: Incident, at: WallTime) {
-    let command =
-        Command::RecordIncident { member: context.me.clone(), incident: incident.clipped(), at };
+    let command = Command::from(RecordIncident {
+        member: context.node.me.clone(),
+        incident: incident.clipped(),
+        at,
+    });
     // Members of an older version could not apply it.
-    if command.required_level() <= context.postgres.state().feature_level
-        && let Err(why) = context.propose(command, PROPOSAL_LIMIT).await
+    if command.required_level() <= context.node.state().feature_level
+        && let Err(why) = context.node.propose(command, Proposer::Member, PROPOSAL_LIMIT).await
     {
-        tracing::debug!(why, "cannot record an event");
+        tracing::debug!(%why, "cannot record an event");
     }
 }

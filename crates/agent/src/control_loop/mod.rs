@@ -22,17 +22,16 @@ use howdah_core::member::host::{self, Effect, Event, PeerReport, TaskId};
 use howdah_core::member::{Config, Member};
 use howdah_core::operation::LocalRefusal;
 use howdah_core::reason::Diagnostic;
+use howdah_core::report::ProblemKind;
 use howdah_core::view::Job;
-use howdah_core::{BootInstant, ClusterState, NodeId, Problem, Reason};
+use howdah_core::{BootInstant, ClusterState, Problem, Reason};
 use howdah_guard::wire;
-use howdah_postgres::problems::ProblemKind;
+use howdah_node::{LocalCommand, PendingCommand, clock};
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
 use crate::context::Context;
-use crate::local_commands::{LocalCommand, PendingCommand};
-use crate::peer_status::peer_view;
-use crate::{clock, reload};
+use crate::reload;
 
 /// The guard kills an agent that has sent no request for 7.5 times this long.
 const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_secs(5);
@@ -76,6 +75,7 @@ pub struct ControlLoop {
     /// The requests that are being carried out.
     requests: BTreeMap<TaskId, AbortHandle>,
     incidents: incidents::Incidents,
+    readiness: howdah_core::report::ReadinessHistory,
     last_reason: Option<Reason>,
     last_sign_of_life: BootInstant,
     end: Option<End>,
@@ -102,12 +102,12 @@ impl ControlLoop {
         };
         let now = clock::boot();
         let config = Config {
-            me: context.me.clone(),
-            node_id: context.node.status().node_id,
-            timings: context.timings(),
-            members_expected: context.config.raft.partner_addrs.len() + 1,
+            me: context.node.me.clone(),
+            node_id: context.node.log.status().node_id,
+            timings: context.node.timings(),
+            members_expected: context.node.config.raft.partner_addrs.len() + 1,
         };
-        let mut applied = context.node.applied();
+        let mut applied = context.node.log.applied();
         // The first iteration processes the state that is already known.
         applied.mark_changed();
         let control_loop = Self {
@@ -117,6 +117,7 @@ impl ControlLoop {
             inbox_sender,
             requests: BTreeMap::new(),
             incidents: incidents::Incidents::default(),
+            readiness: Default::default(),
             last_reason: None,
             last_sign_of_life: now,
             end: None,
@@ -126,9 +127,9 @@ impl ControlLoop {
     }
 
     async fn process_events(mut self, commands: &mut mpsc::Receiver<PendingCommand>) -> End {
-        let mut peer_changes = self.context.peers.changes();
-        let mut raft = self.context.node.status_changes();
-        let mut fatal = self.context.node.fatal();
+        let mut peer_changes = self.context.node.statuses.peer_changes();
+        let mut raft = self.context.node.log.status_changes();
+        let mut fatal = self.context.node.log.fatal();
         let mut events = Vec::new();
         loop {
             self.turn(std::mem::take(&mut events));
@@ -190,10 +191,10 @@ impl ControlLoop {
     }
 
     fn peer_reports(&self) -> Event {
-        let reports = self.context.peers.all().into_iter().map(|(name, report)| {
-            let node_id = NodeId(report.status.node_id);
+        let reports = self.context.node.statuses.peers().into_iter().map(|(name, report)| {
+            let node_id = report.status.node_id;
             // The member calculates the age from `received_at`.
-            let status = peer_view(&report.status, Duration::ZERO);
+            let status = report.status.peer_view(Duration::ZERO);
             (name, PeerReport { node_id, received_at: report.at, status })
         });
         Event::Peers(reports.collect())
@@ -223,7 +224,7 @@ impl ControlLoop {
                     (job, Ok(())) => tracing::debug!(%job, "job completed"),
                     (job, Err(why)) => tracing::warn!(%job, why = why.0, "job failed"),
                 }
-                self.context.postgres.problems.set(ProblemKind::Promotion, None);
+                self.context.node.problems.set(ProblemKind::Promotion, None);
                 self.context.postgres.probe_soon();
             }
             Effect::End(host::End::Orderly) => self.end = Some(End::Orderly),
@@ -239,7 +240,7 @@ impl ControlLoop {
     /// of the last copy is hidden.
     fn end_progress(&self) {
         self.context.postgres.set_progress(0, 0);
-        self.context.peers.update_proxy(|report| report.handing_over = false);
+        self.context.node.statuses.update_proxy(|report| report.handing_over = false);
     }
 
     /// Returns the event in the form that the state machine requires. An event that does not
@@ -272,7 +273,7 @@ impl ControlLoop {
             wire::Event::Vip { held, trouble } => {
                 self.context.metrics.vip_held(held);
                 let problem = trouble.map(|why| Problem::VirtualAddress(Diagnostic(why)));
-                self.context.postgres.problems.set(ProblemKind::Vip, problem);
+                self.context.node.problems.set(ProblemKind::Vip, problem);
                 return None;
             }
             wire::Event::Reexec => {
@@ -313,7 +314,7 @@ impl ControlLoop {
     fn log_decision(&mut self) {
         let decision = self.member.decision();
         if self.last_reason.as_ref() != Some(&decision.reason) {
-            tracing::info!(member = %self.context.me, "{}", decision.reason);
+            tracing::info!(member = %self.context.node.me, "{}", decision.reason);
             self.last_reason = Some(decision.reason.clone());
         }
         for action in &decision.actions {
@@ -325,7 +326,7 @@ impl ControlLoop {
     /// unavailable standby, and commits that wait for none although synchronous replication is
     /// configured.
     fn report_problems(&self) {
-        let problems = &self.context.postgres.problems;
+        let problems = &self.context.node.problems;
         let failed = self.member.last_failure().filter(|failed| failed.count >= 2);
         let failing = failed.map(|failed| Problem::JobFails {
             job: failed.job,
@@ -342,19 +343,7 @@ impl ControlLoop {
     fn update_metrics(&self, state: &ClusterState) {
         let (now, metrics) = (clock::boot(), &self.context.metrics);
         metrics.applied(state, now);
-        let (own, peers) = (self.context.peers.own(), self.context.peers.all());
-        let (own, raft) = (own.borrow(), self.context.node.status());
-        let view = crate::status::ClusterView {
-            state,
-            me: &self.context.me,
-            own: &own,
-            peers: &peers,
-            raft: &raft,
-            metrics,
-            loop_age: Duration::ZERO,
-            now,
-        };
-        let writable = view.why_not_writable().is_none();
+        let writable = self.context.node.with_view(|view| view.why_not_writable().is_none());
         metrics.turn(now, self.member.lease().deadline, writable);
     }
 

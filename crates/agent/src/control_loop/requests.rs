@@ -3,9 +3,13 @@
 //! A request can be aborted at any `await` or interrupted by a crash, and then repeated. Therefore,
 //! unfinished work is marked on disk, and finished work is recognized and not done again.
 
+use std::time::Duration;
+
+use howdah_backup::worker::new_data;
 use howdah_core::Command;
 use howdah_core::member::host::{Answer, Event, Request, TaskId};
 use howdah_core::reason::Diagnostic;
+use howdah_node::{Proposer, clock};
 use howdah_postgres::actions::{
     admit_clients, compare_wal, copy, follow, promise, promote, rebuild, start, stop, sync_standbys,
 };
@@ -13,9 +17,8 @@ use howdah_postgres::local::RequestError;
 use howdah_postgres::{failpoint, history};
 
 use super::ControlLoop;
-use crate::backups::new_data;
 use crate::context::Context;
-use crate::{clock, hand_over};
+use crate::hand_over;
 
 impl ControlLoop {
     pub(super) fn begin(&mut self, id: TaskId, request: Request) {
@@ -43,7 +46,7 @@ async fn carry_out(context: &Context, request: Request) -> Result<Answer, Reques
         Err(why) => log_failure(&request, why),
     }
     if let (Request::Propose { command, .. }, Ok(_)) = (&request, &result)
-        && matches!(**command, Command::Renew { .. })
+        && matches!(**command, Command::Renew(_))
     {
         context.metrics.renewals.observe(clock::boot().since(began));
     }
@@ -58,15 +61,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::Disarm { epoch, renewals, lease_lost } => {
             postgres.disarm(epoch, renewals, lease_lost).await?;
         }
-        Request::Propose { command, limit } => {
-            // A release states that no primary runs here, but the guard knows only its own server.
-            if matches!(*command, Command::Release { .. })
-                && postgres.find_postmaster().await?.is_none()
-            {
-                postgres.kill_server_in_data_dir().await?;
-            }
-            context.propose(*command, limit).await.map_err(RequestError::Unknown)?;
-        }
+        Request::Propose { command, limit } => propose(context, *command, limit).await?,
         // If the guard hangs, fail at once instead of after a longer time limit. The task of a promise continues after
         // this failure, and ends the WAL receiver without the guard.
         Request::FindServer if postgres.guard_hangs().await => {
@@ -96,12 +91,16 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
             return compare_wal::compare(postgres, &source, fork).await;
         }
         Request::Follow(upstream) => follow::follow(postgres, &upstream).await?,
-        Request::Initdb => new_data::first(context).await?,
+        Request::Initdb => new_data::first(&context.backups).await?,
         Request::PrepareRewind { source, epoch, fork } => {
             rebuild::prepare_rewind(postgres, &source, epoch, fork).await?;
         }
-        Request::Rewind { source, fork } => new_data::rewind(context, &source, fork).await?,
-        Request::Copy { source, epoch } => return new_data::copy(context, &source, epoch).await,
+        Request::Rewind { source, fork } => {
+            new_data::rewind(&context.backups, &source, fork).await?
+        }
+        Request::Copy { source, epoch } => {
+            return new_data::copy(&context.backups, &source, epoch).await;
+        }
         Request::UseCopy { keep_old } => copy::use_copy(postgres, keep_old).await?,
         Request::BlockClients => return promote::block_clients(postgres).await,
         Request::Promote { epoch, from, timeline } => {
@@ -123,11 +122,21 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
     Ok(Answer::Done)
 }
 
+async fn propose(context: &Context, command: Command, limit: Duration) -> Result<(), RequestError> {
+    // A release states that no primary runs here, but the guard knows only its own server.
+    if matches!(command, Command::Release(_)) && context.postgres.find_postmaster().await?.is_none()
+    {
+        context.postgres.kill_server_in_data_dir().await?;
+    }
+    let proposed = context.node.propose(command, Proposer::Member, limit).await;
+    proposed.map(drop).map_err(|why| RequestError::Unknown(why.to_string()))
+}
+
 /// Logs a failed request. If the failure ends a job, the message is only for debugging, because the
 /// control loop logs the failure of the job.
 fn log_failure(request: &Request, why: &RequestError) {
     match request {
-        Request::Propose { command, .. } if matches!(**command, Command::Renew { .. }) => {
+        Request::Propose { command, .. } if matches!(**command, Command::Renew(_)) => {
             tracing::warn!(%why, "the lease was not renewed");
         }
         Request::Propose { command, .. } => tracing::debug!(?command, %why, "proposal rejected"),

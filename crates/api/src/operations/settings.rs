@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use howdah_config::Finding;
 use howdah_config::cluster::{self, Change, Edit};
-use howdah_core::access_control::clip;
-use howdah_core::format1::TYPED_FACTS;
+use howdah_core::command::ChangeSettings;
 use howdah_core::operation::{Operation, OperationError, Success};
-use howdah_core::{ClusterState, Command, Rejection};
-use howdah_rpc::access::Caller;
+use howdah_core::report::ClusterView;
+use howdah_core::text::clip;
+use howdah_core::{ClusterState, MemberName, Rejection, level};
+use howdah_node::{NodeHandle, clock};
 use howdah_rpc::control::{
     ConfigHistoryResponse, ConfigVersion, EditConfigRequest, EditConfigResponse, GetConfigResponse,
     SettingChange,
@@ -16,11 +17,7 @@ use howdah_rpc::control::{
 use howdah_rpc::error_reason::ErrorReason;
 use serde_json::Value;
 
-use super::audit::{self, OperationScope};
-use super::control::ApiState;
-use super::operations::apply;
-use crate::clock;
-use crate::status_facts::settings_version;
+use crate::runner::{ForAudit, Perform, Run};
 
 /// How long a change waits for the members that are reachable.
 const IN_FORCE_LIMIT: Duration = Duration::from_secs(10);
@@ -49,17 +46,38 @@ impl From<EditError> for tonic::Status {
     }
 }
 
-pub(super) fn current(api: &ApiState) -> GetConfigResponse {
-    let state = api.state();
-    GetConfigResponse {
-        json: cluster::to_json(&state).to_string(),
-        version: state.settings_history.version(),
-        overrides_json: cluster::overrides(&api.configured.borrow()).to_string(),
+impl From<OperationError> for EditError {
+    fn from(error: OperationError) -> Self {
+        Self::Failed(error)
     }
 }
 
-pub(super) fn history(api: &ApiState) -> ConfigHistoryResponse {
-    let state = api.state();
+impl ForAudit<OperationError> for EditError {
+    fn for_audit(&self) -> OperationError {
+        match self {
+            Self::Invalid(_) => OperationError::InvalidConfiguration,
+            Self::Malformed(_) => OperationError::InvalidRequest,
+            Self::Failed(error) => error.clone(),
+        }
+    }
+}
+
+impl ForAudit<Success> for EditConfigResponse {
+    fn for_audit(&self) -> Success {
+        Success::SettingsInForce { version: self.version }
+    }
+}
+
+pub(super) fn current(node: &NodeHandle) -> GetConfigResponse {
+    let state = node.state();
+    GetConfigResponse {
+        json: cluster::to_json(&state).to_string(),
+        version: state.settings_history.version(),
+        overrides_json: cluster::overrides(&node.configured()).to_string(),
+    }
+}
+
+pub(super) fn history(state: &ClusterState) -> ConfigHistoryResponse {
     let all = state.settings_history.all(&state.settings);
     let previous = all.iter().take(1).chain(&all);
     let versions = all.iter().zip(previous).map(|(version, previous)| ConfigVersion {
@@ -79,65 +97,47 @@ fn shown(Change { key, old, new, needs_restart }: Change) -> SettingChange {
     SettingChange { key, old, new, needs_restart }
 }
 
-pub(crate) async fn edit(
-    api: &ApiState,
-    caller: &Caller,
-    request: EditConfigRequest,
-) -> Result<EditConfigResponse, EditError> {
-    let (dry_run, work) = (request.dry_run, check_and_change(api.clone(), caller.name(), request));
-    if dry_run {
-        return work.await;
-    }
-    let summary = |result: &Result<EditConfigResponse, EditError>| match result {
-        Ok(response) => Ok(Success::SettingsInForce { version: response.version }),
-        Err(EditError::Invalid(_)) => Err(OperationError::InvalidConfiguration),
-        Err(EditError::Malformed(_)) => Err(OperationError::InvalidRequest),
-        Err(EditError::Failed(error)) => Err(error.clone()),
-    };
-    let operation = (Operation::EditConfig, OperationScope::Cluster);
-    audit::once(api, caller, operation, work, summary, EditError::Failed).await
-}
+impl Perform for EditConfigRequest {
+    const LEVEL: u32 = level::V0_2_0;
+    type Done = EditConfigResponse;
+    type Error = EditError;
 
-async fn check_and_change(
-    api: ApiState,
-    by: String,
-    request: EditConfigRequest,
-) -> Result<EditConfigResponse, EditError> {
-    // The audit entry was written before, so this member's state is recent.
-    let (state, config) = (api.state(), api.configured.borrow().clone());
-    let seen = state.settings_history.version();
-    if state.feature_level < TYPED_FACTS {
-        return Err(EditError::Failed(OperationError::MembersTooOld));
+    fn for_audit(&self) -> Option<Operation> {
+        (!self.dry_run).then_some(Operation::EditConfig)
     }
-    if ![0, seen].contains(&request.expected_version) {
-        return Err(EditError::Failed(OperationError::Rejected(Rejection::OtherSettings(seen))));
+
+    async fn perform(self, run: &Run) -> Result<EditConfigResponse, EditError> {
+        // The audit entry was written before, so this member's state is recent.
+        let (state, config) = (run.node.state(), run.node.configured());
+        let seen = state.settings_history.version();
+        if ![0, seen].contains(&self.expected_version) {
+            return Err(OperationError::Rejected(Rejection::OtherSettings(seen)).into());
+        }
+        let (edit, old) = (requested(&state, &self)?, state.settings.clone());
+        // PostgreSQL's programs validate the parameters.
+        let checked =
+            tokio::task::spawn_blocking(move || cluster::edit(&old, edit, Some(&config))).await;
+        let edited =
+            checked.map_err(|_| OperationError::Interrupted)?.map_err(EditError::Invalid)?;
+        let changes = cluster::changes(&state.settings, &edited.settings);
+        let mut response = EditConfigResponse {
+            version: seen,
+            changes: changes.iter().cloned().map(shown).collect(),
+            warnings: edited.warnings.iter().map(Finding::message).collect(),
+            json: cluster::shown(&edited.settings).to_string(),
+            pending_members: Vec::new(),
+        };
+        if self.dry_run || changes.is_empty() {
+            return Ok(response);
+        }
+        let mut keys = changes.iter().map(|it| it.key.as_str()).collect::<Vec<_>>().join(", ");
+        clip(&mut keys);
+        let (settings, by) = (edited.settings, run.caller.name());
+        run.apply(ChangeSettings { seen, settings, keys, by, at: clock::wall() }).await?;
+        response.version = seen + 1;
+        response.pending_members = until_in_force(&run.node, response.version).await;
+        Ok(response)
     }
-    let (edit, old) = (requested(&state, &request)?, state.settings.clone());
-    // PostgreSQL's programs judge the parameters.
-    let checked =
-        tokio::task::spawn_blocking(move || cluster::edit(&old, edit, Some(&config))).await;
-    let edited = checked
-        .map_err(|_| EditError::Failed(OperationError::Interrupted))?
-        .map_err(EditError::Invalid)?;
-    let changes = cluster::changes(&state.settings, &edited.settings);
-    let mut response = EditConfigResponse {
-        version: seen,
-        changes: changes.iter().cloned().map(shown).collect(),
-        warnings: edited.warnings.iter().map(Finding::message).collect(),
-        json: cluster::shown(&edited.settings).to_string(),
-        pending_members: Vec::new(),
-    };
-    if request.dry_run || changes.is_empty() {
-        return Ok(response);
-    }
-    let mut keys = changes.iter().map(|it| it.key.as_str()).collect::<Vec<_>>().join(", ");
-    clip(&mut keys);
-    let command =
-        Command::ChangeSettings { seen, settings: edited.settings, keys, by, at: clock::wall() };
-    apply(&api, command).await.map_err(EditError::Failed)?;
-    response.version = seen + 1;
-    response.pending_members = until_in_force(&api, response.version).await;
-    Ok(response)
 }
 
 fn requested(state: &ClusterState, request: &EditConfigRequest) -> Result<Edit, EditError> {
@@ -170,22 +170,18 @@ fn requested(state: &ClusterState, request: &EditConfigRequest) -> Result<Edit, 
     Ok(if request.replace { Edit::Replace(document.into()) } else { Edit::Patch(document.into()) })
 }
 
-/// Returns the members that have not put this version in force.
-async fn until_in_force(api: &ApiState, version: u64) -> Vec<String> {
-    let (mut changes, deadline) = (api.changes(), tokio::time::Instant::now() + IN_FORCE_LIMIT);
-    loop {
-        let (mut pending, mut is_awaited) = (Vec::new(), false);
-        api.with_view(|cluster| {
-            for name in cluster.state.members.keys() {
-                let status = cluster.status_of(name).filter(|(_, age)| cluster.is_recent(*age));
-                if status.is_none_or(|(status, _)| settings_version(status) < version) {
-                    pending.push(name.0.clone());
-                    is_awaited |= status.is_some();
-                }
-            }
-        });
-        if !is_awaited || !changes.next(deadline).await {
-            return pending;
-        }
-    }
+/// Waits for the reachable members. Returns the members that have not put this version in force.
+async fn until_in_force(node: &NodeHandle, version: u64) -> Vec<String> {
+    let has_version = |view: &ClusterView<'_>, name: &MemberName| {
+        view.recent_status(name).map(|status| status.settings_version >= version)
+    };
+    let none_is_awaited = |view: &ClusterView<'_>| {
+        view.state.members.keys().all(|name| has_version(view, name) != Some(false)).then_some(())
+    };
+    node.wait_until(IN_FORCE_LIMIT, none_is_awaited).await;
+    node.with_view(|view| {
+        let pending =
+            view.state.members.keys().filter(|name| has_version(view, name) != Some(true));
+        pending.map(ToString::to_string).collect()
+    })
 }

@@ -3,24 +3,23 @@
 
 use std::path::Path;
 
+use howdah_node::NodeHandle;
 use howdah_postgres::saved_wal::{Manifest, all_manifests};
 use howdah_rpc::control::{LostResponse, LostTransaction, Rescue};
 use tonic::Status;
-
-use super::control::ApiState;
 
 /// Maximum number of transactions in the response for each rewind or copy. The manifest beside the
 /// saved WAL can contain more.
 const MAX_LISTED: usize = 1000;
 
-pub(super) async fn answer(api: &ApiState) -> Result<LostResponse, Status> {
-    let data_dir = api.data_dir.clone();
+pub(crate) async fn answer(node: &NodeHandle) -> Result<LostResponse, Status> {
+    let data_dir = node.data_dir().to_owned();
     let read = tokio::task::spawn_blocking(move || all_manifests(&data_dir)).await;
     let rescues = read
         .map_err(|why| why.to_string())
         .and_then(|manifests| manifests.map_err(|why| why.to_string()))
         .map_err(|why| Status::internal(format!("cannot read the saved WAL: {why}")))?;
-    let member = &api.me.0;
+    let member = &node.me.0;
     let rescues = rescues.into_iter().map(|(dir, manifest)| rescue(member, &dir, manifest));
     Ok(LostResponse { rescues: rescues.collect() })
 }

@@ -35,6 +35,16 @@ impl Answer {
         Self::json(code, json!({ "error": error, "remedy": remedy }))
     }
 
+    /// The response of `/ready`. Clients without credentials see the reason, so it must not contain names or addresses.
+    pub fn readiness(why_not: Option<String>) -> Self {
+        let body = json!({ "ready": why_not.is_none(), "not_ready_because": why_not });
+        Self::json(if why_not.is_none() { 200 } else { 503 }, body)
+    }
+
+    pub fn metrics(page: String) -> Self {
+        Self::text(200, "text/plain; version=0.0.4", page)
+    }
+
     /// An invalid request.
     pub fn bad(error: &str, remedy: &str) -> Self {
         Self::error(400, error, remedy)
@@ -62,8 +72,16 @@ impl Answer {
 
     /// Keeps only the fields that clients without credentials may see.
     pub fn briefly(self) -> Self {
-        const PUBLIC_FIELDS: [&str; 6] =
-            ["state", "role", "writable", "patroni", "error", "remedy"];
+        const PUBLIC_FIELDS: [&str; 8] = [
+            "state",
+            "role",
+            "writable",
+            "ready",
+            "not_ready_because",
+            "patroni",
+            "error",
+            "remedy",
+        ];
         match serde_json::from_str(&self.body) {
             Ok(Value::Object(mut fields)) => {
                 fields.retain(|name, _| PUBLIC_FIELDS.contains(&name.as_str()));

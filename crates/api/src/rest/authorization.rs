@@ -9,13 +9,13 @@ use std::net::IpAddr;
 use axum::http::{HeaderMap, Method, Uri, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use howdah_config::{Anonymous, BasicAuth};
 use howdah_pki::{Role, token};
 use howdah_rpc::access::{AuthMethod, Caller, Principal, Subject, Tokens};
 use howdah_rpc::auth_layer::bearer;
 
 use super::answer::Answer;
 use super::health;
-use howdah_config::{Anonymous, BasicAuth};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestKind {

@@ -1,54 +1,56 @@
 //! Commands over REST, with Patroni's status codes and messages.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use axum::http::Method;
-use howdah_core::operation::{Operation, OperationError, Success};
-use howdah_core::{Rejection, WallTime};
+use howdah_core::operation::{Ending, OperationError, ReloadError, RestartCondition, Success};
+use howdah_core::report::RestartConditions;
+use howdah_core::{MemberName, Rejection, WallTime};
+use howdah_node::NodeHandle;
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::schedule_request::Operation as Later;
-use howdah_rpc::control::{FailoverRequest, RestartRequest, SwitchoverRequest};
+use howdah_rpc::control::{FailoverRequest, ReloadRequest, RestartRequest, SwitchoverRequest};
 
 use super::answer::Answer;
 use super::body::Fields;
-use super::{OTHER_METHODS, respond_to_get};
-use crate::local_commands::{LocalCommand, ReloadError};
-use crate::services::audit::{self, OperationScope};
-use crate::services::control::ApiState;
-use crate::services::maintenance::RESTART_ROLES;
-use crate::services::progress::{Ending, Progress, ProgressReceiver};
-use crate::services::schedule;
+use super::{OTHER_METHODS, Rest};
+use crate::operations::reinit::Reinit;
+use crate::operations::schedule;
+use crate::runner::{self, Perform};
 
 /// Carries out a command, and responds when it has ended. Only `reinitialize` responds when it has
 /// started.
 pub(super) async fn execute(
-    api: &ApiState,
+    rest: &Rest,
     caller: &Caller,
     method: &Method,
     path: &str,
     body: &[u8],
 ) -> Answer {
+    let node = &rest.node;
     let result = match (method.as_str(), path) {
-        ("POST", "switchover") => switchover(api, caller, body).await,
-        ("DELETE", "switchover") => Ok(cancel(api, caller, None).await),
-        ("POST", "failover") => failover(api, caller, body).await,
-        ("POST", "restart") => restart(api, caller, body).await,
-        ("DELETE", "restart") => Ok(cancel(api, caller, Some(api.me.0.clone())).await),
-        ("POST", "reload") => reload(api, caller).await,
-        ("POST", "reinitialize") => reinitialize(api, caller, body).await,
+        ("POST", "switchover") => switchover(node, caller, body).await,
+        ("DELETE", "switchover") => Ok(cancel(node, caller, None).await),
+        ("POST", "failover") => failover(node, caller, body).await,
+        ("POST", "restart") => restart(node, caller, body).await,
+        ("DELETE", "restart") => Ok(cancel(node, caller, Some(node.me.clone())).await),
+        ("POST", "reload") => reload(node, caller).await,
+        ("POST", "reinitialize") => reinitialize(node, caller, body).await,
         (method @ ("PATCH" | "PUT"), "config") => {
-            super::config::edit(api, caller, method == "PUT", body).await
+            super::config::edit(node, caller, method == "PUT", body).await
         }
-        (_, path) => Err(unsupported(api, path)),
+        (_, path) => Err(unsupported(rest, path)),
     };
     result.unwrap_or_else(|error| error)
 }
 
 /// The response to an unknown path, or to a method that the path does not support.
-fn unsupported(api: &ApiState, path: &str) -> Answer {
+fn unsupported(rest: &Rest, path: &str) -> Answer {
     if let Some((_, allowed)) = OTHER_METHODS.iter().find(|(other, _)| *other == path) {
         return Answer::not_allowed(allowed);
     }
-    let known =
-        api.with_view(|view| respond_to_get(view, path, &std::collections::BTreeMap::new()));
+    let known = rest.get(path, &BTreeMap::new());
     match path {
         _ if known.code == 404 => known,
         "config" => Answer::not_allowed("GET, HEAD, OPTIONS, PATCH, PUT"),
@@ -56,34 +58,39 @@ fn unsupported(api: &ApiState, path: &str) -> Answer {
     }
 }
 
-/// Waits for the end of an operation, and ignores its other messages.
-pub(super) async fn ending(mut progress: ProgressReceiver) -> Ending {
-    while let Some(message) = progress.recv().await {
-        if let Progress::Ended(ending) = message {
-            return ending;
-        }
-    }
-    Ending { result: Err(OperationError::Interrupted), leader: None }
+async fn ending(
+    node: &Arc<NodeHandle>,
+    caller: &Caller,
+    operation: impl Perform<Done = Success, Error = OperationError>,
+) -> Ending {
+    runner::ending(runner::start(node, caller, operation)).await
 }
 
-async fn cancel(api: &ApiState, caller: &Caller, restart_of: Option<String>) -> Answer {
+async fn cancel(node: &Arc<NodeHandle>, caller: &Caller, restart_of: Option<MemberName>) -> Answer {
     let what = if restart_of.is_some() { "restart" } else { "switchover" };
-    match (schedule::find(api, restart_of.as_deref()), &restart_of, &api.state().switchover) {
+    let cancel = schedule::Cancel::new(&node.state(), restart_of.clone());
+    match (&cancel.entry, &restart_of, &node.state().switchover) {
         (None, Some(_), _) => return Answer::message(404, "no restarts are scheduled"),
         (None, None, Some(_)) => return Answer::message(409, "the switchover is under way"),
         (None, None, None) => return Answer::message(404, "no switchover is scheduled"),
         (Some(_), ..) => {}
     }
-    match ending(schedule::cancel(api, caller, restart_of)).await.result {
+    match ending(node, caller, cancel).await.result {
         Ok(_) => Answer::message(200, format!("scheduled {what} deleted")),
         Err(error) => Answer::message(503, error.to_string()),
     }
 }
 
-async fn add_to_schedule(api: &ApiState, caller: &Caller, at: WallTime, request: Later) -> Answer {
+async fn add_to_schedule(
+    node: &Arc<NodeHandle>,
+    caller: &Caller,
+    at: WallTime,
+    request: Later,
+) -> Answer {
     let title = if matches!(request, Later::Restart(_)) { "Restart" } else { "Switchover" };
     let what = title.to_lowercase();
-    let (code, text) = match ending(schedule::add(api, caller, at, request)).await.result {
+    let add = schedule::Add::new(&node.state(), at, request);
+    let (code, text) = match ending(node, caller, add).await.result {
         Ok(_) => (202, format!("{title} scheduled")),
         Err(OperationError::TimeHasPassed) => (422, format!("Cannot schedule {what} in the past")),
         Err(OperationError::InMaintenanceMode) => {
@@ -100,7 +107,11 @@ async fn add_to_schedule(api: &ApiState, caller: &Caller, at: WallTime, request:
     Answer::message(code, text)
 }
 
-async fn switchover(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer, Answer> {
+async fn switchover(
+    node: &Arc<NodeHandle>,
+    caller: &Caller,
+    body: &[u8],
+) -> Result<Answer, Answer> {
     let mut fields = Fields::read(body)?;
     let (leader, candidate) = (fields.text("leader")?, fields.text("candidate")?);
     let at = fields.time("scheduled_at")?;
@@ -109,12 +120,12 @@ async fn switchover(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answ
         let text = "Switchover could be performed only from a specific leader";
         return Err(Answer::message(400, text));
     };
-    Ok(hand_over(api, caller, leader, candidate, at).await)
+    Ok(hand_over(node, caller, leader, candidate, at).await)
 }
 
 /// A switchover, which Patroni's clients can also request with `POST /failover`.
 async fn hand_over(
-    api: &ApiState,
+    node: &Arc<NodeHandle>,
     caller: &Caller,
     leader: String,
     candidate: Option<String>,
@@ -123,7 +134,7 @@ async fn hand_over(
     if candidate.as_ref() == Some(&leader) {
         return Answer::message(400, "Switchover target and source are the same");
     }
-    let state = api.state();
+    let state = node.state();
     if candidate.is_none() && state.paused() {
         let text = "Switchover is possible only to a specific candidate in a paused state";
         return Answer::message(400, text);
@@ -135,9 +146,9 @@ async fn hand_over(
     let wanted = candidate.clone().unwrap_or_default();
     let request = SwitchoverRequest { leader, candidate: wanted, dry_run: false };
     if let Some(at) = at {
-        return add_to_schedule(api, caller, at, Later::Switchover(request)).await;
+        return add_to_schedule(node, caller, at, Later::Switchover(request)).await;
     }
-    leader_change(ending(api.switchover(caller, request)).await, "Switchover", "switched over")
+    leader_change(ending(node, caller, request).await, "Switchover", "switched over")
 }
 
 /// The response to a switchover or failover, with the messages that Patroni uses.
@@ -167,7 +178,7 @@ fn leader_change(ending: Ending, what: &str, did: &str) -> Answer {
     }
 }
 
-async fn failover(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer, Answer> {
+async fn failover(node: &Arc<NodeHandle>, caller: &Caller, body: &[u8]) -> Result<Answer, Answer> {
     let mut fields = Fields::read(body)?;
     let (leader, candidate) = (fields.text("leader")?, fields.text("candidate")?);
     let scheduled = fields.text("scheduled_at")?;
@@ -180,13 +191,13 @@ async fn failover(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer
     };
     fields.end()?;
     if let Some(leader) = leader {
-        return Ok(hand_over(api, caller, leader, Some(candidate), None).await);
+        return Ok(hand_over(node, caller, leader, Some(candidate), None).await);
     }
     let request = FailoverRequest { candidate, ..FailoverRequest::default() };
-    Ok(leader_change(ending(api.failover(caller, request)).await, "Failover", "failed over"))
+    Ok(leader_change(ending(node, caller, request).await, "Failover", "failed over"))
 }
 
-async fn restart(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer, Answer> {
+async fn restart(node: &Arc<NodeHandle>, caller: &Caller, body: &[u8]) -> Result<Answer, Answer> {
     let mut fields = Fields::read(body)?;
     let at = fields.time("schedule")?;
     let role = fields.text("role")?.unwrap_or_default();
@@ -197,29 +208,31 @@ async fn restart(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer,
     if role == "standby_leader" {
         return Err(Answer::message(503, "restart conditions are not satisfied"));
     }
-    if !RESTART_ROLES.contains(&role.as_str()) {
-        return Err(Answer::field(
-            "role",
-            &format!("{role} is not a role"),
-            "write primary or replica",
-        ));
-    }
-    let number = |part: &str| part.parse::<u32>().is_ok();
-    if !version.is_empty() && !version.splitn(2, '.').all(number) {
-        let error = format!("{version} is not a PostgreSQL version");
-        return Err(Answer::field("postgres_version", &error, "for example, write 15.4"));
+    match (RestartConditions { role: &role, pending: false, version_below: &version }).invalid() {
+        Some(RestartCondition::UnknownRole { .. }) => {
+            return Err(Answer::field(
+                "role",
+                &format!("{role} is not a role"),
+                "write primary or replica",
+            ));
+        }
+        Some(_) => {
+            let error = format!("{version} is not a PostgreSQL version");
+            return Err(Answer::field("postgres_version", &error, "for example, write 15.4"));
+        }
+        None => {}
     }
     let request = RestartRequest {
-        member: api.me.0.clone(),
+        member: node.me.0.clone(),
         role,
         pending: only_if_pending,
         postgres_version_below: version,
         timeout_ms,
     };
     if let Some(at) = at {
-        return Ok(add_to_schedule(api, caller, at, Later::Restart(request)).await);
+        return Ok(add_to_schedule(node, caller, at, Later::Restart(request)).await);
     }
-    Ok(match ending(api.restart(caller, request)).await.result {
+    Ok(match ending(node, caller, request).await.result {
         Ok(_) => Answer::message(200, "restarted successfully"),
         Err(OperationError::RestartCondition(_)) => {
             Answer::message(503, "restart conditions are not satisfied")
@@ -228,13 +241,8 @@ async fn restart(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer,
     })
 }
 
-async fn reload(api: &ApiState, caller: &Caller) -> Result<Answer, Answer> {
-    let operation = (Operation::Reload { member: api.me.0.clone() }, OperationScope::Member);
-    let commands = api.commands.clone();
-    let work = async move { commands.reload().await };
-    let result =
-        audit::once(api, caller, operation, work, ReloadError::summary, ReloadError::Failed);
-    match result.await {
+async fn reload(node: &Arc<NodeHandle>, caller: &Caller) -> Result<Answer, Answer> {
+    match runner::run(node, caller, ReloadRequest { member: node.me.0.clone() }).await {
         Ok(reloaded) => Ok(Answer::message(202, format!("reload scheduled; {reloaded}"))),
         Err(error @ ReloadError::Failed(_)) => Ok(Answer::message(503, error.to_string())),
         Err(ReloadError::Invalid(error)) => {
@@ -247,7 +255,11 @@ async fn reload(api: &ApiState, caller: &Caller) -> Result<Answer, Answer> {
     }
 }
 
-async fn reinitialize(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<Answer, Answer> {
+async fn reinitialize(
+    node: &Arc<NodeHandle>,
+    caller: &Caller,
+    body: &[u8],
+) -> Result<Answer, Answer> {
     let mut fields = Fields::read(body)?;
     // These fields have no effect: the copy is made next to the old data, so there is nothing to
     // force, and it is always from the leader.
@@ -255,25 +267,15 @@ async fn reinitialize(api: &ApiState, caller: &Caller, body: &[u8]) -> Result<An
     fields.flag("from_leader")?;
     fields.flag("from-leader")?;
     fields.end()?;
-    match api.state().held() {
+    match node.state().held() {
         None => return Err(Answer::message(503, "Cluster has no leader, can not reinitialize")),
-        Some(record) if record.holder == api.me => {
+        Some(record) if record.holder == node.me => {
             return Err(Answer::message(503, "I am the leader, can not reinitialize"));
         }
         Some(_) => {}
     }
-    let member = api.me.clone();
-    let operation = (Operation::Reinit { member: member.0.clone() }, OperationScope::Cluster);
-    let commands = api.commands.clone();
-    let work = async move {
-        let accepted = commands.send(LocalCommand::Reinit).await;
-        accepted.map_err(OperationError::RefusedByMember)
-    };
-    let summary = |result: &Result<(), OperationError>| {
-        result.clone().map(|()| Success::RebuildStarted { member })
-    };
-    match audit::once(api, caller, operation, work, summary, |error| error).await {
-        Ok(()) => Ok(Answer::message(200, "reinitialize started")),
+    match runner::run(node, caller, Reinit { member: node.me.clone(), wait: false }).await {
+        Ok(_) => Ok(Answer::message(200, "reinitialize started")),
         Err(error) => Err(Answer::message(503, error.to_string())),
     }
 }

@@ -1,8 +1,11 @@
 //! `PATCH /config` and `PUT /config`.
 
+use std::sync::Arc;
+
 use howdah_config::Finding;
 use howdah_core::Rejection;
 use howdah_core::operation::OperationError;
+use howdah_node::NodeHandle;
 use howdah_pki::Role;
 use howdah_rpc::access::{AuthMethod, Caller, Principal};
 use howdah_rpc::control::EditConfigRequest;
@@ -10,13 +13,13 @@ use serde_json::{Value, json};
 
 use super::answer::Answer;
 use super::body::Fields;
-use super::commands::ending;
-use crate::services::control::ApiState;
-use crate::services::settings::{self, EditError};
+use crate::operations::pause::Pause;
+use crate::operations::settings::EditError;
+use crate::runner;
 
 /// Responds with the new configuration. As in Patroni, the key `pause` switches maintenance mode.
 pub(super) async fn edit(
-    api: &ApiState,
+    node: &Arc<NodeHandle>,
     caller: &Caller,
     replace: bool,
     body: &[u8],
@@ -35,16 +38,16 @@ pub(super) async fn edit(
         check_permission(caller)?;
         let json = Value::Object(document).to_string();
         let request = EditConfigRequest { json, replace, ..EditConfigRequest::default() };
-        warnings = settings::edit(api, caller, request).await.map_err(refused)?.warnings;
+        warnings = runner::run(node, caller, request).await.map_err(refused)?.warnings;
     }
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    if let Some(paused) = pause.filter(|paused| *paused != api.state().pause_wanted) {
-        let result = ending(api.set_pause(caller, paused)).await.result;
+    if let Some(paused) = pause.filter(|paused| *paused != node.state().pause_wanted) {
+        let result = runner::ending(runner::start(node, caller, Pause { paused })).await.result;
         result.map_err(|error| refused(EditError::Failed(error)))?;
     }
-    Ok(Answer::json(200, howdah_config::cluster::to_json(&api.state())))
+    Ok(Answer::json(200, howdah_config::cluster::to_json(&node.state())))
 }
 
 /// Parameters such as `archive_command` run programs on all members. In Patroni, the password permits this.

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use howdah_core::report::{ClusterView, Readiness, ReplicationState};
 use howdah_core::sync::choose::Mode;
 
 use super::answer::Answer;
 use super::shapes;
-use crate::status::ClusterView;
+use crate::metrics::Metrics;
 
 /// The state of this member, as far as health checks need it.
 struct Health {
@@ -19,7 +20,7 @@ struct Health {
     writable: bool,
     standby: bool,
     streaming: bool,
-    replication_state: String,
+    replication_state: Option<ReplicationState>,
     /// `None` if the lag is unknown.
     lag_bytes: Option<u64>,
     /// The WAL that has not been received yet; `None` if this is unknown.
@@ -42,20 +43,18 @@ impl Health {
 fn observe(view: &ClusterView<'_>) -> Health {
     let own = view.own;
     let leads = view.leader() == Some(view.me);
-    let members = view.cluster().members;
-    let me = members.into_iter().find(|member| member.name == view.me.0);
-    let me = me.unwrap_or_default();
+    let me = view.member_report(view.me).unwrap_or_default();
     Health {
-        running: own.running && matches!(own.state.as_str(), "running" | "streaming"),
+        running: own.running && own.state.is_up(),
         leads,
-        writable: leads && own.running && !own.in_recovery && own.open_for_clients,
-        standby: own.running && own.in_recovery,
-        streaming: own.streaming_epoch != 0,
+        writable: leads && own.is_primary() && own.admits_clients,
+        standby: own.is_standby(),
+        streaming: own.streaming_epoch.is_some(),
         replication_state: own.replication_state.clone(),
-        lag_bytes: me.lag_known.then_some(me.replay_lag_bytes),
-        receive_lag_bytes: me.lag_known.then_some(me.receive_lag_bytes),
-        noloadbalance: me.tags.get("noloadbalance").is_some_and(|value| value == "true"),
-        tags: me.tags.into_iter().collect(),
+        lag_bytes: me.lag.map(|lag| lag.replay_bytes),
+        receive_lag_bytes: me.lag.map(|lag| lag.receive_bytes),
+        noloadbalance: me.has_tag("noloadbalance"),
+        tags: me.tags,
         has_quorum: view.raft.quorum,
         sync_standby: view.is_sync_standby(view.me),
         synchronous_mode: view.state.settings.synchronous_mode,
@@ -109,7 +108,7 @@ pub(super) fn is_path(path: &str) -> bool {
     PATHS.contains(&first_part(path))
 }
 
-const PATHS: [&str; 21] = [
+const PATHS: [&str; 22] = [
     "",
     "primary",
     "read-write",
@@ -130,12 +129,14 @@ const PATHS: [&str; 21] = [
     "health",
     "liveness",
     "readiness",
+    "ready",
     "writable",
 ];
 
 /// Returns the response if this is the path of a health check.
 pub(super) fn check(
     view: &ClusterView<'_>,
+    counters: &Metrics,
     path: &str,
     query: &BTreeMap<String, String>,
 ) -> Option<Answer> {
@@ -148,8 +149,8 @@ pub(super) fn check(
         Ok(Some(max)) => lag.is_some_and(|lag| lag <= max),
         _ => true,
     };
-    let has_state =
-        query.get("replication_state").is_none_or(|state| *state == health.replication_state);
+    let own_state = health.replication_state.as_ref().map_or("", ReplicationState::name);
+    let has_state = query.get("replication_state").is_none_or(|state| state == own_state);
     let tagged = has_tags(&health, query);
     let available = replica && !health.noloadbalance && is_within(health.lag_bytes) && has_state;
     let or_primary = |standby: bool| tagged && (primary || (available && standby));
@@ -164,7 +165,7 @@ pub(super) fn check(
         "read-only-quorum" => or_primary(health.is_sync(Mode::Quorum)),
         "standby-leader" | "standby_leader" => false,
         "health" => tagged && health.running,
-        "liveness" => return Some(liveness(view, &health)),
+        "liveness" => return Some(liveness(view, &health, counters.loop_age(view.now))),
         "readiness" => {
             let only_received = query.get("mode").is_some_and(|mode| mode == "write");
             let lag = if only_received { health.receive_lag_bytes } else { health.lag_bytes };
@@ -173,6 +174,7 @@ pub(super) fn check(
                 || lag.is_some_and(|lag| view.state.settings.permits_lag(lag));
             primary || (replica && health.streaming && permitted && is_within(lag))
         }
+        "ready" => return Some(ready(view.own.readiness)),
         "writable" => return Some(writable(view, &health)),
         _ => return None,
     };
@@ -180,16 +182,25 @@ pub(super) fn check(
         let why = format!("lag={text} is not a size");
         return Some(Answer::bad(&why, "write bytes, or a size such as 16kB or 1MB"));
     }
-    Some(Answer::json(if ok { 200 } else { 503 }, shapes::member(view)))
+    Some(Answer::json(if ok { 200 } else { 503 }, shapes::member(view, counters.local())))
 }
 
 /// Whether the control loop is running. It runs at least once a second. In maintenance mode, the
 /// response is always positive.
-fn liveness(view: &ClusterView<'_>, health: &Health) -> Answer {
-    let ttl = view.state.settings.ttl();
-    let limit: Duration = if health.leads { ttl } else { ttl * 2 };
-    let alive = view.loop_age <= limit || view.state.paused();
+fn liveness(view: &ClusterView<'_>, health: &Health, loop_age: Duration) -> Answer {
+    let timings = view.state.settings.timings();
+    let limit: Duration =
+        if health.leads { timings.leader_liveness } else { timings.standby_liveness };
+    let alive = loop_age <= limit || view.state.paused();
     Answer::text(if alive { 200 } else { 503 }, "application/json", String::new())
+}
+
+fn ready(readiness: Option<Readiness>) -> Answer {
+    Answer::readiness(match readiness {
+        Some(Readiness::Ready) => None,
+        Some(why) => Some(why.to_string()),
+        None => Some("it has just started".to_owned()),
+    })
 }
 
 /// Whether a write can succeed on this member, and why not.
@@ -197,7 +208,7 @@ fn writable(view: &ClusterView<'_>, health: &Health) -> Answer {
     let why_not = view.why_not_writable();
     let ok = health.writable && health.has_quorum && why_not.is_none();
     let why = (!ok).then(|| match why_not {
-        Some(why) => why,
+        Some(why) => why.to_string(),
         None if health.leads => "this member cannot reach a majority of the Raft group".to_owned(),
         None => "this member is not the leader".to_owned(),
     });

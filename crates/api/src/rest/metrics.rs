@@ -5,13 +5,12 @@ mod backups;
 
 use std::fmt::Write as _;
 
+use howdah_core::Lsn;
+use howdah_core::report::{ClusterView, MemberReport, MemberState, ReplicationState};
 use howdah_core::sync::choose::Mode;
 use howdah_proxy::ListenerStatus;
-use howdah_rpc::control::Member;
 
-use crate::metrics::Histogram;
-use crate::status::ClusterView;
-use crate::status_facts::StatusTexts;
+use crate::metrics::{Histogram, LocalFacts, Metrics};
 
 /// The response, and the labels that every sample has.
 struct Page<'a> {
@@ -47,17 +46,17 @@ impl Page<'_> {
         self.sample(metric, &[], value);
     }
 
-    /// A gauge with one sample for each of these members.
-    fn member_gauge<'m>(
+    /// A gauge with one sample for each member that has a value.
+    fn member_gauge(
         &mut self,
         metric: &str,
         help: &str,
-        members: impl IntoIterator<Item = &'m Member>,
-        value: impl Fn(&Member) -> f64,
+        members: &[MemberReport],
+        value: impl Fn(&MemberReport) -> Option<u64>,
     ) {
         self.head(metric, "gauge", help);
-        for member in members {
-            self.sample(metric, &[("member", &member.name)], value(member));
+        for (name, value) in members.iter().filter_map(|it| Some((&it.name, value(it)?))) {
+            self.sample(metric, &[("member", name.as_str())], value as f64);
         }
     }
 
@@ -81,15 +80,22 @@ impl Page<'_> {
     }
 }
 
-pub(super) fn render(view: &ClusterView<'_>) -> String {
+/// The page of `howdah proxy`.
+pub(crate) fn of_proxy(scope: &str, name: &str, ports: &[ListenerStatus]) -> String {
+    let mut page = Page { text: String::new(), scope, name };
+    proxy(&mut page, ports);
+    page.text
+}
+
+pub(super) fn render(view: &ClusterView<'_>, counters: &Metrics) -> String {
     let mut page = Page { text: String::new(), scope: &view.state.scope, name: view.me.as_str() };
     patroni(&mut page, view);
-    patroni_state(&mut page, view);
-    lease_and_raft(&mut page, view);
+    patroni_state(&mut page, view, counters.local());
+    lease_and_raft(&mut page, view, counters);
     members(&mut page, view);
-    agent(&mut page, view);
+    agent(&mut page, counters);
     backups::render(&mut page, view);
-    proxy(&mut page, &view.metrics.proxy_ports());
+    proxy(&mut page, &counters.proxy_ports());
     page.text
 }
 
@@ -102,12 +108,12 @@ fn version_number() -> f64 {
 /// The metrics with Patroni's names.
 fn patroni(page: &mut Page<'_>, view: &ClusterView<'_>) {
     let own = view.own;
-    let primary = own.running && !own.in_recovery;
-    let standby = own.running && own.in_recovery;
+    let primary = own.is_primary();
+    let standby = own.is_standby();
     let help = "Version of Howdah as a number, for example 10203 for 1.2.3";
     page.gauge("patroni_version", help, version_number());
     page.flag("patroni_postgres_running", "1 if PostgreSQL is running", own.running);
-    let started = own.postmaster_start_ms as f64 / 1000.0;
+    let started = own.started_at.unwrap_or_default().0 as f64 / 1000.0;
     page.gauge(
         "patroni_postmaster_start_time",
         "Start time of PostgreSQL, in seconds since 1970",
@@ -115,11 +121,11 @@ fn patroni(page: &mut Page<'_>, view: &ClusterView<'_>) {
     );
     page.flag("patroni_primary", "1 if this member is the primary", primary);
     // 0 if this member does not have the role.
-    let position = |has_role: bool, lsn: u64| if has_role { lsn as f64 } else { 0.0 };
+    let position = |has_role: bool, lsn: Lsn| if has_role { lsn.0 as f64 } else { 0.0 };
     page.gauge(
         "patroni_xlog_location",
         "WAL position of this member in bytes, if it is the primary; otherwise 0",
-        position(primary, own.receive_lsn),
+        position(primary, own.position.lsn),
     );
     page.flag("patroni_standby_leader", "Always 0: standby clusters are not supported", false);
     page.flag("patroni_replica", "1 if this member is a standby", standby);
@@ -135,27 +141,27 @@ fn patroni(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "1 if synchronous_mode is quorum and commits can wait for this member",
         is_sync(Mode::Quorum),
     );
-    let received = position(standby, own.receive_lsn);
+    let received = position(standby, own.position.lsn);
     page.gauge(
         "patroni_xlog_received_location",
         "Received WAL position in bytes, if this member is a standby; otherwise 0",
         received,
     );
-    let replayed = position(standby, own.replay_lsn);
+    let replayed = position(standby, own.replay_lsn.unwrap_or_default());
     page.gauge(
         "patroni_xlog_replayed_location",
         "Replayed WAL position in bytes, if this member is a standby; otherwise 0",
         replayed,
     );
-    let streaming = own.streaming_epoch != 0;
+    let streaming = own.streaming_epoch.is_some();
     page.flag("patroni_postgres_streaming", "1 if the standby is streaming", streaming);
-    let in_archive_recovery = own.replication_state == "in archive recovery";
+    let in_archive_recovery = own.replication_state == Some(ReplicationState::ArchiveRecovery);
     page.flag(
         "patroni_postgres_in_archive_recovery",
         "1 if the standby is in recovery without streaming",
         in_archive_recovery,
     );
-    let version = f64::from(own.server_version);
+    let version = f64::from(own.server_version.unwrap_or(0));
     page.gauge(
         "patroni_postgres_server_version",
         "Version of PostgreSQL, for example 150018",
@@ -163,31 +169,38 @@ fn patroni(page: &mut Page<'_>, view: &ClusterView<'_>) {
     );
     let unlocked = view.leader().is_none();
     page.flag("patroni_cluster_unlocked", "1 if no member holds the lease", unlocked);
-    page.gauge("patroni_postgres_timeline", "Timeline of the data", f64::from(own.timeline));
+    page.gauge(
+        "patroni_postgres_timeline",
+        "Timeline of the data",
+        f64::from(own.position.timeline.0),
+    );
     let pending = !own.pending_restart.is_empty();
     page.flag("patroni_pending_restart", "1 if a changed parameter requires a restart", pending);
     page.flag("patroni_is_paused", "1 in maintenance mode", view.state.paused());
 }
 
 /// Patroni's number for a state of PostgreSQL.
-fn state_number(state: &str) -> f64 {
+fn state_number(state: &MemberState) -> f64 {
     match state {
-        "initializing new cluster" => 0.0,
-        "creating replica" => 4.0,
-        "running" | "streaming" => 5.0,
-        "starting" => 6.0,
-        "restarting" => 9.0,
-        "stopping" => 11.0,
-        "stopped" | "rewinding" => 12.0,
-        "crashed" => 14.0,
-        _ => -1.0,
+        MemberState::Initializing => 0.0,
+        MemberState::Copying => 4.0,
+        MemberState::Running | MemberState::Streaming => 5.0,
+        MemberState::Starting => 6.0,
+        MemberState::Restarting => 9.0,
+        MemberState::Stopping => 11.0,
+        MemberState::Stopped | MemberState::Rewinding => 12.0,
+        MemberState::Hung => 14.0,
+        MemberState::Unknown
+        | MemberState::Stalled
+        | MemberState::Unreachable
+        | MemberState::Other(_) => -1.0,
     }
 }
 
 /// Patroni's metrics about the replay, the state and the store.
-fn patroni_state(page: &mut Page<'_>, view: &ClusterView<'_>) {
-    let (own, local) = (view.own, view.metrics.local());
-    let standby = own.running && own.in_recovery;
+fn patroni_state(page: &mut Page<'_>, view: &ClusterView<'_>, local: LocalFacts) {
+    let own = view.own;
+    let standby = own.is_standby();
     let replayed = local.last_replayed.filter(|_| standby).map_or(0.0, |at| at.0 as f64 / 1000.0);
     let help = "Time of the last replayed commit in seconds since 1970, if this member is a standby; otherwise 0";
     page.gauge("patroni_xlog_replayed_timestamp", help, replayed);
@@ -216,7 +229,7 @@ fn patroni_state(page: &mut Page<'_>, view: &ClusterView<'_>) {
     }
 }
 
-fn lease_and_raft(page: &mut Page<'_>, view: &ClusterView<'_>) {
+fn lease_and_raft(page: &mut Page<'_>, view: &ClusterView<'_>, counters: &Metrics) {
     let (raft, own) = (view.raft, view.own);
     page.gauge("howdah_epoch", "Epoch of the leader record", view.state.epoch().0 as f64);
     let writable = view.why_not_writable().is_none();
@@ -236,31 +249,30 @@ fn lease_and_raft(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "Number of voters in the Raft group",
         raft.voters.len() as f64,
     );
-    let margin = view.metrics.fence_margin_ms(view.now);
+    let margin = counters.fence_margin_ms(view.now);
     let help = "Time until the guard would kill PostgreSQL, in milliseconds; -1 without a deadline";
     page.gauge("howdah_fence_margin_ms", help, margin.map_or(-1.0, |ms| ms as f64));
     page.gauge(
         "howdah_troubles",
         "Number of this member's problems in `howdah list`",
-        StatusTexts::of(own).problems.len() as f64,
+        own.problems.len() as f64,
     );
 }
 
 /// The state of each member according to this member, and this member's own replay lag in seconds.
 fn members(page: &mut Page<'_>, view: &ClusterView<'_>) {
-    let shown = view.cluster();
-    let replicas = || shown.members.iter().filter(|m| m.name != shown.leader && m.lag_known);
+    let members = &view.report().members;
     let help = "WAL that the standby has not received yet, in bytes";
-    page.member_gauge("howdah_replication_receive_lag_bytes", help, replicas(), |member| {
-        member.receive_lag_bytes as f64
+    page.member_gauge("howdah_replication_receive_lag_bytes", help, members, |member| {
+        Some(member.lag?.receive_bytes)
     });
     let help = "WAL that the standby has not replayed yet, in bytes";
-    page.member_gauge("howdah_replication_replay_lag_bytes", help, replicas(), |member| {
-        member.replay_lag_bytes as f64
+    page.member_gauge("howdah_replication_replay_lag_bytes", help, members, |member| {
+        Some(member.lag?.replay_bytes)
     });
     let help = "1 if the member can be reached and its PostgreSQL is running";
-    page.member_gauge("howdah_member_up", help, &shown.members, |member| {
-        f64::from(u8::from(matches!(member.state.as_str(), "running" | "streaming")))
+    page.member_gauge("howdah_member_up", help, members, |member| {
+        Some(u64::from(member.state.is_up()))
     });
     let own = &view.own;
     let lag = own.replay_lag_ms as f64 / 1000.0;
@@ -270,8 +282,7 @@ fn members(page: &mut Page<'_>, view: &ClusterView<'_>) {
 
 /// Counters and histograms since the start of the agent, the virtual address, and the expiry of the
 /// certificates.
-fn agent(page: &mut Page<'_>, view: &ClusterView<'_>) {
-    let counters = view.metrics;
+fn agent(page: &mut Page<'_>, counters: &Metrics) {
     page.head("howdah_leader_changes_total", "counter", "Changes of leader, by kind");
     for (kind, count) in counters.leader_changes() {
         let kind = kind.to_string();

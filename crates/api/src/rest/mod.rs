@@ -5,13 +5,13 @@
 //! no majority. Commands use the same code as the gRPC services, and their bodies are validated
 //! before anything is changed.
 
-mod answer;
+pub(crate) mod answer;
 mod authorization;
 mod body;
 mod commands;
 mod config;
 mod health;
-mod metrics;
+pub(crate) mod metrics;
 mod restrictions;
 pub mod serve;
 mod shapes;
@@ -24,16 +24,18 @@ use axum::Router;
 use axum::extract::{Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
-use howdah_core::access_control::plain;
-use howdah_rpc::access::{Caller, Principal, Tokens};
+use howdah_config::RestConfig;
+use howdah_core::report::ClusterView;
+use howdah_core::text::plain;
+use howdah_node::NodeHandle;
+use howdah_rpc::access::{Caller, Principal};
 use howdah_rpc::log_throttle::LogThrottle;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 
-use crate::services::control::ApiState;
-use crate::status::ClusterView;
+use crate::metrics::Metrics;
+use crate::tokens::TokenStore;
 use answer::Answer;
 use authorization::{Authorization, RequestKind};
-use howdah_config::RestConfig;
 
 /// Maximum size of a body, in bytes.
 const MAX_BODY: usize = 64 << 10;
@@ -56,13 +58,19 @@ const GUESS_DELAY: Duration = Duration::from_millis(500);
 /// What the REST API needs from the agent. Cheap to clone.
 #[derive(Clone)]
 pub struct Rest {
-    pub api: ApiState,
-    pub tokens: Arc<dyn Tokens>,
+    pub node: Arc<NodeHandle>,
+    pub metrics: Arc<Metrics>,
     pub config: Arc<RestConfig>,
     /// Every client may do everything.
     pub insecure: bool,
     /// Logs rejected requests.
     pub log_throttle: Arc<LogThrottle>,
+}
+
+impl Rest {
+    fn get(&self, path: &str, query: &BTreeMap<String, String>) -> Answer {
+        self.node.with_view(|view| respond_to_get(view, &self.metrics, path, query))
+    }
 }
 
 pub fn router(rest: Rest) -> Router {
@@ -84,7 +92,7 @@ async fn answer(rest: &Rest, request: Request) -> Result<Answer, Answer> {
         caller.principal = Principal::Unrestricted;
     }
     let authorization = Authorization {
-        tokens: rest.tokens.as_ref(),
+        tokens: &TokenStore(rest.node.clone()),
         password: rest.config.authentication.as_ref(),
         anonymous: rest.config.anonymous,
         encrypted: rest.config.is_encrypted(),
@@ -107,7 +115,7 @@ async fn answer(rest: &Rest, request: Request) -> Result<Answer, Answer> {
     let Query(query) = query
         .map_err(|_| Answer::bad("invalid query parameters", "write ?name=value&name=value"))?;
     if kind != RequestKind::Command {
-        let answer = rest.api.with_view(|view| respond_to_get(view, path, &query));
+        let answer = rest.get(path, &query);
         return Ok(if admitted.brief { answer.briefly() } else { answer });
     }
     restrictions::check(rest, &admitted.caller, certificate.is_some()).await?;
@@ -119,27 +127,28 @@ async fn answer(rest: &Rest, request: Request) -> Result<Answer, Answer> {
         true => Answer::too_large(MAX_BODY),
         false => Answer::bad(&why.to_string(), "send the request again"),
     })?;
-    Ok(commands::execute(&rest.api, &admitted.caller, &parts.method, path, &body.to_bytes()).await)
+    Ok(commands::execute(rest, &admitted.caller, &parts.method, path, &body.to_bytes()).await)
 }
 
 /// Returns the response to a GET request. This function performs no I/O.
 pub(crate) fn respond_to_get(
     view: &ClusterView<'_>,
+    counters: &Metrics,
     path: &str,
     query: &BTreeMap<String, String>,
 ) -> Answer {
     match path {
-        "patroni" => Answer::json(200, shapes::member(view)),
+        "patroni" => Answer::json(200, shapes::member(view, counters.local())),
         "cluster" => Answer::json(200, shapes::cluster(view)),
         "history" => Answer::json(200, shapes::history(view.state)),
         "config" => Answer::json(200, howdah_config::cluster::to_json(view.state)),
         "events" => shapes::events(view.state, query),
         "explain" => shapes::explain(view, query),
-        "metrics" => Answer::text(200, "text/plain; version=0.0.4", metrics::render(view)),
+        "metrics" => Answer::metrics(metrics::render(view, counters)),
         "failsafe" => {
             Answer::error(502, "failsafe mode is off", "it is not needed without an external store")
         }
-        path => match health::check(view, path, query) {
+        path => match health::check(view, counters, path, query) {
             Some(answer) => answer,
             None => match OTHER_METHODS.iter().find(|(other, _)| *other == path) {
                 Some((_, allowed)) => Answer::not_allowed(allowed),

@@ -43,7 +43,7 @@ pub(super) async fn check(
         ));
     }
     let (Some(list), Some(from)) = (&rest.config.allowlist, caller.from) else { return Ok(()) };
-    let state = rest.api.state();
+    let state = rest.node.state();
     match tokio::time::timeout(LOOKUP_LIMIT, allows(list, &state, from.ip())).await {
         Ok(true) => Ok(()),
         _ => Err(Answer::error(403, "Access is denied", "add this address to restapi.allowlist")),

@@ -33,6 +33,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HEADERS: usize = 16 << 10;
 
 /// The certificates of the user for REST, which are read again at each reload.
+#[derive(Clone)]
 pub struct OwnCertificates {
     files: ServerFiles,
     acceptor: TlsAcceptor,

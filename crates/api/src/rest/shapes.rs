@@ -1,45 +1,40 @@
 //! The JSON documents, with Patroni's structure and additional fields. This module performs no I/O.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
+use howdah_config::{HostPort, KNOWN_TAGS};
+use howdah_core::report::{
+    ClusterReport, ClusterView, MemberReport, MemberState, PendingChange, ScheduledKind, WalSender,
+};
 use howdah_core::sync::choose::Mode;
-use howdah_core::{ChangeKind, ClusterState, Epoch};
-use howdah_rpc::control::ClusterStatus;
-use howdah_rpc::peer::Standby;
+use howdah_core::{ChangeKind, ClusterState, Epoch, MemberName, message};
+use howdah_node::clock::rfc3339;
 use serde_json::{Value, json};
 
 use super::answer::Answer;
-use crate::clock::rfc3339;
-use crate::explain as explanation;
-use crate::status::ClusterView;
-use crate::status_facts::{StatusTexts, slot_positions};
-use howdah_config::{HostPort, KNOWN_TAGS};
-
-fn lsn(value: u64) -> String {
-    howdah_core::Lsn(value).to_string()
-}
+use crate::metrics::LocalFacts;
 
 /// This member, as in Patroni's `GET /patroni`.
-pub(super) fn member(view: &ClusterView<'_>) -> Value {
+pub(super) fn member(view: &ClusterView<'_>, local: LocalFacts) -> Value {
     let own = view.own;
-    let primary = own.running && !own.in_recovery;
-    let local = view.metrics.local();
+    let primary = own.is_primary();
+    let state = if own.state.is_up() { &MemberState::Running } else { &own.state };
     let xlog = if primary {
-        json!({ "location": own.receive_lsn })
+        json!({ "location": own.position.lsn })
     } else {
         json!({
-            "received_location": own.receive_lsn,
-            "replayed_location": own.replay_lsn,
-            "replayed_timestamp": local.last_replayed.map(|at| rfc3339(at.0)),
+            "received_location": own.position.lsn,
+            "replayed_location": own.replay_lsn.unwrap_or_default(),
+            "replayed_timestamp": local.last_replayed.map(rfc3339),
             "paused": local.replay_paused,
         })
     };
     let mut body = json!({
-        "state": if own.state == "streaming" { "running" } else { own.state.as_str() },
+        "state": state.name(),
         "role": if primary { "primary" } else { "replica" },
-        "server_version": own.server_version,
-        "timeline": own.timeline,
-        "database_system_identifier": own.system_identifier.to_string(),
+        "server_version": own.server_version.unwrap_or(0),
+        "timeline": own.position.timeline,
+        "database_system_identifier": own.system_identifier().unwrap_or(0).to_string(),
         "dcs_last_seen": local.quorum_seen.map_or(0, |at| at.0 / 1000),
         "patroni": {
             "version": env!("CARGO_PKG_VERSION"),
@@ -49,16 +44,16 @@ pub(super) fn member(view: &ClusterView<'_>) -> Value {
         "howdah": {
             "version": env!("CARGO_PKG_VERSION"),
             "epoch": view.state.epoch().0,
-            "reason": StatusTexts::of(own).reason,
-            "not_writable_because": view.why_not_writable(),
+            "reason": own.reason.to_string(),
+            "not_writable_because": view.why_not_writable().map(|why| why.to_string()),
         },
     });
     if own.running {
         body["xlog"] = xlog;
-        body["postmaster_start_time"] = json!(rfc3339(own.postmaster_start_ms));
+        body["postmaster_start_time"] = json!(rfc3339(own.started_at.unwrap_or_default()));
     }
-    if !own.replication_state.is_empty() {
-        body["replication_state"] = json!(own.replication_state);
+    if let Some(state) = &own.replication_state {
+        body["replication_state"] = json!(state.name());
     }
     if view.state.paused() {
         body["pause"] = json!(true);
@@ -67,33 +62,33 @@ pub(super) fn member(view: &ClusterView<'_>) -> Value {
         body["pending_restart"] = json!(true);
         body["pending_restart_reason"] = pending_restart_reason(&own.pending_restart);
     }
-    if !own.replication.is_empty() {
-        body["replication"] = json!(own.replication.iter().map(standby).collect::<Vec<_>>());
+    if !own.wal_senders.is_empty() {
+        body["replication"] = json!(own.wal_senders.iter().map(standby).collect::<Vec<_>>());
     }
     if view.is_sync_standby(view.me) {
         let quorum = view.state.settings.synchronous_mode == Mode::Quorum;
         body[if quorum { "quorum_standby" } else { "sync_standby" }] = json!(true);
     }
-    if let Some(restart) = scheduled_restart(view.state, &view.me.0) {
+    if let Some(restart) = scheduled_restart(view.state, view.me) {
         body["scheduled_restart"] = restart;
     }
     if view.leader().is_none() {
         body["cluster_unlocked"] = json!(true);
     }
-    if let Some(me) = view.cluster().members.iter().find(|m| m.name == view.me.0) {
+    if let Some(me) = view.member_report(view.me) {
         body["tags"] = tags(&me.tags);
     }
     body
 }
 
-fn scheduled_restart(state: &ClusterState, member: &str) -> Option<Value> {
-    let entry = state.schedule.iter().find(|it| !it.is_switchover() && it.member.0 == member)?;
-    Some(json!({ "schedule": rfc3339(entry.at.0) }))
+fn scheduled_restart(state: &ClusterState, member: &MemberName) -> Option<Value> {
+    let entry = state.schedule.iter().find(|it| !it.is_switchover() && it.member == *member)?;
+    Some(json!({ "schedule": rfc3339(entry.at) }))
 }
 
 /// The tags that Howdah uses are booleans or numbers, as in Patroni. The types of the others are not
 /// in the replicated log.
-fn tags(tags: &HashMap<String, String>) -> Value {
+fn tags(tags: &BTreeMap<String, String>) -> Value {
     let typed = |(name, text): (&String, &String)| {
         let is_typed = KNOWN_TAGS.contains(&name.as_str()) || name == "nostream";
         let parsed = serde_json::from_str(text).ok().filter(|_| is_typed);
@@ -102,95 +97,80 @@ fn tags(tags: &HashMap<String, String>) -> Value {
     tags.iter().map(typed).collect()
 }
 
-/// Converts the role in `howdah list` to that in `GET /cluster`: `Sync Standby` becomes
-/// `sync_standby`.
-fn role(listed: &str) -> String {
-    listed.to_ascii_lowercase().replace(' ', "_")
-}
-
 /// The cluster, as in Patroni's `GET /cluster`.
 pub(super) fn cluster(view: &ClusterView<'_>) -> Value {
-    let shown = view.cluster();
-    let members: Vec<Value> = shown
-        .members
-        .iter()
-        .map(|member| {
-            let leads = member.name == shown.leader;
-            let unparsed = || HostPort { host: member.host.clone(), port: 5432 };
-            let HostPort { host, port } = HostPort::parse(&member.host).unwrap_or_else(unparsed);
-            let mut body = json!({
-                "name": member.name,
-                "role": role(&member.role),
-                "state": member.state,
-                "api_url": member.api_url,
-                "host": host,
-                "port": port,
-                "timeline": member.timeline,
-                "tags": tags(&member.tags),
-            });
-            if !member.pending_restart.is_empty() {
-                body["pending_restart"] = json!(true);
-                body["pending_restart_reason"] = pending_restart_reason(&member.pending_restart);
-            }
-            if let Some(restart) = scheduled_restart(view.state, &member.name) {
-                body["scheduled_restart"] = restart;
-            }
-            if member.fenced {
-                body["fenced"] = json!(true);
-            }
-            if !member.troubles.is_empty() {
-                body["troubles"] = json!(member.troubles);
-            }
-            if !leads {
-                let lag = |bytes: u64| {
-                    if member.lag_known { json!(bytes) } else { json!("unknown") }
-                };
-                body["receive_lsn"] = json!(lsn(member.receive_lsn));
-                body["receive_lag"] = lag(member.receive_lag_bytes);
-                body["replay_lsn"] = json!(lsn(member.replay_lsn));
-                body["replay_lag"] = lag(member.replay_lag_bytes);
-                body["lsn"] = json!(lsn(member.replay_lsn));
-                body["lag"] = lag(member.replay_lag_bytes);
-            }
-            body
-        })
-        .collect();
-    let mut body = json!({ "members": members, "scope": shown.scope });
-    if shown.paused {
+    let report = view.report();
+    let members: Vec<Value> =
+        report.members.iter().map(|it| listed_member(view.state, it)).collect();
+    let mut body = json!({ "members": members, "scope": report.scope });
+    if report.paused {
         body["pause"] = json!(true);
     }
-    if let Some(switchover) = scheduled_switchover(&shown) {
+    if let Some(switchover) = scheduled_switchover(&report) {
         body["scheduled_switchover"] = switchover;
     }
-    let of_leader = view.leader().and_then(|leader| view.status_of(leader));
-    let slots = of_leader.into_iter().flat_map(|(status, _)| slot_positions(status));
+    let slots = view.last_status_of_leader().into_iter().flat_map(|status| &status.slot_positions);
     body["slots"] = slots.map(|(name, position)| (name, position.to_string())).collect();
     body
 }
 
-/// The switchover that is in progress, or else the one that is scheduled.
-fn scheduled_switchover(shown: &ClusterStatus) -> Option<Value> {
-    if let Some(pending) = &shown.switchover {
-        return Some(json!({ "from": pending.from, "to": pending.to }));
+fn listed_member(state: &ClusterState, member: &MemberReport) -> Value {
+    let unparsed = || HostPort { host: member.host.clone(), port: 5432 };
+    let HostPort { host, port } = HostPort::parse(&member.host).unwrap_or_else(unparsed);
+    let mut body = json!({
+        "name": member.name,
+        // `Sync Standby` becomes `sync_standby`.
+        "role": member.role.name().to_ascii_lowercase().replace(' ', "_"),
+        "state": member.state.name(),
+        "api_url": member.api_url,
+        "host": host,
+        "port": port,
+        "timeline": member.timeline.unwrap_or_default(),
+        "tags": tags(&member.tags),
+    });
+    if !member.pending_restart.is_empty() {
+        body["pending_restart"] = json!(true);
+        body["pending_restart_reason"] = pending_restart_reason(&member.pending_restart);
     }
-    let entry = shown.scheduled.iter().find(|it| it.operation == "switchover")?;
-    let to = Some(&entry.candidate).filter(|name| !name.is_empty());
-    Some(json!({ "at": rfc3339(entry.at_ms), "from": entry.member, "to": to }))
+    if let Some(restart) = scheduled_restart(state, &member.name) {
+        body["scheduled_restart"] = restart;
+    }
+    if member.fenced {
+        body["fenced"] = json!(true);
+    }
+    if !member.problems.is_empty() {
+        body["troubles"] = member.problems.iter().map(ToString::to_string).collect();
+    }
+    if !member.leads() {
+        let lag = |bytes: Option<u64>| bytes.map_or(json!("unknown"), Value::from);
+        body["receive_lsn"] = json!(member.receive_lsn.unwrap_or_default().to_string());
+        body["receive_lag"] = lag(member.lag.map(|lag| lag.receive_bytes));
+        body["replay_lsn"] = json!(member.replay_lsn.unwrap_or_default().to_string());
+        body["replay_lag"] = lag(member.lag.map(|lag| lag.replay_bytes));
+        body["lsn"] = body["replay_lsn"].clone();
+        body["lag"] = body["replay_lag"].clone();
+    }
+    body
 }
 
-/// The parameters whose change takes effect only after a restart of PostgreSQL, with the old and
-/// the new value. The member reports the values as `old->new`.
-fn pending_restart_reason(parameters: &HashMap<String, String>) -> Value {
-    let mut reasons = BTreeMap::new();
-    for (name, change) in parameters {
-        let (old, new) = change.split_once("->").unwrap_or((change, ""));
-        reasons.insert(name, json!({ "old_value": old, "new_value": new }));
+/// The switchover that is in progress, or else the one that is scheduled.
+fn scheduled_switchover(report: &ClusterReport) -> Option<Value> {
+    if let Some((from, to)) = &report.switchover {
+        return Some(json!({ "from": from, "to": to }));
     }
-    json!(reasons)
+    let entry = report.scheduled.iter().find(|it| it.kind == ScheduledKind::Switchover)?;
+    Some(json!({ "at": rfc3339(entry.at), "from": entry.member, "to": entry.candidate }))
+}
+
+/// The parameters whose change takes effect only after a restart of PostgreSQL.
+fn pending_restart_reason(parameters: &BTreeMap<String, PendingChange>) -> Value {
+    let reason =
+        |change: &PendingChange| json!({ "old_value": change.old, "new_value": change.new });
+    parameters.iter().map(|(name, change)| (name, reason(change))).collect()
 }
 
 /// A standby that replicates from this member, as in PostgreSQL's `pg_stat_replication`.
-fn standby(standby: &Standby) -> Value {
+fn standby(standby: &WalSender) -> Value {
     json!({
         "usename": standby.user,
         "application_name": standby.application_name,
@@ -214,7 +194,7 @@ pub(super) fn history(state: &ClusterState) -> Value {
                 parent.timeline.0,
                 fork.0,
                 change.reason_text(),
-                rfc3339(change.at.0),
+                rfc3339(change.at),
                 change.to.0
             ]))
         })
@@ -238,7 +218,7 @@ pub(super) fn events(state: &ClusterState, query: &BTreeMap<String, String>) -> 
         .map(|event| {
             json!({
                 "index": event.index,
-                "at": rfc3339(event.at.0),
+                "at": rfc3339(event.at),
                 "epoch": event.epoch.0,
                 "kind": event.detail.kind().to_string(),
                 "member": event.member.0,
@@ -255,11 +235,11 @@ pub(super) fn explain(view: &ClusterView<'_>, query: &BTreeMap<String, String>) 
     let Ok(epoch) = epoch else {
         return Answer::bad("`epoch` is not a number", "omit it for the current epoch");
     };
-    let Some(answer) = explanation::explain(view.state, Epoch(epoch)) else {
+    let Some((_, lines)) = message::explain::explain(view.state, Epoch(epoch), rfc3339) else {
         let error = format!("epoch {epoch} is not in the history");
         return Answer::error(404, &error, "see GET /history");
     };
-    let not_writable = view.why_not_writable();
-    let body = json!({ "lines": answer.lines, "not_writable_because": not_writable });
+    let not_writable = view.why_not_writable().map(|why| why.to_string());
+    let body = json!({ "lines": lines, "not_writable_because": not_writable });
     Answer::json(200, body)
 }

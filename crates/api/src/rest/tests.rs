@@ -5,7 +5,7 @@ mod patroni;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_consensus::RaftStatus;
+use howdah_core::report::{ClusterView, MemberStatus, RaftStatus, ReceivedStatus};
 use howdah_core::sync::choose::Mode;
 use howdah_core::sync::{ElectionQuorum, Standby};
 use howdah_core::{
@@ -19,8 +19,6 @@ use super::answer::Answer;
 use super::body::Fields;
 use super::respond_to_get;
 use crate::metrics::Metrics;
-use crate::peer_status::ReceivedStatus;
-use crate::status::ClusterView;
 
 /// The states of a member in the table of docs/rest.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +96,7 @@ fn state(member_state: MemberState) -> ClusterState {
     state
 }
 
-fn own(member_state: MemberState) -> Status {
+fn own(member_state: MemberState) -> MemberStatus {
     let leads =
         matches!(member_state, MemberState::Leader | MemberState::Blocked | MemberState::Paused);
     let running = !matches!(member_state, MemberState::Copying | MemberState::Stopped);
@@ -132,6 +130,7 @@ fn own(member_state: MemberState) -> Status {
         data_id: 5,
         ..Status::default()
     }
+    .into()
 }
 
 fn get(member_state: MemberState, target: &str, loop_age: Duration) -> Answer {
@@ -140,12 +139,14 @@ fn get(member_state: MemberState, target: &str, loop_age: Duration) -> Answer {
 
 fn respond(
     state: ClusterState,
-    own: Status,
+    own: MemberStatus,
     metrics: &Metrics,
     target: &str,
     loop_age: Duration,
 ) -> Answer {
     let me = MemberName::from("n1");
+    let now = BootInstant(1) + loop_age;
+    metrics.turn(BootInstant(1), None, true);
     let mut peers = BTreeMap::new();
     let peer = Status {
         state: "running".into(),
@@ -155,22 +156,13 @@ fn respond(
         receive_lsn: 0x900_0000,
         ..Status::default()
     };
-    peers.insert("n2".into(), ReceivedStatus { status: peer.into(), at: BootInstant(1) });
+    peers.insert("n2".into(), ReceivedStatus { status: MemberStatus::from(peer).into(), at: now });
     let raft = RaftStatus { quorum: true, ..RaftStatus::default() };
-    let view = ClusterView {
-        state: &state,
-        me: &me,
-        own: &own,
-        peers: &peers,
-        raft: &raft,
-        metrics,
-        loop_age,
-        now: BootInstant(2),
-    };
+    let view = ClusterView { state: &state, me: &me, own: &own, peers: &peers, raft: &raft, now };
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     let query = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-    respond_to_get(&view, path.trim_matches('/'), &query)
+    respond_to_get(&view, metrics, path.trim_matches('/'), &query)
 }
 
 /// The table of docs/rest.md: the path, and its status code in each of `STATES`.

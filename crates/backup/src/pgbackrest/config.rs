@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use howdah_config::Secret;
 use howdah_config::backup::{BackupConfig, Store};
 use howdah_pki::Paths;
-use howdah_postgres::files::beside;
+use howdah_postgres::SideFile;
 
 use super::config_file;
 use crate::{BackupError, Remote, Result, work_dir};
@@ -38,7 +38,7 @@ fn prefixed<const N: usize>(prefix: &str, options: [(&str, String); N]) -> Optio
 }
 
 pub(super) fn server_options(prefix: &str, data_dir: &Path, port: u16, superuser: &str) -> Options {
-    let socket = text(&beside(data_dir, ".sock"));
+    let socket = text(&SideFile::Sockets.path(data_dir));
     prefixed(
         prefix,
         [

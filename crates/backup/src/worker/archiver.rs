@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
-use howdah_backup::{BackupError, Engine, Result};
 use howdah_core::backup::wal::WalPath;
 use howdah_core::backup::{Archive, BackupCommand, BackupProblem, Key, Progress};
 use howdah_core::reason::Diagnostic;
-use howdah_core::{Epoch, Lsn, Position};
-use howdah_postgres::problems::ProblemKind;
+use howdah_core::report::ClusterView;
+use howdah_core::report::ProblemKind;
+use howdah_core::{Epoch, Position};
+use howdah_node::{clock, secrets};
 use tokio::time::{Instant, sleep};
 
 use super::segments::Histories;
-use super::{TICK, Worker, propose, recent_facts, until};
-use crate::clock;
-use crate::services::access_control::draw;
-use crate::status::ClusterView;
+use super::{TICK, Worker, propose};
+use crate::{BackupError, Engine, Result};
 
 /// A step that takes longer is reported.
 const SLOW: Duration = Duration::from_secs(10);
@@ -26,7 +25,7 @@ impl Worker {
     pub(super) async fn archive(&self, epoch: Epoch) {
         let (mut histories, mut pause) = (None, TICK);
         loop {
-            let work = until(&self.api, |view| self.due(view)).await;
+            let work = self.node.until(|view| self.due(view)).await;
             let step = async {
                 match work {
                     Some((archive, path)) => {
@@ -62,25 +61,25 @@ impl Worker {
         let Some((archive, path)) = self.archive_of(view.state) else {
             // During a change of the destination, the leader must not alternate between the two.
             let agree =
-                recent_facts(view).values().all(|it| it.destination == self.config.destination);
+                view.backup_facts().values().all(|it| it.destination == self.config.destination);
             return (agree && view.state.backups.running.is_none()).then_some(None);
         };
         let has_moved = path.resume(&view.state.timelines, archive.next) != archive.next;
-        let is_complete = path.after(archive.next).lsn.0 <= view.own.receive_lsn;
+        let is_complete = path.after(archive.next).lsn <= view.own.position.lsn;
         (has_moved || is_complete).then_some(Some((archive, path)))
     }
 
     async fn report_if_slow(&self) -> Result<()> {
         loop {
             sleep(SLOW).await;
-            if self.context.backups.facts().is_none_or(|it| it.archive_error.is_none()) {
+            if self.facts.lock().as_ref().is_none_or(|it| it.archive_error.is_none()) {
                 self.report_failure(format!("a segment takes more than {} s", SLOW.as_secs()));
             }
         }
     }
 
     fn report_failure(&self, cause: String) {
-        let waiting = self.api.with_view(|view| view.waiting_segments());
+        let waiting = self.node.with_view(|view| view.waiting_segments());
         self.report(
             ProblemKind::NotArchiving,
             Some(BackupProblem::NotArchiving { waiting, cause: Diagnostic(cause) }),
@@ -90,18 +89,19 @@ impl Worker {
     async fn open(&self, epoch: Epoch) -> Result<()> {
         if self.config.is_encrypted
             && self.config.key.is_none()
-            && self.api.state().backups.key.is_none()
+            && self.node.state().backups.key.is_none()
         {
-            propose(&self.api, BackupCommand::SetKey(Key(draw().replication))).await?;
+            propose(&self.node, BackupCommand::SetKey(Key(secrets::password()))).await?;
         }
         self.engine()?.create().await?;
         let unknown = || BackupError("cannot read the control file".to_owned());
-        let segment_size = self.context.postgres.segment_size().await.ok_or_else(unknown)?;
+        let segment_size = self.postgres.segment_size().await.ok_or_else(unknown)?;
         let path =
-            WalPath::current(&self.api.state().timelines, segment_size).ok_or_else(unknown)?;
-        let from = path.segment(Lsn(self.api.peers.own().borrow().receive_lsn));
+            WalPath::current(&self.node.state().timelines, segment_size).ok_or_else(unknown)?;
+        let from = path.segment(self.node.statuses.own().position.lsn);
         let (destination, at) = (self.config.destination.clone(), clock::wall());
-        propose(&self.api, BackupCommand::Open { epoch, destination, segment_size, from, at }).await
+        propose(&self.node, BackupCommand::Open { epoch, destination, segment_size, from, at })
+            .await
     }
 
     async fn archive_next(
@@ -111,7 +111,7 @@ impl Worker {
         histories: &mut Histories,
     ) -> Result<()> {
         let (seen, resumed) =
-            (archive.next, path.resume(&self.api.state().timelines, archive.next));
+            (archive.next, path.resume(&self.node.state().timelines, archive.next));
         if resumed != seen {
             return self.advance(epoch, seen, resumed, Progress::ByLeader).await;
         }
@@ -129,11 +129,11 @@ impl Worker {
     async fn delegate(&self, epoch: Epoch, segment: Position, path: &WalPath) -> Result<()> {
         self.advance(epoch, segment, segment, Progress::LeaderLacks).await?;
         let (mut helper, mut deadline) = (None, Instant::now() + MISSING_LIMIT);
-        let is_archived = until(&self.api, |view| {
+        let is_archived = self.node.until(|view| {
             if view.state.backups.archive.as_ref().is_none_or(|it| it.next != segment) {
                 return Some(true);
             }
-            let mut able = recent_facts(view);
+            let mut able = view.backup_facts();
             able.retain(|_, facts| facts.has_segment == Some((segment, true)));
             helper =
                 helper.take().filter(|name| able.contains_key(name)).or(able.into_keys().next());
@@ -146,7 +146,7 @@ impl Worker {
         if is_archived.await {
             return Ok(());
         }
-        let oldest = self.context.postgres.problems.oldest_wal().max(path.after(segment).lsn);
+        let oldest = self.postgres.oldest_wal().unwrap_or_default().max(path.after(segment).lsn);
         self.advance(epoch, segment, path.segment(oldest), Progress::Skipped).await
     }
 }

@@ -1,11 +1,7 @@
 //! Gets the first data of a cluster, new data for a member, and WAL for a rewind from the store where this is configured.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
-use howdah_backup::plan::{self, Request};
-use howdah_backup::recovery::Site;
-use howdah_backup::{BackupError, Engine, Result, wal};
 use howdah_config::backup::FirstData;
 use howdah_core::backup::Target;
 use howdah_core::member::host::Answer;
@@ -17,27 +13,30 @@ use howdah_postgres::layout::{Place, Stage};
 use howdah_postgres::local::RequestError;
 use tokio::time::Instant;
 
-use super::store;
-use crate::context::Context;
+use super::{LocalBackups, store};
+use crate::plan::{self, Request};
+use crate::recovery::Site;
+use crate::{BackupError, Engine, Result, wal};
 
 /// If data from a backup has not helped, the next attempts within this time copy the leader.
 const COPY_PAUSE: Duration = Duration::from_secs(3600);
 /// If the store is slower, the rewind begins without its WAL, and a copy may follow.
 const FETCH_LIMIT: Duration = Duration::from_secs(60);
-/// Less data is copied faster from the leader.
+/// Below this size, a copy from the leader is faster.
 const MIN_BYTES: u64 = 1 << 30;
 
-pub(crate) async fn first(context: &Context) -> std::result::Result<(), RequestError> {
-    let Some(source) = context.config.backup.as_ref().and_then(|it| it.first_data.as_ref()) else {
-        return rebuild::initdb(&context.postgres).await;
+pub async fn first(local: &LocalBackups) -> std::result::Result<(), RequestError> {
+    let Some(source) = local.node.config.backup.as_ref().and_then(|it| it.first_data.as_ref())
+    else {
+        return rebuild::initdb(&local.postgres).await;
     };
-    Box::pin(restore_other_cluster(context, source)).await?;
-    copy::use_copy(&context.postgres, false).await
+    Box::pin(restore_other_cluster(local, source)).await?;
+    copy::use_copy(&local.postgres, false).await
 }
 
-async fn restore_other_cluster(context: &Context, source: &FirstData) -> Result<()> {
-    let (state, data_dir) = (context.postgres.state(), &context.config.postgresql.data_dir);
-    let own = store::engine(&context.config, &state, &context.peers)?;
+async fn restore_other_cluster(local: &LocalBackups, source: &FirstData) -> Result<()> {
+    let (state, data_dir) = (local.postgres.state(), &local.node.config.postgresql.data_dir);
+    let own = store::engine(&local.node.config, &state, &local.node.statuses)?;
     let names = own.archives().await?;
     let name = match (&source.archive, &names[..]) {
         (Some(name), _) if names.contains(name) => name,
@@ -59,23 +58,23 @@ async fn restore_other_cluster(context: &Context, source: &FirstData) -> Result<
     let plan = plan::plan(&engine, &contents, request).await?;
     tracing::info!(archive = name, backup = plan.backup.label, "restoring the first data");
     let timeline = Timeline(contents.history_files.last().map_or(1, |it| it.0).saturating_add(1));
-    rebuild::link_wal_dir(&context.postgres)?;
-    let site = Site { engine: &engine, install: &context.postgres.install, data_dir };
+    rebuild::link_wal_dir(&local.postgres)?;
+    let site = Site { engine: &engine, install: &local.postgres.install, data_dir };
     site.restore(&plan.for_log(), &plan.path, (timeline, None)).await?;
     Ok(files::write_atomic(&Place::of(data_dir)?.stage(Stage::New).join(NEW_DATA), b"", 0o600)?)
 }
 
-pub(crate) async fn rewind(
-    context: &Context,
+pub async fn rewind(
+    local: &LocalBackups,
     source: &MemberName,
     fork: Position,
 ) -> std::result::Result<(), RequestError> {
-    let (postgres, state) = (&context.postgres, context.postgres.state());
+    let (postgres, state) = (&local.postgres, local.postgres.state());
     if let Some((_, path)) =
-        context.config.backup.as_ref().and_then(|it| store::archive(it, &state))
+        local.node.config.backup.as_ref().and_then(|it| store::archive(it, &state))
     {
         let fetch = async {
-            let engine = store::engine(&context.config, &state, &context.peers)?;
+            let engine = store::engine(&local.node.config, &state, &local.node.statuses)?;
             wal::fetch_for_rewind(&engine, &postgres.install, &postgres.data_dir(), (&path, fork))
                 .await
         };
@@ -86,26 +85,27 @@ pub(crate) async fn rewind(
     rebuild::rewind(postgres, source, fork).await
 }
 
-pub(crate) async fn copy(
-    context: &Context,
+pub async fn copy(
+    local: &LocalBackups,
     source: &MemberName,
     epoch: Epoch,
 ) -> std::result::Result<Answer, RequestError> {
-    match Box::pin(restore_standby(context, epoch)).await {
+    match Box::pin(restore_standby(local, epoch)).await {
         Ok(Some(answer)) => return Ok(answer),
         Ok(None) => {}
         Err(why) => {
             tracing::warn!(%why, "cannot restore a backup; copying the data of {source} instead")
         }
     }
-    copy::copy(&context.postgres, source, epoch).await
+    copy::copy(&local.postgres, source, epoch).await
 }
 
 /// `None` if a copy is better.
-async fn restore_standby(context: &Context, epoch: Epoch) -> Result<Option<Answer>> {
-    let (postgres, state) = (&context.postgres, context.postgres.state());
-    let has_methods = !context.config.postgresql.hooks.replica_methods.is_empty();
-    let Some(config) = context
+async fn restore_standby(local: &LocalBackups, epoch: Epoch) -> Result<Option<Answer>> {
+    let (postgres, state) = (&local.postgres, local.postgres.state());
+    let has_methods = !local.node.config.postgresql.hooks.replica_methods.is_empty();
+    let Some(config) = local
+        .node
         .config
         .backup
         .as_ref()
@@ -117,12 +117,16 @@ async fn restore_standby(context: &Context, epoch: Epoch) -> Result<Option<Answe
     else {
         return Ok(None);
     };
-    let copied_at = || context.backups.copied_at.lock().unwrap_or_else(PoisonError::into_inner);
+    let copied_at = || local.copied_at.lock();
     if copied_at().is_some_and(|at| at.elapsed() < COPY_PAUSE) {
         return Ok(None);
     }
-    let engine = store::engine(&context.config, &state, &context.peers)?;
-    let limit = if config.use_for_copies.is_some() { COPY_PAUSE } else { postgres.timings().ttl };
+    let engine = store::engine(&local.node.config, &state, &local.node.statuses)?;
+    let limit = if config.use_for_copies.is_some() {
+        COPY_PAUSE
+    } else {
+        postgres.timings().backup_catalog
+    };
     let Ok(contents) = tokio::time::timeout(limit, engine.contents()).await else {
         return Ok(None);
     };
@@ -144,7 +148,7 @@ async fn restore_standby(context: &Context, epoch: Epoch) -> Result<Option<Answe
     let site = Site {
         engine: &engine,
         install: &postgres.install,
-        data_dir: &context.config.postgresql.data_dir,
+        data_dir: &local.node.config.postgresql.data_dir,
     };
     site.restore_standby(&backup.label, &path).await?;
     Ok(Some(Answer::Copied { wal_saved }))

@@ -3,12 +3,11 @@
 use howdah_core::MemberName;
 use howdah_core::backup::schedule::ATTEMPTS;
 use howdah_core::backup::{BACKUP, BackupProblem, Backups, Done, Task};
-use howdah_postgres::problems::ProblemKind;
+use howdah_core::report::ClusterView;
+use howdah_core::report::ProblemKind;
+use howdah_node::clock;
 
 use super::{Worker, own_epoch};
-use crate::clock;
-use crate::status::ClusterView;
-use crate::status_facts::backup_facts;
 
 const HOUR_MS: u64 = 3_600_000;
 /// Shorter recoveries vary too much for a comparison.
@@ -16,7 +15,7 @@ const COMPARABLE_MS: u64 = 30_000;
 
 impl Worker {
     pub(super) fn report_results(&self) {
-        self.api.with_view(|view| {
+        self.node.with_view(|view| {
             let backups = &view.state.backups;
             let of_leader = |kind, find: &dyn Fn() -> Option<BackupProblem>| {
                 self.report(kind, own_epoch(view).and_then(|_| find()))
@@ -52,11 +51,9 @@ impl Worker {
 
     /// Whether a member is known to have another destination, or none.
     pub(super) fn differs(&self, view: &ClusterView<'_>, member: &MemberName) -> bool {
-        let status = view
-            .status_of(member)
-            .filter(|(status, age)| view.is_recent(*age) && !status.state.is_empty());
-        status.is_some_and(|(status, _)| {
-            backup_facts(status).is_none_or(|it| it.destination != self.config.destination)
+        let status = view.recent_status(member).filter(|status| status.is_known());
+        status.is_some_and(|status| {
+            status.backups.as_ref().is_none_or(|it| it.destination != self.config.destination)
         })
     }
 

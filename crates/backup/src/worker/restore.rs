@@ -1,19 +1,17 @@
 //! The runner's part of a restore of the whole cluster. If it fails, the members continue with their present data.
 
-use howdah_backup::branches::{Branch, Restored};
-use howdah_backup::{BackupError, Engine, Result};
 use howdah_core::backup::{BackupCommand, Done, Progress, RestorePlan, Run};
 use howdah_core::member::host::Event;
-use howdah_core::{Incarnation, Lsn, Position, Timeline};
+use howdah_core::report::{ClusterView, MemberState};
+use howdah_core::{Position, Timeline};
+use howdah_node::clock;
 use howdah_postgres::actions::rebuild::link_wal_dir;
 use howdah_postgres::clone::Destination;
 use howdah_postgres::{history, swap};
-use tokio::time::timeout;
 
-use super::{TICK, Worker, propose, until};
-use crate::clock;
-use crate::control_loop::LoopEvent;
-use crate::status::ClusterView;
+use super::{TICK, Worker, propose};
+use crate::branches::{Branch, Restored};
+use crate::{BackupError, Engine, Result};
 
 impl Worker {
     pub(super) async fn restore(
@@ -24,47 +22,45 @@ impl Worker {
     ) -> Result<Done> {
         let is_stopped = |view: &ClusterView<'_>| {
             let is_idle = view.state.held().is_none()
-                && view.own.state == "stopped"
-                && view.own.data_dir != "unknown";
+                && view.own.state == MemberState::Stopped
+                && view.own.data.is_some();
             view.state.backups.restoring.as_ref().filter(|_| is_idle).map(|it| it.timeline)
         };
-        let timeline = until(&self.api, is_stopped).await;
+        let timeline = self.node.until(is_stopped).await;
         let is_restored = |view: &ClusterView<'_>| {
-            (view.own.timeline == timeline.0)
-                .then_some((view.own.incarnation, view.own.receive_lsn))
+            (view.own.position.timeline == timeline)
+                .then_some((view.own.incarnation, view.own.position.lsn))
         };
         // A previous agent may have got this far.
-        if self.api.with_view(is_restored).is_none() {
+        if self.node.with_view(is_restored).is_none() {
             let previous = self.complete_archive(run).await?;
             let branch = Branch::of(engine, &engine.contents().await?, plan.timeline).await?;
-            link_wal_dir(&self.context.postgres)?;
+            link_wal_dir(&self.postgres)?;
             self.site(engine)
                 .restore(plan, &branch.path, (timeline, Some(Restored { at: run.at, previous })))
                 .await?;
         }
         // Data that is kept already may be the only one with some transactions. The present data is in the archive.
-        let keep_old = swap::kept_data(&self.api.data_dir)?.is_none();
+        let keep_old = swap::kept_data(self.node.data_dir())?.is_none();
         self.insist(BackupCommand::DecideRestore { id: run.id }).await;
         let (incarnation, end) = loop {
-            if let Some(found) = self.api.with_view(is_restored) {
+            if let Some(found) = self.node.with_view(is_restored) {
                 break found;
             }
-            // Fails only if the control loop has ended.
-            let _ = self.inbox.send(LoopEvent::Member(Event::RestoreReady { keep_old }));
-            let _ = timeout(TICK * 5, until(&self.api, is_restored)).await;
+            (self.notify)(Event::RestoreReady { keep_old });
+            self.node.wait_until(TICK * 5, is_restored).await;
         };
-        let parent = history::read_history(&self.api.data_dir, timeline)?.pop();
+        let parent = history::read_history(self.node.data_dir(), timeline)?.pop();
         let parent =
             parent.ok_or_else(|| BackupError(format!("timeline {timeline} has no parent")))?;
-        let (id, incarnation, end) = (run.id, Incarnation(incarnation), Lsn(end));
-        let at = clock::wall();
+        let (id, at) = (run.id, clock::wall());
         self.insist(BackupCommand::FinishRestore { id, incarnation, parent, end, at }).await;
         Ok(Done::Restored { position: Position { timeline, lsn: parent.end } })
     }
 
     /// Repeats a proposal until it is applied. The end of the task ends the repetition, too.
     async fn insist(&self, command: BackupCommand) {
-        while let Err(why) = propose(&self.api, command.clone()).await {
+        while let Err(why) = propose(&self.node, command.clone()).await {
             tracing::warn!(%why, "cannot complete the restore yet");
             tokio::time::sleep(TICK).await;
         }
@@ -72,13 +68,10 @@ impl Worker {
 
     /// Archives the last WAL, so that the restore can be undone. Returns its timeline.
     async fn complete_archive(&self, run: &Run) -> Result<Timeline> {
-        let end = self.api.with_view(|view| Position {
-            timeline: Timeline(view.own.timeline),
-            lsn: Lsn(view.own.receive_lsn),
-        });
+        let end = self.node.statuses.own().position;
         let mut histories = None;
         loop {
-            let state = self.api.state();
+            let state = self.node.state();
             let changed = || BackupError("the destination has changed".to_owned());
             let (archive, path) = self.archive_of(&state).ok_or_else(changed)?;
             self.push_histories((&archive, &path), path.timeline, &mut histories).await?;
@@ -94,15 +87,14 @@ impl Worker {
 
     /// Removes what a cancelled restore has written.
     pub(super) async fn remove_unused_restore(&self) {
-        let is_cancelled = self.api.with_view(|view| {
+        let is_cancelled = self.node.with_view(|view| {
             let backups = &view.state.backups;
             backups.restoring.is_none()
                 && backups.results.back().is_some_and(|it| it.result.is_err())
-                && view.own.data_dir == "cluster"
-                && !view.own.in_progress
+                && view.own.system_identifier().is_some()
+                && view.own.progress.is_none()
         });
-        let stage =
-            Destination::new(&self.api.data_dir, self.context.postgres.install.major, Vec::new());
+        let stage = Destination::new(self.node.data_dir(), self.postgres.install.major, Vec::new());
         if is_cancelled
             && let Ok(stage) = stage
             && let Err(why) = stage.clear().await

@@ -1,23 +1,23 @@
 //! The leader begins the scheduled tasks, and ends those whose runner has disappeared.
 
-use howdah_backup::Result;
 use howdah_config::backup::{BackupConfig, Schedule};
 use howdah_core::backup::schedule::{self, Slots, Standby};
 use howdah_core::backup::{BackupCommand, Run, Task};
 use howdah_core::reason::Diagnostic;
+use howdah_core::report::ClusterView;
 use howdah_core::{Epoch, MemberName};
+use howdah_node::clock;
 use tokio::time::{Instant, sleep};
 
-use super::{TICK, Worker, propose, recent_facts};
-use crate::clock;
-use crate::status::ClusterView;
+use super::{TICK, Worker, propose};
+use crate::Result;
 
 /// A standby whose replay is further behind, for example on purpose, would delay a backup.
 const MAX_LAG_BYTES: u64 = 64 << 20;
 const MAX_LAG_MS: u64 = 30_000;
 
 /// `None` without a leader.
-pub(crate) fn choose_runner(
+pub fn choose_runner(
     view: &ClusterView<'_>,
     config: &BackupConfig,
     has_tls: bool,
@@ -26,10 +26,10 @@ pub(crate) fn choose_runner(
     let (leader, end) = (view.leader()?, view.leader_lsn()?);
     // The runner of a backup connects to the leader with its certificate.
     let needs_leader = matches!(task, Task::Backup { .. }) && !(config.prefers_standby && has_tls);
-    let standbys = recent_facts(view).into_iter().filter_map(|(name, facts)| {
+    let standbys = view.backup_facts().into_iter().filter_map(|(name, facts)| {
         let (status, _) = view.status_of(&name)?;
-        let lag_bytes = end.0.saturating_sub(status.replay_lsn);
-        let is_current = status.streaming_epoch == view.state.epoch().0
+        let lag_bytes = end.bytes_since(status.replay_lsn.unwrap_or_default());
+        let is_current = status.streaming_epoch == Some(view.state.epoch())
             && lag_bytes <= MAX_LAG_BYTES
             && status.replay_lag_ms <= MAX_LAG_MS;
         let is_able = is_current
@@ -53,13 +53,13 @@ impl Worker {
     }
 
     async fn schedule_once(&self, epoch: Epoch, began: Instant) -> Result<()> {
-        let command = self.api.with_view(|view| {
+        let command = self.node.with_view(|view| {
             self.archive_of(view.state)?;
             let Some(run) = &view.state.backups.running else {
                 return self.due_run(view, epoch).map(BackupCommand::Begin);
             };
             let age = view.status_of(&run.runner).map_or(began.elapsed(), |(_, age)| age);
-            let is_gone = age > view.state.settings.ttl() * 2;
+            let is_gone = age > view.state.settings.timings().backup_runner_silence;
             let result = Err(Diagnostic(format!(
                 "{} is unreachable, or has another destination",
                 run.runner
@@ -72,7 +72,7 @@ impl Worker {
             })
         });
         match command {
-            Some(command) => propose(&self.api, command).await,
+            Some(command) => propose(&self.node, command).await,
             None => Ok(()),
         }
     }
@@ -86,12 +86,8 @@ impl Worker {
             drill: last(&config.drill),
         };
         let due = schedule::due(backups, slots, at).filter(|_| !view.state.paused())?;
-        let runner = choose_runner(
-            view,
-            config,
-            self.context.config.tls.is_some(),
-            (&due.task, due.attempt),
-        )?;
+        let runner =
+            choose_runner(view, config, self.node.config.tls.is_some(), (&due.task, due.attempt))?;
         Some(Run {
             id: backups.begun.saturating_add(1),
             task: due.task,

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-use howdah_backup::{Engine, Result, file_name, work_dir};
 use howdah_core::backup::wal::WalPath;
 use howdah_core::backup::{Archive, BackupCommand, Progress};
 use howdah_core::{Epoch, Position, Timeline};
+use howdah_node::clock;
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::history;
 
 use super::{Worker, propose};
-use crate::clock;
+use crate::{Engine, Result, file_name, work_dir};
 
 /// The offset of `xlp_pageaddr` in the header of a page.
 const PAGE_ADDRESS: u64 = 8;
@@ -27,7 +27,7 @@ impl Worker {
         segment: Position,
         path: &WalPath,
     ) -> Result<Option<PathBuf>> {
-        let file = self.api.data_dir.join("pg_wal").join(file_name(segment, path.segment_size));
+        let file = self.node.data_dir().join("pg_wal").join(file_name(segment, path.segment_size));
         let check = move || {
             let mut address = [0; 8];
             match std::fs::File::open(&file)
@@ -61,14 +61,16 @@ impl Worker {
             let (name, ancestors) = (history::file_name(number), &path.ancestors);
             let nth = ancestors.iter().position(|it| it.timeline == number);
             let text = match nth.or((number == path.timeline).then_some(ancestors.len())) {
-                Some(nth) => files::read_if_there(&self.api.data_dir.join("pg_wal").join(&name))?
-                    .unwrap_or_else(|| {
-                        history::render(&ancestors[..nth], "no recovery target specified")
-                            .into_bytes()
-                    }),
+                Some(nth) => {
+                    files::read_if_there(&self.node.data_dir().join("pg_wal").join(&name))?
+                        .unwrap_or_else(|| {
+                            history::render(&ancestors[..nth], "no recovery target specified")
+                                .into_bytes()
+                        })
+                }
                 None => b"# This timeline is not in use.\n".to_vec(),
             };
-            let file = work_dir(&self.api.data_dir).join(name);
+            let file = work_dir(self.node.data_dir()).join(name);
             files::overwrite(&file, &text, 0o600)?;
             engine.push(&file).await?;
             files::remove_if_there(&file)?;
@@ -85,7 +87,7 @@ impl Worker {
         next: Position,
         how: Progress,
     ) -> Result<()> {
-        propose(&self.api, BackupCommand::Archived { epoch, seen, next, how, at: clock::wall() })
+        propose(&self.node, BackupCommand::Archived { epoch, seen, next, how, at: clock::wall() })
             .await
     }
 }

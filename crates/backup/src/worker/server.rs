@@ -1,11 +1,14 @@
 //! Runs the engine's server: on the leader while a standby takes a backup, and always on the member that has the store.
 
-use howdah_backup::Engine as _;
+use std::time::SystemTime;
+
 use howdah_core::backup::Task;
+use howdah_core::report::ClusterView;
+use howdah_rpc::access::Access;
 use tokio::time::sleep;
 
-use super::{TICK, Worker, until};
-use crate::status::ClusterView;
+use super::{TICK, Worker};
+use crate::Engine as _;
 
 impl Worker {
     pub(super) async fn serve(&self) {
@@ -14,14 +17,14 @@ impl Worker {
             let members = Some(self.clients(view)).filter(|it| !it.is_empty())?;
             Some((
                 members,
-                view.metrics.certificate_expiry(),
+                self.certificate_expiry(),
                 view.state.cluster_id,
                 view.state.backups.key.clone(),
             ))
         };
         let mut last_failure = String::new();
         loop {
-            let served = until(&self.api, wanted).await;
+            let served = self.node.until(wanted).await;
             let server = async {
                 match self.engine() {
                     Ok(engine) => engine.serve(&served.0).await,
@@ -29,7 +32,7 @@ impl Worker {
                 }
             };
             tokio::select! {
-                () = until(&self.api, |view| (wanted(view).as_ref() != Some(&served)).then_some(())) => {}
+                () = self.node.until(|view| (wanted(view).as_ref() != Some(&served)).then_some(())) => {}
                 why = server => {
                     if std::mem::replace(&mut last_failure, why.0) != last_failure {
                         tracing::warn!(why = last_failure, "cannot serve backups to other members");
@@ -38,6 +41,12 @@ impl Worker {
                 }
             }
         }
+    }
+
+    fn certificate_expiry(&self) -> Option<[SystemTime; 2]> {
+        let Access::Tls(store) = &self.node.access else { return None };
+        let loaded = store.current();
+        Some([loaded.cert.not_after, loaded.ca.not_after])
     }
 
     fn clients(&self, view: &ClusterView<'_>) -> Vec<String> {

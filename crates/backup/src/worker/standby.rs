@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use howdah_backup::{Engine, Result, scripts};
 use howdah_core::backup::{BackupProblem, Progress, Task};
 use howdah_core::reason::Diagnostic;
+use howdah_core::report::ProblemKind;
 use howdah_core::{Lsn, Position, Timeline};
-use howdah_postgres::problems::ProblemKind;
 use howdah_postgres::swap;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::{TICK, Worker, own_epoch, recent_facts, until};
+use super::{TICK, Worker, own_epoch};
+use crate::{Engine, Result, scripts};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 const PROBE_RETRY: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ const END_OF_WAL: Position = Position { timeline: Timeline(u32::MAX), lsn: Lsn(u
 
 impl Worker {
     pub(super) async fn follow_archive(&self) {
-        let mut applied = self.api.node.applied();
+        let mut applied = self.node.log.applied();
         loop {
             applied.mark_unchanged();
             if let Err(why) = self.update_files().await {
@@ -33,7 +33,7 @@ impl Worker {
     }
 
     async fn update_files(&self) -> Result<()> {
-        let (state, data_dir) = (self.api.state(), self.api.data_dir.clone());
+        let (state, data_dir) = (self.node.state(), self.node.data_dir().to_owned());
         let path = self.archive_of(&state).map(|(_, path)| path);
         let update = move || -> Result<_> {
             // Until the cluster has an archive, a store that cannot be used must not fill the volume.
@@ -61,11 +61,11 @@ impl Worker {
     pub(super) async fn probe_store(&self) {
         let mut has_failed = false;
         loop {
-            until(&self.api, |view| self.archive_of(view.state).map(drop)).await;
+            self.node.until(|view| self.archive_of(view.state).map(drop)).await;
             let failure = async { self.engine()?.probe().await }.await.err();
             self.publish(|facts| facts.can_use_store = failure.is_none());
             // The leader reports that it cannot archive.
-            let is_reported = has_failed && self.api.with_view(own_epoch).is_none();
+            let is_reported = has_failed && self.node.with_view(own_epoch).is_none();
             has_failed = failure.is_some();
             let problem = failure
                 .filter(|_| is_reported)
@@ -76,36 +76,36 @@ impl Worker {
     }
 
     pub(super) async fn help_leader(&self) {
-        let mut changes = self.api.changes();
+        let mut changes = self.node.changes();
         loop {
             if let Err(why) = self.offer_segment().await {
                 tracing::warn!(%why, "cannot archive a segment that the leader lacks");
                 sleep(PROBE_RETRY).await;
             }
-            changes.next(Instant::now() + TICK).await;
+            changes.next().await;
         }
     }
 
     async fn offer_segment(&self) -> Result<()> {
-        let state = self.api.state();
+        let state = self.node.state();
         let lacks = state.backups.archive.as_ref().is_some_and(|it| it.leader_lacks_next);
         let Some((archive, path)) = lacks.then(|| self.archive_of(&state)).flatten() else {
             self.publish(|facts| facts.has_segment = None);
             return Ok(());
         };
         let (segment, next) = (archive.next, path.after(archive.next));
-        let (is_complete, delegated) = self.api.with_view(|view| {
+        let (is_complete, delegated) = self.node.with_view(|view| {
             // A standby that streams has no diverged WAL.
-            let is_complete =
-                view.own.streaming_epoch == state.epoch().0 && view.own.receive_lsn >= next.lsn.0;
+            let is_complete = view.own.streaming_epoch == Some(state.epoch())
+                && view.own.position.lsn >= next.lsn;
             (
                 is_complete,
-                view.leader().and_then(|leader| recent_facts(view).remove(leader)?.delegated),
+                view.leader().and_then(|leader| view.backup_facts().remove(leader)?.delegated),
             )
         });
         let file = self.file_of(segment, &path).await?.filter(|_| is_complete);
         self.publish(|facts| facts.has_segment = Some((segment, file.is_some())));
-        let Some(file) = file.filter(|_| delegated == Some((self.api.me.clone(), segment))) else {
+        let Some(file) = file.filter(|_| delegated == Some((self.node.me.clone(), segment))) else {
             return Ok(());
         };
         self.engine()?.push(&file).await?;

@@ -1,37 +1,37 @@
 //! Opens the store of this member's configuration.
 
-use howdah_backup::pgbackrest::{Local, PgBackRest};
-use howdah_backup::{BackupError, Remote, Result};
 use howdah_config::backup::BackupConfig;
 use howdah_config::{Config, HostPort, Secret};
 use howdah_core::backup::Archive;
 use howdah_core::backup::wal::WalPath;
 use howdah_core::{ClusterState, MemberName};
+use howdah_node::StatusStore;
+use howdah_postgres::modes::with_private_key;
 
-use crate::peer_status::PeerStatusStore;
-use crate::status_facts::backup_facts;
+use crate::pgbackrest::{Local, PgBackRest};
+use crate::{BackupError, Remote, Result};
 
 /// It contains a part of the cluster's id, so that a new cluster with the same name does not write to the same archive.
-pub(crate) fn archive_name(state: &ClusterState) -> String {
+pub fn archive_name(state: &ClusterState) -> String {
     let scope = state.scope.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
     format!("{scope}-{}", &format!("{:032x}", state.cluster_id.0)[24..])
 }
 
 /// The archive and the cluster's history, if the archive is in this destination.
-pub(crate) fn archive(config: &BackupConfig, state: &ClusterState) -> Option<(Archive, WalPath)> {
+pub fn archive(config: &BackupConfig, state: &ClusterState) -> Option<(Archive, WalPath)> {
     let archive =
         state.backups.archive.as_ref().filter(|it| it.destination == config.destination)?;
     Some((archive.clone(), WalPath::current(&state.timelines, archive.segment_size)?))
 }
 
-pub(crate) fn configured(config: &Config) -> Result<&BackupConfig> {
+pub fn configured(config: &Config) -> Result<&BackupConfig> {
     let missing =
         || BackupError(format!("{} has no section `backup`; see docs/backups.md", config.name));
     config.backup.as_ref().ok_or_else(missing)
 }
 
 /// `None` without encryption.
-pub(crate) fn key(config: &BackupConfig, state: &ClusterState) -> Result<Option<Secret>> {
+pub fn key(config: &BackupConfig, state: &ClusterState) -> Result<Option<Secret>> {
     let key = config
         .key
         .clone()
@@ -40,11 +40,7 @@ pub(crate) fn key(config: &BackupConfig, state: &ClusterState) -> Result<Option<
     config.is_encrypted.then(|| key.ok_or_else(missing)).transpose()
 }
 
-pub(crate) fn engine(
-    config: &Config,
-    state: &ClusterState,
-    peers: &PeerStatusStore,
-) -> Result<PgBackRest> {
+pub fn engine(config: &Config, state: &ClusterState, statuses: &StatusStore) -> Result<PgBackRest> {
     let backup = configured(config)?;
     let host = backup.host().filter(|host| **host != config.name);
     let local = Local {
@@ -54,20 +50,20 @@ pub(crate) fn engine(
         postgres_port: config.postgresql.port,
         superuser: config.postgresql.authentication.superuser.username.clone(),
         listen: config.raft.bind_addr.ip(),
-        tls: config.tls.clone(),
+        tls: config.tls.as_ref().map(|it| with_private_key(it, &config.postgresql.data_dir)),
         key: key(backup, state)?,
-        host: host.map(|host| remote(state, peers, host)).transpose()?,
+        host: host.map(|host| remote(state, statuses, host)).transpose()?,
     };
     PgBackRest::new(&archive_name(state), local)
 }
 
 pub(super) fn remote(
     state: &ClusterState,
-    peers: &PeerStatusStore,
+    statuses: &StatusStore,
     name: &MemberName,
 ) -> Result<Remote> {
     let find = || {
-        let facts = backup_facts(&peers.all().get(name)?.status)?;
+        let facts = statuses.peer(name)?.backups.clone()?;
         let (host, _) = state.members.get(name)?.control_address.rsplit_once(':')?;
         let address = HostPort { host: host.trim_matches(['[', ']']).to_owned(), port: facts.port };
         Some(Remote { address, data_dir: facts.data_dir, postgres_port: facts.postgres_port })

@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use howdah_backup::branches::Branch;
-use howdah_backup::plan::{self, Request};
-use howdah_backup::recovery::Site;
-use howdah_backup::{BackupError, Engine, Result, drill, file_name};
 use howdah_core::WallTime;
 use howdah_core::backup::catalog::Catalog;
 use howdah_core::backup::wal::WalPath;
 use howdah_core::backup::{BackupCommand, Done, Run, Target, Task};
 use howdah_core::reason::Diagnostic;
+use howdah_core::report::ClusterView;
+use howdah_node::clock;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::{TICK, Worker, flush, propose, recent_facts, store, until};
-use crate::clock;
-use crate::status::ClusterView;
+use super::{TICK, Worker, flush, propose, store};
+use crate::branches::Branch;
+use crate::plan::{self, Request};
+use crate::recovery::Site;
+use crate::{BackupError, Engine, Result, drill, file_name};
 
 /// A drill restores the state of this long ago.
 const DRILL_AGE_MS: u64 = 600_000;
@@ -28,7 +28,7 @@ fn why_futile(view: &ClusterView<'_>, run: &Run) -> Option<String> {
     let Some(record) = view.state.held().filter(|it| it.epoch == run.epoch) else {
         return Some("the leader has changed".to_owned());
     };
-    let cause = recent_facts(view).remove(&record.holder)?.archive_error?;
+    let cause = view.backup_facts().remove(&record.holder)?.archive_error?;
     Some(format!("WAL cannot be archived: {cause}"))
 }
 
@@ -40,21 +40,21 @@ impl Worker {
                 .backups
                 .running
                 .clone()
-                .filter(|run| run.runner == *view.me && view.has_quorum());
-            run.filter(|_| self.archive_of(view.state).is_some() && !view.own.state.is_empty())
+                .filter(|run| run.runner == *view.me && view.voters().has_quorum);
+            run.filter(|_| self.archive_of(view.state).is_some() && view.own.is_known())
         };
         loop {
-            if let Err(why) = drill::clean(&self.api.data_dir).await {
+            if let Err(why) = drill::clean(self.node.data_dir()).await {
                 tracing::warn!(%why, "cannot remove the data of a restore drill");
             }
-            let run = until(&self.api, own_run).await;
+            let run = self.node.until(own_run).await;
             // Without a majority, the leader may have assigned the task to another member.
             let is_withdrawn = |view: &ClusterView<'_>| {
                 own_run(view).is_none_or(|it| it.id != run.id).then_some(())
             };
             tokio::select! {
                 biased;
-                () = until(&self.api, is_withdrawn) => {}
+                () = self.node.until(is_withdrawn) => {}
                 () = Box::pin(self.complete(&run)) => {}
             }
             if matches!(run.task, Task::Restore(_)) {
@@ -73,7 +73,7 @@ impl Worker {
         }
         let end =
             BackupCommand::End { id: run.id, result, recoverable_since: since, at: clock::wall() };
-        while propose(&self.api, end.clone()).await.is_err() {
+        while propose(&self.node, end.clone()).await.is_err() {
             sleep(TICK).await;
         }
     }
@@ -85,7 +85,7 @@ impl Worker {
             Task::Backup { full } => {
                 tokio::select! {
                     result = self.back_up(&engine, *full) => result?,
-                    why = until(&self.api, |view| why_futile(view, run)) => return Err(BackupError(why)),
+                    why = self.node.until(|view| why_futile(view, run)) => return Err(BackupError(why)),
                 }
                 let catalog = engine.contents().await?.catalog;
                 let newest = catalog
@@ -106,29 +106,30 @@ impl Worker {
             Task::Drill => Box::pin(self.drill(&engine)).await,
             Task::Restore(plan) => Box::pin(self.restore(&engine, run, plan)).await,
             Task::Discard => {
-                until(&self.api, |view| {
-                    recent_facts(view).values().all(|it| !it.has_previous_data).then_some(())
-                })
-                .await;
+                self.node
+                    .until(|view| {
+                        view.backup_facts().values().all(|it| !it.has_previous_data).then_some(())
+                    })
+                    .await;
                 Ok(Done::Discarded)
             }
         }
     }
 
     fn path(&self) -> Result<WalPath> {
-        let archive = self.archive_of(&self.api.state());
+        let archive = self.archive_of(&self.node.state());
         archive
             .map(|(_, path)| path)
             .ok_or_else(|| BackupError("the destination has changed".to_owned()))
     }
 
     async fn back_up(&self, engine: &impl Engine, full: bool) -> Result<()> {
-        let state = self.api.state();
-        let Some(leader) = state.held().map(|it| &it.holder).filter(|it| **it != self.api.me)
+        let state = self.node.state();
+        let Some(leader) = state.held().map(|it| &it.holder).filter(|it| **it != self.node.me)
         else {
             return engine.backup(full, None).await;
         };
-        let primary = store::remote(&state, &self.api.peers, leader)?;
+        let primary = store::remote(&state, &self.node.statuses, leader)?;
         let listens = async {
             while TcpStream::connect(primary.address.to_string()).await.is_err() {
                 sleep(TICK / 10).await;
@@ -180,7 +181,7 @@ impl Worker {
     }
 
     async fn drill(&self, engine: &impl Engine) -> Result<Done> {
-        flush(&self.api).await;
+        flush(&self.node).await;
         let mut contents = engine.contents().await?;
         let (branch, mut at) = (
             Branch::newest(engine, &contents).await?,
@@ -191,9 +192,9 @@ impl Worker {
         if is_too_early || branch.restored.is_some_and(|it| it.at.0 > at) {
             // The end of a backup is known to a second. The commits of the two flushes surround the target.
             sleep(TICK).await;
-            flush(&self.api).await;
+            flush(&self.node).await;
             at = clock::wall().0 + 1;
-            flush(&self.api).await;
+            flush(&self.node).await;
             contents = engine.contents().await?;
         }
         let request =
@@ -203,7 +204,7 @@ impl Worker {
         let drilled = drill::run(
             &site,
             &plan,
-            &self.context.config.postgresql.authentication.superuser.username,
+            &self.node.config.postgresql.authentication.superuser.username,
         )
         .await?;
         // Earlier commits are in the files of the backup.
@@ -216,13 +217,13 @@ impl Worker {
             label: plan.backup.label.clone(),
             last_commit: drilled
                 .last_commit
-                .map_or_else(|| clock::rfc3339(plan.backup.ended_at.0), |it| it.to_string()),
+                .map_or_else(|| clock::rfc3339(plan.backup.ended_at), |it| it.to_string()),
             bytes: plan.bytes(),
             recovery_ms: u64::try_from(drilled.recovery.as_millis()).unwrap_or(u64::MAX),
         })
     }
 
     pub(super) fn site<'a, E>(&'a self, engine: &'a E) -> Site<'a, E> {
-        Site { engine, install: &self.context.postgres.install, data_dir: &self.api.data_dir }
+        Site { engine, install: &self.postgres.install, data_dir: self.node.data_dir() }
     }
 }

@@ -18,6 +18,9 @@ pub struct InitArgs {
     /// PostgreSQL's data directory on the members; the new cluster uses data that already exists there
     #[arg(long, value_name = "PATH", default_value = "/var/lib/howdah/data")]
     pub data_dir: PathBuf,
+    /// Directory of PostgreSQL's programs on the members (default: the version of the data, or else the newest)
+    #[arg(long, value_name = "PATH")]
+    pub bin_dir: Option<PathBuf>,
     /// Directory of the replicated log on the members
     #[arg(long, value_name = "PATH", default_value = "/var/lib/howdah/raft")]
     pub raft_dir: PathBuf,

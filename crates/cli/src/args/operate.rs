@@ -1,11 +1,7 @@
-//! Arguments of the commands for operators.
-
-use std::path::PathBuf;
-use std::time::Duration;
+//! Values that the commands for operators share, and the arguments of `dsn` and `psql`.
 
 use clap::{Args, ValueEnum};
-
-use super::seconds;
+use howdah_core::report::MemberReport;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Role {
@@ -21,49 +17,13 @@ pub enum Role {
 }
 
 impl Role {
-    /// Whether a member has this role. `listed` is its role in `howdah list`, for example `Sync Standby`.
-    pub fn matches(self, listed: &str) -> bool {
+    pub fn matches(self, member: &MemberReport) -> bool {
         match self {
-            Role::Primary => listed == "Leader",
-            Role::Replica => listed != "Leader",
+            Role::Primary => member.leads(),
+            Role::Replica => !member.leads(),
             Role::Any => true,
         }
     }
-}
-
-#[derive(Debug, Args)]
-pub struct RestartArgs {
-    /// Names of the members (default: all)
-    #[arg(value_name = "MEMBER")]
-    pub members: Vec<String>,
-    /// Only members with this role
-    #[arg(short, long, value_enum, default_value_t)]
-    pub role: Role,
-    /// Restart only one of these members
-    #[arg(long)]
-    pub any: bool,
-    /// Only members with parameters that need a restart
-    #[arg(long)]
-    pub pending: bool,
-    /// Only members whose PostgreSQL is older than VERSION, for example 15.4
-    #[arg(long, value_name = "VERSION", default_value = "", hide_default_value = true)]
-    pub pg_version: String,
-    /// Maximum time for each member, in seconds
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
-    pub timeout: Option<Duration>,
-    /// Restart the standbys first and wait until each is streaming; then switch over and restart the old leader.
-    /// If a limit such as max_connections is lowered, the leader restarts first, without a switchover
-    #[arg(long, conflicts_with_all = ["any", "role"])]
-    pub rolling: bool,
-    /// End a rolling restart with a switchover back to the old leader
-    #[arg(long, requires = "rolling")]
-    pub switch_back: bool,
-    /// Restart these members together at this time, such as 2030-05-01T02:00 (local time) or 2030-05-01T02:00Z
-    #[arg(long, value_name = "TIME", conflicts_with = "rolling")]
-    pub scheduled: Option<When>,
-    /// Do not ask for confirmation
-    #[arg(short, long, visible_alias = "force")]
-    pub yes: bool,
 }
 
 /// A time in milliseconds since 1970; `None` for `now`.
@@ -93,45 +53,6 @@ pub enum ScheduledKind {
     Switchover,
     /// Scheduled restarts.
     Restart,
-}
-
-#[derive(Debug, Args)]
-pub struct FlushArgs {
-    /// What to cancel
-    #[arg(value_enum)]
-    pub operation: ScheduledKind,
-    /// Only if these members would restart or hand over (default: all)
-    #[arg(value_name = "MEMBER")]
-    pub members: Vec<String>,
-    /// Accepted for compatibility with patronictl: the command never asks
-    #[arg(long, hide = true)]
-    pub force: bool,
-}
-
-#[derive(Debug, Args)]
-pub struct ReloadArgs {
-    /// Names of the members (default: all)
-    #[arg(value_name = "MEMBER")]
-    pub members: Vec<String>,
-    /// Only members with this role
-    #[arg(short, long, value_enum, default_value_t)]
-    pub role: Role,
-}
-
-#[derive(Debug, Args)]
-pub struct WaitArgs {
-    /// Accepted for compatibility with patronictl: the command always waits
-    #[arg(long, hide = true)]
-    pub wait: bool,
-}
-
-#[derive(Debug, Args)]
-pub struct FenceArgs {
-    /// Name of the member
-    pub member: String,
-    /// Do not ask for confirmation
-    #[arg(short, long, visible_alias = "force")]
-    pub yes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -166,6 +87,12 @@ pub struct TargetArgs {
     /// PostgreSQL role
     #[arg(short = 'U', long, default_value = "", hide_default_value = true)]
     pub username: String,
+    /// Path of the CA's certificate on the client's machine, to verify the server (default: the file that this command uses)
+    #[arg(long, value_name = "FILE")]
+    pub sslrootcert: Option<String>,
+    /// Do not require TLS, and do not verify the server
+    #[arg(long, conflicts_with = "sslrootcert")]
+    pub no_verify: bool,
 }
 
 #[derive(Debug, Args)]
@@ -187,18 +114,4 @@ pub struct PsqlArgs {
     /// Arguments for psql
     #[arg(last = true)]
     pub args: Vec<String>,
-}
-
-#[derive(Debug, Args)]
-pub struct CompletionsArgs {
-    /// Name of the shell
-    #[arg(value_enum)]
-    pub shell: clap_complete::Shell,
-}
-
-#[derive(Debug, Args)]
-pub struct ManArgs {
-    /// Write one page per command to this directory (default: print the main page)
-    #[arg(long)]
-    pub dir: Option<PathBuf>,
 }

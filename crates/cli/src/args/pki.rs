@@ -25,6 +25,21 @@ pub enum PkiCommand {
         after_long_help = "Examples:\n  howdah pki status pki/n1/tls.crt pki/ca.crt\n  howdah pki status -c /etc/howdah/howdah.yml"
     )]
     Status(PkiStatusArgs),
+    /// Print the certificate of the cluster's CA, with which clients verify the servers
+    #[command(
+        after_long_help = "Examples:\n  howdah pki ca > ca.crt      # on a member\n  howdah pki ca --scope main --password-file raft.password > ca.crt"
+    )]
+    Ca(PkiCaArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct PkiCaArgs {
+    /// File with the cluster's `raft.password`, from which the CA is derived (default: use the configuration)
+    #[arg(long, value_name = "FILE", requires = "scope")]
+    pub password_file: Option<PathBuf>,
+    /// With --password-file: name of the cluster
+    #[arg(long, requires = "password_file")]
+    pub scope: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -2,8 +2,9 @@
 
 use std::io::{IsTerminal, Write};
 
-use howdah_core::access_control::plain;
-use howdah_rpc::control::{ClusterStatus, Progress};
+use howdah_core::report::ClusterReport;
+use howdah_core::text::plain;
+use howdah_rpc::control::Progress;
 use tonic::Streaming;
 
 use crate::args::Format;
@@ -62,8 +63,8 @@ pub(super) fn show_cluster(format: Format, reached: &Reached) -> Result<(), Fail
 }
 
 /// Fails if a name is unknown. Called before the command asks for confirmation or sends a request that names a member.
-pub(super) fn members_exist(status: &ClusterStatus, names: &[String]) -> Result<(), Failure> {
-    let unknown = |name: &&String| !status.members.iter().any(|member| member.name == **name);
+pub(super) fn members_exist(status: &ClusterReport, names: &[String]) -> Result<(), Failure> {
+    let unknown = |name: &&String| status.member(name).is_none();
     names.iter().find(unknown).map_or(Ok(()), |name| {
         Err(Failure::Refused(format!("member {name} does not exist; see `howdah list`")))
     })

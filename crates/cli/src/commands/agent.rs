@@ -8,10 +8,17 @@ use howdah_guard::client::{ConnectError, GuardClient};
 use howdah_guard::orphans::kill_postgres_of;
 use tracing_subscriber::EnvFilter;
 
-use crate::args::{AgentArgs, Global, LogFormat};
+use crate::args::{Global, LogFormat};
 use crate::failure::Failure;
 use crate::log_files::WithFiles;
 use crate::log_writer::LogWriter;
+
+#[derive(Debug, clap::Args)]
+pub struct AgentArgs {
+    /// Format of the log on stderr
+    #[arg(long, value_enum)]
+    pub log_format: Option<LogFormat>,
+}
 
 pub(super) fn run(global: &Global, args: &AgentArgs) -> Result<u8, Failure> {
     let (config, _) =
@@ -38,7 +45,10 @@ pub(super) fn config_file(global: &Global) -> PathBuf {
 }
 
 /// The command line overrides the format in the configuration, and HOWDAH_LOG the level.
-fn log_to_stderr(format: Option<LogFormat>, config: &LogConfig) -> Result<LogWriter, Failure> {
+pub(super) fn log_to_stderr(
+    format: Option<LogFormat>,
+    config: &LogConfig,
+) -> Result<LogWriter, Failure> {
     let filter = match std::env::var("HOWDAH_LOG") {
         Ok(text) => EnvFilter::try_new(&text).map_err(|error| {
             Failure::Usage(format!(
@@ -52,7 +62,7 @@ fn log_to_stderr(format: Option<LogFormat>, config: &LogConfig) -> Result<LogWri
             let libraries = if matches!(level, "debug" | "trace") { "info" } else { level };
             // While openraft stops, its tasks can no longer reach each other, and it logs errors about this. howdah
             // logs the reason for a stop.
-            EnvFilter::new(format!("{libraries},howdah={level},openraft=off"))
+            EnvFilter::new(format!("{libraries},howdah={level},postgresql=info,openraft=off"))
         }
     };
     let configured = if config.json { LogFormat::Json } else { LogFormat::Text };

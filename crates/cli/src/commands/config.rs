@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use howdah_config::{Config, ConfigError, Finding, Place, Sources};
-use howdah_rpc::control::{
-    ClusterStatus, ConfigHistoryRequest, EditConfigRequest, GetConfigRequest,
-};
+use howdah_core::report::{ClusterReport, MemberState};
+use howdah_rpc::control::{ConfigHistoryRequest, EditConfigRequest, GetConfigRequest};
 use serde::Serialize;
 
 use super::agent::config_file;
@@ -222,15 +221,15 @@ async fn cluster_settings(endpoints: &Endpoints) -> Result<serde_json::Value, Fa
 
 /// Asks each member with which values it overrides the cluster's. Members that do not answer are left out.
 pub(super) async fn overrides(
-    status: &ClusterStatus,
+    status: &ClusterReport,
     endpoints: &Endpoints,
 ) -> Vec<(String, BTreeMap<String, String>)> {
     let mut all = Vec::new();
-    for member in status.members.iter().filter(|member| member.state != "unreachable") {
+    for member in status.members.iter().filter(|member| member.state != MemberState::Unreachable) {
         let ask = async |client: &mut Client| client.get_config(GetConfigRequest {}).await;
         let answer = client::ask_one(&member.control_address, endpoints, ask).await.ok();
         let own = answer.and_then(|answer| document(&answer.overrides_json).ok());
-        all.extend(own.map(|own| (member.name.clone(), howdah_config::cluster::values(&own))));
+        all.extend(own.map(|own| (member.name.0.clone(), howdah_config::cluster::values(&own))));
     }
     all
 }

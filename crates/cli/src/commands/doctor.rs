@@ -1,9 +1,8 @@
 //! `howdah doctor`: lists the problems of the cluster and, on a member, of its configuration.
 
-use std::path::Path;
-
-use howdah_config::{Config, ConfigError, DEFAULT_PATH};
-use howdah_rpc::control::{ClusterStatus, ConfigHistoryRequest, LogRequest, LogResponse};
+use howdah_config::{Config, ConfigError, default_path};
+use howdah_core::report::{AppliedLog, ClusterReport, Severity, different_states};
+use howdah_rpc::control::{ConfigHistoryRequest, LogRequest};
 use serde::Serialize;
 
 use super::config::{FindingView, document};
@@ -11,7 +10,7 @@ use crate::args::Global;
 use crate::client::{self, Client, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output;
-use crate::output::doctor::{self, Finding, Severity};
+use crate::output::doctor::{self, Finding};
 
 /// The output for programs.
 #[derive(Debug, Serialize)]
@@ -23,11 +22,15 @@ pub struct DoctorView {
 
 pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
     let (config, mut findings) = local_findings(global);
+    if let Some(config) = &config {
+        findings.extend(replaced_program(config).await);
+    }
     match client::endpoints(global) {
         Ok(endpoints) => match client::reach(&endpoints).await {
             Ok(mut reached) => {
-                findings.extend(doctor::findings(&reached.status));
-                findings.extend(doctor::different_states(&logs(&reached.status, &endpoints).await));
+                findings.extend(reached.status.findings().iter().map(Finding::from));
+                let logs = logs(&reached.status, &endpoints).await;
+                findings.extend(different_states(&logs).iter().map(Finding::from));
                 if let Some(config) = config.filter(|_| !reached.status.members.is_empty()) {
                     findings.extend(ignored_settings(&config, &mut reached.client).await);
                 }
@@ -53,6 +56,29 @@ pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
     Ok(if view.healthy { DONE } else { REFUSED })
 }
 
+/// An upgrade of the package does not restart the member.
+async fn replaced_program(config: &Config) -> Option<Finding> {
+    let agent = tokio::net::UnixStream::connect(config.control_socket())
+        .await
+        .ok()?
+        .peer_cred()
+        .ok()?
+        .pid()?;
+    let program = std::fs::read_link(format!("/proc/{agent}/exe")).ok()?;
+    Some(Finding {
+        severity: Severity::Warning,
+        member: String::new(),
+        local: true,
+        what: format!(
+            "{} was replaced, but this member still runs the previous program",
+            program.to_str()?.strip_suffix(" (deleted)")?
+        ),
+        remedy:
+            "on one member at a time, run `systemctl restart howdah && howdah ready --wait 120`"
+                .to_owned(),
+    })
+}
+
 /// The cluster-wide values in the file that the cluster has never had. Someone has probably edited the file, and expects
 /// them to be in force.
 async fn ignored_settings(config: &Config, client: &mut Client) -> Vec<Finding> {
@@ -68,24 +94,23 @@ async fn ignored_settings(config: &Config, client: &mut Client) -> Vec<Finding> 
     views.map(|view| local_finding(Severity::Warning, view)).collect()
 }
 
-/// Asks each member for the state of its replicated log. Errors are ignored: [`doctor::findings`] reports members that
+/// Asks each member for the state of its replicated log. Errors are ignored: the findings include members that
 /// do not answer, and callers without the role admin are not permitted to read this state.
-async fn logs(status: &ClusterStatus, endpoints: &Endpoints) -> Vec<LogResponse> {
+async fn logs(status: &ClusterReport, endpoints: &Endpoints) -> Vec<AppliedLog> {
     let mut logs = Vec::new();
     for member in &status.members {
         let ask = async |client: &mut Client| client.log(LogRequest {}).await;
-        logs.extend(client::ask_one(&member.control_address, endpoints, ask).await);
+        logs.extend(
+            client::ask_one(&member.control_address, endpoints, ask).await.map(AppliedLog::from),
+        );
     }
     logs
 }
 
 /// Checks the configuration on this machine, if there is one. With `--endpoint`, only the file that `--config` names.
 fn local_findings(global: &Global) -> (Option<Config>, Vec<Finding>) {
-    let file = match (&global.config, &global.endpoint) {
-        (Some(file), _) => file.as_path(),
-        (None, None) if Path::new(DEFAULT_PATH).exists() => Path::new(DEFAULT_PATH),
-        (None, _) => return (None, Vec::new()),
-    };
+    let default = default_path().filter(|_| global.endpoint.is_none());
+    let Some(file) = global.config.as_deref().or(default) else { return (None, Vec::new()) };
     let (config, severity, local): (_, _, Vec<FindingView>) = match Config::load(file) {
         Ok((config, warnings)) => (
             Some(config),

@@ -2,10 +2,17 @@
 
 use howdah_rpc::control::EventsRequest;
 
-use crate::args::{EventsArgs, Global};
+use crate::args::Global;
 use crate::client;
 use crate::failure::{DONE, Failure};
 use crate::output::{self, changes};
+
+#[derive(Debug, clap::Args)]
+pub struct EventsArgs {
+    /// Wait for further events and print them
+    #[arg(short, long)]
+    pub follow: bool,
+}
 
 pub(super) async fn run(global: &Global, args: &EventsArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;

@@ -2,10 +2,17 @@
 
 use howdah_rpc::control::ExplainRequest;
 
-use crate::args::{ExplainArgs, Global};
+use crate::args::Global;
 use crate::client;
 use crate::failure::{DONE, Failure};
 use crate::output::{self, changes};
+
+#[derive(Debug, clap::Args)]
+pub struct ExplainArgs {
+    /// Epoch to explain (default: the current one)
+    #[arg(default_value_t = 0, hide_default_value = true)]
+    pub epoch: u64,
+}
 
 pub(super) async fn run(global: &Global, args: &ExplainArgs) -> Result<u8, Failure> {
     let mut reached = client::reach(&client::endpoints(global)?).await?;

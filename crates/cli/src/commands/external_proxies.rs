@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use howdah_config::HostPort;
-use howdah_rpc::control::{ClusterStatus, Member};
+use howdah_core::report::{ClusterReport, MemberReport};
 use serde::Serialize;
 
 use crate::args::{Global, HaproxyArgs, PgbouncerArgs};
@@ -54,7 +54,7 @@ fn print(global: &Global, config: String) -> Result<u8, Failure> {
     Ok(DONE)
 }
 
-fn backends(status: &ClusterStatus) -> Result<Vec<HaproxyServer>, Failure> {
+fn backends(status: &ClusterReport) -> Result<Vec<HaproxyServer>, Failure> {
     let backends: Result<Vec<HaproxyServer>, Failure> =
         status.members.iter().map(backend).collect();
     match backends {
@@ -65,7 +65,7 @@ fn backends(status: &ClusterStatus) -> Result<Vec<HaproxyServer>, Failure> {
     }
 }
 
-fn backend(member: &Member) -> Result<HaproxyServer, Failure> {
+fn backend(member: &MemberReport) -> Result<HaproxyServer, Failure> {
     // http://HOST:PORT/patroni, or https
     let address = member.api_url.split('/').nth(2).unwrap_or_default();
     let rest = HostPort::parse(address).ok_or_else(|| {
@@ -78,6 +78,6 @@ fn backend(member: &Member) -> Result<HaproxyServer, Failure> {
     let (rest_host, rest_port) =
         (Some(rest.host).filter(|_| !is_same_host && !is_loopback), rest.port);
     let rest_tls = member.api_url.starts_with("https:");
-    let (name, postgres) = (member.name.clone(), member.host.clone());
+    let (name, postgres) = (member.name.0.clone(), member.host.clone());
     Ok(HaproxyServer { name, postgres, rest_host, rest_port, rest_tls })
 }

@@ -3,9 +3,28 @@
 use howdah_rpc::control::FailoverRequest;
 
 use super::act::{Confirm, confirm, follow, show_cluster};
-use crate::args::{FailoverArgs, Global};
+use crate::args::Global;
 use crate::client;
 use crate::failure::{DONE, Failure};
+
+#[derive(Debug, clap::Args)]
+pub struct FailoverArgs {
+    /// The preferred new leader; it wins only if no other eligible member has more WAL
+    #[arg(long, value_name = "MEMBER", default_value = "", hide_default_value = true)]
+    pub candidate: String,
+    /// Show every precondition and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not wait for the synchronous standbys, although acknowledged writes may be lost; a majority of members must be reachable
+    #[arg(long)]
+    pub allow_data_loss: bool,
+    /// In maintenance mode: confirm that you have checked that the unreachable leader's PostgreSQL is stopped
+    #[arg(long)]
+    pub holder_is_stopped: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long, visible_alias = "force")]
+    pub yes: bool,
+}
 
 pub(super) async fn run(global: &Global, args: &FailoverArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;

@@ -3,9 +3,18 @@
 use howdah_rpc::control::{FenceRequest, UnfenceRequest};
 
 use super::act::{Confirm, confirm, follow, members_exist, show_cluster};
-use crate::args::{FenceArgs, Global};
+use crate::args::Global;
 use crate::client;
 use crate::failure::Failure;
+
+#[derive(Debug, clap::Args)]
+pub struct FenceArgs {
+    /// Name of the member
+    pub member: String,
+    /// Do not ask for confirmation
+    #[arg(short, long, visible_alias = "force")]
+    pub yes: bool,
+}
 
 pub(super) async fn run(global: &Global, args: &FenceArgs, fence: bool) -> Result<u8, Failure> {
     let mut reached = client::reach(&client::endpoints(global)?).await?;
@@ -16,7 +25,7 @@ pub(super) async fn run(global: &Global, args: &FenceArgs, fence: bool) -> Resul
         return follow(global.output, false, stream).await;
     }
     show_cluster(global.output, &reached)?;
-    let question = if reached.status.leader == member {
+    let question = if reached.status.is_leader(&member) {
         format!(
             "{member} is the leader. If a standby is ready, it takes over; otherwise the cluster has \
              no primary. Are you sure you want to fence {member}?"

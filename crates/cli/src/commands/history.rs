@@ -2,10 +2,17 @@
 
 use howdah_rpc::control::{HistoryRequest, LostRequest};
 
-use crate::args::{Global, HistoryArgs};
+use crate::args::Global;
 use crate::client::{self, Client};
 use crate::failure::{DONE, Failure};
 use crate::output::{self, changes, lost};
+
+#[derive(Debug, clap::Args)]
+pub struct HistoryArgs {
+    /// Show transactions that were lost in a failover; this asks every member
+    #[arg(long)]
+    pub lost: bool,
+}
 
 pub(super) async fn run(global: &Global, args: &HistoryArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
@@ -17,7 +24,7 @@ pub(super) async fn run(global: &Global, args: &HistoryArgs) -> Result<u8, Failu
             let ask = async |client: &mut Client| client.lost(LostRequest {}).await;
             match client::ask_one(&member.control_address, &endpoints, ask).await {
                 Ok(answer) => report.add(&answer.rescues),
-                Err(why) => report.add_unreachable(&member.name, why),
+                Err(why) => report.add_unreachable(member.name.as_str(), why),
             }
         }
         output::print(&output::render(global.output, &report, || report.text())?)?;

@@ -34,7 +34,9 @@ const CONFIG: &str = "howdah.yml";
 const TLS: &str = "tls";
 
 /// The end of the section `postgresql`, and the settings of the new cluster.
-const TAIL: &str = "  # Clients log in over TLS with a password. On the local socket, operating system users can log in
+const TAIL: &str = "  # Lets psql find the local socket.
+  system_socket: true
+  # Clients log in over TLS with a password. On the local socket, operating system users can log in
   # only as the role with their own name.
   pg_hba:
     - local all all peer
@@ -110,7 +112,7 @@ fn error(why: impl std::fmt::Display) -> Failure {
 
 pub(super) fn run(global: &Global, args: &InitArgs) -> Result<u8, Failure> {
     let members = members(args)?;
-    let files: Vec<String> = members.iter().map(|member| yaml(args, &members, member)).collect();
+    let files = configurations(args, &members);
     let warnings = check_files(&members, &files)?;
     let dir = args.dir.clone().unwrap_or_else(|| PathBuf::from(&args.scope));
     create(args, &dir, &members, &files)?;
@@ -168,8 +170,25 @@ fn host_of(text: &str) -> Result<String, Failure> {
     Ok(text.to_ascii_lowercase())
 }
 
-/// Returns a member's configuration.
-fn yaml(args: &InitArgs, members: &[MemberArg], member: &MemberArg) -> String {
+/// Returns the configuration of each member.
+fn configurations(args: &InitArgs, members: &[MemberArg]) -> Vec<String> {
+    let mut tail = String::new();
+    tail.extend(
+        args.bin_dir.iter().map(|dir| format!("  bin_dir: {}\n", yaml_text(dir.display()))),
+    );
+    // Restored data keeps its password.
+    if args.from_backup.is_none() {
+        tail += &format!(
+            "  # The superuser of new data gets this password. `howdah psql` uses it to reach other members.\n  \
+             authentication: {{ superuser: {{ password: \"{:032x}\" }} }}\n",
+            rand::random::<u128>()
+        );
+    }
+    tail += TAIL;
+    members.iter().map(|member| yaml(args, members, member, &tail)).collect()
+}
+
+fn yaml(args: &InitArgs, members: &[MemberArg], member: &MemberArg, tail: &str) -> String {
     let host_port = |host: &str, port| HostPort { host: host.to_owned(), port }.to_string();
     let wildcard = if member.host.contains(':') { "::" } else { "0.0.0.0" };
     let at = |port| Address {
@@ -195,7 +214,7 @@ fn yaml(args: &InitArgs, members: &[MemberArg], member: &MemberArg) -> String {
         read_only: host_port(wildcard, args.read_port),
         postgres: at(args.postgres_port),
         data_dir: &args.data_dir,
-        tail: TAIL,
+        tail,
     };
     file.yaml() + &from_backup(args).unwrap_or_default()
 }
@@ -337,7 +356,7 @@ fn for_people(view: &InitView) -> String {
     let lines: String = view.members.iter().map(|member| format!("{}\n", member.install)).collect();
     format!(
         "Created {dir} for cluster {} with {members}; {renewal}.\n\n\
-         Install and start the members with the following commands. PostgreSQL, howdah and its systemd unit\n\
+         Install and start the members with the following commands. PostgreSQL and the package postgresql-howdah\n\
          must be installed on them, and PostgreSQL must not be running:\n\n{lines}\n\
          Then check the cluster:\n\n{}\n\n\
          Protect {dir}/{PKI}/{CA_KEY}, which can create members and administrators, and {dir}/{ADMIN},\n\
@@ -351,7 +370,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Command};
+    use crate::commands::{Cli, Command};
 
     fn args(words: &str) -> InitArgs {
         let words = ["howdah", "init"].into_iter().chain(words.split_whitespace());
@@ -364,7 +383,7 @@ mod tests {
     fn config(words: &str, index: usize) -> Config {
         let args = args(words);
         let members = members(&args).unwrap();
-        let text = yaml(&args, &members, &members[index]);
+        let text = configurations(&args, &members).swap_remove(index);
         let variables = BTreeMap::from([("HOWDAH_POSTGRESQL_BIN_DIR".into(), "/bin".into())]);
         let (config, warnings) =
             Config::from_text(Path::new("t.yml"), &text, 0o600, &variables).unwrap();
@@ -419,8 +438,7 @@ mod tests {
         ] {
             let args = args(words);
             let result = members(&args).and_then(|members| {
-                let files: Vec<_> =
-                    members.iter().map(|member| yaml(&args, &members, member)).collect();
+                let files: Vec<_> = configurations(&args, &members);
                 check_files(&members, &files)
             });
             let error = result.expect_err(words);
@@ -435,7 +453,7 @@ mod tests {
     fn two_members_cause_a_warning() {
         let args = args("--scope main n1=10.0.0.1 n2=10.0.0.2");
         let members = members(&args).unwrap();
-        let files: Vec<_> = members.iter().map(|member| yaml(&args, &members, member)).collect();
+        let files: Vec<_> = configurations(&args, &members);
         let all_warnings = check_files(&members, &files).unwrap();
         assert_eq!(all_warnings.len(), 1, "{all_warnings:?}");
         assert!(

@@ -2,19 +2,33 @@
 
 use std::time::Duration;
 
-use howdah_rpc::control::{ClusterStatus, StatusRequest};
+use howdah_core::report::ClusterReport;
+use howdah_rpc::control::StatusRequest;
 
-use crate::args::{Global, ListArgs};
+use crate::args::{Global, seconds};
 use crate::client;
 use crate::failure::{DONE, Failure};
 use crate::output::{self, status};
+
+#[derive(Debug, clap::Args)]
+pub struct ListArgs {
+    /// Print the list again after each change
+    #[arg(short = 'W', long)]
+    pub watch: bool,
+    /// Print the list again every SECONDS seconds
+    #[arg(short = 'w', value_name = "SECONDS", value_parser = seconds)]
+    pub every: Option<Duration>,
+    /// Also show what each member is doing, its tags and pending restarts
+    #[arg(short = 'e', long, visible_short_alias = 'v', visible_alias = "verbose")]
+    pub extended: bool,
+}
 
 /// Minimum interval between two requests of `-w`.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(global: &Global, args: &ListArgs, tree: bool) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
-    let show = |cluster: &ClusterStatus, is_stream: bool| -> Result<(), Failure> {
+    let show = |cluster: &ClusterReport, is_stream: bool| -> Result<(), Failure> {
         let view = status::StatusView::from(cluster);
         let table = || {
             if tree {
@@ -46,7 +60,7 @@ pub(super) async fn run(global: &Global, args: &ListArgs, tree: bool) -> Result<
         let request = StatusRequest { watch: true };
         let mut stream = reached.client.status(request).await?.into_inner();
         while let Ok(Some(status)) = stream.message().await {
-            show(&status, true)?;
+            show(&status.into(), true)?;
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The commands. Related ones share a file. [`dispatch`] runs a command, prints its error, and returns the exit code.
+//! The list of the commands. Each has a file, with its arguments; related ones share a file. Doc comments of commands and
+//! arguments are the text of `--help` and of docs/cli.md.
 
 mod access_control;
 mod act;
@@ -19,6 +20,9 @@ pub(crate) mod init;
 mod list;
 mod pause;
 pub(crate) mod pki;
+mod proxy;
+mod psql;
+mod ready;
 mod reinit;
 pub(crate) mod reload;
 mod restart;
@@ -34,16 +38,190 @@ use std::future::Future;
 use std::io::Write;
 use std::process::ExitCode;
 
-use crate::args::{Cli, Command, HaproxyCommand, PgbouncerCommand, PkiCommand, TokenCommand};
+use clap::{Parser, Subcommand};
+
+use crate::args::*;
 use crate::demo;
 use crate::failure::Failure;
 
-/// Runs a command.
+/// High availability for PostgreSQL
+#[derive(Debug, Parser)]
+#[command(
+    name = "howdah",
+    version,
+    after_help = "Exit codes: 0 done, 1 refused or a check found a problem, 2 error, 64 usage or \
+                  configuration error. `howdah run` also returns 70 for an internal error or a \
+                  failed fsync, and 78 if a directory is damaged or belongs to another cluster, or if \
+                  this member was removed from the cluster."
+)]
+pub struct Cli {
+    #[command(flatten, next_help_heading = "Global options")]
+    pub global: Global,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run this member: the guard, the agent and PostgreSQL
+    #[command(after_long_help = "Examples:\n  howdah run -c /etc/howdah/howdah.yml")]
+    Run(run::RunArgs),
+    /// The agent, started by the guard
+    #[command(hide = true)]
+    Agent(agent::AgentArgs),
+    /// Run only the proxy, without PostgreSQL and without a vote
+    #[command(after_long_help = "Examples:\n  howdah proxy -c /etc/howdah/proxy.yml")]
+    Proxy(agent::AgentArgs),
+    /// Check whether the member or the proxy on this machine is ready, or each member in --endpoint
+    #[command(
+        after_long_help = "Examples:\n  howdah ready\n  systemctl restart howdah && howdah ready --wait 120"
+    )]
+    Ready(ready::ReadyArgs),
+    /// Create the certificates, configurations and installation commands for a new cluster
+    #[command(
+        after_long_help = "Examples:\n  howdah init --scope main n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3\n  howdah init --scope main --without-ca-key n1=db1.example.org n2=db2.example.org n3=db3.example.org"
+    )]
+    Init(InitArgs),
+    /// Run a test cluster of real PostgreSQL servers on this machine
+    #[command(after_long_help = "Examples:\n  howdah demo\n  howdah demo --tour --profile fast")]
+    Demo(DemoArgs),
+    /// List the members and their states
+    #[command(
+        after_long_help = "Examples:\n  howdah list\n  howdah list -e          # with activities, tags and pending restarts\n  howdah list -o json --endpoint 10.0.0.1:7432,10.0.0.2:7432"
+    )]
+    List(list::ListArgs),
+    /// Show the members as a tree, with the standbys below the leader
+    #[command(after_long_help = "Examples:\n  howdah topology")]
+    Topology(list::ListArgs),
+    /// List past leader changes or, with --lost, the transactions that they lost
+    #[command(
+        after_long_help = "Examples:\n  howdah history -o json\n  howdah history --lost      # transactions that were lost in a failover"
+    )]
+    History(history::HistoryArgs),
+    /// Explain the current leader, or why there is none
+    #[command(
+        after_long_help = "Examples:\n  howdah explain          # now\n  howdah explain 7        # how epoch 7 began"
+    )]
+    Explain(explain::ExplainArgs),
+    /// List the events of the cluster
+    #[command(after_long_help = "Examples:\n  howdah events --follow -o json")]
+    Events(events::EventsArgs),
+    /// Make another member the leader, without losing a write
+    #[command(
+        after_long_help = "Examples:\n  howdah switchover --dry-run\n  howdah switchover --candidate n2 --yes"
+    )]
+    Switchover(switchover::SwitchoverArgs),
+    /// Replace a leader that has failed, or that cannot hand over
+    #[command(
+        after_long_help = "Examples:\n  howdah failover --candidate n3\n  howdah failover --holder-is-stopped      # in maintenance mode, if the leader is unreachable"
+    )]
+    Failover(failover::FailoverArgs),
+    /// Replace a standby's data with a new copy of the leader's
+    #[command(after_long_help = "Examples:\n  howdah reinit n3 --yes")]
+    Reinit(reinit::ReinitArgs),
+    /// Restart PostgreSQL on members, one after the other; their roles remain, except with --rolling
+    #[command(
+        after_long_help = "Examples:\n  howdah restart n2\n  howdah restart --pending --yes\n  \
+                                 howdah restart --rolling --yes   # the standbys, a switchover, the old leader"
+    )]
+    Restart(restart::RestartArgs),
+    /// Cancel a scheduled switchover, or scheduled restarts
+    #[command(after_long_help = "Examples:\n  howdah flush switchover\n  howdah flush restart n2")]
+    Flush(schedule::FlushArgs),
+    /// Reload the configuration of members
+    #[command(after_long_help = "Examples:\n  howdah reload\n  howdah reload n2 -o json")]
+    Reload(reload::ReloadArgs),
+    /// Turn on maintenance mode: PostgreSQL is not started, stopped or promoted automatically
+    #[command(after_long_help = "Examples:\n  howdah pause")]
+    Pause(pause::WaitArgs),
+    /// Turn off maintenance mode
+    #[command(after_long_help = "Examples:\n  howdah resume")]
+    Resume(pause::WaitArgs),
+    /// Stop PostgreSQL on a member and keep it stopped
+    #[command(
+        after_long_help = "Examples:\n  howdah fence n3\n  howdah fence n1 --yes   # if n1 is the leader, it hands over first"
+    )]
+    Fence(fence::FenceArgs),
+    /// Start PostgreSQL on a fenced member again
+    #[command(after_long_help = "Examples:\n  howdah unfence n3")]
+    Unfence(fence::FenceArgs),
+    /// Take, list, verify and test backups
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Restore the whole cluster from its backups
+    #[command(
+        after_long_help = "Examples:\n  howdah restore --at '2030-05-01 14:30:00+02' --dry-run\n  howdah restore --to-name before_upgrade\n  howdah restore --undo"
+    )]
+    Restore(RestoreArgs),
+    /// Show the cluster-wide configuration
+    #[command(after_long_help = "Examples:\n  howdah show-config -o json")]
+    ShowConfig,
+    /// Change the cluster-wide configuration, in an editor or with options
+    #[command(
+        after_long_help = "Examples:\n  howdah edit-config\n  howdah edit-config -s synchronous_mode=quorum -p work_mem=16MB\n  \
+                           howdah edit-config -p work_mem=null --yes   # removes the parameter"
+    )]
+    EditConfig(EditConfigArgs),
+    /// Convert a configuration of Patroni, and print it with remarks
+    #[command(
+        after_long_help = "Examples:\n  (umask 077; howdah import patroni.yml --partners 10.0.0.2,10.0.0.3 > howdah.yml)"
+    )]
+    Import(ImportArgs),
+    /// Print a connection string that leads to the right member, even after a failover
+    #[command(
+        after_long_help = "Examples:\n  howdah dsn\n  howdah dsn --role replica --format jdbc\n  howdah dsn --proxy 5000      # through the members' proxies"
+    )]
+    Dsn(DsnArgs),
+    /// Run psql on the right member
+    #[command(
+        after_long_help = "Examples:\n  howdah psql\n  howdah psql -r replica -- -c 'SELECT 1'"
+    )]
+    Psql(PsqlArgs),
+    /// Configure HAProxy in front of the cluster
+    #[command(subcommand)]
+    Haproxy(HaproxyCommand),
+    /// Configure PgBouncer in front of Howdah's proxy
+    #[command(subcommand)]
+    Pgbouncer(PgbouncerCommand),
+    /// Create, renew and inspect certificates
+    #[command(subcommand)]
+    Pki(PkiCommand),
+    /// Manage tokens, for scripts and for people without a certificate
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Show the audit log: who ran which command, from where, and with which result
+    #[command(after_long_help = "Examples:\n  howdah audit\n  howdah audit -o json")]
+    Audit,
+    /// Replace the passwords for replication and rewinding, without an interruption
+    #[command(after_long_help = "Examples:\n  howdah rotate-passwords")]
+    RotatePasswords,
+    /// List the problems of the cluster and of this machine, with remedies
+    #[command(after_long_help = "Examples:\n  howdah doctor\n  howdah doctor -o json")]
+    Doctor,
+    /// Print a completion script for a shell
+    #[command(
+        after_long_help = "Examples:\n  howdah completions bash > /etc/bash_completion.d/howdah"
+    )]
+    Completions(shell::CompletionsArgs),
+    /// Print or write manual pages
+    #[command(after_long_help = "Examples:\n  howdah man --dir /usr/local/share/man/man1")]
+    Man(shell::ManArgs),
+    /// Check and explain configurations; list and restore versions of the cluster-wide one
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Show the version of this program, and of PostgreSQL on the members if one can be reached
+    #[command(after_long_help = "Examples:\n  howdah version -o json")]
+    Version,
+}
+
+/// Runs a command, prints its error, and returns the exit code.
 pub fn dispatch(cli: Cli) -> ExitCode {
     let global = cli.global;
     let result = match cli.command {
         Command::Run(args) => run::run(&global, &args),
         Command::Agent(args) => agent::run(&global, &args),
+        Command::Proxy(args) => block_on(proxy::run(&global, &args)),
+        Command::Ready(args) => block_on(ready::run(&global, &args)),
         Command::Init(args) => init::run(&global, &args),
         Command::Demo(args) => block_on(demo::run(&args, global.output)),
         Command::List(args) => block_on(list::run(&global, &args, false)),
@@ -68,7 +246,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Restore(args) => block_on(restore::run(&global, &args)),
         Command::ShowConfig => block_on(show_config::run(&global)),
         Command::Dsn(args) => block_on(dsn::run(&global, &args)),
-        Command::Psql(args) => block_on(dsn::psql(&global, &args)),
+        Command::Psql(args) => block_on(psql::run(&global, &args)),
         Command::Haproxy(HaproxyCommand::Config(args)) => {
             block_on(external_proxies::haproxy(&global, &args))
         }
@@ -78,6 +256,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Pki(PkiCommand::Init(args)) => pki::init(&global, &args),
         Command::Pki(PkiCommand::Issue(args)) => pki::issue(&global, &args),
         Command::Pki(PkiCommand::Renew(args)) => pki::renew(&global, &args),
+        Command::Pki(PkiCommand::Ca(args)) => pki::ca(&global, &args),
         Command::Pki(PkiCommand::Status(args)) => pki::status(&global, &args),
         Command::Token(TokenCommand::Create(args)) => {
             block_on(access_control::create(&global, &args))
@@ -113,4 +292,43 @@ fn block_on(future: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Fai
         .build()
         .map_err(Failure::io("cannot start the runtime"))?;
     runtime.block_on(future)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn definition_is_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn options_are_accepted_before_and_after_the_command() {
+        let cli = Cli::try_parse_from(["howdah", "-o", "json", "list"]).unwrap();
+        assert_eq!(cli.global.output, Format::Json);
+        let cli = Cli::try_parse_from(["howdah", "list", "-o", "yaml", "-c", "/x.yml"]).unwrap();
+        assert_eq!(cli.global.output, Format::Yaml);
+        assert_eq!(cli.global.config, Some(PathBuf::from("/x.yml")));
+    }
+
+    #[test]
+    fn door_is_an_alias_of_proxy() {
+        for option in ["--proxy", "--door"] {
+            let cli = Cli::try_parse_from(["howdah", "dsn", option, "5000"]).unwrap();
+            let Command::Dsn(args) = cli.command else { panic!("another command") };
+            assert_eq!(args.target.proxy, Some(5000));
+        }
+    }
+
+    #[test]
+    fn psql_still_accepts_a_format() {
+        let cli = Cli::try_parse_from(["howdah", "psql", "--format", "uri"]).unwrap();
+        let Command::Psql(args) = cli.command else { panic!("another command") };
+        assert_eq!(args.format, Some(DsnFormat::Uri));
+    }
 }

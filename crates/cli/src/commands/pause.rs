@@ -7,6 +7,13 @@ use crate::args::Global;
 use crate::client;
 use crate::failure::Failure;
 
+#[derive(Debug, clap::Args)]
+pub struct WaitArgs {
+    /// Accepted for compatibility with patronictl: the command always waits
+    #[arg(long, hide = true)]
+    pub wait: bool,
+}
+
 pub(super) async fn run(global: &Global, pause: bool) -> Result<u8, Failure> {
     let mut reached = client::reach(&client::endpoints(global)?).await?;
     let stream = if pause {

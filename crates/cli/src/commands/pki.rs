@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime};
 use howdah_config::Config;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::files::{CA_CERT, CA_KEY, CERT, KEY};
-use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role};
+use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role, derived, files};
 use serde::Serialize;
 
 use crate::args::{
-    CertificateRole, Global, PkiInitArgs, PkiIssueArgs, PkiRenewArgs, PkiStatusArgs, days,
+    CertificateRole, Global, PkiCaArgs, PkiInitArgs, PkiIssueArgs, PkiRenewArgs, PkiStatusArgs,
+    days,
 };
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output;
@@ -26,6 +27,32 @@ pub(super) fn init(global: &Global, args: &PkiInitArgs) -> Result<u8, Failure> {
     Identity::new(&args.scope, Role::Admin, "x").map_err(|why| Failure::Usage(why.to_string()))?;
     CertificateAuthority::create(&args.dir, &args.scope, days(args.days)).map_err(error)?;
     print_written(global, &args.dir, &[CA_CERT, CA_KEY])
+}
+
+pub(super) fn ca(global: &Global, args: &PkiCaArgs) -> Result<u8, Failure> {
+    let usage = |why: &dyn std::fmt::Display| Failure::Usage(why.to_string());
+    let derive = |scope: &str, password: &str| {
+        derived::authority(scope, password).map(|ca| ca.cert().to_owned()).map_err(error)
+    };
+    let certificate =
+        if let Some((file, scope)) = args.password_file.as_ref().zip(args.scope.as_deref()) {
+            derive(
+                scope,
+                files::read_secret(file).map_err(|why| usage(&why))?.trim_end_matches(['\r', '\n']),
+            )?
+        } else {
+            let (config, _) = Config::load(&config_file(global)).map_err(|why| usage(&why))?;
+            match (&config.raft.password, &config.tls) {
+                (Some(password), _) => derive(&config.scope, password.reveal())?,
+                (None, Some(paths)) => files::read_certificates(&paths.ca).map_err(error)?,
+                (None, None) => {
+                    return Err(Failure::Refused("this member has no certificates".to_owned()));
+                }
+            }
+        };
+    let view = serde_json::json!({ "certificate": certificate });
+    output::print(&output::render(global.output, &view, || certificate)?)?;
+    Ok(DONE)
 }
 
 pub(super) fn issue(global: &Global, args: &PkiIssueArgs) -> Result<u8, Failure> {

@@ -3,9 +3,24 @@
 use howdah_rpc::control::ReinitRequest;
 
 use super::act::{Confirm, confirm, follow, members_exist, show_cluster};
-use crate::args::{Global, ReinitArgs};
+use crate::args::Global;
 use crate::client;
 use crate::failure::Failure;
+
+#[derive(Debug, clap::Args)]
+pub struct ReinitArgs {
+    /// Name of the member
+    pub member: String,
+    /// Do not ask for confirmation
+    #[arg(short, long, visible_alias = "force")]
+    pub yes: bool,
+    /// Accepted for compatibility with patronictl: the command always waits
+    #[arg(long, hide = true)]
+    pub wait: bool,
+    /// Accepted for compatibility with patronictl: the copy is always from the leader
+    #[arg(long, hide = true)]
+    pub from_leader: bool,
+}
 
 pub(super) async fn run(global: &Global, args: &ReinitArgs) -> Result<u8, Failure> {
     let mut reached = client::reach(&client::endpoints(global)?).await?;

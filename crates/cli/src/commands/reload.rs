@@ -7,10 +7,20 @@ use howdah_rpc::control::ReloadRequest;
 use serde::Serialize;
 
 use super::act::members_exist;
-use crate::args::{Global, ReloadArgs};
+use crate::args::{Global, Role};
 use crate::client;
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output;
+
+#[derive(Debug, clap::Args)]
+pub struct ReloadArgs {
+    /// Names of the members (default: all)
+    #[arg(value_name = "MEMBER")]
+    pub members: Vec<String>,
+    /// Only members with this role
+    #[arg(short, long, value_enum, default_value_t)]
+    pub role: Role,
+}
 
 /// The result for one member, for programs.
 #[derive(Debug, Default, Serialize)]
@@ -36,9 +46,9 @@ pub(super) async fn run(global: &Global, args: &ReloadArgs) -> Result<u8, Failur
     members_exist(&reached.status, &args.members)?;
     let names: Vec<String> = known
         .iter()
-        .filter(|member| args.members.is_empty() || args.members.contains(&member.name))
-        .filter(|member| args.role.matches(&member.role))
-        .map(|member| member.name.clone())
+        .filter(|member| args.members.is_empty() || args.members.contains(&member.name.0))
+        .filter(|member| args.role.matches(member))
+        .map(|member| member.name.0.clone())
         .collect();
     let mut views = Vec::new();
     for member in names {

@@ -1,20 +1,54 @@
 //! `howdah restart`: restarts PostgreSQL on members, one after the other.
 
-mod plan;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_core::message::list;
+use howdah_core::report::{ClusterReport, MemberReport, RestartConditions, RestartOrder};
+use howdah_core::{Lsn, MemberName};
 use howdah_rpc::control::schedule_request::Operation;
-use howdah_rpc::control::{ClusterStatus, RestartRequest, SwitchoverRequest};
+use howdah_rpc::control::{RestartRequest, SwitchoverRequest};
 
-use self::plan::Plan;
-use super::act::{Confirm, confirm, follow, show_cluster};
+use super::act::{Confirm, confirm, follow, members_exist, show_cluster};
 use super::schedule;
-use crate::args::{Global, RestartArgs, When};
+use crate::args::{Global, Role, When, seconds};
 use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
-use crate::output::status::gets_wal;
+
+#[derive(Debug, clap::Args)]
+pub struct RestartArgs {
+    /// Names of the members (default: all)
+    #[arg(value_name = "MEMBER")]
+    pub members: Vec<String>,
+    /// Only members with this role
+    #[arg(short, long, value_enum, default_value_t)]
+    pub role: Role,
+    /// Restart only one of these members
+    #[arg(long)]
+    pub any: bool,
+    /// Only members with parameters that need a restart
+    #[arg(long)]
+    pub pending: bool,
+    /// Only members whose PostgreSQL is older than VERSION, for example 15.4
+    #[arg(long, value_name = "VERSION", default_value = "", hide_default_value = true)]
+    pub pg_version: String,
+    /// Maximum time for each member, in seconds
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    pub timeout: Option<Duration>,
+    /// Restart the standbys first and wait until each is streaming; then switch over and restart the old leader.
+    /// If a limit such as max_connections is lowered, the leader restarts first, without a switchover
+    #[arg(long, conflicts_with_all = ["any", "role"])]
+    pub rolling: bool,
+    /// End a rolling restart with a switchover back to the old leader
+    #[arg(long, requires = "rolling")]
+    pub switch_back: bool,
+    /// Restart these members together at this time, such as 2030-05-01T02:00 (local time) or 2030-05-01T02:00Z
+    #[arg(long, value_name = "TIME", conflicts_with = "rolling")]
+    pub scheduled: Option<When>,
+    /// Do not ask for confirmation
+    #[arg(short, long, visible_alias = "force")]
+    pub yes: bool,
+}
 
 /// Time for a standby to catch up, before the next member is restarted.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -23,13 +57,13 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
     let endpoints = client::endpoints(global)?;
     let mut reached = client::reach(&endpoints).await?;
     show_cluster(global.output, &reached)?;
-    let plan = Plan::new(&reached.status, args)?;
-    confirm(&plan.question(), &Confirm::Yes, args.yes)?;
+    let plan = plan(&reached.status, args)?;
+    confirm(&question(&plan), &Confirm::Yes, args.yes)?;
     let restarts = Restarts { global, args, endpoints };
     let (mut worst, mut leader_was_restarted) = (DONE, false);
     if let Some(When(Some(at_ms))) = args.scheduled {
         let role = format!("{:?}", args.role).to_lowercase();
-        for name in plan.order.iter().collect::<BTreeSet<_>>() {
+        for name in plan.members.iter().map(MemberName::as_str).collect::<BTreeSet<_>>() {
             let request =
                 RestartRequest { role: role.clone(), ..restarts.request(name, args.pending) };
             let adding = schedule::add(global, &mut reached, at_ms, Operation::Restart(request));
@@ -38,12 +72,12 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
         return Ok(worst);
     }
     let mut former_leader = None;
-    for name in &plan.order {
+    for name in plan.members.iter().map(MemberName::as_str) {
         let status = restarts.status().await?;
-        let leads = status.leader == *name;
+        let leads = status.is_leader(name);
         if args.rolling && leads && plan.lowered.is_none() && status.members.len() > 1 {
             restarts.switch_over(name, "").await?;
-            restarts.wait_until_streaming(name, 0).await?;
+            restarts.wait_until_streaming(name, None).await?;
             former_leader = Some(name);
             // The switchover has restarted its PostgreSQL, so it no longer meets these conditions.
             if args.pending || !args.pg_version.is_empty() {
@@ -52,8 +86,8 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
         }
         if leader_was_restarted {
             // The standby learns the lower limit from the WAL.
-            let leader = status.members.iter().find(|member| member.name == status.leader);
-            restarts.wait_until_streaming(name, leader.map_or(0, |it| it.receive_lsn)).await?;
+            let leader = status.members.iter().find(|member| member.leads());
+            restarts.wait_until_streaming(name, leader.and_then(|it| it.receive_lsn)).await?;
         }
         // A standby that runs with its primary's limit does not report the lower one as pending.
         let code = restarts.restart(name, args.pending && plan.lowered.is_none()).await?;
@@ -63,7 +97,7 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
             if code != DONE {
                 return Ok(REFUSED);
             }
-            restarts.wait_until_streaming(name, 0).await?;
+            restarts.wait_until_streaming(name, None).await?;
         }
     }
     if let Some(name) = former_leader.filter(|_| args.switch_back) {
@@ -73,6 +107,37 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
     Ok(worst)
 }
 
+/// The members that meet the conditions of the command, in the order in which they restart.
+fn plan(status: &ClusterReport, args: &RestartArgs) -> Result<RestartOrder, Failure> {
+    members_exist(status, &args.members)?;
+    let version_below = args.pg_version.as_str();
+    let conditions = RestartConditions { role: "", pending: args.pending, version_below };
+    if conditions.invalid().is_some() {
+        return Err(Failure::Usage(format!(
+            "--pg-version: {version_below} is not a version, such as 15.4"
+        )));
+    }
+    let is_selected = |member: &&MemberReport| {
+        let is_named = args.members.is_empty() || args.members.contains(&member.name.0);
+        is_named && args.role.matches(member) && conditions.unmet(member).is_none()
+    };
+    let mut plan = RestartOrder::of(&status.members.iter().filter(is_selected).collect::<Vec<_>>());
+    if args.any {
+        plan.members.truncate(1);
+    }
+    if plan.members.is_empty() {
+        return Err(Failure::Refused("no member matches these conditions".to_owned()));
+    }
+    Ok(plan)
+}
+
+fn question(plan: &RestartOrder) -> String {
+    let why = plan.lowered.filter(|_| plan.members.len() > 1).map_or(String::new(), |name| {
+        format!("To lower {name}, the leader must restart before its standbys. ")
+    });
+    format!("{why}Are you sure you want to restart PostgreSQL on {}?", list(&plan.members))
+}
+
 struct Restarts<'a> {
     global: &'a Global,
     args: &'a RestartArgs,
@@ -80,7 +145,7 @@ struct Restarts<'a> {
 }
 
 impl Restarts<'_> {
-    async fn status(&self) -> Result<ClusterStatus, Failure> {
+    async fn status(&self) -> Result<ClusterReport, Failure> {
         Ok(client::reach(&self.endpoints).await?.status)
     }
 
@@ -112,11 +177,11 @@ impl Restarts<'_> {
     }
 
     /// Waits until the member streams and has replayed the WAL up to `lsn`. Returns at once if it is the leader.
-    async fn wait_until_streaming(&self, name: &str, lsn: u64) -> Result<(), Failure> {
+    async fn wait_until_streaming(&self, name: &str, lsn: Option<Lsn>) -> Result<(), Failure> {
         wait_until(&format!("{name} is not streaming, or lags behind,"), async || {
             let status = self.status().await?;
-            let mut streaming = status.members.iter().filter(|it| gets_wal(it));
-            Ok(status.leader == name || streaming.any(|it| it.name == name && it.replay_lsn >= lsn))
+            let has_caught_up = |it: &MemberReport| it.gets_wal() && it.replay_lsn >= lsn;
+            Ok(status.is_leader(name) || status.member(name).is_some_and(has_caught_up))
         })
         .await
     }

@@ -90,10 +90,7 @@ fn action(args: &RestoreArgs) -> Action {
 async fn until_writable(global: &Global) -> Result<(), Failure> {
     let (endpoints, deadline) = (client::endpoints(global)?, Instant::now() + OPEN_LIMIT);
     loop {
-        let why = client::reach(&endpoints).await?.status.not_writable_because;
-        if why.is_empty() {
-            return Ok(());
-        }
+        let Some(why) = client::reach(&endpoints).await?.status.not_writable else { return Ok(()) };
         if Instant::now() >= deadline {
             return Err(Failure::Refused(format!(
                 "the cluster accepts no writes yet: {why}; see `howdah list`"

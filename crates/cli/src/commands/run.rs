@@ -5,6 +5,8 @@
 //! inherit. It starts the agent as `/proc/self/exe agent`. The agent reads the configuration again, as the user to
 //! which privileges were dropped.
 
+mod user_name;
+
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
@@ -18,8 +20,21 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Uid, User};
 
 use super::agent::config_file;
-use crate::args::{Global, LogFormat, RunArgs};
+use crate::args::{Global, LogFormat};
 use crate::failure::{Failure, INTERNAL};
+
+#[derive(Debug, clap::Args)]
+pub struct RunArgs {
+    /// Do not restart the agent when it ends
+    #[arg(long)]
+    pub no_agent_restart: bool,
+    /// Format of the log on stderr; overrides `log.type`
+    #[arg(long, value_enum)]
+    pub log_format: Option<LogFormat>,
+    /// Exit when the parent process exits
+    #[arg(long, hide = true)]
+    pub die_with_parent: bool,
+}
 
 /// Time for an orderly stop, in addition to the agent's own time limits.
 const GRACE: Duration = Duration::from_secs(15);
@@ -27,6 +42,7 @@ const GRACE: Duration = Duration::from_secs(15);
 pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
     // Other users must not read files that howdah or PostgreSQL creates from now on.
     umask(Mode::from_bits_truncate(0o077));
+    user_name::ensure()?;
     let file = config_file(global);
     let usage = |error: &dyn std::fmt::Display| Failure::Usage(error.to_string());
     let (config, warnings) = Config::load(&file).map_err(|error| usage(&error))?;
@@ -54,7 +70,6 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
         stop_grace: config.stop_timeout + config.handover_timeout + GRACE,
         parent_death: args.die_with_parent,
         vip: config.vip.clone(),
-        disabled_deadline: howdah_guard::disabled_by_environment(),
         ..GuardOptions::default()
     };
     let agent = AgentCommand {
@@ -66,11 +81,18 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
     Ok(u8::try_from(code).unwrap_or(INTERNAL))
 }
 
-fn warn(warnings: &[Warning]) {
+pub(super) fn warn(warnings: &[Warning]) {
     for warning in warnings {
         // If stderr is closed, the warning is lost.
         let _ = writeln!(std::io::stderr(), "howdah: warning: {warning}");
     }
+}
+
+/// A private directory. `/dev/shm` is writable even in a read-only container, and is emptied when that stops.
+pub(super) fn scratch_dir() -> std::io::Result<tempfile::TempDir> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("howdah-").permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    builder.tempdir_in("/dev/shm").or_else(|_| builder.tempdir())
 }
 
 fn agent_args(file: OsString, log_format: Option<LogFormat>) -> Vec<OsString> {

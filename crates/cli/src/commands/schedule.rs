@@ -1,11 +1,25 @@
 //! `--scheduled`, and `howdah flush`.
 
+use howdah_core::report;
 use howdah_rpc::control::{FlushRequest, ScheduleRequest, schedule_request};
 
 use super::act::{follow, members_exist};
-use crate::args::{FlushArgs, Global, ScheduledKind};
+use crate::args::{Global, ScheduledKind};
 use crate::client::{self, Reached};
 use crate::failure::{DONE, Failure};
+
+#[derive(Debug, clap::Args)]
+pub struct FlushArgs {
+    /// What to cancel
+    #[arg(value_enum)]
+    pub operation: ScheduledKind,
+    /// Only if these members would restart or hand over (default: all)
+    #[arg(value_name = "MEMBER")]
+    pub members: Vec<String>,
+    /// Accepted for compatibility with patronictl: the command never asks
+    #[arg(long, hide = true)]
+    pub force: bool,
+}
 
 pub(super) async fn add(
     global: &Global,
@@ -21,10 +35,11 @@ pub(super) async fn flush(global: &Global, args: &FlushArgs) -> Result<u8, Failu
     let mut reached = client::reach(&client::endpoints(global)?).await?;
     members_exist(&reached.status, &args.members)?;
     let is_restart = args.operation == ScheduledKind::Restart;
-    let operation = if is_restart { "restart" } else { "switchover" };
+    let operation =
+        if is_restart { report::ScheduledKind::Restart } else { report::ScheduledKind::Switchover };
     let mut entries = std::mem::take(&mut reached.status.scheduled);
     entries.retain(|it| {
-        it.operation == operation && (args.members.is_empty() || args.members.contains(&it.member))
+        it.kind == operation && (args.members.is_empty() || args.members.contains(&it.member.0))
     });
     if entries.is_empty() {
         return Err(Failure::Refused(format!(
@@ -33,7 +48,7 @@ pub(super) async fn flush(global: &Global, args: &FlushArgs) -> Result<u8, Failu
     }
     let mut worst = DONE;
     for entry in entries {
-        let restart_of = if is_restart { entry.member } else { String::new() };
+        let restart_of = if is_restart { entry.member.0 } else { String::new() };
         let stream = reached.client.flush(FlushRequest { restart_of }).await?;
         worst = worst.max(follow(global.output, false, stream.into_inner()).await?);
     }

@@ -4,9 +4,23 @@ use std::fs;
 
 use clap::CommandFactory;
 
-use crate::args::{Cli, CompletionsArgs, ManArgs};
+use super::Cli;
 use crate::failure::{DONE, Failure};
 use crate::output;
+
+#[derive(Debug, clap::Args)]
+pub struct ManArgs {
+    /// Write one page per command to this directory (default: print the main page)
+    #[arg(long)]
+    pub dir: Option<std::path::PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct CompletionsArgs {
+    /// Name of the shell
+    #[arg(value_enum)]
+    pub shell: clap_complete::Shell,
+}
 
 pub(super) fn completions(args: &CompletionsArgs) -> Result<u8, Failure> {
     let mut text = Vec::new();

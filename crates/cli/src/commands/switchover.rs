@@ -2,19 +2,45 @@
 
 use howdah_rpc::control::SwitchoverRequest;
 use howdah_rpc::control::schedule_request::Operation;
+use howdah_rpc::convert::named;
 
 use super::act::{Confirm, confirm, follow, show_cluster};
 use super::schedule;
-use crate::args::{Global, SwitchoverArgs, When};
+use crate::args::{Global, When};
 use crate::client;
 use crate::failure::{DONE, Failure};
+
+#[derive(Debug, clap::Args)]
+pub struct SwitchoverArgs {
+    /// The current leader; the command is refused if another member is the leader
+    #[arg(
+        long,
+        visible_alias = "primary",
+        value_name = "MEMBER",
+        default_value = "",
+        hide_default_value = true
+    )]
+    pub leader: String,
+    /// The new leader (default: the best candidate)
+    #[arg(long, value_name = "MEMBER", default_value = "", hide_default_value = true)]
+    pub candidate: String,
+    /// Show every precondition and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Switch over at this time, such as 2030-05-01T02:00 (local time) or 2030-05-01T02:00Z
+    #[arg(long, value_name = "TIME", conflicts_with = "dry_run")]
+    pub scheduled: Option<When>,
+    /// Do not ask for confirmation
+    #[arg(short, long, visible_alias = "force")]
+    pub yes: bool,
+}
 
 pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
     let mut reached = client::reach(&endpoints).await?;
     show_cluster(global.output, &reached)?;
     if !args.dry_run {
-        let leader = if args.leader.is_empty() { &reached.status.leader } else { &args.leader };
+        let leader = named(&args.leader).or(reached.status.leader.clone()).unwrap_or_default();
         let question = format!(
             "Are you sure you want to switch over cluster {}? The leader {leader} becomes a standby.",
             reached.status.scope

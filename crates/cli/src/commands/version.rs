@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use howdah_core::message::postgres_version;
 use serde::Serialize;
 
 use crate::args::Global;
@@ -32,9 +33,8 @@ pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
             let members = reached.status.members.into_iter();
             members
                 .map(|m| MemberVersion {
-                    name: m.name,
-                    postgresql: (m.server_version > 0)
-                        .then(|| output::postgresql_version(m.server_version)),
+                    name: m.name.0,
+                    postgresql: m.server_version.map(postgres_version),
                 })
                 .collect()
         }),

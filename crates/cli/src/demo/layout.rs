@@ -10,7 +10,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use howdah_core::Profile;
+use howdah_core::{Profile, Timings};
 use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role, ca};
 use nix::unistd::{Uid, User};
 use rand::Rng;
@@ -31,7 +31,7 @@ pub(crate) struct Layout {
     /// The user that PostgreSQL runs as.
     pub(crate) user: User,
     pub(crate) password: String,
-    pub(crate) ttl: Duration,
+    pub(crate) timings: Timings,
     pub(crate) mode: SyncArg,
     endpoints: Endpoints,
 }
@@ -96,7 +96,8 @@ impl Layout {
         issue(&ca, Role::Admin, "demo", &dir.join(KEYS))?;
         let access = client::access_in_dir(&dir.join(KEYS), Some(SCOPE))?;
         let endpoints = Endpoints::new(addresses, access);
-        let layout = Layout { dir, members, user, password, ttl, mode, endpoints };
+        let timings = Timings::new(profile, ttl);
+        let layout = Layout { dir, members, user, password, timings, mode, endpoints };
         for member in &layout.members {
             layout.write_member(member, profile, &ca)?;
         }
@@ -117,7 +118,7 @@ impl Layout {
         let shared = Shared {
             all: &self.members,
             profile,
-            ttl: self.ttl,
+            ttl: self.timings.ttl,
             mode: self.mode,
             user: &self.user.name,
         };

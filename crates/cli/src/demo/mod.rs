@@ -14,7 +14,7 @@ mod writer;
 use std::time::{Duration, Instant};
 
 use howdah_core::Timings;
-use howdah_rpc::control::ClusterStatus;
+use howdah_core::report::{ClusterReport, MemberRole, MemberState};
 use serde::Serialize;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -140,14 +140,15 @@ async fn run_cluster(
 
 /// Whether the cluster has one writable leader, all other members stream from it, and the expected number of them are
 /// synchronous standbys.
-pub(crate) fn healthy(status: &ClusterStatus, size: usize, mode: SyncArg) -> bool {
-    let leaders = status.members.iter().filter(|m| m.role == "Leader" && m.state == "running");
-    let streaming = status.members.iter().filter(|m| m.role != "Leader" && m.state == "streaming");
-    // The roles of synchronous standbys are `Sync Standby` and `Quorum Standby`.
-    let synchronous = status.members.iter().filter(|m| m.role.ends_with(" Standby")).count();
-    status.quorum
+pub(crate) fn healthy(status: &ClusterReport, size: usize, mode: SyncArg) -> bool {
+    let leaders = status.members.iter().filter(|m| m.leads() && m.state == MemberState::Running);
+    let streaming =
+        status.members.iter().filter(|m| !m.leads() && m.state == MemberState::Streaming);
+    let synchronous_roles = [MemberRole::SyncStandby, MemberRole::QuorumStandby];
+    let synchronous = status.members.iter().filter(|m| synchronous_roles.contains(&m.role)).count();
+    status.voters.has_quorum
         && synchronous == mode.synchronous_standbys(size - 1)
-        && status.not_writable_because.is_empty()
+        && status.not_writable.is_none()
         && leaders.count() == 1
         && streaming.count() + 1 == size
 }
@@ -156,7 +157,7 @@ async fn first_start(
     console: Console,
     layout: &Layout,
     members: &mut Members,
-) -> Result<ClusterStatus, Failure> {
+) -> Result<ClusterReport, Failure> {
     let (endpoints, size) = (layout.endpoints(), layout.members.len());
     let began = Instant::now();
     let mut shown = String::new();
@@ -192,7 +193,7 @@ async fn first_start(
 fn print_connection_info(
     console: Console,
     layout: &Layout,
-    status: &ClusterStatus,
+    status: &ClusterReport,
 ) -> Result<(), Failure> {
     let (endpoint, keys) = (layout.endpoints().addresses.join(","), layout.keys());
     let keys = keys.display();
@@ -257,12 +258,12 @@ impl Stop {
 
 #[cfg(test)]
 mod tests {
-    use howdah_rpc::control::Member;
+    use howdah_core::report::{MemberReport, NotWritable, Reported, Voters};
 
     use super::*;
 
-    fn member(role: &str, state: &str) -> Member {
-        Member { role: role.to_owned(), state: state.to_owned(), ..Member::default() }
+    fn member(role: &str, state: &str) -> MemberReport {
+        MemberReport { role: role.into(), state: state.into(), ..MemberReport::default() }
     }
 
     #[test]
@@ -272,17 +273,18 @@ mod tests {
             member("Replica", "streaming"),
             member("Replica", "streaming"),
         ];
-        let good = ClusterStatus { quorum: true, members, ..ClusterStatus::default() };
+        let voters = Voters { has_quorum: true, ..Voters::default() };
+        let good = ClusterReport { voters, members, ..ClusterReport::default() };
         assert!(healthy(&good, 3, SyncArg::Off));
         assert!(!healthy(&good, 4, SyncArg::Off), "a member is missing");
         let mut bad = good.clone();
-        bad.not_writable_because = "no lease".to_owned();
+        bad.not_writable = Some(Reported::Known(NotWritable::NoData));
         assert!(!healthy(&bad, 3, SyncArg::Off));
         let mut bad = good.clone();
-        bad.members[2].state = "starting".to_owned();
+        bad.members[2].state = MemberState::Starting;
         assert!(!healthy(&bad, 3, SyncArg::Off));
         let mut bad = good;
-        bad.members[1].role = "Leader".to_owned();
+        bad.members[1].role = MemberRole::Leader;
         assert!(!healthy(&bad, 3, SyncArg::Off));
     }
 }

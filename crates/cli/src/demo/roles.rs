@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use howdah_config::Config;
-use howdah_rpc::control::ClusterStatus;
+use howdah_core::report::ClusterReport;
 use nix::unistd::Uid;
 
 use super::layout::{Layout, MemberLayout};
@@ -21,13 +21,12 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// Creates the role and database `demo`, unless they exist, as soon as the leader accepts connections.
 pub(crate) async fn create(
     layout: &Layout,
-    status: &ClusterStatus,
+    status: &ClusterReport,
     members: &mut Members,
 ) -> Result<(), Failure> {
-    let leader = layout.members.iter().find(|member| member.name == status.leader);
-    let leader = leader.ok_or_else(|| {
-        Failure::Error(format!("the leader `{}` is not a member of this demo", status.leader))
-    })?;
+    let leader = layout.members.iter().find(|member| status.is_leader(&member.name));
+    let leader =
+        leader.ok_or_else(|| Failure::Error("no member of this demo is the leader".to_owned()))?;
     let (config, _) =
         Config::load(&leader.config).map_err(|error| Failure::Error(error.to_string()))?;
     let psql = config.postgresql.bin_dir.join("psql");

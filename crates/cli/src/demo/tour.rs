@@ -6,7 +6,9 @@
 use std::time::{Duration, Instant};
 
 use howdah_core::Settings;
-use howdah_rpc::control::{ClusterStatus, ExplainRequest, SwitchoverRequest};
+use howdah_core::Timings;
+use howdah_core::report::ClusterReport;
+use howdah_rpc::control::{ExplainRequest, SwitchoverRequest};
 use nix::sys::signal::Signal;
 
 use super::layout::Layout;
@@ -54,14 +56,12 @@ impl Fault {
         }
     }
 
-    fn expectation(self, ttl: Duration, mode: SyncArg) -> Expectation {
+    fn expectation(self, timings: &Timings, mode: SyncArg) -> Expectation {
         let (leader_changes, max_outage) = match self {
-            Fault::Switchover => (Some(true), ttl * 2 + Duration::from_secs(2)),
+            Fault::Switchover => (Some(true), timings.tour_switchover_outage),
             // PostgreSQL is restarted in place, or another member takes over; both are correct.
-            Fault::KillPostmaster => (None, ttl * 4 + Duration::from_secs(5)),
-            Fault::KillMember | Fault::SuspendAgent => {
-                (Some(true), ttl * 4 + Duration::from_secs(5))
-            }
+            Fault::KillPostmaster => (None, timings.tour_failover_outage),
+            Fault::KillMember | Fault::SuspendAgent => (Some(true), timings.tour_failover_outage),
             // PostgreSQL continues to run, and the client must not notice anything.
             Fault::KillAgent => (Some(false), Duration::from_secs(1)),
         };
@@ -103,19 +103,19 @@ pub(crate) async fn run(
         steps.push(step);
     }
     console.say("")?;
-    Ok(Report::new(layout.ttl, steps))
+    Ok(Report::new(layout.timings.ttl, steps))
 }
 
 impl Tour<'_> {
     async fn step(&mut self, fault: Fault) -> Result<StepReport, Failure> {
         let (before, _) = self.wait_until_healthy(Instant::now(), SETTLED).await?;
-        let leader = before.leader.clone();
+        let leader = before.leader.clone().unwrap_or_default().0;
         let mut broken = Vec::new();
         let began = Instant::now();
         self.cause(fault, &before, &mut broken).await?;
         // If no failover is needed, wait long enough to notice an unnecessary one.
         let min_duration = match fault {
-            Fault::KillPostmaster | Fault::KillAgent => self.layout.ttl + SETTLED,
+            Fault::KillPostmaster | Fault::KillAgent => self.layout.timings.ttl + SETTLED,
             _ => SETTLED,
         };
         let (after, healthy_since) = self.wait_until_healthy(began, min_duration).await?;
@@ -124,7 +124,7 @@ impl Tour<'_> {
         let mut step = StepReport {
             step: fault.name(),
             leader_before: leader,
-            leader_after: after.leader,
+            leader_after: after.leader.unwrap_or_default().0,
             outage_ms: millis(self.writer.outage(began, ended)),
             healthy_after_ms: millis(healthy_since.saturating_duration_since(began)),
             rows_lost: lost.len() as u64,
@@ -132,17 +132,17 @@ impl Tour<'_> {
             explanation: self.explain().await,
             broken,
         };
-        step.check(&fault.expectation(self.layout.ttl, self.layout.mode));
+        step.check(&fault.expectation(&self.layout.timings, self.layout.mode));
         Ok(step)
     }
 
     async fn cause(
         &mut self,
         fault: Fault,
-        before: &ClusterStatus,
+        before: &ClusterReport,
         broken: &mut Vec<String>,
     ) -> Result<(), Failure> {
-        let leader = &before.leader;
+        let leader = &before.leader.clone().unwrap_or_default().0;
         let guard = self.members.guard(leader)?;
         let processes = ProcessTable::read();
         let missing = |what: &str| {
@@ -164,7 +164,7 @@ impl Tour<'_> {
                 send(pid, Signal::SIGKILL);
             }
             Fault::KillMember => {
-                self.members.kill_member(leader, self.layout.ttl * 2)?;
+                self.members.kill_member(leader, self.layout.timings.tour_downtime)?;
                 self.wait_for_new_leader(before, broken).await?;
             }
             Fault::SuspendAgent => {
@@ -198,17 +198,16 @@ impl Tour<'_> {
     /// Waits until another member is the leader. If the time limit is exceeded, adds this to `broken`.
     async fn wait_for_new_leader(
         &mut self,
-        before: &ClusterStatus,
+        before: &ClusterReport,
         broken: &mut Vec<String>,
     ) -> Result<(), Failure> {
         let began = Instant::now();
-        let limit = self.layout.ttl * 10 + Duration::from_secs(30);
+        let limit = self.layout.timings.tour_new_leader;
         while began.elapsed() < limit {
             self.restart_exited()?;
             if let Ok(reached) = client::reach(&self.endpoints).await {
                 let now = reached.status;
-                if now.epoch > before.epoch && !now.leader.is_empty() && now.leader != before.leader
-                {
+                if now.epoch > before.epoch && now.leader.is_some() && now.leader != before.leader {
                     return Ok(());
                 }
             }
@@ -224,7 +223,7 @@ impl Tour<'_> {
         &mut self,
         from: Instant,
         min_duration: Duration,
-    ) -> Result<(ClusterStatus, Instant), Failure> {
+    ) -> Result<(ClusterReport, Instant), Failure> {
         let began = Instant::now();
         let mut since: Option<Instant> = None;
         let mut shown = "no member answers".to_owned();

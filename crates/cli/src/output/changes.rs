@@ -1,6 +1,6 @@
 //! Output of `history`, `explain` and `events`.
 
-use howdah_core::access_control::plain;
+use howdah_core::text::plain;
 use howdah_rpc::control::{Change, Event, ExplainResponse};
 use serde::Serialize;
 

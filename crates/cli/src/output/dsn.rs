@@ -14,6 +14,25 @@ pub struct Target {
     pub dbname: String,
     /// If empty, the driver's default applies.
     pub username: String,
+    pub verification: Option<Verification>,
+}
+
+/// How the client verifies the server's certificate.
+#[derive(Clone, Debug)]
+pub struct Verification {
+    /// The path of the CA's certificate on the client's machine.
+    pub ca_file: String,
+    pub checks_host: bool,
+}
+
+impl Verification {
+    fn sslmode(&self) -> &'static str {
+        if self.checks_host { "verify-full" } else { "verify-ca" }
+    }
+
+    fn uri_parameters(&self) -> String {
+        format!("&sslmode={}&sslrootcert={}", self.sslmode(), encoded(&self.ca_file))
+    }
 }
 
 /// Splits the address of a member's PostgreSQL.
@@ -43,7 +62,7 @@ fn session_attrs(role: Role) -> Option<&'static str> {
 
 /// Quotes a value as libpq requires, unless it consists of plain characters.
 fn quoted(value: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/,".contains(c);
+    let plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/,%".contains(c);
     if !value.is_empty() && value.chars().all(plain) {
         return value.to_owned();
     }
@@ -55,7 +74,7 @@ fn libpq(target: &Target) -> String {
         target.hosts.iter().map(|(host, port)| (host.as_str(), port.as_str())).unzip();
     let mut text = format!(
         "host={} port={} dbname={}",
-        hosts.join(","),
+        quoted(&hosts.join(",")),
         ports.join(","),
         quoted(&target.dbname)
     );
@@ -64,6 +83,9 @@ fn libpq(target: &Target) -> String {
     }
     if let Some(attrs) = session_attrs(target.role) {
         text += &format!(" target_session_attrs={attrs}");
+    }
+    if let Some(it) = &target.verification {
+        text += &format!(" sslmode={} sslrootcert={}", it.sslmode(), quoted(&it.ca_file));
     }
     // The timeouts let the client detect a server that has disappeared. `tcp_user_timeout` would also end a
     // load that waits for a lock.
@@ -100,6 +122,7 @@ fn uri(target: &Target) -> String {
     if let Some(attrs) = session_attrs(target.role) {
         text += &format!("&target_session_attrs={attrs}");
     }
+    text.extend(target.verification.iter().map(Verification::uri_parameters));
     text
 }
 
@@ -118,6 +141,7 @@ fn jdbc(target: &Target) -> String {
     if !target.username.is_empty() {
         text += &format!("&user={}", encoded(&target.username));
     }
+    text.extend(target.verification.iter().map(Verification::uri_parameters));
     text
 }
 
@@ -147,6 +171,10 @@ fn npgsql(target: &Target) -> String {
     if hosts.len() > 1 {
         text += &format!(";Target Session Attributes={session}");
     }
+    if let Some(it) = &target.verification {
+        let mode = if it.checks_host { "VerifyFull" } else { "VerifyCA" };
+        text += &format!(";SSL Mode={mode};Root Certificate={}", quote(&it.ca_file));
+    }
     text + ";Timeout=3;TCP Keepalive=true"
 }
 
@@ -156,7 +184,21 @@ mod tests {
 
     fn target(role: Role) -> Target {
         let hosts = ["10.0.0.1:5432", "[fe80::2]:5433"].map(host_and_port).to_vec();
-        Target { hosts, role, dbname: "a b".into(), username: "o'x".into() }
+        Target { hosts, role, dbname: "a b".into(), username: "o'x".into(), verification: None }
+    }
+
+    #[test]
+    fn each_format_names_the_ca() {
+        let verification = Some(Verification { ca_file: "/a b;.crt".into(), checks_host: true });
+        let target = Target { verification, ..target(Role::Any) };
+        for (format, expected) in [
+            (DsnFormat::Libpq, " sslmode=verify-full sslrootcert='/a b;.crt' "),
+            (DsnFormat::Uri, "&sslmode=verify-full&sslrootcert=%2Fa%20b%3B.crt"),
+            (DsnFormat::Jdbc, "&sslmode=verify-full&sslrootcert=%2Fa%20b%3B.crt"),
+            (DsnFormat::Npgsql, ";SSL Mode=VerifyFull;Root Certificate=\"/a b;.crt\";"),
+        ] {
+            assert!(render(format, &target).contains(expected), "{}", render(format, &target));
+        }
     }
 
     #[test]
@@ -192,8 +234,13 @@ mod tests {
     #[test]
     fn npgsql_gets_no_role_for_a_single_host_and_quotes_for_outer_spaces() {
         let hosts = vec![host_and_port("[::1]:5433")];
-        let target =
-            Target { hosts, role: Role::Primary, dbname: " a".into(), username: "b ".into() };
+        let target = Target {
+            hosts,
+            role: Role::Primary,
+            dbname: " a".into(),
+            username: "b ".into(),
+            verification: None,
+        };
         let wanted = "Host=[::1]:5433;Database=\" a\";Username=\"b \";Timeout=3;TCP Keepalive=true";
         assert_eq!(render(DsnFormat::Npgsql, &target), wanted);
     }

@@ -16,7 +16,7 @@ use std::io::{self, Write};
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, CellAlignment, Table};
-use howdah_core::access_control::plain;
+use howdah_core::text::plain;
 use serde::Serialize;
 
 use crate::args::Format;
@@ -130,11 +130,6 @@ pub fn bytes(bytes: u64) -> String {
         1..MB => format!("{bytes} B"),
         _ => format!("{} MB", bytes / MB),
     }
-}
-
-/// Formats the version number of a PostgreSQL server: 150018 as 15.18.
-pub(crate) fn postgresql_version(number: u32) -> String {
-    format!("{}.{}", number / 10_000, number % 10_000)
 }
 
 /// Formats an LSN; 0 means unknown.

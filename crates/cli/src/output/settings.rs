@@ -1,6 +1,6 @@
 //! Changes and versions of the cluster-wide configuration.
 
-use howdah_core::access_control::plain;
+use howdah_core::text::plain;
 use howdah_rpc::control::{ConfigVersion, SettingChange};
 use serde::Serialize;
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use howdah_rpc::control::{ClusterStatus, Member, ScheduledOperation};
+use howdah_core::report::{ClusterReport, MemberReport, ScheduledKind, ScheduledOperation};
 use serde::Serialize;
 
-use super::{bytes, lsn, push_line, table};
+use super::{bytes, push_line, table, time};
 
-/// The cluster, for programs. [`ClusterStatus`] describes the fields. LSNs are strings. Lags are in bytes, and null if
+/// The cluster, for programs. [`ClusterReport`] describes the fields. LSNs are strings. Lags are in bytes, and null if
 /// they are unknown.
 #[derive(Debug, Serialize)]
 pub struct StatusView {
@@ -24,8 +24,8 @@ pub struct StatusView {
     not_writable_because: Option<String>,
     raft_leader: Option<String>,
     quorum: bool,
-    quorum_reached: u32,
-    quorum_size: u32,
+    quorum_reached: usize,
+    quorum_size: usize,
     answered_by: String,
     open_election: Option<u64>,
     switchover: Option<SwitchoverView>,
@@ -51,13 +51,7 @@ struct ScheduledView {
     candidate: Option<String>,
 }
 
-/// Whether a standby gets WAL in the way that its tags call for.
-pub fn gets_wal(member: &Member) -> bool {
-    let nostream = member.tags.get("nostream").is_some_and(|value| value == "true");
-    member.state == "streaming" || nostream && member.open_for_clients
-}
-
-/// A member, for programs. [`Member`] describes the fields.
+/// A member, for programs. [`MemberReport`] describes the fields.
 #[derive(Debug, Serialize)]
 struct MemberView {
     name: String,
@@ -91,76 +85,76 @@ struct MemberView {
     troubles: Vec<String>,
 }
 
-fn non_empty(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| text.to_owned())
+fn text(value: Option<impl ToString>) -> Option<String> {
+    value.map(|value| value.to_string())
 }
 
-impl From<&ClusterStatus> for StatusView {
-    fn from(status: &ClusterStatus) -> Self {
-        let pending = status.switchover.as_ref();
+impl From<&ClusterReport> for StatusView {
+    fn from(report: &ClusterReport) -> Self {
         let scheduled = |it: &ScheduledOperation| ScheduledView {
-            operation: it.operation.clone(),
-            at: super::time(it.at_ms),
-            member: it.member.clone(),
-            candidate: non_empty(&it.candidate),
+            operation: it.kind.to_string(),
+            at: time(it.at.0),
+            member: it.member.to_string(),
+            candidate: text(it.candidate.as_ref()),
         };
+        let switchover = report.switchover.clone();
         StatusView {
-            scope: status.scope.clone(),
-            system_identifier: status.system_identifier.to_string(),
-            epoch: status.epoch,
-            timeline: status.timeline,
-            leader: non_empty(&status.leader),
-            lease: status.lease.clone(),
-            ttl_ms: status.ttl_ms,
-            writable: status.not_writable_because.is_empty(),
-            not_writable_because: non_empty(&status.not_writable_because),
-            raft_leader: non_empty(&status.raft_leader),
-            quorum: status.quorum,
-            quorum_reached: status.quorum_reached,
-            quorum_size: status.quorum_size,
-            answered_by: status.answered_by.clone(),
-            open_election: (status.open_election != 0).then_some(status.open_election),
-            switchover: pending
-                .map(|it| SwitchoverView { from: it.from.clone(), to: it.to.clone() }),
-            scheduled: status.scheduled.iter().map(scheduled).collect(),
-            synchronous_mode: status.synchronous_mode.clone(),
-            pause: status.paused,
-            pause_wanted: status.pause_wanted,
-            reason: status.reason.clone(),
-            members: status.members.iter().map(MemberView::from).collect(),
+            scope: report.scope.clone(),
+            system_identifier: report.system_identifier.unwrap_or(0).to_string(),
+            epoch: report.epoch.0,
+            timeline: report.timeline.unwrap_or_default().0,
+            leader: text(report.leader.as_ref()),
+            lease: report.lease.to_string(),
+            ttl_ms: report.ttl_ms,
+            writable: report.not_writable.is_none(),
+            not_writable_because: text(report.not_writable.as_ref()),
+            raft_leader: text(report.raft_leader.as_ref()),
+            quorum: report.voters.has_quorum,
+            quorum_reached: report.voters.reachable,
+            quorum_size: report.voters.total,
+            answered_by: report.answered_by.to_string(),
+            open_election: report.open_election.map(|epoch| epoch.0),
+            switchover: switchover.map(|(from, to)| SwitchoverView { from: from.0, to: to.0 }),
+            scheduled: report.scheduled.iter().map(scheduled).collect(),
+            synchronous_mode: text(report.synchrony.as_ref()).unwrap_or("off".to_owned()),
+            pause: report.paused,
+            pause_wanted: report.pause_wanted,
+            reason: report.reason.to_string(),
+            members: report.members.iter().map(MemberView::from).collect(),
         }
     }
 }
 
-impl From<&Member> for MemberView {
-    fn from(member: &Member) -> Self {
+impl From<&MemberReport> for MemberView {
+    fn from(member: &MemberReport) -> Self {
+        let pending = member.pending_restart.iter();
         MemberView {
-            name: member.name.clone(),
+            name: member.name.to_string(),
             host: member.host.clone(),
-            role: member.role.clone(),
-            state: member.state.clone(),
-            timeline: (member.timeline != 0).then_some(member.timeline),
-            receive_lsn: non_empty(&lsn(member.receive_lsn)),
-            receive_lag: member.lag_known.then_some(member.receive_lag_bytes),
-            replay_lsn: non_empty(&lsn(member.replay_lsn)),
-            replay_lag: member.lag_known.then_some(member.replay_lag_bytes),
-            reason: member.reason.clone(),
+            role: member.role.to_string(),
+            state: member.state.to_string(),
+            timeline: member.timeline.map(|timeline| timeline.0),
+            receive_lsn: text(member.receive_lsn),
+            receive_lag: member.lag.map(|lag| lag.receive_bytes),
+            replay_lsn: text(member.replay_lsn),
+            replay_lag: member.lag.map(|lag| lag.replay_bytes),
+            reason: member.reason.to_string(),
             control_address: member.control_address.clone(),
             api_url: member.api_url.clone(),
-            raft_role: member.raft_role.clone(),
-            node_id: member.node_id.clone(),
-            open_for_clients: member.open_for_clients,
-            age_ms: member.age_ms,
-            progress_percent: member.in_progress.then_some(member.progress_percent),
-            progress_bytes: member.in_progress.then_some(member.progress_bytes),
-            server_version: (member.server_version != 0).then_some(member.server_version),
-            postmaster_start: non_empty(&super::time(member.postmaster_start_ms)),
-            tags: member.tags.clone().into_iter().collect(),
+            raft_role: member.raft_role.to_string(),
+            node_id: member.node_id.to_string(),
+            open_for_clients: member.admits_clients,
+            age_ms: u64::try_from(member.age.as_millis()).unwrap_or(u64::MAX),
+            progress_percent: member.progress.map(|progress| progress.percent),
+            progress_bytes: member.progress.map(|progress| progress.bytes),
+            server_version: member.server_version,
+            postmaster_start: member.started_at.map(|at| time(at.0)),
+            tags: member.tags.clone(),
             fenced: member.fenced,
-            pending_restart: member.pending_restart.clone().into_iter().collect(),
-            replication_state: non_empty(&member.replication_state),
-            upstream: non_empty(&member.upstream),
-            troubles: member.troubles.clone(),
+            pending_restart: pending.map(|(name, it)| (name.clone(), it.to_string())).collect(),
+            replication_state: text(member.replication_state.as_ref()),
+            upstream: text(member.upstream.as_ref()),
+            troubles: member.problems.iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -170,19 +164,19 @@ const HEADER: &[&str] =
 const RIGHT: &[usize] = &[4, 5, 6, 7, 8];
 
 /// The table of `list`. With `extended`, it includes reasons, tags and pending restarts.
-pub fn list(status: &ClusterStatus, extended: bool) -> String {
+pub fn list(status: &ClusterReport, extended: bool) -> String {
     let members: Vec<_> = status.members.iter().map(|member| (member, 0)).collect();
     format_cluster(status, &members, extended)
 }
 
 /// The table of `topology`: each member is followed by those that stream from it.
-pub fn topology(status: &ClusterStatus, extended: bool) -> String {
-    let upstream = |member: &&Member| status.members.iter().find(|it| it.name == member.upstream);
+pub fn topology(status: &ClusterReport, extended: bool) -> String {
+    let upstream = |member: &&MemberReport| status.member(member.upstream.as_ref()?.as_str());
     let path = |member| {
         // The limit ends a loop, which statuses of different ages can form.
         let chain = std::iter::successors(Some(member), upstream).take(status.members.len());
         let mut path: Vec<&str> =
-            chain.filter(|it| it.role != "Leader").map(|it| &*it.name).collect();
+            chain.filter(|it| !it.leads()).map(|it| it.name.as_str()).collect();
         path.reverse();
         path
     };
@@ -192,13 +186,17 @@ pub fn topology(status: &ClusterStatus, extended: bool) -> String {
 }
 
 /// Each member has its depth in the tree.
-fn format_cluster(status: &ClusterStatus, members: &[(&Member, usize)], extended: bool) -> String {
+fn format_cluster(
+    status: &ClusterReport,
+    members: &[(&MemberReport, usize)],
+    extended: bool,
+) -> String {
     let rows: Vec<Vec<String>> =
         members.iter().map(|(member, depth)| row(member, *depth)).collect();
     let mut text = title(status) + "\n" + &table(HEADER, &rows, RIGHT);
     text += &footer(status);
     for (member, _) in members {
-        for trouble in &member.troubles {
+        for trouble in &member.problems {
             push_line(&mut text, format_args!(" Problem of {}: {trouble}", member.name));
         }
         if extended {
@@ -209,20 +207,14 @@ fn format_cluster(status: &ClusterStatus, members: &[(&Member, usize)], extended
 }
 
 /// Details that only `--extended` shows.
-fn details(text: &mut String, member: &Member) {
+fn details(text: &mut String, member: &MemberReport) {
     let name = &member.name;
-    if !member.reason.is_empty() {
+    if !member.reason.to_string().is_empty() {
         push_line(text, format_args!(" Activity of {name}: {}", member.reason));
     }
-    let pairs = |map: &std::collections::HashMap<String, String>, separator: &str| {
-        let sorted: BTreeMap<&String, &String> = map.iter().collect();
-        let pairs: Vec<String> =
-            sorted.iter().map(|(key, value)| format!("{key}{separator}{value}")).collect();
-        pairs.join(", ")
-    };
     if !member.tags.is_empty() {
         let mut tags = pairs(&member.tags, "=");
-        howdah_core::access_control::clip(&mut tags);
+        howdah_core::text::clip(&mut tags);
         push_line(text, format_args!(" Tags of {name}: {tags}"));
     }
     if !member.pending_restart.is_empty() {
@@ -231,49 +223,51 @@ fn details(text: &mut String, member: &Member) {
     }
 }
 
-fn title(status: &ClusterStatus) -> String {
-    let identifier = match status.system_identifier {
-        0 => "not bootstrapped".to_owned(),
-        identifier => identifier.to_string(),
-    };
-    let raft_leader = if status.raft_leader.is_empty() { "none" } else { &status.raft_leader };
-    let lost = if status.quorum || status.lacks_only_a_raft_leader() { "" } else { " (lost)" };
+fn pairs(map: &BTreeMap<String, impl std::fmt::Display>, separator: &str) -> String {
+    let pairs = map.iter().map(|(key, value)| format!("{key}{separator}{value}"));
+    pairs.collect::<Vec<_>>().join(", ")
+}
+
+fn title(status: &ClusterReport) -> String {
+    let ClusterReport { scope, epoch, voters, .. } = status;
+    let identifier = text(status.system_identifier).unwrap_or("not bootstrapped".to_owned());
+    let timeline = status.timeline.unwrap_or_default();
+    let raft_leader = status.raft_leader.as_ref().map_or("none", |name| name.as_str());
+    let lost = if voters.has_quorum || voters.lacks_only_a_raft_leader() { "" } else { " (lost)" };
     format!(
-        "Cluster {} ({identifier}, epoch {}, timeline {})   raft leader: {raft_leader}   quorum \
+        "Cluster {scope} ({identifier}, epoch {epoch}, timeline {timeline})   raft leader: {raft_leader}   quorum \
          {}/{}{lost}",
-        status.scope, status.epoch, status.timeline, status.quorum_reached, status.quorum_size
+        voters.reachable, voters.total
     )
 }
 
-fn row(member: &Member, depth: usize) -> Vec<String> {
-    let leads = member.role == "Leader";
+fn row(member: &MemberReport, depth: usize) -> Vec<String> {
     let indent = depth.checked_sub(1).map_or(String::new(), |above| "  ".repeat(above) + "+ ");
-    let name = indent + &member.name;
+    let name = indent + member.name.as_str();
     let fenced = if member.fenced { " (fenced)" } else { "" };
     let pending = if member.pending_restart.is_empty() { "" } else { " *" };
-    let state = if member.in_progress {
-        format!("{} {}%", member.state, member.progress_percent)
-    } else {
-        format!("{}{fenced}{pending}", member.state)
+    let state = match member.progress {
+        Some(progress) => format!("{} {}%", member.state, progress.percent),
+        None => format!("{}{fenced}{pending}", member.state),
     };
-    let timeline = if member.timeline == 0 { String::new() } else { member.timeline.to_string() };
-    let mut row = vec![name, member.host.clone(), member.role.clone(), state, timeline];
-    if leads {
+    let timeline = text(member.timeline).unwrap_or_default();
+    let mut row = vec![name, member.host.clone(), member.role.to_string(), state, timeline];
+    if member.leads() {
         row.extend(std::iter::repeat_n(String::new(), 4));
     } else {
-        let lag = |lag| if member.lag_known { bytes(lag) } else { "unknown".to_owned() };
-        row.push(lsn(member.receive_lsn));
-        row.push(lag(member.receive_lag_bytes));
-        row.push(lsn(member.replay_lsn));
-        row.push(lag(member.replay_lag_bytes));
+        let lag = |lag: Option<u64>| lag.map_or("unknown".to_owned(), bytes);
+        row.push(text(member.receive_lsn).unwrap_or_default());
+        row.push(lag(member.lag.map(|lag| lag.receive_bytes)));
+        row.push(text(member.replay_lsn).unwrap_or_default());
+        row.push(lag(member.lag.map(|lag| lag.replay_bytes)));
     }
     row
 }
 
-fn footer(status: &ClusterStatus) -> String {
+fn footer(status: &ClusterReport) -> String {
     let mut text = String::new();
-    if !matches!(status.synchronous_mode.as_str(), "" | "off") {
-        let _ = writeln!(text, " Synchronous mode: {}", status.synchronous_mode);
+    if let Some(synchrony) = &status.synchrony {
+        let _ = writeln!(text, " Synchronous mode: {synchrony}");
     }
     if status.paused {
         text += " Maintenance mode: on\n";
@@ -283,29 +277,29 @@ fn footer(status: &ClusterStatus) -> String {
     if status.members.iter().any(|member| !member.pending_restart.is_empty()) {
         text += " * needs a restart: `howdah restart --pending`\n";
     }
-    if let Some(pending) = &status.switchover {
-        let _ = writeln!(text, " Switchover in progress from {} to {}", pending.from, pending.to);
+    if let Some((from, to)) = &status.switchover {
+        let _ = writeln!(text, " Switchover in progress from {from} to {to}");
     }
-    for ScheduledOperation { operation, at_ms, member, candidate } in &status.scheduled {
-        let to = non_empty(candidate).map_or(String::new(), |name| format!(" to {name}"));
-        let (of, at) = (if operation == "restart" { "of" } else { "from" }, super::time(*at_ms));
-        push_line(&mut text, format_args!(" Scheduled {operation} {of} {member}{to}: {at}"));
+    for ScheduledOperation { kind, at, member, candidate } in &status.scheduled {
+        let to = candidate.as_ref().map_or(String::new(), |name| format!(" to {name}"));
+        let (of, at) = (if *kind == ScheduledKind::Restart { "of" } else { "from" }, time(at.0));
+        push_line(&mut text, format_args!(" Scheduled {kind} {of} {member}{to}: {at}"));
     }
-    if status.open_election != 0 {
-        let _ = writeln!(text, " Election in progress for epoch {}", status.open_election);
+    if let Some(epoch) = status.open_election {
+        let _ = writeln!(text, " Election in progress for epoch {epoch}");
     }
-    if !status.quorum {
-        let member =
-            if status.answered_by.is_empty() { "this member" } else { &status.answered_by };
-        let cause = if status.lacks_only_a_raft_leader() {
+    if !status.voters.has_quorum {
+        let member = Some(status.answered_by.as_str()).filter(|name| !name.is_empty());
+        let member = member.unwrap_or("this member");
+        let cause = if status.voters.lacks_only_a_raft_leader() {
             "has no contact with a Raft leader"
         } else {
             "cannot reach a majority of the voters"
         };
         let _ = writeln!(text, " {member} {cause}; this information may be out of date");
     }
-    if !status.not_writable_because.is_empty() {
-        push_line(&mut text, format_args!(" Not writable: {}", status.not_writable_because));
+    if let Some(why) = &status.not_writable {
+        push_line(&mut text, format_args!(" Not writable: {why}"));
     }
     text
 }

@@ -35,7 +35,7 @@ members:
   control_address: ""
   api_url: ""
   raft_role: ""
-  node_id: ""
+  node_id: 00000000000000a1
   open_for_clients: false
   age_ms: 0
   progress_percent: null
@@ -61,7 +61,7 @@ members:
   control_address: ""
   api_url: ""
   raft_role: ""
-  node_id: ""
+  node_id: 00000000000000a1
   open_for_clients: false
   age_ms: 0
   progress_percent: 40
@@ -87,7 +87,7 @@ members:
   control_address: ""
   api_url: ""
   raft_role: ""
-  node_id: ""
+  node_id: 00000000000000a1
   open_for_clients: false
   age_ms: 0
   progress_percent: null

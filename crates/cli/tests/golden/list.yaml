@@ -33,7 +33,7 @@ members:
   control_address: ""
   api_url: ""
   raft_role: ""
-  node_id: ""
+  node_id: 00000000000000a1
   open_for_clients: false
   age_ms: 0
   progress_percent: null
@@ -59,7 +59,7 @@ members:
   control_address: ""
   api_url: ""
   raft_role: ""
-  node_id: ""
+  node_id: 00000000000000a1
   open_for_clients: false
   age_ms: 0
   progress_percent: null
@@ -85,7 +85,7 @@ members:
   control_address: ""
   api_url: ""
   raft_role: ""
-  node_id: ""
+  node_id: 00000000000000a1
   open_for_clients: false
   age_ms: 0
   progress_percent: null

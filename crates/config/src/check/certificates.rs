@@ -1,8 +1,7 @@
 //! Checks the member's certificates and keys.
 
 use howdah_pki::files::FileError;
-use howdah_pki::{TlsStore, TlsStoreError, check};
-use howdah_rpc::access::Access;
+use howdah_pki::{Access, TlsStore, TlsStoreError, check};
 use nix::unistd::User;
 
 use super::Checker;

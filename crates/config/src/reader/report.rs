@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use howdah_pki::Container;
+
 use super::one_line;
-use crate::error::Finding;
+use crate::error::{ConfigError, Finding};
 use crate::keys::patroni::{self, Advice};
 use crate::value::{Entry, Place};
 
@@ -37,6 +39,7 @@ pub(crate) struct Report {
     /// Whether the configuration contains a parameter that only the installed PostgreSQL can know.
     pub(crate) has_unknown_parameter: Cell<bool>,
     pub(crate) origin: Cell<Origin>,
+    pub(crate) container: Container,
 }
 
 impl Report {
@@ -124,6 +127,16 @@ impl Report {
             all
         };
         (sorted(self.errors.into_inner()), sorted(self.warnings.into_inner()))
+    }
+
+    /// Fails if an error was reported.
+    pub(crate) fn into_warnings(self) -> Result<Vec<Finding>, ConfigError> {
+        let (file, (findings, warnings)) = (self.file.clone(), self.into_findings());
+        if findings.is_empty() {
+            Ok(warnings)
+        } else {
+            Err(ConfigError::Invalid { file, findings, warnings })
+        }
     }
 
     /// Reports a mistake that version 0.1.0 has accepted. It is an error for `howdah config check`, and otherwise a

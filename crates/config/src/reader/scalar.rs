@@ -128,10 +128,10 @@ impl Section<'_> {
 
     fn name(&self, key: &str, max: usize, text: &str) -> String {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if text.contains("${") {
-            let remedy = format!("remove this key and set {}", keys::variable(&self.path(key)));
-            self.error(key, format!("`{text}`: variables are not expanded in this file"), &remedy);
-        } else if !text.chars().all(is_plain) || text.len() > max {
+        // A variable that is not set was reported already.
+        let is_reported = text.contains("${")
+            && self.report.errors.borrow().iter().any(|it| it.key == self.path(key));
+        if !is_reported && (!text.chars().all(is_plain) || text.len() > max) {
             let remedy = format!("use {}", Kind::Name(max).range());
             self.error(key, format!("invalid name `{text}`"), &remedy);
         }

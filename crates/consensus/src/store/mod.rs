@@ -29,9 +29,6 @@ use std::path::{Path, PathBuf};
 pub use machine::{Applied, StateMachine};
 pub use open::{Identity, StoreHandle, open};
 
-/// Name of the agent's socket, which is in the directory of the store.
-pub const SOCKET: &str = "control";
-
 #[cfg(test)]
 mod tests;
 

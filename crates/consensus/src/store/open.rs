@@ -12,6 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use howdah_core::options::raft::SOCKET;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -24,7 +25,7 @@ use super::log::{Facts, LogStore, Shared};
 use super::machine::{StateError, StateMachine};
 use super::snapshot::{self, SnapshotError};
 use super::writer::{self, Job, Queue};
-use super::{OpenError, SOCKET, format1};
+use super::{OpenError, format1};
 use crate::types::{LogId, Snapshot};
 
 /// The directory of the database. Its name begins with `db-`, as in format 1, so that version 0.1.0 does not reject it

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use howdah_core::command::Renew;
+use howdah_core::options::raft::SOCKET;
 use howdah_core::{Command, Epoch, Incarnation, Lsn, Nonce};
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -22,7 +24,7 @@ use redb::{BackendError, StorageBackend};
 use super::files::Files;
 use super::log::LogStore;
 use super::open::{Opened, open_with};
-use super::{OpenError, SOCKET, StateMachine, open};
+use super::{OpenError, StateMachine, open};
 use crate::types::{Entry, LogId, Logged, Types, Vote};
 
 pub(super) fn id(term: u64, index: u64) -> LogId {
@@ -30,7 +32,7 @@ pub(super) fn id(term: u64, index: u64) -> LogId {
 }
 
 fn renewal(number: u64) -> Command {
-    Command::Renew {
+    Command::from(Renew {
         epoch: Epoch(1),
         incarnation: Incarnation(7),
         nonce: Nonce(number),
@@ -38,7 +40,7 @@ fn renewal(number: u64) -> Command {
         wal_lsn: Lsn(number * 8192),
         paused: false,
         seen: 0,
-    }
+    })
 }
 
 pub(super) fn entry(term: u64, index: u64) -> Entry {
@@ -444,14 +446,14 @@ async fn write_until_killed(dir: &Path) -> ! {
     let mut next = last.map_or(0, |id| id.index + 1);
     loop {
         append(&mut opened.log, vec![entry(next, next)]).await;
+        if next.is_multiple_of(50) && next > 0 {
+            opened.log.truncate_after(Some(id(next - 1, next - 1))).await.unwrap();
+            append(&mut opened.log, vec![entry(next, next)]).await;
+        }
         println!("\nacked {next}");
         if next.is_multiple_of(7) {
             opened.log.save_vote(&vote(next)).await.unwrap();
             println!("\nvoted {next}");
-        }
-        if next.is_multiple_of(50) && next > 0 {
-            opened.log.truncate_after(Some(id(next - 1, next - 1))).await.unwrap();
-            append(&mut opened.log, vec![entry(next, next)]).await;
         }
         next += 1;
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use howdah_consensus::{Node, OpenError, Options, Proposed, RaftStatus, Timings};
+use howdah_core::command::Renew;
 use howdah_core::{Command, Epoch, Incarnation, Lsn, MemberName, Nonce, Settings};
 use howdah_rpc::access::{Access, NoTokens};
 use howdah_rpc::auth_layer::AuthLayer;
@@ -182,7 +183,7 @@ pub fn leader(members: &[Member]) -> usize {
 
 /// A command that is rejected when it is applied, because there is no lease to renew.
 pub fn renewal(number: u64) -> Command {
-    Command::Renew {
+    Command::from(Renew {
         epoch: Epoch(1),
         incarnation: Incarnation(7),
         nonce: Nonce(number),
@@ -190,5 +191,5 @@ pub fn renewal(number: u64) -> Command {
         wal_lsn: Lsn(number),
         paused: false,
         seen: 0,
-    }
+    })
 }

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use harness::{Member, TIMEOUT, leader, members, renewal, wait_for, wait_for_group};
 use howdah_consensus::{Fatal, ProposeError};
+use howdah_core::command::{MembersTooOld, RecordIncident, RetireNode, UpsertMember};
+use howdah_core::incident::Incident;
 use howdah_core::membership::JoinRefusal;
+use howdah_core::reason::Diagnostic;
 use howdah_core::{Command, NodeId, Outcome, WallTime};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, JoinRequest, JoinResponse};
@@ -24,7 +27,7 @@ fn start_all(members: &mut [Member]) {
 
 fn upsert(name: &str, node_id: NodeId) -> Command {
     let member = howdah_core::Member { node_id, ..howdah_core::Member::default() };
-    Command::UpsertMember { name: name.into(), member, at: WallTime(1) }
+    Command::from(UpsertMember { name: name.into(), member, at: WallTime(1) })
 }
 
 #[test]
@@ -238,7 +241,7 @@ fn a_removed_node_learns_of_its_removal_again_after_a_restart() {
     wait_for_group(&members, 3);
     let gone = (leader(&members) + 1) % 3;
     let node_id = members[gone].status().node_id;
-    members[(gone + 1) % 3].propose(Command::RetireNode { node_id });
+    members[(gone + 1) % 3].propose(Command::from(RetireNode { node_id }));
     wait_for("the member to learn of its removal", || {
         matches!(&*members[gone].node().fatal().borrow(), Some(Fatal::Removed(_))).then_some(())
     });
@@ -371,6 +374,12 @@ fn a_single_node_founds_a_group_and_rejects_large_commands() {
     let proposed = running.node.propose(large, TIMEOUT);
     let error = running.runtime.block_on(proposed).unwrap_err();
     assert!(matches!(&error, ProposeError::Refused(why) if why.contains("the limit")), "{error}");
+
+    // No member has reported a feature level, so only the commands of the first release are proposed.
+    let (member, incident) = ("n1".into(), Incident::ServerEnded(Diagnostic::default()));
+    let newer = Command::from(RecordIncident { member, incident, at: WallTime(1) });
+    let error = running.runtime.block_on(running.node.propose(newer, TIMEOUT)).unwrap_err();
+    assert_eq!(error, ProposeError::MembersTooOld(MembersTooOld { required: 2 }));
 }
 
 #[test]

@@ -6,14 +6,14 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{MemberName, WallTime};
+use crate::level::levels;
 use crate::operation::{AuditEnd, Operation};
+use crate::text::clip;
 
 /// Limit for the tokens of a cluster: every request with a token is compared with all of them.
 pub const TOKENS_MAX: usize = 256;
 /// Entries of the audit log that are kept.
 pub const AUDITS_KEPT: usize = 1000;
-/// Longest text in an audit entry, in characters.
-const TEXT_MAX: usize = 500;
 
 /// What a person or program may do. Each role includes the permissions of the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -25,6 +25,10 @@ pub enum TokenRole {
     /// Manages tokens, changes passwords, and compares the members' logs.
     Admin,
 }
+
+levels!(enum TokenRole {
+    V0_1_0: [Viewer, Operator, Admin],
+});
 
 impl TokenRole {
     pub fn word(self) -> &'static str {
@@ -72,6 +76,8 @@ pub struct Audit {
     pub end: Option<AuditEnd>,
 }
 
+levels!(struct Audit { operation, end });
+
 impl Audit {
     /// Limits the length of all texts, and escapes control characters, because clients choose some of the texts.
     pub(crate) fn clipped(mut self) -> Self {
@@ -81,43 +87,5 @@ impl Audit {
         self.operation.names_mut().into_iter().for_each(clip);
         self.end = None;
         self
-    }
-}
-
-/// Escapes characters that would move a terminal's cursor or change the direction of the text.
-pub fn plain(text: &str) -> String {
-    let changes_direction = |c| matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() || changes_direction(c) {
-            shown.extend(c.escape_default());
-        } else {
-            shown.push(c);
-        }
-    }
-    shown
-}
-
-/// Escapes `text` and limits its length.
-pub fn clip(text: &mut String) {
-    *text = plain(text);
-    if let Some((at, _)) = text.char_indices().nth(TEXT_MAX) {
-        text.truncate(at);
-        text.push('…');
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn control_characters_are_escaped_and_long_texts_are_cut() {
-        assert_eq!(plain("fence n1, größer"), "fence n1, größer");
-        assert_eq!(plain("x\r\n\u{1b}[2K\u{9b}"), "x\\r\\n\\u{1b}[2K\\u{9b}");
-        assert_eq!(plain("a\u{202e}b"), "a\\u{202e}b");
-        let mut long = "\u{1b}".repeat(TEXT_MAX);
-        clip(&mut long);
-        assert_eq!(long.chars().count(), TEXT_MAX + 1);
     }
 }

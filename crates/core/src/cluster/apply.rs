@@ -4,18 +4,7 @@
 //! there is no clock, randomness, I/O or configuration here. A rejected command changes nothing.
 //!
 //! Members of two releases can apply the same log. If a changed rule gives another result than in the previous release,
-//! it must therefore apply only from a new `feature_level` on.
-
-mod access_control;
-mod backup;
-mod bootstrap;
-mod election;
-mod lease;
-mod maintenance;
-mod membership;
-mod settings;
-mod switchover;
-mod sync;
+//! it must therefore apply only from a new feature level on ([`crate::level`]).
 
 use crate::command::{Command, Counter, Outcome, Rejection};
 use crate::event::{ChangeReason, EventDetail};
@@ -30,53 +19,18 @@ impl ClusterState {
         if let Some(counter) = self.exhausted_counter() {
             return Outcome::Rejected(Rejection::CounterExhausted(counter));
         }
-        if let Some(rejection) = backup::restore::conflict(self, &command) {
-            return Outcome::Rejected(rejection);
+        let result = command.apply(self, Entry { index });
+        if result.is_ok() {
+            self.raise_feature_level();
         }
-        let entry = Entry { index };
-        let result = match command {
-            Command::FoundGroup { .. }
-            | Command::RetireNode { .. }
-            | Command::UpsertMember { .. } => membership::apply(self, entry, command),
-            Command::GrantBootstrap { .. } | Command::FinishBootstrap { .. } => {
-                bootstrap::apply(self, entry, command)
-            }
-            Command::Renew { .. } | Command::Release { .. } | Command::RecordTimeline { .. } => {
-                lease::apply(self, entry, command)
-            }
-            Command::OpenElection { .. }
-            | Command::CastBallot { .. }
-            | Command::CloseElection { .. }
-            | Command::Failover { .. } => election::apply(self, entry, command),
-            Command::ChangeSync { .. } | Command::Barrier { .. } => {
-                sync::apply(self, entry, command)
-            }
-            Command::RecordIncident { member, .. } if !self.members.contains_key(&member) => {
-                Err(Rejection::UnknownMember(member))
-            }
-            Command::RecordIncident { member, incident, at } => {
-                entry.record(self, at, &member, EventDetail::Incident(incident.clipped()));
-                Ok(())
-            }
-            Command::ChangeSettings { .. } => settings::apply(self, entry, command),
-            Command::Backup(command) => backup::apply(self, entry, command),
-            Command::Schedule(scheduled) => self.add_to_schedule(scheduled),
-            Command::Unschedule(scheduled) => self.remove_from_schedule(&scheduled),
-            Command::SetPause { .. } | Command::SetFence { .. } => {
-                maintenance::apply(self, entry, command)
-            }
-            Command::SetSecrets { .. }
-            | Command::RotateSecrets { .. }
-            | Command::GrantToken { .. }
-            | Command::RevokeToken { .. }
-            | Command::BeginAudit { .. }
-            | Command::EndAudit { .. } => access_control::apply(self, entry, command),
-            Command::RequestSwitchover { .. }
-            | Command::CancelSwitchover { .. }
-            | Command::TransferLease { .. }
-            | Command::Reclaim { .. } => switchover::apply(self, entry, command),
-        };
         result.into()
+    }
+
+    /// The cluster's level is the highest one that all members support. It never decreases, because the log may already
+    /// have entries that need it.
+    pub(super) fn raise_feature_level(&mut self) {
+        let lowest = self.members.values().map(|member| member.feature_level).min().unwrap_or(0);
+        self.feature_level = self.feature_level.max(lowest);
     }
 
     /// A counter without a next value. A command increments each counter at most once, except the number of the newest
@@ -97,12 +51,12 @@ impl ClusterState {
 
 /// The log entry that is being applied.
 #[derive(Clone, Copy)]
-struct Entry {
-    index: u64,
+pub(super) struct Entry {
+    pub index: u64,
 }
 
 impl Entry {
-    fn record(
+    pub(super) fn record(
         self,
         state: &mut ClusterState,
         at: WallTime,
@@ -114,7 +68,10 @@ impl Entry {
 }
 
 /// The leader record, if it belongs to `epoch` and the lease is held.
-fn held_record(state: &mut ClusterState, epoch: Epoch) -> Result<&mut LeaderRecord, Rejection> {
+pub(super) fn held_record(
+    state: &mut ClusterState,
+    epoch: Epoch,
+) -> Result<&mut LeaderRecord, Rejection> {
     let stale = Rejection::Stale { epoch: Epoch(0), renewals: 0 };
     let record = state.leader.as_mut().ok_or(stale)?;
     if record.epoch != epoch {
@@ -128,7 +85,7 @@ fn held_record(state: &mut ClusterState, epoch: Epoch) -> Result<&mut LeaderReco
 
 /// Grants the lease: the next epoch, and a timeline number that was never reserved before. All requests
 /// that belong to the previous epoch are void.
-fn grant(state: &mut ClusterState, to: MemberName, incarnation: Incarnation) -> Epoch {
+pub(super) fn grant(state: &mut ClusterState, to: MemberName, incarnation: Incarnation) -> Epoch {
     let before = state.leader.clone().unwrap_or_default();
     let epoch = before.epoch.next();
     let reserved: Timeline = state.timelines.next_free();
@@ -157,14 +114,14 @@ fn grant(state: &mut ClusterState, to: MemberName, incarnation: Incarnation) -> 
 
 /// Records that the new leader has all commits that were acknowledged under the recorded election quorum. After an
 /// election or a switchover, no further commit can be acknowledged under it.
-fn mark_complete(state: &mut ClusterState, member: &MemberName, data_id: DataId) {
+pub(super) fn mark_complete(state: &mut ClusterState, member: &MemberName, data_id: DataId) {
     if let SyncState::Sync(sync) = &mut state.sync {
         sync.complete.insert(Standby { member: member.clone(), data_id });
     }
 }
 
 /// A change of leader with the fields that every kind has.
-fn change_of(
+pub(super) fn change_of(
     state: &ClusterState,
     kind: ChangeKind,
     to: &MemberName,

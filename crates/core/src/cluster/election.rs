@@ -5,8 +5,8 @@
 
 use crate::command::{Candidates, Rejection};
 use crate::eligibility::{Evidence, Ineligible, why_ineligible};
-use crate::format1::TYPED_FACTS;
 use crate::ids::{Lsn, MemberName, Position, Timeline};
+use crate::level::V0_2_0;
 use crate::lineage::LogPosition;
 use crate::record::{Ballot, Election, Verdict};
 use crate::safety_rules::safety_rules;
@@ -65,8 +65,7 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
         });
         (required_position, winner) = result(sync, election, &verdicts);
     }
-    if state.feature_level >= TYPED_FACTS
-        && matches!(winner, Err(Rejection::PositionNotReached { .. }))
+    if state.feature_level >= V0_2_0 && matches!(winner, Err(Rejection::PositionNotReached { .. }))
     {
         // Diverged WAL was never acknowledged, and no other member can ever receive it. If the other ballots are
         // sufficient, the result is the same as if the diverged members had not voted.
@@ -77,7 +76,7 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
         }
     }
     let by_hand = |ballot: &Ballot| before_promotion_by_hand(state, ballot);
-    let accepts_loss = election.allow_data_loss && state.feature_level >= TYPED_FACTS;
+    let accepts_loss = election.allow_data_loss && state.feature_level >= V0_2_0;
     if accepts_loss {
         // A member that was not promoted by hand may be eligible, or become so. Therefore, the operator must name the
         // candidate, unless all members that have voted were promoted by hand.

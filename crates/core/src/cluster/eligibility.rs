@@ -1,10 +1,13 @@
 //! Whether a member may lead. `apply`, `decide` and the checks of `--dry-run` all ask this module, so
 //! that each condition has only one definition.
 
+use std::cmp::Reverse;
+
 use serde::{Deserialize, Serialize};
 
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, Lsn, MemberName, Position, Timeline};
+use crate::level::levels;
 use crate::record::Ballot;
 use crate::state::ClusterState;
 use crate::sync::Standby;
@@ -43,6 +46,15 @@ pub enum Ineligible {
     #[serde(untagged)]
     Format1(Format1Text),
 }
+
+levels!(enum Ineligible {
+    V0_1_0: [Format1],
+    V0_2_0: [
+        NotAMember, AlreadyLeader, NoFailoverTag, Fenced, CannotStart, FailedInLastLease,
+        UnrelatedData, UnknownTimeline, Diverged, Behind, Unreachable, NotReady, Stopping,
+        NotStreaming, BarrierPending, NotSynchronous,
+    ],
+});
 
 /// One condition that a candidate must meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,6 +169,15 @@ pub fn why_ineligible(
 ) -> Option<Ineligible> {
     let requirements = evidence.requirements().iter();
     requirements.copied().find_map(|one| one.unmet(state, member, evidence))
+}
+
+/// The best target of a switchover among the members that are ready: highest priority, then first name.
+pub fn preferred_candidate(
+    state: &ClusterState,
+    is_ready: impl Fn(&MemberName) -> bool,
+) -> Option<&MemberName> {
+    let ready = state.members.iter().filter(|(name, _)| is_ready(name));
+    ready.min_by_key(|(_, member)| Reverse(member.tags.failover_priority)).map(|(name, _)| name)
 }
 
 impl Requirement {

@@ -1,6 +1,7 @@
 //! Events and reasons in the replicated log, as typed facts. `message` turns them into text.
 //!
-//! A new variant requires a higher `FEATURE_LEVEL`: older versions cannot apply a log that contains it.
+//! Older versions cannot decode a state with a new event. `apply` may therefore record it only for a command of a new
+//! feature level, or when the cluster has reached this level.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +11,7 @@ use crate::eligibility::Ineligible;
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, Lsn, MemberName, NodeId, Position, Timeline, WallTime};
 use crate::incident::Incident;
+use crate::level::levels;
 use crate::lineage::LogPosition;
 use crate::operation::{AuditEnd, Operation};
 use crate::reason::Diagnostic;
@@ -331,6 +333,16 @@ pub enum ReleaseReason {
     Format1(Format1Text),
 }
 
+levels!(enum ReleaseReason {
+    V0_1_0: [Format1],
+    V0_2_0: [
+        EpochEndedByOperator, InRecoveryAfterPromotion, PromotionFailed, CannotPromise,
+        DataDiverged, WalLost, NoData, CrashedDuringPromotion, CannotStart, CannotRestart, Crashed,
+        CrashedWithFailoverQuorum, StandbysCannotConnect, UnusableData, OtherSystem, GuardEnded,
+        Stopping, Fenced, Restore,
+    ],
+});
+
 /// Why a switchover was cancelled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CancelReason {
@@ -342,6 +354,11 @@ pub enum CancelReason {
     #[serde(untagged)]
     Format1(Format1Text),
 }
+
+levels!(enum CancelReason {
+    V0_1_0: [Format1],
+    V0_2_0: [CandidateNotReady { reason }, HandoverFailed],
+});
 
 /// Why commits no longer wait for standbys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -356,6 +373,11 @@ pub enum AsyncReason {
     #[serde(untagged)]
     Format1(Format1Text),
 }
+
+levels!(enum AsyncReason {
+    V0_1_0: [Format1],
+    V0_2_0: [ModeOff, NoStandbyConnected, NoStandbyEligible, Unchanged, NotApplicable],
+});
 
 /// A number of members out of a set, for display.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

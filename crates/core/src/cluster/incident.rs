@@ -2,9 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::access_control::clip;
 use crate::ids::{MemberName, Position};
+use crate::level::levels;
 use crate::reason::{CloneCause, Diagnostic, Reason};
+use crate::text::clip;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Incident {
@@ -19,6 +20,10 @@ pub enum Incident {
     },
 }
 
+levels!(enum Incident {
+    V0_2_0: [ServerEnded, Rewound, Copied { why }],
+});
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyReason {
     Empty,
@@ -27,6 +32,10 @@ pub enum CopyReason {
     WrittenOutside,
     Unusable(CloneCause),
 }
+
+levels!(enum CopyReason {
+    V0_2_0: [Empty, Incomplete, Requested, WrittenOutside, Unusable(cause)],
+});
 
 impl Incident {
     /// What is recorded if the job succeeds that begins for this reason, while `leader` leads.

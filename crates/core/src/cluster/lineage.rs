@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, HistoryEntry, Lsn, Position, Timeline};
+use crate::level::levels;
 use crate::safety_rules::safety_rules;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,12 +70,17 @@ pub enum HistoryConflict {
     Disorder(Timeline),
 }
 
+levels!(enum HistoryConflict {
+    V0_1_0: [OtherFork, Unknown, Rootless, Abandoned, Disorder],
+});
+
 impl Timelines {
     /// The next number to reserve, which is above all reserved and recorded ones.
     pub fn next_free(&self) -> Timeline {
         let recorded = self.recorded.keys().next_back().copied().unwrap_or_default();
         let reserved = self.reserved.keys().next_back().copied().unwrap_or_default();
-        let reserved = if safety_rules().numbers_once { reserved } else { Timeline::default() };
+        let reserved =
+            if safety_rules().unique_timeline_numbers { reserved } else { Timeline::default() };
         Timeline(recorded.max(reserved).0.saturating_add(1))
     }
 

@@ -12,6 +12,7 @@ use crate::ids::{
     DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Nonce, Position, Timeline,
     WallTime,
 };
+use crate::level::levels;
 use crate::lineage::LogPosition;
 
 /// Tags of a member, with Patroni's names.
@@ -71,6 +72,10 @@ pub enum LeaseState {
     Revoked,
 }
 
+levels!(enum LeaseState {
+    V0_1_0: [Held, Released, Revoked],
+});
+
 /// The leader record. Every change is a compare-and-set, except that of `paused` while the lease is not held.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -111,6 +116,10 @@ pub enum OpenReason {
     Operator,
 }
 
+levels!(enum OpenReason {
+    V0_1_0: [LeaseRanOut, Released, GrantUnused, Operator],
+});
+
 /// A vote: the member promises not to acknowledge WAL of older epochs, and states its WAL position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -132,6 +141,8 @@ pub struct Ballot {
     /// The member's `failover_priority`.
     pub priority: i32,
 }
+
+levels!(struct Ballot { ineligible });
 
 /// An open election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,16 +1,14 @@
-//! The cluster-wide settings, and the time limits that make a lease safe (docs/protocol.md, "The lease").
-//!
-//! `Settings` is part of the replicated state. Each member calculates its `Timings` from the profile and the `ttl` in
-//! it, so that they satisfy rules S2 and S3. Only until it knows this state, it uses its own configuration.
+//! The cluster-wide settings, which are part of the replicated state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::level::levels;
 use crate::sync::choose::{Mode, SyncPolicy};
+use crate::timings::{Profile, Timings};
 
-pub const TTL_MIN: Duration = Duration::from_secs(2);
 /// The parameters that must not be lower on a standby than on the primary that wrote its WAL.
 pub const STANDBY_LIMITS: [&str; 5] = [
     "max_connections",
@@ -19,29 +17,6 @@ pub const STANDBY_LIMITS: [&str; 5] = [
     "max_prepared_transactions",
     "max_locks_per_transaction",
 ];
-
-/// The lease tolerates clocks whose rates deviate by up to this much from the real time.
-pub const CLOCK_RATE_ERROR_PERCENT: u32 = 1;
-
-/// The intended speed of failovers. It determines the timers of Raft and the default `ttl`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Profile {
-    /// `ttl` is 5 s.
-    #[default]
-    Default,
-    /// `ttl` is 2 s. For members in one data center, on machines that are not overloaded.
-    Fast,
-}
-
-impl Profile {
-    pub fn ttl(self) -> Duration {
-        match self {
-            Profile::Default => Duration::from_secs(5),
-            Profile::Fast => TTL_MIN,
-        }
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -73,11 +48,17 @@ pub struct Settings {
     pub slots: BTreeMap<String, PermanentSlot>,
 }
 
+levels!(struct Settings { profile, synchronous_mode, slots });
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermanentSlot {
     Physical,
     Logical { database: String, plugin: String },
 }
+
+levels!(enum PermanentSlot {
+    V0_2_0: [Physical, Logical],
+});
 
 /// The default of `primary_start_timeout`.
 const START_TIMEOUT_MS: u64 = 300_000;
@@ -114,6 +95,12 @@ impl Settings {
         Duration::from_millis(self.ttl_ms)
     }
 
+    /// The time limits that follow from these settings. A lease can still have another `ttl`; see
+    /// `ClusterState::timings`.
+    pub fn timings(&self) -> Timings {
+        Timings::new(self.profile, self.ttl())
+    }
+
     /// How long a start of PostgreSQL may take. A short `primary_start_timeout` asks for an early failover, so it does not
     /// shorten the starts of standbys. With 0, the primary is started only if no other member can take over.
     pub fn start_limit(&self, as_primary: bool) -> Duration {
@@ -136,120 +123,9 @@ impl Settings {
     }
 }
 
-/// The reason why a `ttl` is rejected: it is below the minimum, or a single Raft election could cost a healthy leader
-/// its lease.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TimingError {
-    #[error("ttl {} ms is below the minimum of {} ms; increase ttl", ttl.as_millis(), TTL_MIN.as_millis())]
-    TooShort { ttl: Duration },
-    /// The lease can expire during a change of the Raft leader.
-    #[error(
-        "ttl {} ms is too short: a renewal can take {} ms (ttl/5 + 4 x Raft election time-out + 2 x RPC \
-         time-out), but the leader may write for only {} ms after it has sent one; increase ttl or use `profile: fast`",
-        ttl.as_millis(), needed.as_millis(), available.as_millis()
-    )]
-    TooTight {
-        ttl: Duration,
-        /// The longest time that a renewal can take.
-        needed: Duration,
-        /// How long the holder may write after it has sent a renewal.
-        available: Duration,
-    },
-}
-
-/// The part of `ttl` that the holder may use: when the fastest tolerated clock shows that `ttl` has passed,
-/// the slowest one shows this time. By then, all processes of the old primary must have ended (rule S2).
-pub fn holder_share(ttl: Duration, rate_error_percent: u32) -> Duration {
-    ttl * (100 - rate_error_percent) / (100 + rate_error_percent)
-}
-
-/// The time that the guard needs to kill PostgreSQL, and the inaccuracy of timers.
-fn kill_and_jitter(profile: Profile) -> Duration {
-    Duration::from_millis(match profile {
-        Profile::Default => 500 + 200,
-        Profile::Fast => 300 + 100,
-    })
-}
-
-/// How long the holder may write, counted from the moment before it sends a renewal (rule S2).
-pub fn holder_limit(profile: Profile, ttl: Duration) -> Duration {
-    holder_share(ttl, CLOCK_RATE_ERROR_PERCENT).saturating_sub(kill_and_jitter(profile))
-}
-
-/// The time limits that follow from the `ttl` and the profile.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timings {
-    /// How long a challenger waits after the last renewal that it has applied.
-    pub ttl: Duration,
-    /// See [`holder_limit`].
-    pub holder: Duration,
-    /// The interval between renewals.
-    pub renew_every: Duration,
-    /// How long an election waits for the ballots of reachable members.
-    pub window: Duration,
-    /// The interval of Raft heartbeats.
-    pub heartbeat: Duration,
-    /// The shortest Raft election timeout.
-    pub election_min: Duration,
-    /// The longest Raft election timeout.
-    pub election_max: Duration,
-    /// The time limit of an RPC between members.
-    pub rpc_timeout: Duration,
-    /// The time limit for a connection to another member.
-    pub connect_timeout: Duration,
-    /// PostgreSQL is considered to hang if a new connection gets no answer for this time.
-    pub probe_timeout: Duration,
-    /// The time limit of a switchover.
-    pub switchover: Duration,
-}
-
-impl Timings {
-    /// # Errors
-    /// A `TimingError` if `ttl` is too short.
-    pub fn for_profile(profile: Profile, ttl: Duration) -> Result<Timings, TimingError> {
-        let ms = Duration::from_millis;
-        let (heartbeat, election_min, election_max, rpc_timeout, connect_timeout) = match profile {
-            Profile::Default => (ms(250), ms(400), ms(600), ms(250), ms(150)),
-            Profile::Fast => (ms(50), ms(120), ms(200), ms(80), ms(50)),
-        };
-        if ttl < TTL_MIN {
-            return Err(TimingError::TooShort { ttl });
-        }
-        let holder = holder_limit(profile, ttl);
-        let needed = ttl / 5 + election_max * 4 + rpc_timeout * 2;
-        if needed >= holder {
-            return Err(TimingError::TooTight { ttl, needed, available: holder });
-        }
-        Ok(Timings {
-            ttl,
-            holder,
-            renew_every: ttl / 5,
-            window: ttl / 5,
-            heartbeat,
-            election_min,
-            election_max,
-            rpc_timeout,
-            connect_timeout,
-            probe_timeout: (ttl / 2).max(ms(1000)),
-            switchover: ttl * 2,
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_default_ttl_of_each_profile_is_valid() {
-        for profile in [Profile::Default, Profile::Fast] {
-            let timings = Timings::for_profile(profile, profile.ttl()).unwrap();
-            assert!(
-                timings.holder < timings.ttl,
-                "the holder must stop before another member takes over"
-            );
-        }
-    }
 
     #[test]
     fn slots_are_always_used_if_commits_wait_for_several_standbys() {
@@ -262,18 +138,6 @@ mod tests {
         assert!(!settings(Mode::Off, 2).has_slots());
         assert!(!settings(Mode::Quorum, 1).has_slots());
         assert!(settings(Mode::Quorum, 2).has_slots());
-    }
-
-    #[test]
-    fn a_ttl_that_is_too_short_is_rejected() {
-        assert!(matches!(
-            Timings::for_profile(Profile::Fast, Duration::from_millis(1999)),
-            Err(TimingError::TooShort { .. })
-        ));
-        assert!(matches!(
-            Timings::for_profile(Profile::Default, Duration::from_secs(3)),
-            Err(TimingError::TooTight { .. })
-        ));
     }
 
     #[test]

@@ -23,10 +23,11 @@ use crate::record::{
 };
 use crate::safety_rules::safety_rules;
 use crate::schedule::Scheduled;
-use crate::settings::{Settings, Timings};
+use crate::settings::Settings;
 use crate::settings_history::SettingsHistory;
 use crate::sync::choose::Mode;
 use crate::sync::{ElectionQuorum, Standby};
+use crate::timings::Timings;
 
 /// The number of changes of leader that are kept.
 pub const CHANGES_KEPT: usize = 200;

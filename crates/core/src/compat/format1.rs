@@ -3,25 +3,25 @@
 //! While the cluster has a member of that version (`feature_level` below [`TYPED_FACTS`]), all members
 //! must store exactly these sentences: the checksum of the replicated state covers them. The wording is
 //! therefore frozen, and nothing else may use it. From `TYPED_FACTS` on, the state holds typed facts,
-//! and `message` makes the text that users see.
+//! and `message` makes the text that users see. Only a variant that is newer than a member of the cluster is
+//! then still stored as a sentence.
 
 use std::fmt::{self, Display, Write as _};
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{
-    BootstrapConflict, Candidates, Command, Counter, InvalidQuorum, Outcome, Rejection,
-};
+use crate::command::{BootstrapConflict, Candidates, Counter, InvalidQuorum, Outcome, Rejection};
 use crate::eligibility::Ineligible;
 use crate::event::{
     AsyncReason, CancelReason, ChangeReason, Choice, ChosenBy, EventDetail, Quorum, ReleaseReason,
 };
 use crate::ids::{Epoch, MemberName};
-use crate::operation::AuditResult;
+use crate::level::{V0_2_0, Versioned};
+use crate::operation::{AuditResult, Operation};
 use crate::record::{Change, OpenReason};
 
 /// The feature level from which the replicated state holds typed facts instead of sentences.
-pub const TYPED_FACTS: u32 = 2;
+pub const TYPED_FACTS: u32 = V0_2_0;
 
 /// A sentence in format 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -40,29 +40,51 @@ impl Display for Format1Text {
     }
 }
 
-impl Command {
-    /// The command as members of the cluster's feature level can apply it.
-    #[must_use]
-    pub fn for_level(mut self, feature_level: u32) -> Self {
-        if feature_level >= TYPED_FACTS {
-            return self;
+/// A typed fact that can also be stored as a sentence, which all releases can decode.
+pub(crate) trait HasTextForm: Versioned + Sized {
+    fn to_format1(&self) -> Self;
+
+    /// Replaces the fact by its sentence if members of `level` cannot decode it.
+    fn convert_for(&mut self, level: u32) {
+        if self.level() > level {
+            *self = self.to_format1();
         }
-        match &mut self {
-            Self::Release { reason, .. } => *reason = ReleaseReason::Format1(release(reason)),
-            Self::CancelSwitchover { reason, .. } => {
-                *reason = CancelReason::Format1(cancel(reason));
-            }
-            Self::ChangeSync { why, .. } => *why = AsyncReason::Format1(asynchronous(why)),
-            Self::CastBallot { ballot, .. } | Self::TransferLease { ballot, .. } => {
-                ballot.ineligible = ballot.ineligible.take().map(|why| stored(&why));
-            }
-            Self::BeginAudit { audit } => audit.operation = audit.operation.to_format1(),
-            Self::EndAudit { end, .. } => {
-                end.result = AuditResult::Format1(Format1Text::of(&end.result));
-            }
-            _ => {}
-        }
-        self
+    }
+}
+
+impl HasTextForm for ReleaseReason {
+    fn to_format1(&self) -> Self {
+        Self::Format1(release(self))
+    }
+}
+
+impl HasTextForm for CancelReason {
+    fn to_format1(&self) -> Self {
+        Self::Format1(cancel(self))
+    }
+}
+
+impl HasTextForm for AsyncReason {
+    fn to_format1(&self) -> Self {
+        Self::Format1(asynchronous(self))
+    }
+}
+
+impl HasTextForm for Ineligible {
+    fn to_format1(&self) -> Self {
+        Self::Format1(Format1Text(ineligible(self)))
+    }
+}
+
+impl HasTextForm for Operation {
+    fn to_format1(&self) -> Self {
+        Self::Format1(Format1Text::of(self))
+    }
+}
+
+impl HasTextForm for AuditResult {
+    fn to_format1(&self) -> Self {
+        Self::Format1(Format1Text::of(self))
     }
 }
 
@@ -93,7 +115,9 @@ impl Rejection {
             Self::Bootstrap(_) | Self::TooOld { .. } => {
                 Self::Bootstrap(BootstrapConflict::Format1(text))
             }
-            Self::NotEligible { member, why } => Self::NotEligible { member, why: stored(&why) },
+            Self::NotEligible { member, why } => {
+                Self::NotEligible { member, why: why.to_format1() }
+            }
             other => other,
         }
     }
@@ -117,7 +141,7 @@ impl Change {
         };
         self.reason = ChangeReason::Format1(Format1Text(text));
         for verdict in &mut self.verdicts {
-            verdict.ineligible = verdict.ineligible.take().map(|why| stored(&why));
+            verdict.ineligible = verdict.ineligible.take().map(|why| why.to_format1());
         }
         self
     }
@@ -132,7 +156,7 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         }
         E::MemberReplaced { node_id } => format!("{member} came back as a new Raft node {node_id}"),
         E::MemberChanged => format!("{member} changed its addresses, tags or version"),
-        // The commands that record them require `TYPED_FACTS`.
+        // The commands that record them are newer than format 1.
         E::Incident(_)
         | E::SettingsChanged { .. }
         | E::BackupTaskBegun(_)
@@ -324,11 +348,6 @@ fn asynchronous(reason: &AsyncReason) -> Format1Text {
         AsyncReason::NotApplicable => "",
         AsyncReason::Format1(text) => return text.clone(),
     })
-}
-
-/// A reason in the form in which format 1 stores it.
-fn stored(reason: &Ineligible) -> Ineligible {
-    Ineligible::Format1(Format1Text(ineligible(reason)))
 }
 
 fn ineligible(reason: &Ineligible) -> String {

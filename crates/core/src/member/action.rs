@@ -134,7 +134,7 @@ impl std::fmt::Display for Action {
         match self {
             Action::Renew { epoch, paused: false } => write!(f, "renew epoch={epoch}"),
             Action::Renew { epoch, paused: true } => write!(f, "renew epoch={epoch} paused"),
-            Action::Propose(command) => write!(f, "propose {}", brief(command)),
+            Action::Propose(command) => write!(f, "propose {}", command.brief()),
             Action::Vote { epoch, ineligible, non_electable } => {
                 write!(f, "vote epoch={epoch}")?;
                 if let Some(why) = ineligible {
@@ -168,62 +168,5 @@ impl std::fmt::Display for Action {
             Action::SwitchOver { epoch, to } => write!(f, "switch over to={to} epoch={epoch}"),
             Action::End => f.write_str("end"),
         }
-    }
-}
-
-/// A command in a few words, for logs and golden scripts.
-fn brief(command: &Command) -> String {
-    match command {
-        Command::Release { epoch, renewals, .. } => {
-            format!("release epoch={epoch} renewals={renewals}")
-        }
-        Command::OpenElection { observed_epoch, observed_renewals, reason, .. } => {
-            format!("open-election over={observed_epoch}/{observed_renewals} ({reason})")
-        }
-        Command::CloseElection { epoch, waited_ms, missing, .. } => {
-            let names: Vec<&str> = missing.iter().map(MemberName::as_str).collect();
-            format!("close-election epoch={epoch} waited={waited_ms}ms missing={names:?}")
-        }
-        Command::RecordTimeline { epoch, timeline, .. } => {
-            format!("record-timeline epoch={epoch} timeline={timeline}")
-        }
-        Command::GrantBootstrap { attempt, member, .. } => {
-            format!("grant-bootstrap attempt={attempt} member={member}")
-        }
-        Command::FinishBootstrap { attempt, member, .. } => {
-            format!("finish-bootstrap attempt={attempt} member={member}")
-        }
-        Command::RequestSwitchover { epoch, to, .. } => {
-            format!("request-switchover epoch={epoch} to={to}")
-        }
-        Command::CancelSwitchover { epoch, .. } => format!("cancel-switchover epoch={epoch}"),
-        Command::Reclaim { epoch, .. } => format!("take-back epoch={epoch}"),
-        Command::TransferLease { epoch, to, .. } => format!("transfer epoch={epoch} to={to}"),
-        Command::FoundGroup { .. } => "found-group".into(),
-        Command::RetireNode { node_id } => format!("retire-node {node_id}"),
-        Command::SetSecrets { .. } => "set-secrets".into(),
-        Command::UpsertMember { name, .. } => format!("member {name}"),
-        Command::Renew { epoch, .. } => format!("renew epoch={epoch}"),
-        Command::CastBallot { epoch, member, .. } => format!("ballot epoch={epoch} of {member}"),
-        Command::Failover { epoch, .. } => format!("failover epoch={epoch}"),
-        Command::ChangeSync { epoch, elections: Some(elections), .. } => {
-            format!("sync epoch={epoch} votes={elections}")
-        }
-        Command::ChangeSync { epoch, elections: None, .. } => format!("async epoch={epoch}"),
-        Command::Barrier { epoch, lsn, commits, .. } => {
-            format!("barrier epoch={epoch} at={lsn} acks={commits}")
-        }
-        Command::SetPause { paused, .. } => format!("set-pause {paused}"),
-        Command::RotateSecrets { seen, .. } => format!("rotate-secrets seen={seen}"),
-        Command::GrantToken { name, .. } => format!("grant-token {name}"),
-        Command::RevokeToken { name, .. } => format!("revoke-token {name}"),
-        Command::BeginAudit { audit } => format!("begin-audit {}", audit.operation),
-        Command::EndAudit { end, .. } => format!("end-audit done={}", end.done),
-        Command::ChangeSettings { seen, .. } => format!("change-settings {seen}"),
-        Command::Schedule(entry) => format!("schedule {}", entry.operation()),
-        Command::Unschedule(entry) => format!("unschedule {}", entry.operation()),
-        Command::RecordIncident { member, .. } => format!("incident of {member}"),
-        Command::SetFence { member, fenced, .. } => format!("set-fence {member} {fenced}"),
-        Command::Backup(_) => "backup".to_owned(),
     }
 }

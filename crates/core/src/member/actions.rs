@@ -2,13 +2,13 @@
 
 use super::host::{Arming, Effect, End, Request};
 use super::identity::Change;
-use super::task::{ProposalKind, Purpose, Step};
+use super::task::{Purpose, Step};
 use super::{Member, replaces_data, task};
 use crate::action::Action;
-use crate::command::Command;
+use crate::command::{Command, ProposalKind, Renew};
 use crate::ids::{DataId, Epoch, Nonce};
-use crate::settings::holder_limit;
 use crate::state::ClusterState;
+use crate::timings::holder_limit;
 use crate::view::{DataView, Job};
 
 impl Member {
@@ -74,7 +74,7 @@ impl Member {
         let (wanted_ms, limit) =
             (state.settings.ttl_ms, holder_limit(state.settings.profile, state.settings.ttl()));
         let ttl_ms = state.held().map(|record| self.lease.ttl_to_propose(record, wanted_ms, limit));
-        let command = Command::Renew {
+        let command = Command::from(Renew {
             epoch,
             incarnation: self.lease.incarnation,
             nonce,
@@ -82,7 +82,7 @@ impl Member {
             wal_lsn: self.postgres.written(),
             paused,
             seen: state.held().map_or(0, |record| record.renewals),
-        };
+        });
         let mut steps = Vec::new();
         // When the renewal that ends maintenance mode is applied, other members rely on the guard's deadline.
         // Therefore, the deadline is set first.
@@ -97,7 +97,7 @@ impl Member {
     }
 
     pub(super) fn propose(&mut self, command: Command) {
-        let kind = ProposalKind::of(&command);
+        let kind = command.kind();
         if !self.may_propose(kind) {
             return;
         }
@@ -112,7 +112,7 @@ impl Member {
     }
 
     pub(super) fn proposal(&self, command: Command) -> Request {
-        Request::Propose { command: Box::new(command), limit: self.config.timings.ttl / 2 }
+        Request::Propose { command: Box::new(command), limit: self.config.timings.proposal }
     }
 
     /// False while a proposal of this kind is pending, and for a moment after one has failed.

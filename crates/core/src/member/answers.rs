@@ -6,7 +6,7 @@ use super::host::{Answer, Effect, Request, Start, TaskId};
 use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
-use crate::command::Command;
+use crate::command::{CastBallot, Command, RecordTimeline, TransferLease};
 use crate::ids::{DataId, WallTime};
 use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
@@ -104,15 +104,17 @@ impl Member {
             Step::CastBallot { epoch, ineligible, non_electable } => {
                 let ballot = self.ballot(found, ineligible, non_electable);
                 let member = self.config.me.clone();
-                self.propose_now(Command::CastBallot { epoch, member, ballot, at })
+                self.propose_now(Command::from(CastBallot { epoch, member, ballot, at }))
             }
-            Step::RecordTimeline { epoch, timeline } => self.propose_now(Command::RecordTimeline {
-                epoch,
-                incarnation: self.lease.incarnation,
-                timeline,
-                history: self.state.timelines.new_part(found.history),
-                at,
-            }),
+            Step::RecordTimeline { epoch, timeline } => {
+                self.propose_now(Command::from(RecordTimeline {
+                    epoch,
+                    incarnation: self.lease.incarnation,
+                    timeline,
+                    history: self.state.timelines.new_part(found.history),
+                    at,
+                }))
+            }
             Step::Promote { epoch, timeline } => {
                 let end = found.position;
                 match self.stated_in_ballot(epoch) {
@@ -132,7 +134,7 @@ impl Member {
                     let why = format!("this member no longer holds the lease of epoch {epoch}");
                     return Next::Fail(Diagnostic(why));
                 };
-                self.propose_now(Command::TransferLease {
+                self.propose_now(Command::from(TransferLease {
                     from: self.config.me.clone(),
                     incarnation: record.incarnation,
                     epoch,
@@ -141,7 +143,7 @@ impl Member {
                     shutdown_lsn: end,
                     ballot,
                     at,
-                })
+                }))
             }
         }
     }
@@ -304,7 +306,7 @@ impl Member {
                     self.not_recorded(change, &why);
                 }
             }
-            Request::FindServer if !safety_rules().unknown => self.no_server(id),
+            Request::FindServer if !safety_rules().guard_answer_required => self.no_server(id),
             // The next step proves that there is no WAL receiver, whether or not a server is running.
             Request::FindServer if self.ends_wal_receiver_next(id) => return Ok(()),
             // The server may still start, for example when the guard responds again. Its data must not be touched until
@@ -317,7 +319,7 @@ impl Member {
                 return self.again(id, Step::Ask(Request::Kill), KILL_PAUSE);
             }
             Request::Propose { command, .. } => {
-                if let Command::TransferLease { epoch, to, .. } = &**command {
+                if let Command::TransferLease(TransferLease { epoch, to, .. }) = &**command {
                     let again = Step::Transfer { epoch: *epoch, to: to.clone() };
                     return self.transfer_again(id, again, why);
                 }

@@ -77,7 +77,7 @@ pub fn problem(state: &ClusterState, member: &MemberName) -> Option<Problem> {
     let upstream = state.members.get(member)?.tags.replicatefrom()?;
     if !state.members.contains_key(&upstream) {
         let mut name = upstream.0;
-        crate::access_control::clip(&mut name);
+        crate::text::clip(&mut name);
         return Some(Problem::UnknownUpstream(name));
     }
     let chain = upstreams(state, member);

@@ -150,7 +150,7 @@ impl Lease {
             (armed.epoch, armed.renewals) == (record.epoch, record.renewals)
                 && armed.deadline <= armed.sent + limit
         });
-        let is_safe = record.paused || is_shortened || !safety_rules().cut_first;
+        let is_safe = record.paused || is_shortened || !safety_rules().deadline_before_shorter_ttl;
         if is_safe { wanted_ms } else { wanted_ms.max(record.ttl_ms) }
     }
 

@@ -4,39 +4,45 @@
 //! I/O of its own: each step is given the time, and random numbers come from a seed. When the agent ends, only the
 //! contents of [`host::Adopted`] remain.
 
+pub mod action;
 mod actions;
 mod answers;
 mod ballot;
+pub mod cascade;
 mod copies;
+pub mod decide;
 pub mod host;
 mod identity;
 mod inspection;
 pub mod lease;
 mod origin;
 mod postgres;
+pub mod reason;
 mod start;
 mod status;
 mod task;
+pub mod view;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::action::{Action, Decision};
+use crate::command::ProposalKind;
 use crate::decide::decide;
 use crate::ids::{BootInstant, ClusterId, Epoch, MemberName, NodeId, Position};
 use crate::reason::Reason;
 use crate::record::LeaderRecord;
 use crate::safety_rules::safety_rules;
-use crate::settings::{Timings, holder_limit};
 use crate::state::ClusterState;
+use crate::timings::{Timings, holder_limit};
 use crate::view::{AgentView, Job, PeerView, Stopping, View};
 use host::{Adopted, DiskEvidence, Effect, End, Event, PeerReport, Request, TaskId};
 use identity::{Change, DurableIdentity};
 pub use identity::{Identity, Origin};
 use lease::{ForGuard, Lease};
 use postgres::Postgres;
-use task::{ProposalKind, Purpose, Step, Task};
+use task::{Purpose, Step, Task};
 
 /// Probes update the floor at most this often.
 const FLOOR_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::Rejection;
 use crate::event::{AsyncReason, CancelReason, ReleaseReason};
 use crate::ids::{Epoch, Lsn, MemberName, Position, Timeline};
+use crate::level::levels;
 use crate::record::OpenReason;
 use crate::sync::{CommitQuorum, ElectionQuorum};
 use crate::view::Job;
@@ -28,6 +29,10 @@ pub enum CloneCause {
     /// PostgreSQL reports this about the leader's WAL.
     WalDoesNotFit(Diagnostic),
 }
+
+levels!(enum CloneCause {
+    V0_2_0: [Damaged, UnreadableWal, CannotRewind, WalRemoved, WalDoesNotFit],
+});
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reason {

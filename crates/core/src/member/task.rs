@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::host::{Request, Start, Upstream};
 use super::identity::Change;
 use crate::action::Action;
-use crate::command::Command;
+use crate::command::ProposalKind;
 use crate::eligibility::Ineligible;
 use crate::ids::{BootInstant, DataId, Epoch, HistoryEntry, Lsn, MemberName, Position, Timeline};
 use crate::reason::Diagnostic;
@@ -39,41 +39,10 @@ pub(super) enum Purpose {
     Restore,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum ProposalKind {
-    Release,
-    Reclaim,
-    OpenElection,
-    Ballot,
-    CloseElection,
-    Timeline,
-    Sync,
-    Bootstrap,
-    Switchover,
-    Other,
-}
-
 impl ProposalKind {
-    pub fn of(command: &Command) -> Self {
-        match command {
-            Command::Release { .. } => Self::Release,
-            Command::Reclaim { .. } => Self::Reclaim,
-            Command::OpenElection { .. } => Self::OpenElection,
-            Command::CastBallot { .. } => Self::Ballot,
-            Command::CloseElection { .. } => Self::CloseElection,
-            Command::RecordTimeline { .. } => Self::Timeline,
-            Command::ChangeSync { .. } | Command::Barrier { .. } => Self::Sync,
-            Command::GrantBootstrap { .. } | Command::FinishBootstrap { .. } => Self::Bootstrap,
-            Command::RequestSwitchover { .. } | Command::CancelSwitchover { .. } => {
-                Self::Switchover
-            }
-            _ => Self::Other,
-        }
-    }
-
     /// Whether this member sends no renewals while the proposal is pending. A release ends its lease; a reclaim gives
     /// it a new one.
-    pub fn withholds_renewals(self) -> bool {
+    pub(super) fn withholds_renewals(self) -> bool {
         matches!(self, Self::Release | Self::Reclaim)
     }
 }

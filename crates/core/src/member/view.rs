@@ -14,10 +14,11 @@ use crate::event::ReleaseReason;
 use crate::ids::{
     BootInstant, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline,
 };
+use crate::level::levels;
 use crate::reason::Diagnostic;
-use crate::settings::Timings;
 use crate::state::ClusterState;
 use crate::sync::{CommitQuorum, Standby};
+use crate::timings::Timings;
 
 #[derive(Clone, Debug)]
 pub struct View<'a> {
@@ -265,6 +266,13 @@ pub enum Job {
     Sync,
 }
 
+levels!(enum Job {
+    V0_2_0: [
+        Start, StartInPlace, Stop, Restart, Kill, Initdb, Promise, Promote, Follow, Rewind, Clone,
+        AdmitClients, Prepare, SwitchOver, Sync,
+    ],
+});
+
 impl Job {
     /// Whether it ends within moments. An operator's command waits for such a job; any other job makes the
     /// command fail with the job's name.
@@ -349,8 +357,8 @@ pub struct PeerView {
 
 impl PeerView {
     /// Whether the status is recent enough for most decisions.
-    pub fn is_recent(&self, ttl: Duration) -> bool {
-        self.age <= ttl * 2 / 5
+    pub fn is_recent(&self, timings: &Timings) -> bool {
+        self.age <= timings.status_recent
     }
 
     /// The status with the position that the leader knows to be flushed. The member's own report can be older than the

@@ -1,48 +1,15 @@
-//! Changes of leader and events as gRPC messages, and the answer to "why does this member lead?".
+//! The answer to "why does this member lead?".
 
-use howdah_core::event::Event;
-use howdah_core::message::list;
-use howdah_core::sync::Standby;
-use howdah_core::sync::choose::Mode;
-use howdah_core::{Change, ChangeKind, ClusterState, Epoch, LeaseState, MemberName, Verdict};
-use howdah_rpc::control;
-
-pub fn change(state: &ClusterState, change: &Change) -> control::Change {
-    let (timeline, fork) = change.timeline.unwrap_or_default();
-    control::Change {
-        epoch: change.epoch.0,
-        kind: change.kind.to_string(),
-        from: change.from.as_ref().map(|name| name.0.clone()).unwrap_or_default(),
-        to: change.to.0.clone(),
-        at_ms: change.at.0,
-        timeline: timeline.0,
-        fork_lsn: fork.0,
-        reason: change.reason_text(),
-        ballots: change.verdicts.iter().map(ballot).collect(),
-        waited_ms: change.waited_ms,
-        not_heard: change.missing.iter().map(|name| name.0.clone()).collect(),
-        bar: change.required_position.map(|position| position.to_string()).unwrap_or_default(),
-        loss: loss(state, change).unwrap_or_default(),
-    }
-}
-
-fn ballot(verdict: &Verdict) -> control::Ballot {
-    let eligible = if verdict.chosen { "chosen" } else { "eligible" };
-    control::Ballot {
-        member: verdict.member.0.clone(),
-        timeline: verdict.position.timeline.0,
-        lsn: verdict.position.lsn.0,
-        eligible: verdict.ineligible.is_none(),
-        verdict: verdict.ineligible.as_ref().map_or(eligible.to_owned(), ToString::to_string),
-        priority: verdict.priority,
-        chosen: verdict.chosen,
-    }
-}
+use super::list;
+use crate::event::Event;
+use crate::sync::Standby;
+use crate::sync::choose::Mode;
+use crate::{Change, ChangeKind, ClusterState, Epoch, EventKind, LeaseState, MemberName, WallTime};
 
 /// What the change may have lost; the text `none` after a synchronous switchover. `None` if no
 /// other member led before, if there is no new timeline, or if an asynchronous switchover lost
 /// nothing.
-fn loss(state: &ClusterState, change: &Change) -> Option<String> {
+pub fn loss(state: &ClusterState, change: &Change) -> Option<String> {
     if change.kind == ChangeKind::Restore {
         return Some("everything that was written after the target of the restore".to_owned());
     }
@@ -76,20 +43,13 @@ fn last_writer<'a>(state: &'a ClusterState, change: &'a Change) -> Option<&'a Me
     writers.max_by_key(|one| one.epoch).map(|one| &one.to).or(change.from.as_ref())
 }
 
-pub fn event(event: &Event) -> control::Event {
-    control::Event {
-        index: event.index,
-        at_ms: event.at.0,
-        kind: event.detail.kind().to_string(),
-        text: event.text(),
-        epoch: event.epoch.0,
-        member: event.member.0.clone(),
-    }
-}
-
-/// Explains why the leader of `epoch` leads; for epoch 0, the current state. `None` if the epoch is
-/// not in the history.
-pub fn explain(state: &ClusterState, epoch: Epoch) -> Option<control::ExplainResponse> {
+/// Explains why the leader of `epoch` leads; for epoch 0, the current state. Returns the change that began the
+/// epoch, and the lines of text; `None` if the epoch is not in the history. `time` formats a time.
+pub fn explain(
+    state: &ClusterState,
+    epoch: Epoch,
+    time: fn(WallTime) -> String,
+) -> Option<(Option<&Change>, Vec<String>)> {
     let wanted = if epoch == Epoch(0) { state.epoch() } else { epoch };
     let mut lines = Vec::new();
     let found = state.changes.iter().find(|change| change.epoch == wanted);
@@ -97,35 +57,38 @@ pub fn explain(state: &ClusterState, epoch: Epoch) -> Option<control::ExplainRes
         return None;
     }
     if let Some(found) = found {
-        lines.extend(describe_change(state, found, release_before(state, found)));
+        lines.extend(describe_change(state, found, time));
     }
     if epoch == Epoch(0) {
         lines.extend(describe_present(state));
     }
-    Some(control::ExplainResponse { change: found.map(|found| change(state, found)), lines })
+    Some((found, lines))
 }
 
 /// The release of the lease that led to this election.
 fn release_before(state: &ClusterState, change: &Change) -> Option<String> {
     let released = state.events.iter().rev().find(|event| {
-        event.detail.kind() == howdah_core::EventKind::Released
-            && event.epoch.next() == change.epoch
+        event.detail.kind() == EventKind::Released && event.epoch.next() == change.epoch
     });
     released.filter(|_| change.kind == ChangeKind::Election).map(Event::text)
 }
 
-fn describe_change(state: &ClusterState, change: &Change, before: Option<String>) -> Vec<String> {
+fn describe_change(
+    state: &ClusterState,
+    change: &Change,
+    time: fn(WallTime) -> String,
+) -> Vec<String> {
     let from = change.from.as_ref().map(|name| format!(" (previous leader: {name})"));
     let mut lines = vec![format!(
         "{} became the leader of epoch {} at {}{}, by {}: {}.",
         change.to,
         change.epoch,
-        crate::clock::rfc3339(change.at.0),
+        time(change.at),
         from.unwrap_or_default(),
         change.kind,
         change.reason_text()
     )];
-    lines.extend(before.map(|text| format!("  Before that, {text}.")));
+    lines.extend(release_before(state, change).map(|text| format!("  Before that, {text}.")));
     for verdict in &change.verdicts {
         let result = match (&verdict.ineligible, verdict.chosen) {
             (Some(why), _) => format!("could not lead: {why}"),
@@ -193,7 +156,7 @@ fn describe_present(state: &ClusterState) -> Vec<String> {
         return lines;
     };
     let mut lines = vec![format!("An election is open for epoch {}: {}.", open.epoch, open.reason)];
-    let count = howdah_core::election::count(state, open);
+    let count = crate::election::count(state, open);
     for verdict in count.verdicts {
         let result = verdict.ineligible.map_or("eligible".to_owned(), |why| why.to_string());
         lines.push(format!("  {} has WAL up to {}: {result}.", verdict.member, verdict.position));
@@ -209,13 +172,13 @@ fn describe_present(state: &ClusterState) -> Vec<String> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use howdah_core::event::{ChangeReason, EventDetail, ReleaseReason};
-    use howdah_core::{Lsn, Timeline, WallTime};
+mod tests {
+    use crate::event::{ChangeReason, EventDetail, ReleaseReason};
+    use crate::{Lsn, Timeline};
 
     use super::*;
 
-    pub(crate) fn change(epoch: u64, kind: ChangeKind) -> Change {
+    fn change(epoch: u64, kind: ChangeKind) -> Change {
         Change {
             epoch: Epoch(epoch),
             kind,
@@ -252,7 +215,7 @@ pub(crate) mod tests {
             (4, ChangeKind::Switchover, false),
         ] {
             state.changes = [change(epoch, kind)].into();
-            let lines = explain(&state, Epoch(epoch)).unwrap().lines;
+            let lines = explain(&state, Epoch(epoch), |at| at.0.to_string()).unwrap().1;
             assert_eq!(lines.contains(&line), shown, "{epoch} {kind}: {lines:?}");
         }
     }

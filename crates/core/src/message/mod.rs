@@ -5,11 +5,16 @@
 
 mod backup;
 mod event;
+pub mod explain;
 mod membership;
 mod operation;
 mod problem;
 mod reason;
 mod rejection;
+mod report;
+
+pub(crate) use report::no_status_for;
+pub use report::{FindingText, postgres_version};
 
 use crate::event::Quorum;
 use crate::ids::MemberName;

@@ -1,6 +1,6 @@
 use std::fmt::{Display, Formatter, Result};
 
-use super::list;
+use super::{list, postgres_version};
 use crate::eligibility::Requirement;
 use crate::operation::{
     AuditResult, Check, Found, LocalRefusal, Operation, OperationError, PossibleLoss, Precondition,
@@ -220,12 +220,9 @@ impl Display for RestartCondition {
             Self::NoParameterPending => {
                 f.write_str("no changed parameter of the member needs a restart")
             }
-            Self::Version { installed } => write!(
-                f,
-                "the member already runs PostgreSQL {}.{}",
-                installed / 10_000,
-                installed % 10_000
-            ),
+            Self::Version { installed } => {
+                write!(f, "the member already runs PostgreSQL {}", postgres_version(*installed))
+            }
             Self::InvalidVersion { version } => {
                 write!(f, "invalid PostgreSQL version {version}; an example is 15.4")
             }

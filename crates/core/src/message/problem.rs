@@ -24,10 +24,7 @@ impl Display for Problem {
             Self::UnguardedServer => f.write_str(
                 "PostgreSQL was started outside Howdah, and can become a second primary: stop it with `pg_ctl stop`",
             ),
-            Self::CommandRefused(cause) => write!(
-                f,
-                "the replicated log refuses a command of this member: correct the cause ({cause})"
-            ),
+            Self::CommandRefused(_) | Self::TaskEnded { .. } => agent(self, f),
             Self::CertificatesNotLoaded(_)
             | Self::CertificateEnds(_)
             | Self::CertificateNotRenewed { .. }
@@ -97,6 +94,22 @@ fn sync_commit_bypassed(
          ... SET (synchronous_commit = on)",
         shown.join(", ")
     )
+}
+
+/// Writes only the problems that `Problem::fmt` passes to it.
+fn agent(problem: &Problem, f: &mut Formatter<'_>) -> Result {
+    match problem {
+        Problem::CommandRefused(cause) => write!(
+            f,
+            "the replicated log refuses a command of this member: correct the cause ({cause})"
+        ),
+        Problem::TaskEnded { task, count, cause } => write!(
+            f,
+            "the background task `{task}` has ended unexpectedly: Howdah has started it again; save its log, \
+             and report a bug (failure {count}, {cause})"
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// Writes only the problems that `Problem::fmt` passes to it.

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::access_control::clip;
 use crate::backup::BackupProblem;
 use crate::ids::MemberName;
 use crate::reason::Diagnostic;
+use crate::text::clip;
 use crate::view::Job;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,6 +128,12 @@ pub enum Problem {
     SlotsMissing(Diagnostic),
     MonitoringRole {
         role: String,
+        cause: Diagnostic,
+    },
+    /// A background task has panicked or returned, and was started again.
+    TaskEnded {
+        task: String,
+        count: u32,
         cause: Diagnostic,
     },
 }

@@ -103,6 +103,8 @@ struct Guard {
     command: AgentCommand,
     incarnation: Incarnation,
     lease: Lease,
+    /// Only fault injection makes this false.
+    enforces_deadline: bool,
     agent: Agent,
     restarts: u32,
     /// Determines the pause before the agent is restarted; see `children::STABLE_RUN`.
@@ -148,14 +150,14 @@ impl Guard {
 
     /// Ensures that a kill needs no disk; see `memory`.
     fn keep_used_pages(&self) {
-        if let Some(Err(error)) = self.memory.as_ref().map(OwnMemory::copy_used_pages) {
+        if let Some(Err(error)) = self.memory.as_ref().map(OwnMemory::keep_used_pages) {
             log!("cannot copy its program to memory: {error}");
         }
     }
 
     /// Kills PostgreSQL if the lease has expired or was lost.
     fn check_deadline(&mut self) {
-        if self.options.disabled_deadline {
+        if !self.enforces_deadline {
             return;
         }
         if let Some(lost) = self.lease.expire(Reading::take()) {
@@ -247,7 +249,7 @@ impl Guard {
 
     fn set_timer(&mut self) {
         let deadline = self.lease.armed().map(|armed| armed.deadline);
-        let deadline = deadline.filter(|_| !self.options.disabled_deadline);
+        let deadline = deadline.filter(|_| self.enforces_deadline);
         if deadline == self.timer_at {
             return;
         }

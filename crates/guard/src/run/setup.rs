@@ -70,14 +70,12 @@ pub(super) fn prepare(options: GuardOptions, command: AgentCommand) -> Result<Gu
         nix::sys::signal::raise(Signal::SIGTERM).or_else(system("signal itself"))?;
     }
     let incarnation = sys::random_incarnation().or_else(system("generate its incarnation"))?;
-    if options.disabled_deadline {
-        log!("TEST: the deadline is not enforced; two servers can be writable at the same time");
-    }
     let guard = Guard {
         options,
         command,
         incarnation,
         lease: Lease::new(),
+        enforces_deadline: crate::fault_injection::enforces_deadline(),
         agent: Agent::new(),
         restarts: 0,
         quick_exits: 0,
@@ -125,7 +123,9 @@ fn make_cgroup(mode: CgroupMode, target: Option<&User>) -> Option<Cgroup> {
     match Cgroup::create(owner) {
         Ok(cgroup) => Some(cgroup),
         Err(error) => {
-            log!("cannot create a control group: {error}; processes are found by their parents");
+            log!(
+                "finds PostgreSQL's processes by their parents, without a control group ({error})"
+            );
             None
         }
     }

@@ -17,24 +17,16 @@ mod announce;
 pub(crate) mod netlink;
 mod process;
 
-use std::net::IpAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use howdah_core::BootInstant;
+use howdah_core::options::vip::Vip;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, socketpair};
 use nix::unistd::{ForkResult, fork};
 use serde::{Deserialize, Serialize};
 
 use crate::log::log;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Vip {
-    pub address: IpAddr,
-    /// Length of the network prefix in bits.
-    pub prefix: u8,
-    pub interface: String,
-}
 
 /// A command of the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use howdah_guard::client::GuardClient;
 use howdah_guard::wire::{Event, FD_VARIABLE, Reply, Request};
-use howdah_guard::{AgentCommand, CgroupMode, GuardOptions, disabled_by_environment, orphans};
+use howdah_guard::{AgentCommand, CgroupMode, GuardOptions, orphans};
 use nix::unistd::{Uid, User};
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -43,7 +43,6 @@ pub fn run_guard() -> ExitCode {
             600
         }),
         parent_death: true,
-        disabled_deadline: disabled_by_environment(),
         vip: None,
     };
     match howdah_guard::run(options, AgentCommand::own_executable(vec!["run-agent".into()])) {

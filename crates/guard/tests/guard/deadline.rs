@@ -113,11 +113,15 @@ pub fn kills_postgres_without_an_agent() {
     assert!(member.send("\"Status\"").is_none(), "another agent was started");
 }
 
-/// The negative control: if the guard does not enforce the deadline, PostgreSQL continues to run.
-pub fn does_nothing_when_disabled() {
+/// The negative control: if the guard does not enforce the deadline, PostgreSQL continues to run. A build without fault
+/// injection ignores the variable.
+pub fn can_be_disabled_only_with_fault_injection() {
     let mut member = Member::with_env("", &[("HOWDAH_TEST_GUARD_DISABLED", "1")]);
     let pid = member.start_busy();
     member.arm(1, 2, SHORT);
+    if cfg!(not(feature = "fault-injection")) {
+        return until("the end of PostgreSQL", || (!is_alive(pid)).then_some(()));
+    }
     let after = boot_now() + SHORT + KILL_LIMIT;
     until("the deadline", || (boot_now() > after).then_some(()));
     assert!(member.sql("insert into t values (0) returning n").is_some());

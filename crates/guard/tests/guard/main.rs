@@ -32,7 +32,7 @@ const TESTS: &[Test] = tests! {
         keeps_the_deadline_when_the_agent_is_killed,
         kills_postgres_while_the_agent_is_suspended,
         kills_postgres_without_an_agent,
-        does_nothing_when_disabled;
+        can_be_disabled_only_with_fault_injection;
     authority: start_requires_standby_signal_or_the_armed_epoch,
         promotion_requires_the_armed_epoch,
         primary_keeps_its_deadline_when_the_lease_is_lost,

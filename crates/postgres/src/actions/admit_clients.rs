@@ -5,9 +5,9 @@ use std::time::Duration;
 use howdah_core::Epoch;
 
 use super::stop::CHECKPOINT_LIMIT;
-use crate::hba::HbaMode;
-use crate::local::{LocalPostgres, RequestError};
-use crate::session::Session;
+use crate::conf::hba::HbaMode;
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::session::Session;
 
 const SESSION_LIMIT: Duration = Duration::from_secs(10);
 

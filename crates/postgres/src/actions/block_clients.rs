@@ -10,10 +10,10 @@ use std::time::Duration;
 use howdah_core::Epoch;
 use nix::libc;
 
-use crate::hba::HbaMode;
-use crate::local::{LocalPostgres, Processes, RequestError};
-use crate::procs::{Children, Kind};
-use crate::session::Session;
+use crate::conf::hba::HbaMode;
+use crate::server::local::{LocalPostgres, Processes, RequestError};
+use crate::server::procs::{Children, Kind};
+use crate::server::session::Session;
 
 /// Time limit for a reload and the end of all older sessions.
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);

@@ -6,10 +6,10 @@ use howdah_core::member::host::Answer;
 use howdah_core::{HistoryEntry, MemberName, Position};
 
 use super::rebuild::rewind_source;
-use crate::control::ControlData;
-use crate::local::{LocalPostgres, RequestError};
-use crate::rewind;
-use crate::wal_sample::Sample;
+use crate::data::control::ControlData;
+use crate::data::rewind;
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::wal::wal_sample::Sample;
 
 /// Time limit for each call to the leader's PostgreSQL.
 const LIMIT: Duration = Duration::from_secs(5);

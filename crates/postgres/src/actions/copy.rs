@@ -11,11 +11,13 @@ use nix::sys::statvfs::statvfs;
 
 use super::rebuild::{link_wal_dir, rewind_source, save_diverged_before_copy};
 use super::until_epoch_ends;
-use crate::clone::{self, Destination};
-use crate::datadir::Marker;
-use crate::local::{LocalPostgres, RequestError};
-use crate::slots::{self, slot_name};
-use crate::{install, kept_wal, rewind, swap};
+use crate::data::clone::{self, Destination};
+use crate::data::datadir::Marker;
+use crate::data::{rewind, swap};
+use crate::install;
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::slots::{self, slot_name};
+use crate::wal::kept_wal;
 
 /// A copy leaves this many bytes free, because the replicated log may be on the same volume.
 const MIN_FREE: u64 = 16 << 20;

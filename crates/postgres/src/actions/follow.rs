@@ -2,8 +2,8 @@
 
 use howdah_core::member::host::Upstream;
 
-use crate::local::{LocalPostgres, RequestError};
-use crate::settings::{self, Dynamic, Follow, application_name};
+use crate::conf::settings::{self, Dynamic, Follow, application_name};
+use crate::server::local::{LocalPostgres, RequestError};
 
 /// Changes the upstream server of the running standby.
 pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(), RequestError> {

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use howdah_core::Epoch;
 
-use crate::local::{LocalPostgres, RequestError};
+use crate::server::local::{LocalPostgres, RequestError};
 
 /// Returns when the epoch has ended. Work that depends on its leader is then given up: that leader may hang, and this
 /// member may have to vote.

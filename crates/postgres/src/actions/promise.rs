@@ -11,9 +11,9 @@ use howdah_core::Epoch;
 use howdah_core::member::host::Answer;
 
 use super::block_clients;
-use crate::hba::HbaMode;
-use crate::local::{LocalPostgres, RequestError};
-use crate::settings::Upstream;
+use crate::conf::hba::HbaMode;
+use crate::conf::settings::Upstream;
+use crate::server::local::{LocalPostgres, RequestError};
 
 const PROOF_LIMIT: Duration = Duration::from_secs(2);
 /// For a server without a source of WAL, such as one that was restarted after a failed proof. On an overloaded machine,

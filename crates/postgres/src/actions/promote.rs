@@ -10,11 +10,11 @@ use howdah_core::member::host::{Answer, ServerStatus};
 use howdah_core::{Epoch, Problem, Timeline};
 
 use super::{admit_clients, block_clients};
-use crate::control::ControlData;
+use crate::data::control::ControlData;
 use crate::failpoint;
-use crate::local::{LocalPostgres, RequestError};
-use crate::problems::ProblemKind;
-use crate::session::Session;
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::problems::ProblemKind;
+use crate::server::session::Session;
 
 /// Time limit for opening a session.
 const SESSION_LIMIT: Duration = Duration::from_secs(5);
@@ -74,7 +74,7 @@ async fn until_promoted(
     postgres: &LocalPostgres,
     session: &Session,
 ) -> Result<ServerStatus, RequestError> {
-    let limit = postgres.ttl() * 3;
+    let limit = postgres.timings().promotion_failed;
     let (mut replayed, mut since) = (String::new(), tokio::time::Instant::now());
     loop {
         let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()::text \
@@ -86,7 +86,7 @@ async fn until_promoted(
         if now != replayed {
             (replayed, since) = (now, tokio::time::Instant::now());
         }
-        if since.elapsed() >= postgres.ttl() {
+        if since.elapsed() >= postgres.timings().promotion_stuck {
             let problem =
                 Problem::PromotionStuck { replayed: replayed.clone(), limit_s: limit.as_secs() };
             postgres.problems.set(ProblemKind::Promotion, Some(problem));

@@ -15,17 +15,18 @@ use howdah_core::{Epoch, MemberName, Position, Timeline};
 
 use super::start::{self, isolation};
 use super::{stop, until_epoch_ends};
-use crate::clone;
-use crate::control::ControlData;
-use crate::datadir::{self, DataDir, Marker};
+use crate::conf::hba::HbaMode;
+use crate::conf::settings::PgSettings;
+use crate::data::control::ControlData;
+use crate::data::datadir::{self, DataDir, Marker};
+use crate::data::first_contents::FirstContents;
+use crate::data::identity::{self, Loaded};
+use crate::data::initdb::{self, InitdbOptions};
+use crate::data::{clone, rewind};
 use crate::files::{FileError, IoContext as _};
-use crate::hba::HbaMode;
-use crate::identity::{self, Loaded};
-use crate::initdb::{self, InitdbOptions};
-use crate::kept_wal::{self, KeptWal};
-use crate::local::{LocalPostgres, RequestError};
-use crate::rewind;
-use crate::saved_wal::{self, Save, save_divergent_wal};
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::wal::kept_wal::{self, KeptWal};
+use crate::wal::saved_wal::{self, Save, save_divergent_wal};
 
 /// At most this much diverged WAL is saved.
 const LOST_WAL_BYTES_MAX: u64 = 1 << 30;
@@ -39,7 +40,14 @@ pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
     link_wal_dir(postgres)?;
     let options = initdb_options(&postgres.config.initdb);
     let superuser = &postgres.config.superuser;
-    Ok(initdb::initdb(&postgres.install, &data_dir, &options, superuser).await?)
+    let to = initdb::stage(&postgres.install, &data_dir, &options, superuser).await?;
+    if postgres.config.first_contents != FirstContents::default() {
+        let settings = PgSettings { data_dir: to.new_data(), ..postgres.settings() };
+        let password = postgres.config.superuser_password.as_ref();
+        Box::pin(postgres.config.first_contents.fill(&postgres.install, &settings, password))
+            .await?;
+    }
+    Ok(initdb::finish(&data_dir, &to)?)
 }
 
 /// Links `pg_wal` in an empty data directory to the configured directory. New data keeps such a link.

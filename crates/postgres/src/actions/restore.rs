@@ -2,12 +2,13 @@
 
 use howdah_core::MemberName;
 
-use crate::control::ControlData;
-use crate::datadir::Marker;
+use crate::data::control::ControlData;
+use crate::data::datadir::Marker;
+use crate::data::initdb::NEW_DATA;
+use crate::data::restored;
+use crate::files;
 use crate::hooks::Method;
-use crate::initdb::NEW_DATA;
-use crate::local::{LocalPostgres, RequestError};
-use crate::{files, restored};
+use crate::server::local::{LocalPostgres, RequestError};
 
 fn common_params(postgres: &LocalPostgres) -> Vec<String> {
     let config = &postgres.config;

@@ -6,12 +6,13 @@ use howdah_core::member::host::{Answer, Start};
 use howdah_core::{Lsn, MemberName};
 
 use super::{follow, torn_record, until_epoch_ends};
-use crate::control::ControlData;
-use crate::datadir::Marker;
-use crate::kept_wal::{self, Needed};
-use crate::local::{LocalPostgres, RequestError};
-use crate::settings::{Dynamic, TargetTimeline};
-use crate::{history, signals};
+use crate::conf::settings::{Dynamic, TargetTimeline};
+use crate::data::control::ControlData;
+use crate::data::datadir::Marker;
+use crate::data::signals;
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::wal::history;
+use crate::wal::kept_wal::{self, Needed};
 
 /// How often a starting server is checked for WAL that it cannot get.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,11 +10,11 @@ use howdah_core::member::host::Answer;
 use nix::libc;
 use tokio::time::Instant;
 
-use crate::control::ControlData;
-use crate::local::{Activity, LocalPostgres, RequestError};
-use crate::procs::Kind;
-use crate::session::Session;
-use crate::settings::parse_application_name;
+use crate::conf::settings::parse_application_name;
+use crate::data::control::ControlData;
+use crate::server::local::{Activity, LocalPostgres, RequestError};
+use crate::server::procs::Kind;
+use crate::server::session::Session;
 
 /// Time limit for a checkpoint while clients can work.
 pub const CHECKPOINT_LIMIT: Duration = Duration::from_secs(3600);
@@ -27,7 +27,8 @@ const INTERVAL: Duration = Duration::from_millis(50);
 /// is shorter.
 pub async fn shut_down(postgres: &LocalPostgres, checkpoint: bool) -> Result<Answer, RequestError> {
     let senders = async {
-        let session = postgres.session(if checkpoint { postgres.ttl() } else { GRACE }).await?;
+        let limit = if checkpoint { postgres.timings().checkpoint_login } else { GRACE };
+        let session = postgres.session(limit).await?;
         if checkpoint {
             session.checkpoint_if_allowed(CHECKPOINT_LIMIT).await?;
         }

@@ -15,7 +15,7 @@
 //!   begins one.
 //!
 //! If the agent is killed, the setting may be in force or not, and the next agent proves it again.
-//! A completed proof is saved for the next agent, see `local/settings_proof.rs`.
+//! A completed proof is saved for the next agent, see `server/local/settings_proof.rs`.
 
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ use nix::libc;
 
 use super::block_clients;
 use super::stop::CHECKPOINT_LIMIT;
-use crate::local::{LocalPostgres, RequestError};
-use crate::session::Session;
-use crate::settings::{parse_application_name, parse_sync_names, sync_names};
+use crate::conf::settings::{parse_application_name, parse_sync_names, sync_names};
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::session::Session;
 
 /// Time limit for the reload and the end of the existing WAL senders.
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);

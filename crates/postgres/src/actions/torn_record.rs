@@ -10,11 +10,11 @@ use std::path::Path;
 
 use howdah_core::{Lsn, Position, Timeline};
 
-use crate::control::ControlData;
+use crate::data::control::ControlData;
 use crate::files::{FileError, IoContext as _};
-use crate::history;
-use crate::local::{LocalPostgres, RequestError};
-use crate::walscan::{WalScan, segment_name};
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::wal::history;
+use crate::wal::walscan::{WalScan, segment_name};
 
 /// Removes such a record from the WAL of the stopped server. No commit depends on an incomplete record.
 pub(super) async fn remove(postgres: &LocalPostgres) -> Result<(), RequestError> {

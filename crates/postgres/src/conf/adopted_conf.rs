@@ -6,10 +6,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::conf::hba::HBA_FILE;
+use crate::conf::prepare::{bytes_of, read_text};
+use crate::data::layout::entries;
 use crate::files::{self, FileError};
-use crate::hba::HBA_FILE;
-use crate::layout::entries;
-use crate::prepare::{bytes_of, read_text};
 
 /// Debian's packages keep the configuration in `VERSION/NAME` below this directory.
 const DEBIAN: &str = "/etc/postgresql";

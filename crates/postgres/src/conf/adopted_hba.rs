@@ -6,8 +6,8 @@
 
 use std::path::Path;
 
+use crate::conf::hba::HBA_FILE;
 use crate::files::{self, FileError};
-use crate::hba::HBA_FILE;
 
 const MARKER: &str = "howdah_adopted";
 
@@ -16,6 +16,11 @@ pub fn mark_if_new(data_dir: &Path) -> Result<(), FileError> {
     if files::exists(&data_dir.join(HBA_FILE))? {
         return Ok(());
     }
+    mark(data_dir)
+}
+
+/// Lets the data's own files apply.
+pub fn mark(data_dir: &Path) -> Result<(), FileError> {
     files::write_atomic(&data_dir.join(MARKER), b"", 0o600)
 }
 

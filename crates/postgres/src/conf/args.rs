@@ -3,7 +3,7 @@
 //! They take precedence over `postgresql.auto.conf`, so ALTER SYSTEM cannot change the port or the
 //! HBA file. A reload cannot change them either, so no setting that depends on the role is here.
 
-use crate::settings::PgSettings;
+use crate::conf::settings::PgSettings;
 
 /// Arguments after the program name, without secrets.
 pub fn postmaster_args(settings: &PgSettings) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! Client authentication: renders the HBA file and the ident file; [`crate::prepare`] writes them.
+//! Client authentication: renders the HBA file and the ident file; [`crate::conf::prepare`] writes them.
 //!
 //! Between a promotion and the visibility barrier, only the HBA file keeps clients out. It is
 //! therefore Howdah's own file at a fixed path, and a reload is enough to change it. Howdah's lines
@@ -8,8 +8,8 @@
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-use crate::session::DATABASES;
-use crate::settings::{PgSettings, SettingsError};
+use crate::conf::settings::{PgSettings, SettingsError};
+use crate::server::session::DATABASES;
 
 pub const HBA_FILE: &str = "howdah_hba.conf";
 pub const IDENT_FILE: &str = "howdah_ident.conf";

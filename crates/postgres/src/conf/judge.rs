@@ -75,7 +75,7 @@ impl Judge<'_> {
         // sufficient: the server reads the file twice.
         let mut file = File::from(memfd_create("postgresql.conf", MFdFlags::MFD_CLOEXEC)?);
         for (name, value) in parameters {
-            let value = crate::settings::quote(name, value).map_err(io::Error::other)?;
+            let value = crate::conf::settings::quote(name, value).map_err(io::Error::other)?;
             writeln!(file, "{name} = {value}")?;
         }
         // With -C, the server prints a parameter and exits before it uses the data directory.

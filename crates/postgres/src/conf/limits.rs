@@ -3,9 +3,9 @@
 use howdah_core::settings::STANDBY_LIMITS;
 use tokio::task::JoinSet;
 
-use crate::control::ControlData;
+use crate::data::control::ControlData;
 use crate::install::Install;
-use crate::session::{Session, SessionError};
+use crate::server::session::{Session, SessionError};
 use crate::tool::Tool;
 
 /// The names, and the primary's values.

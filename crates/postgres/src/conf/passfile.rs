@@ -7,6 +7,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use crate::data::SideFile;
 use crate::files::{self, FileError};
 
 /// A password. `Debug` does not show it.
@@ -30,7 +31,7 @@ impl fmt::Debug for Secret {
 }
 
 pub fn path(data_dir: &Path) -> PathBuf {
-    files::beside(data_dir, ".pgpass")
+    SideFile::Passwords.path(data_dir)
 }
 
 /// Writes the password file with one line per role. Only its owner can read it.

@@ -9,9 +9,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use crate::conf::hba::{self, HbaMode};
+use crate::conf::settings::{self, Dynamic, PgSettings, SettingsError};
 use crate::files::{self, FileError, IoContext as _};
-use crate::hba::{self, HbaMode};
-use crate::settings::{self, Dynamic, PgSettings, SettingsError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
@@ -80,7 +80,7 @@ pub fn remove_overrides(data: &Path, parameters: &[&str]) -> Result<Prepared, Pr
 /// Removes the lock files of the sockets. No server may be running. After a power failure, the process
 /// id in the file can belong to another program, and PostgreSQL would then refuse to start.
 pub fn remove_socket_lock(settings: &PgSettings) -> Result<(), FileError> {
-    let lock_in = |dir: &Path| crate::sockets::lock_file(dir, settings.port);
+    let lock_in = |dir: &Path| crate::conf::sockets::lock_file(dir, settings.port);
     for dir in &settings.more_socket_dirs {
         // The file can belong to another user. PostgreSQL then reports this.
         let _ = files::remove_if_there(&lock_in(&settings.data_dir.join(dir)));
@@ -100,7 +100,7 @@ pub(crate) fn bytes_of(text: &str) -> Vec<u8> {
 
 /// Creates the directory with mode 0700, because a user who can write to it can impersonate the
 /// server.
-fn create_socket_dir(path: &Path) -> Result<(), FileError> {
+pub(crate) fn create_socket_dir(path: &Path) -> Result<(), FileError> {
     match fs::DirBuilder::new().mode(0o700).create(path) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {

@@ -6,7 +6,10 @@ use howdah_core::problem::Refusal;
 use howdah_core::reason::Diagnostic;
 use nix::unistd::{AccessFlags, access};
 
-use crate::settings::max_socket_dir;
+use crate::conf::settings::max_socket_dir;
+
+/// Where the psql of Debian and Red Hat looks for a socket.
+pub const SYSTEM_DIR: &str = "/var/run/postgresql";
 
 /// Splits the list into the directories that the server can use, and the reasons for the others.
 pub fn usable(list: &str, data_dir: &Path, port: u16) -> (Vec<String>, Vec<Refusal>) {
@@ -27,11 +30,17 @@ pub fn usable(list: &str, data_dir: &Path, port: u16) -> (Vec<String>, Vec<Refus
                 let place = format!("`{dir}` in the parameter unix_socket_directories");
                 refusals.push(Refusal { place, cause: Diagnostic(cause.to_owned()) });
             }
-            None if dirs.iter().any(|known| data_dir.join(known) == path) => {}
+            None if dirs.iter().any(|known| resolved(&data_dir.join(known)) == resolved(&path)) => {
+            }
             None => dirs.push(dir.to_owned()),
         }
     }
     (dirs, refusals)
+}
+
+/// `/var/run` is a link to `/run`.
+fn resolved(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
 pub fn lock_file(dir: &Path, port: u16) -> PathBuf {

@@ -1,7 +1,7 @@
 //! Copies another member's data.
 //!
 //! The agent keeps this order: the server is stopped; [`base_backup`] copies into the stage `New` of each place
-//! ([`crate::layout`]) while [`Marker::Cloning`] is set; a new data id is saved; [`crate::swap`] puts the copy in use;
+//! ([`crate::data::layout`]) while [`Marker::Cloning`] is set; a new data id is saved; [`crate::data::swap`] puts the copy in use;
 //! the replaced data is deleted once the new server streams. After a crash, a copy with the marker is made again.
 
 use std::net::IpAddr;
@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 
 use howdah_pki::Paths;
 
-use crate::datadir::Marker;
+use crate::conf::settings::{SettingsError, conninfo_value, host_options, tls};
+use crate::data::datadir::Marker;
+use crate::data::layout::{Layout, Place, Stage, tablespace_links, version_dirs};
+use crate::data::signals;
+use crate::data::swap::{self, SwapError};
 use crate::files::{self, FileError, IoContext as _};
 use crate::install::Install;
-use crate::layout::{Layout, Place, Stage, tablespace_links, version_dirs};
-use crate::settings::{SettingsError, conninfo_value, host_options, tls};
-use crate::signals;
-use crate::swap::{self, SwapError};
 use crate::tool::{Tool, ToolError};
 
 /// The member from which data is copied or WAL is streamed.
@@ -132,7 +132,7 @@ impl Destination {
     /// Removes an earlier or a failed copy, which can be large.
     pub async fn clear(&self) -> Result<(), CloneError> {
         let dirs: Vec<PathBuf> = self.dirs().collect();
-        let remove = move || dirs.iter().try_for_each(|dir| crate::layout::remove_stage(dir));
+        let remove = move || dirs.iter().try_for_each(|dir| crate::data::layout::remove_stage(dir));
         Ok(tokio::task::spawn_blocking(remove).await??)
     }
 

@@ -5,13 +5,14 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::data::SideFile;
+use crate::data::layout::{self, Place};
+use crate::data::signals;
 use crate::files::{self, FileError, IoContext as _};
-use crate::layout::{self, Place};
-use crate::{install, signals};
+use crate::install;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marker {
@@ -20,20 +21,18 @@ pub enum Marker {
     Rewinding,
     /// New data is being written to its stage; the present data is unchanged.
     Cloning,
-    /// A command of the user fills the directory, which was empty; see [`crate::restored`].
+    /// A command of the user fills the directory, which was empty; see [`crate::data::restored`].
     Restoring,
 }
 
 impl Marker {
     pub fn path(self, data_dir: &Path) -> PathBuf {
-        files::beside(
-            data_dir,
-            match self {
-                Self::Rewinding => ".rewinding",
-                Self::Cloning => ".cloning",
-                Self::Restoring => ".restoring",
-            },
-        )
+        let file = match self {
+            Self::Rewinding => SideFile::Rewinding,
+            Self::Cloning => SideFile::Cloning,
+            Self::Restoring => SideFile::Restoring,
+        };
+        file.path(data_dir)
     }
 
     pub fn set(self, data_dir: &Path) -> Result<(), FileError> {
@@ -47,25 +46,6 @@ impl Marker {
     pub fn is_set(self, data_dir: &Path) -> Result<bool, FileError> {
         files::exists(&self.path(data_dir))
     }
-}
-
-/// Whether a file system is mounted at exactly this path.
-pub fn is_mount_point(path: &Path) -> Result<bool, FileError> {
-    let path = fs::canonicalize(path).context("read", path)?;
-    let mut escaped = Vec::new();
-    for byte in path.as_os_str().as_bytes() {
-        match byte {
-            b' ' | b'\t' | b'\n' | b'\\' => escaped.extend(format!("\\{byte:03o}").into_bytes()),
-            _ => escaped.push(*byte),
-        }
-    }
-    let table = Path::new("/proc/self/mountinfo");
-    let mounts = fs::read(table).context("read", table)?;
-    let mut points = mounts.split(|byte| *byte == b'\n').filter_map(|line| {
-        // The fields are: mount, parent, device, root, mount point.
-        line.split(|byte| *byte == b' ').nth(4)
-    });
-    Ok(points.any(|point| point == escaped))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,13 +129,6 @@ pub fn inspect(data_dir: &Path) -> Result<DataDir, FileError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn recognizes_mount_points() {
-        assert!(is_mount_point(Path::new("/proc")).unwrap());
-        assert!(is_mount_point(Path::new("/proc/../proc/")).unwrap());
-        assert!(!is_mount_point(Path::new("/proc/self")).unwrap());
-    }
 
     #[test]
     fn recognizes_each_kind_of_directory() {

@@ -13,13 +13,14 @@ use std::path::{Path, PathBuf};
 use howdah_core::DataId;
 use howdah_core::member::Identity;
 
+use crate::data::SideFile;
 use crate::files::{self, FileError};
 
 const MAGIC: &[u8; 8] = b"HOWDAHID";
 const FORMAT: u32 = 1;
 const HEADER: usize = 16;
 /// Name of the file that [`save_copy`] writes.
-const COPY: &str = "identity";
+pub(super) const COPY: &str = "identity";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loaded {
@@ -37,7 +38,7 @@ pub enum Loaded {
 }
 
 pub fn path(data_dir: &Path) -> PathBuf {
-    files::beside(data_dir, ".howdah")
+    SideFile::Identity.path(data_dir)
 }
 
 /// Loads the identity. A corrupt file is not an error; only an I/O failure is.

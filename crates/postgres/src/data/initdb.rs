@@ -5,11 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::clone::{CloneError, Destination};
-use crate::datadir::{self, DataDir};
+use crate::data::clone::{CloneError, Destination};
+use crate::data::datadir::{self, DataDir};
+use crate::data::swap::{self, SwapError};
 use crate::files::{self, FileError};
 use crate::install::Install;
-use crate::swap::{self, SwapError};
 use crate::tool::{Tool, ToolError};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +79,23 @@ pub async fn initdb(
     options: &InitdbOptions,
     superuser: &str,
 ) -> Result<(), InitdbError> {
+    finish(data_dir, &stage(install, data_dir, options, superuser).await?)
+}
+
+fn check_empty(data_dir: &Path) -> Result<(), InitdbError> {
+    match datadir::inspect(data_dir)? {
+        DataDir::Missing | DataDir::Empty => Ok(()),
+        _ => Err(InitdbError::Occupied { path: data_dir.to_owned() }),
+    }
+}
+
+/// Creates the data beside the data directory.
+pub(crate) async fn stage(
+    install: &Install,
+    data_dir: &Path,
+    options: &InitdbOptions,
+    superuser: &str,
+) -> Result<Destination, InitdbError> {
     for option in &options.extra {
         let name = option.split('=').next().unwrap_or_default();
         let valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
@@ -87,11 +104,7 @@ pub async fn initdb(
             return Err(InitdbError::Option { option: option.clone() });
         }
     }
-    let check_empty = || match datadir::inspect(data_dir)? {
-        DataDir::Missing | DataDir::Empty => Ok(()),
-        _ => Err(InitdbError::Occupied { path: data_dir.to_owned() }),
-    };
-    check_empty()?;
+    check_empty(data_dir)?;
     let to = Destination::new(data_dir, install.major, Vec::new())?;
     let mut tool = to
         .begin(Tool::new(install, "initdb"))
@@ -113,10 +126,15 @@ pub async fn initdb(
         tool = tool.arg(format!("--{option}"));
     }
     tool.run(|line| tracing::debug!(line, "initdb")).await?;
+    Ok(to)
+}
+
+/// Puts the data from [`stage`] in use.
+pub(crate) fn finish(data_dir: &Path, to: &Destination) -> Result<(), InitdbError> {
     // Distinguishes this data from adopted data; see `adopted_hba`.
-    files::write_atomic(&to.new_data().join(crate::hba::HBA_FILE), b"", 0o600)?;
+    files::write_atomic(&to.new_data().join(crate::conf::hba::HBA_FILE), b"", 0o600)?;
     files::write_atomic(&to.new_data().join(NEW_DATA), b"", 0o600)?;
-    check_empty()?;
+    check_empty(data_dir)?;
     to.end()?;
     Ok(swap::swap_in(data_dir, true)?)
 }

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, statfs};
 use nix::unistd::{AccessFlags, access};
 
-use crate::datadir::is_mount_point;
+use crate::data::SideFile;
+use crate::data::mounts::is_mount_point;
 use crate::files::{self, FileError, IoContext as _};
 
 /// Base backups and pg_rewind do not copy names with this prefix.
@@ -31,18 +32,18 @@ pub enum Stage {
 }
 
 impl Stage {
-    fn suffix(self) -> &'static str {
+    fn file(self) -> SideFile {
         match self {
-            Self::New => ".new",
-            Self::Replaced => ".replaced",
-            Self::Diverged => ".diverged",
-            Self::Removed => ".removed",
+            Self::New => SideFile::New,
+            Self::Replaced => SideFile::Replaced,
+            Self::Diverged => SideFile::Diverged,
+            Self::Removed => SideFile::Removed,
         }
     }
 
     /// Whether `path` is this stage of some place.
     pub(crate) fn is_at(self, path: &Path) -> bool {
-        path.as_os_str().as_encoded_bytes().ends_with(self.suffix().as_bytes())
+        path.as_os_str().as_encoded_bytes().ends_with(self.file().suffix().as_bytes())
     }
 }
 
@@ -97,9 +98,9 @@ impl Place {
 
     pub fn stage(&self, stage: Stage) -> PathBuf {
         if self.stays {
-            self.dir.join(WORK_DIR).join(format!("{NOT_COPIED}{}", stage.suffix()))
+            self.dir.join(WORK_DIR).join(format!("{NOT_COPIED}{}", stage.file().suffix()))
         } else {
-            files::beside(&self.dir, stage.suffix())
+            stage.file().path(&self.dir)
         }
     }
 

@@ -8,16 +8,16 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::control::ControlData;
-use crate::datadir::{self, DataDir, Marker};
+use crate::conf::prepare::{bytes_of, read_text};
+use crate::conf::settings::{RECOVERY_TARGETS, clean_auto_conf, quote};
+use crate::data::control::ControlData;
+use crate::data::datadir::{self, DataDir, Marker};
+use crate::data::layout::{Layout, Stage, WORK_DIR, entries, is_volume};
+use crate::data::signals;
 use crate::files::{self, FileError, IoContext as _};
 use crate::hooks::Method;
 use crate::install::{self, Install};
-use crate::layout::{Layout, Stage, WORK_DIR, entries, is_volume};
-use crate::local::RequestError;
-use crate::prepare::{bytes_of, read_text};
-use crate::settings::{RECOVERY_TARGETS, clean_auto_conf, quote};
-use crate::signals;
+use crate::server::local::RequestError;
 use crate::tool::Tool;
 
 /// The exit code of a server that has stopped at its recovery target.

@@ -1,7 +1,7 @@
 //! Removes diverged WAL from a data directory with pg_rewind.
 //!
 //! The agent keeps this order: the server stops cleanly (after a crash, it first starts isolated
-//! and replays its WAL to the disk end); [`check_source`]; the diverged WAL ([`crate::saved_wal`])
+//! and replays its WAL to the disk end); [`check_source`]; the diverged WAL ([`crate::wal::saved_wal`])
 //! and a new data id are saved; [`run_rewind`], which sets the marker `Marker::Rewinding`;
 //! [`finish_rewind`]; the marker is cleared. While the marker is set, the directory is never started
 //! and can only be replaced by a copy.
@@ -16,18 +16,17 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::{Config, NoTls};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::clone::Source;
-use crate::control::ControlData;
-use crate::datadir::Marker;
+use crate::conf::hba::HbaMode;
+use crate::conf::passfile::Secret;
+use crate::conf::prepare::{PrepareError, Prepared, prepare};
+use crate::conf::settings::{Dynamic, PgSettings, SettingsError};
+use crate::data::clone::Source;
+use crate::data::control::ControlData;
+use crate::data::datadir::Marker;
+use crate::data::{rewind_timeline, signals};
 use crate::files::{self, FileError};
-use crate::hba::HbaMode;
 use crate::install::Install;
-use crate::passfile::Secret;
-use crate::prepare::{PrepareError, Prepared, prepare};
-use crate::rewind_timeline;
-use crate::session::{self, Session, SessionError, get};
-use crate::settings::{Dynamic, PgSettings, SettingsError};
-use crate::signals;
+use crate::server::session::{self, Session, SessionError, get};
 use crate::tool::{Tool, ToolError};
 
 /// Parts of the messages with which pg_rewind reports that its source has failed.

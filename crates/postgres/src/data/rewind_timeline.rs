@@ -8,7 +8,7 @@ use std::path::Path;
 
 use howdah_core::Timeline;
 
-use crate::control::ControlData;
+use crate::data::control::ControlData;
 use crate::files::{self, FileError, IoContext as _};
 use crate::versions;
 

@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::datadir::{self, DataDir, Marker};
-use crate::files::{self, FileError, IoContext as _};
-use crate::layout::{
+use crate::data::SideFile;
+use crate::data::datadir::{self, DataDir, Marker};
+use crate::data::layout::{
     Layout, Place, Stage, WORK_DIR, entries, is_volume, remove_stage, tablespace_links,
 };
-use crate::signals;
+use crate::data::signals;
+use crate::files::{self, FileError, IoContext as _};
 
 #[derive(Debug, thiserror::Error)]
 pub enum SwapError {
@@ -42,7 +43,7 @@ enum Step {
 }
 
 fn plan_file(data_dir: &Path) -> PathBuf {
-    files::beside(data_dir, ".swap")
+    SideFile::SwapPlan.path(data_dir)
 }
 
 /// Checks, before anything is copied, that the data can be replaced.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio_postgres::{Client, Config, NoTls};
 
-use crate::session::SessionError;
+use crate::server::session::SessionError;
 
 /// A session on an admin console, closed on drop.
 pub struct Console {

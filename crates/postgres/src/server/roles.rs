@@ -5,8 +5,8 @@
 //! statistics view or the WAL: only SCRAM verifiers are sent, and the session does not log its
 //! statements.
 
-use crate::passfile::Secret;
-use crate::session::{Session, SessionError, identifier, literal};
+use crate::conf::passfile::Secret;
+use crate::server::session::{Session, SessionError, identifier, literal};
 use crate::versions;
 
 /// Functions that pg_rewind calls on its source.

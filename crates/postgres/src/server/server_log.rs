@@ -120,7 +120,7 @@ pub fn postmaster_log(data_dir: &Path) -> PathBuf {
     data_dir.join("log/postmaster.log")
 }
 
-fn log_files(data_dir: &Path) -> Vec<PathBuf> {
+pub(super) fn log_files(data_dir: &Path) -> Vec<PathBuf> {
     let current = fs::read_to_string(data_dir.join("current_logfiles")).unwrap_or_default();
     // Each line has a format and a path. The files have the same messages.
     let collector = current.lines().next().and_then(|line| line.split_once(' '));

@@ -10,7 +10,7 @@ use howdah_core::cascade;
 use howdah_core::settings::PermanentSlot;
 use howdah_core::{ClusterState, Lsn, MemberName};
 
-use crate::session::{Session, SessionError, Slot};
+use crate::server::session::{Session, SessionError, Slot};
 
 const PREFIX: &str = "howdah_";
 /// PostgreSQL's limit for slot names.

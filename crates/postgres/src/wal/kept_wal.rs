@@ -19,8 +19,9 @@ use std::path::{Path, PathBuf};
 
 use howdah_core::{Lsn, Position, Timeline};
 
+use crate::data::SideFile;
 use crate::files::{self, FileError, IoContext as _};
-use crate::saved_wal::segment_of;
+use crate::wal::saved_wal::segment_of;
 
 /// Hard links to the kept segments.
 #[derive(Debug)]
@@ -84,7 +85,7 @@ fn links(data_dir: &Path) -> Result<PathBuf, FileError> {
     let wal = fs::canonicalize(&wal).context("resolve", &wal)?;
     let data_dir = fs::canonicalize(data_dir).context("resolve", data_dir)?;
     let neighbor = if wal.starts_with(&data_dir) { data_dir } else { wal };
-    Ok(files::beside(&neighbor, ".kept-wal"))
+    Ok(SideFile::KeptWal.path(&neighbor))
 }
 
 impl Drop for KeptWal {

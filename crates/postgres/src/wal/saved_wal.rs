@@ -15,9 +15,10 @@ use std::path::{Path, PathBuf};
 use howdah_core::{Epoch, Position, Timeline};
 use serde::{Deserialize, Serialize};
 
+use crate::data::SideFile;
 use crate::files::{self, FileError, IoContext as _};
-use crate::history;
 use crate::install::Install;
+use crate::wal::history;
 use transactions::list_transactions;
 pub use transactions::transaction_of;
 
@@ -174,7 +175,7 @@ pub fn dest_dir(
     fork: Position,
     end: Position,
 ) -> Result<PathBuf, FileError> {
-    let lost = files::beside(data_dir, ".lost");
+    let lost = SideFile::LostWal.path(data_dir);
     let mut number = 1;
     loop {
         let more = if number == 1 { String::new() } else { format!("-{number}") };
@@ -189,7 +190,7 @@ pub fn dest_dir(
 /// Directories and manifests of all saved WAL of this data directory, oldest fork point first.
 /// Those without a manifest are left out.
 pub fn all_manifests(data_dir: &Path) -> Result<Vec<(PathBuf, Manifest)>, FileError> {
-    let lost = files::beside(data_dir, ".lost");
+    let lost = SideFile::LostWal.path(data_dir);
     let entries = match fs::read_dir(&lost) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.context("list", &lost)?,
@@ -217,7 +218,7 @@ mod tests {
         let data_dir = parent.path().join("main");
         assert_eq!(all_manifests(&data_dir).unwrap(), Vec::new());
         for (name, fork) in [("epoch-9", 2), ("epoch-3", 1), ("epoch-4", 0)] {
-            let dir = files::beside(&data_dir, ".lost").join(name);
+            let dir = SideFile::LostWal.path(&data_dir).join(name);
             fs::create_dir_all(&dir).unwrap();
             let fork = Position { timeline: Timeline(fork), lsn: Lsn(7) };
             let manifest = Manifest { fork, commits: 5, ..Manifest::default() };

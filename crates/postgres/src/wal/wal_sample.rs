@@ -11,8 +11,8 @@ use std::path::Path;
 use howdah_core::{HistoryEntry, Lsn, Timeline};
 
 use crate::files::{FileError, IoContext as _};
-use crate::session::{Session, SessionError, get};
-use crate::walscan::segment_name;
+use crate::server::session::{Session, SessionError, get};
+use crate::wal::walscan::segment_name;
 
 /// At most this many bytes are compared.
 const MAX_BYTES: u64 = 1 << 20;

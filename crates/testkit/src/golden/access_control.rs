@@ -2,6 +2,9 @@
 
 use std::error::Error;
 
+use howdah_core::command::{
+    BeginAudit, EndAudit, GrantToken, RevokeToken, RotateSecrets, SetSecrets,
+};
 use howdah_core::format1::Format1Text;
 use howdah_core::operation::{AuditResult, Operation};
 use howdah_core::{Audit, AuditEnd, Command, Secrets, Token, TokenRole, WallTime};
@@ -25,13 +28,13 @@ impl World {
                 let role = TokenRole::of(&word).ok_or_else(|| format!("no role {word}"))?;
                 let hash = args.text("hash").unwrap_or("00").to_owned();
                 let token = Token { role, hash, by: "alice".into(), made: at, expires: None };
-                Command::GrantToken { name, token }
+                Command::from(GrantToken { name, token })
             }
-            "revoke" => Command::RevokeToken { name: word("a name")?, at },
-            "secrets" => Command::SetSecrets { secrets: secrets() },
+            "revoke" => Command::from(RevokeToken { name: word("a name")?, at }),
+            "secrets" => Command::from(SetSecrets { secrets: secrets() }),
             "rotate" => {
                 let seen = args.number("seen")?.unwrap_or(0);
-                Command::RotateSecrets { secrets: secrets(), seen, at }
+                Command::from(RotateSecrets { secrets: secrets(), seen, at })
             }
             "operation" => {
                 let id = word("an id")?.parse()?;
@@ -39,14 +42,14 @@ impl World {
                 let (from, through) = ("10.0.0.9:1".to_owned(), "n1".into());
                 let operation = Operation::Format1(Format1Text(text));
                 let audit = Audit { id, at, who, from, through, operation, end: None };
-                Command::BeginAudit { audit }
+                Command::from(BeginAudit { audit })
             }
             "operation-ended" => {
                 let id = word("an id")?.parse()?;
                 let done = word("`done` or `not`")? == "done";
                 let result = AuditResult::Format1(Format1Text(word("a text")?));
                 let end = AuditEnd { at, done, result };
-                Command::EndAudit { id, end }
+                Command::from(EndAudit { id, end })
             }
             _ => return Ok(None),
         }))

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::time::Duration;
 
+use howdah_core::command::{Failover, RequestSwitchover, SetFence, SetPause};
 use howdah_core::reason::Diagnostic;
 use howdah_core::view::Replay;
 use howdah_core::{Command, MemberName, Position, Tags, Timeline, WallTime};
@@ -54,7 +55,9 @@ impl Cluster {
             "write" => sim.write(bytes(args)?),
             "pause" | "resume" => {
                 let paused = name == "pause";
-                sim.commit_operator_command(|_| Command::SetPause { paused, at: WallTime(0) });
+                sim.commit_operator_command(|_| {
+                    Command::from(SetPause { paused, at: WallTime(0) })
+                });
             }
             "failover" => failover(sim, args),
             _ => {
@@ -89,12 +92,14 @@ fn failover(sim: &mut Sim, args: &mut Args<'_>) {
     let allow_data_loss = args.text("loss").is_some();
     let holder_is_stopped = args.text("holder") == Some("stopped");
     let at = WallTime(0);
-    sim.commit_operator_command(|state| Command::Failover {
-        epoch: state.epoch(),
-        candidate,
-        allow_data_loss,
-        holder_is_stopped,
-        at,
+    sim.commit_operator_command(|state| {
+        Command::from(Failover {
+            epoch: state.epoch(),
+            candidate,
+            allow_data_loss,
+            holder_is_stopped,
+            at,
+        })
     });
 }
 
@@ -163,16 +168,13 @@ fn command(
         }
         "switchover" => {
             let to = args.member()?;
-            sim.commit_operator_command(|state| Command::RequestSwitchover {
-                epoch: state.epoch(),
-                from: member,
-                to,
-                at,
+            sim.commit_operator_command(|state| {
+                Command::from(RequestSwitchover { epoch: state.epoch(), from: member, to, at })
             });
         }
         "fence" | "unfence" => {
             let fenced = name == "fence";
-            sim.commit_operator_command(|_| Command::SetFence { member, fenced, at });
+            sim.commit_operator_command(|_| Command::from(SetFence { member, fenced, at }));
         }
         "restore" => {
             let target = sim.archive_wal().ok_or("no leader is open for writes")?;

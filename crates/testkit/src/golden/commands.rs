@@ -3,6 +3,11 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 
+use howdah_core::command::{
+    Barrier, CancelSwitchover, CastBallot, ChangeSync, CloseElection, Failover, FinishBootstrap,
+    FoundGroup, GrantBootstrap, OpenElection, Reclaim, RecordTimeline, Release, Renew,
+    RequestSwitchover, RetireNode, SetFence, SetPause, TransferLease, UpsertMember,
+};
 use howdah_core::event::{AsyncReason, CancelReason, ReleaseReason};
 use howdah_core::reason::Diagnostic;
 use howdah_core::record::{Ballot, Member};
@@ -40,10 +45,12 @@ impl World {
                 let member = args.member()?;
                 let incarnation = self.ids(&member)?.incarnation;
                 let attempt = args.number("attempt")?.unwrap_or(1);
-                Command::GrantBootstrap { attempt, member, incarnation, at: WallTime(0) }
+                Command::from(GrantBootstrap { attempt, member, incarnation, at: WallTime(0) })
             }
             "finish-bootstrap" => self.finish(args)?,
-            "retire" => Command::RetireNode { node_id: NodeId(args.number("node")?.unwrap_or(1)) },
+            "retire" => {
+                Command::from(RetireNode { node_id: NodeId(args.number("node")?.unwrap_or(1)) })
+            }
             other => match Self::access_control(other, args)? {
                 Some(command) => command,
                 None => self.leadership(other, args)?,
@@ -60,49 +67,52 @@ impl World {
             None => self.state.leader.as_ref().map_or(0, |record| record.renewals),
         };
         Ok(match name {
-            "release" => Command::Release {
+            "release" => Command::from(Release {
                 epoch,
                 renewals,
                 holder: args.member()?,
                 wal_lsn: args.lsn("lsn")?,
                 reason: ReleaseReason::Stopping,
                 at,
-            },
-            "open" => Command::OpenElection {
+            }),
+            "open" => Command::from(OpenElection {
                 observed_epoch: epoch,
                 observed_renewals: renewals,
                 reason: OpenReason::LeaseRanOut,
                 by: args.member()?,
                 at,
-            },
+            }),
             "close" => {
                 let next = self.state.epoch().next();
                 let epoch = args.epoch("of")?.unwrap_or(next);
-                Command::CloseElection { epoch, waited_ms: 40, missing: Vec::new(), at }
+                Command::from(CloseElection { epoch, waited_ms: 40, missing: Vec::new(), at })
             }
-            "failover" => Command::Failover {
+            "failover" => Command::from(Failover {
                 epoch,
                 candidate: args.word().map(MemberName::from),
                 allow_data_loss: args.text("loss").is_some(),
                 holder_is_stopped: args.text("holder") == Some("stopped"),
                 at,
-            },
-            "switchover" => {
-                Command::RequestSwitchover { epoch, from: args.member()?, to: args.member()?, at }
-            }
-            "pause" | "resume" => Command::SetPause { paused: name == "pause", at },
+            }),
+            "switchover" => Command::from(RequestSwitchover {
+                epoch,
+                from: args.member()?,
+                to: args.member()?,
+                at,
+            }),
+            "pause" | "resume" => Command::from(SetPause { paused: name == "pause", at }),
             "fence" | "unfence" => {
-                Command::SetFence { member: args.member()?, fenced: name == "fence", at }
+                Command::from(SetFence { member: args.member()?, fenced: name == "fence", at })
             }
             "cancel" => {
                 let reason = CancelReason::HandoverFailed(Diagnostic("simulated".into()));
-                Command::CancelSwitchover { epoch, reason, at }
+                Command::from(CancelSwitchover { epoch, reason, at })
             }
             "transfer" => {
                 let (from, to) = (args.member()?, args.member()?);
                 let shutdown_lsn = args.lsn("stopped")?.ok_or("stopped=LSN is missing")?;
                 let (ballot, incarnation) = (self.ballot(&to, args)?, self.ids(&from)?.incarnation);
-                Command::TransferLease {
+                Command::from(TransferLease {
                     from,
                     incarnation,
                     epoch,
@@ -111,11 +121,11 @@ impl World {
                     shutdown_lsn,
                     ballot,
                     at,
-                }
+                })
             }
             "reclaim" => {
                 let by = args.member()?;
-                Command::Reclaim { epoch, incarnation: self.ids(&by)?.incarnation, by, at }
+                Command::from(Reclaim { epoch, incarnation: self.ids(&by)?.incarnation, by, at })
             }
             other => return Err(format!("unknown command `{other}`").into()),
         })
@@ -128,7 +138,7 @@ impl World {
         let feature_level = args.number("level")?.unwrap_or(FEATURE_LEVEL);
         let member = Member { node_id, feature_level, ..Member::default() };
         self.members.entry(name.clone()).or_default();
-        self.commit(Command::UpsertMember { name, member, at: WallTime(0) })
+        self.commit(Command::from(UpsertMember { name, member, at: WallTime(0) }))
     }
 
     /// `sync n1 votes="2/n2,n3"`, `sync n1 async`, `barrier n2 acks="1/n3" at="0/4000000"`.
@@ -144,8 +154,15 @@ impl World {
             let text = args.text("acks").ok_or("acks=N/MEMBERS is missing")?;
             let (acks, standbys) = self.quorum(text)?;
             let commits = CommitQuorum { acks, standbys };
-            let command =
-                Command::Barrier { epoch, incarnation, generation, data_id, lsn, commits, at };
+            let command = Command::from(Barrier {
+                epoch,
+                incarnation,
+                generation,
+                data_id,
+                lsn,
+                commits,
+                at,
+            });
             return self.commit(command);
         }
         let elections = match args.text("votes") {
@@ -157,8 +174,15 @@ impl World {
             None => return Err("votes=N/MEMBERS or async is missing".into()),
         };
         let why = AsyncReason::ModeOff;
-        let command =
-            Command::ChangeSync { epoch, incarnation, generation, data_id, elections, why, at };
+        let command = Command::from(ChangeSync {
+            epoch,
+            incarnation,
+            generation,
+            data_id,
+            elections,
+            why,
+            at,
+        });
         self.commit(command)
     }
 
@@ -192,13 +216,17 @@ impl World {
         let settings = settings(args)?;
         let feature_level = args.number("level")?.unwrap_or(FEATURE_LEVEL);
         let (cluster_id, scope) = (ClusterId(1), "demo".to_owned());
-        self.commit(Command::FoundGroup { cluster_id, scope, settings })?;
+        self.commit(Command::from(FoundGroup { cluster_id, scope, settings }))?;
         let names: Vec<&str> = std::iter::from_fn(|| args.word()).collect();
         for (number, name) in (1..).zip(names) {
             let (incarnation, data_id) = (Incarnation(number * 100), DataId(number));
             self.members.insert(name.into(), MemberIds { incarnation, data_id });
             let member = Member { node_id: NodeId(number), feature_level, ..Member::default() };
-            self.commit(Command::UpsertMember { name: name.into(), member, at: WallTime(0) })?;
+            self.commit(Command::from(UpsertMember {
+                name: name.into(),
+                member,
+                at: WallTime(0),
+            }))?;
         }
         Ok(String::new())
     }
@@ -211,12 +239,12 @@ impl World {
             member.tags.failover_priority = priority;
         }
         member.tags.nofailover = args.word() == Some("nofailover");
-        self.commit(Command::UpsertMember { name, member, at: WallTime(0) })
+        self.commit(Command::from(UpsertMember { name, member, at: WallTime(0) }))
     }
 
     fn finish(&mut self, args: &mut Args<'_>) -> Result<Command, Box<dyn Error>> {
         let member = args.member()?;
-        Ok(Command::FinishBootstrap {
+        Ok(Command::from(FinishBootstrap {
             attempt: args.number("attempt")?.unwrap_or(1),
             incarnation: self.ids(&member)?.incarnation,
             member,
@@ -224,7 +252,7 @@ impl World {
             position: args.position("at")?.unwrap_or(position("1@0/3000000")?),
             history: fork(args)?,
             at: WallTime(0),
-        })
+        }))
     }
 
     /// `bootstrap n1`: the member provides the first data, and renews its lease.
@@ -232,14 +260,14 @@ impl World {
         let member = args.member()?;
         let incarnation = self.ids(&member)?.incarnation;
         let at = WallTime(0);
-        self.commit(Command::GrantBootstrap {
+        self.commit(Command::from(GrantBootstrap {
             attempt: 1,
             member: member.clone(),
             incarnation,
             at,
-        })?;
+        }))?;
         let end = position("1@0/3000000")?;
-        self.commit(Command::FinishBootstrap {
+        self.commit(Command::from(FinishBootstrap {
             attempt: 1,
             member: member.clone(),
             incarnation,
@@ -247,7 +275,7 @@ impl World {
             position: end,
             history: Vec::new(),
             at,
-        })?;
+        }))?;
         self.commit_renewal(&member, Epoch(1), end.lsn, false, None)
     }
 
@@ -268,7 +296,7 @@ impl World {
         seen: Option<u64>,
     ) -> Output {
         let renewals = self.state.leader.as_ref().map_or(0, |record| record.renewals);
-        self.commit(Command::Renew {
+        self.commit(Command::from(Renew {
             epoch,
             incarnation: self.ids(name)?.incarnation,
             nonce: Nonce(self.index),
@@ -276,7 +304,7 @@ impl World {
             wal_lsn,
             paused,
             seen: seen.unwrap_or(renewals),
-        })
+        }))
     }
 
     fn ballot(&self, name: &MemberName, args: &mut Args<'_>) -> Result<Ballot, Box<dyn Error>> {
@@ -299,7 +327,7 @@ impl World {
         let member = args.member()?;
         let ballot = self.ballot(&member, args)?;
         let epoch = args.epoch("of")?.unwrap_or(self.state.epoch().next());
-        self.commit(Command::CastBallot { epoch, member, ballot, at: WallTime(0) })
+        self.commit(Command::from(CastBallot { epoch, member, ballot, at: WallTime(0) }))
     }
 
     fn record(&mut self, epoch: Epoch, args: &mut Args<'_>) -> Output {
@@ -309,7 +337,7 @@ impl World {
         let history = fork(args)?;
         let timeline = end.timeline;
         let at = WallTime(0);
-        self.commit(Command::RecordTimeline { epoch, incarnation, timeline, history, at })
+        self.commit(Command::from(RecordTimeline { epoch, incarnation, timeline, history, at }))
     }
 }
 

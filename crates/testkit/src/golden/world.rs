@@ -69,7 +69,7 @@ impl World {
         }
         // A repeated command must not change who leads. A renewal is excluded, because it increases
         // the number of renewals; its nonce makes this harmless.
-        if !matches!(command, Command::Renew { .. }) {
+        if !matches!(command, Command::Renew(_)) {
             let mut again = self.state.clone();
             again.apply(self.index + 1, command.clone());
             if again.leader != self.state.leader || again.election != self.state.election {

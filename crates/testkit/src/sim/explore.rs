@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use howdah_core::command::RequestSwitchover;
 use howdah_core::member::Random;
 use howdah_core::{Command, MemberName, Settings, WallTime};
 
@@ -55,7 +56,7 @@ impl Scenario {
             Scenario::Switchover => {
                 sim.commit_operator_command(|state| {
                     let (epoch, at) = (state.epoch(), WallTime(0));
-                    Command::RequestSwitchover { epoch, from: leader, to: standby, at }
+                    Command::from(RequestSwitchover { epoch, from: leader, to: standby, at })
                 });
                 return Ok(seconds(2));
             }

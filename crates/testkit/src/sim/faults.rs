@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use howdah_core::command::{Failover, RequestSwitchover, SetFence, SetPause};
 use howdah_core::member::host::Event;
 use howdah_core::safety_rules::safety_rules;
 use howdah_core::{Command, DataId, Incarnation, MemberName, WallTime};
@@ -169,24 +170,24 @@ impl Sim {
         let (epoch, from, at) = (record.epoch, record.holder, WallTime(0));
         let member = name.clone();
         let command = match request {
-            0..=2 => Command::Failover {
+            0..=2 => Command::from(Failover {
                 epoch,
                 candidate: Some(member),
                 allow_data_loss: false,
                 holder_is_stopped: false,
                 at,
-            },
-            3..=5 => Command::RequestSwitchover { epoch, from, to: member, at },
+            }),
+            3..=5 => Command::from(RequestSwitchover { epoch, from, to: member, at }),
             6 => {
                 if self.agent(name).is_some_and(|agent| agent.member.restart().is_ok()) {
                     self.record(format!("{name}: an operator requested a restart"));
                 }
                 return;
             }
-            7 => Command::SetPause { paused: !self.state.pause_wanted, at },
+            7 => Command::from(SetPause { paused: !self.state.pause_wanted, at }),
             _ => {
                 let fenced = !self.state.fenced.contains(&member);
-                Command::SetFence { member, fenced, at }
+                Command::from(SetFence { member, fenced, at })
             }
         };
         self.propose(name, None, command);
@@ -200,10 +201,10 @@ impl Sim {
         }
         self.restore_settings();
         if self.state.pause_wanted {
-            self.commit(Command::SetPause { paused: false, at });
+            self.commit(Command::from(SetPause { paused: false, at }));
         }
         while let Some(member) = self.state.fenced.first().cloned() {
-            self.commit(Command::SetFence { member, fenced: false, at });
+            self.commit(Command::from(SetFence { member, fenced: false, at }));
         }
     }
 

@@ -88,10 +88,7 @@ impl Sim {
                 Fate::Lost => false,
             };
             let result = if arrives && up * 2 > self.machines.len() {
-                match self.commit(proposal.command) {
-                    Outcome::Applied => Ok(Answer::Done),
-                    Outcome::Rejected(why) => Err(Diagnostic(why.to_string())),
-                }
+                self.try_commit(proposal.command).map(|()| Answer::Done)
             } else if proposal.task.is_some_and(|(_, until)| now < until) {
                 // The task receives no result before the end of its time limit.
                 proposal.fate = Fate::Lost;
@@ -108,7 +105,16 @@ impl Sim {
         }
     }
 
-    pub(super) fn commit(&mut self, command: Command) -> Outcome {
+    /// Like `try_commit`, for a proposer that does not wait for the result.
+    pub(super) fn commit(&mut self, command: Command) {
+        _ = self.try_commit(command);
+    }
+
+    /// Appends the command to the log, in the form in which a real member would propose it, and applies it.
+    fn try_commit(&mut self, command: Command) -> Result<(), Diagnostic> {
+        let command = command
+            .for_level(self.state.feature_level)
+            .map_err(|why| Diagnostic(why.to_string()))?;
         let before = self.state.clone();
         let index = self.first_state + self.states.len();
         let state = Arc::make_mut(&mut self.state);
@@ -123,7 +129,7 @@ impl Sim {
             self.fail(format!("{command:?}: {}", found.join("; ")));
         }
         match (&command, &outcome) {
-            (Command::Renew { .. }, Outcome::Applied) => {}
+            (Command::Renew(_), Outcome::Applied) => {}
             (_, Outcome::Applied) => {
                 self.note_sync_change(&before);
                 if let Some(change) = self.state.changes.back().filter(|c| c.epoch > before.epoch())
@@ -138,11 +144,16 @@ impl Sim {
             }
             (_, Outcome::Rejected(why)) => {
                 let text = format!("{command:?}");
+                // The struct of most commands has the name of its variant.
                 let name = text.split([' ', '{']).next().unwrap_or_default();
+                let name = name.strip_suffix(&format!("({}", command.name())).unwrap_or(name);
                 self.record(format!("log: {name} rejected: {why}"));
             }
         }
-        outcome
+        match outcome {
+            Outcome::Applied => Ok(()),
+            Outcome::Rejected(why) => Err(Diagnostic(why.to_string())),
+        }
     }
 
     /// Applies new entries of the log.

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::cascade::WalSource;
+use howdah_core::command::{FoundGroup, UpsertMember};
 use howdah_core::member::host::{Event, PeerReport};
 use howdah_core::member::{Config, Random};
 use howdah_core::reason::Reason;
@@ -119,7 +120,11 @@ impl Sim {
             changes_tags: false,
             restores: restore::Restores::default(),
         };
-        sim.commit(Command::FoundGroup { cluster_id: ClusterId(1), scope: "sim".into(), settings });
+        sim.commit(Command::from(FoundGroup {
+            cluster_id: ClusterId(1),
+            scope: "sim".into(),
+            settings,
+        }));
         ["n1", "n2", "n3"].into_iter().for_each(|name| sim.add_member(name.into()));
         sim
     }
@@ -132,7 +137,7 @@ impl Sim {
         };
         self.machines.insert(name.clone(), Machine::default());
         self.names = self.machines.keys().cloned().collect();
-        self.commit(Command::UpsertMember { name, member, at: WallTime(0) });
+        self.commit(Command::from(UpsertMember { name, member, at: WallTime(0) }));
     }
 
     /// Runs the simulation. The error contains the last events before the failure.
@@ -233,7 +238,7 @@ impl Sim {
 
     /// Lets an agent process its events, and carries out what it asks for.
     fn run_agent(&mut self, name: &MemberName) {
-        let (now, every) = (self.now, self.timings.ttl / 10);
+        let (now, every) = (self.now, self.timings.probe_every);
         if let Some(machine) = self.machines.get_mut(name) {
             machine.probe(now, every);
         }

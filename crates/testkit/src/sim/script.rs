@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_core::command::{FoundGroup, UpsertMember};
 use howdah_core::member::Identity;
 use howdah_core::member::host::Request;
 use howdah_core::sync::CommitQuorum;
@@ -84,7 +85,11 @@ impl Sim {
         sim.states.clear();
         sim.chance.source = Source::Script;
         sim.script.expected = expected;
-        sim.commit(Command::FoundGroup { cluster_id: ClusterId(1), scope: "sim".into(), settings });
+        sim.commit(Command::from(FoundGroup {
+            cluster_id: ClusterId(1),
+            scope: "sim".into(),
+            settings,
+        }));
         members.iter().for_each(|name| sim.add_member(name.clone()));
         sim.trace.clear();
         sim
@@ -263,6 +268,6 @@ impl Sim {
     pub(crate) fn tag(&mut self, name: &MemberName, change: impl FnOnce(&mut howdah_core::Tags)) {
         let Some(mut member) = self.state.members.get(name).cloned() else { return };
         change(&mut member.tags);
-        self.commit(Command::UpsertMember { name: name.clone(), member, at: WallTime(0) });
+        self.commit(Command::from(UpsertMember { name: name.clone(), member, at: WallTime(0) }));
     }
 }

@@ -1,5 +1,6 @@
 //! An operator who changes the cluster-wide settings or the tags during the faults.
 
+use howdah_core::command::ChangeSettings;
 use howdah_core::sync::choose::Mode;
 use howdah_core::{Command, Settings, WallTime};
 
@@ -65,6 +66,6 @@ impl Sim {
         let count = settings.synchronous_node_count;
         let keys =
             format!("ttl {ttl_ms}, {synchronous_mode} {count}, strict {synchronous_mode_strict}");
-        Command::ChangeSettings { seen, settings, keys, by, at: WallTime(0) }
+        Command::from(ChangeSettings { seen, settings, keys, by, at: WallTime(0) })
     }
 }

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use axum::http::HeaderValue;
+use howdah_config::Secret;
 
 use super::*;
-use howdah_config::Secret;
 
 struct TestTokens;
 

@@ -2,13 +2,12 @@
 
 use howdah_core::WallTime;
 use howdah_core::backup::{BACKUP, Done, Task};
+use howdah_core::report::ClusterView;
 
 use super::Page;
-use crate::status::ClusterView;
-use crate::status_facts::backup_facts;
 
 pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
-    let (backups, is_configured) = (&view.state.backups, backup_facts(view.own).is_some());
+    let (backups, is_configured) = (&view.state.backups, view.own.backups.is_some());
     let mut gauge = |metric: &str, help: &str, value: f64| {
         page.head(metric, "gauge", help);
         if is_configured {

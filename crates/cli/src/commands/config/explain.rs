@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use howdah_config::{Config, Explanation, Layer, Place, Sources, keys};
-use howdah_core::access_control::plain;
+use howdah_core::text::plain;
 use serde::Serialize;
 use serde_json::Value;
 

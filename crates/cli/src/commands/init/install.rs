@@ -29,9 +29,22 @@ pub(super) fn command(dir: &Path, name: &str, host: &str, created_later: &[&Path
         ));
     }
     steps.push("howdah config check".to_owned());
+    // Each upgrade of PostgreSQL's package would otherwise start a second server on adopted data.
+    for file in created_later.iter().filter_map(|dir| debian_start_file(dir)) {
+        steps.push(format!("[ ! -f {file} ] || echo disabled >{file}"));
+    }
     steps.push("systemctl enable --now howdah".to_owned());
     let (dir, remote) = (quoted(&dir.display().to_string()), quoted(&steps.join("; ")));
     format!("tar -C {dir} -cf - {name} | ssh root@{host} {remote}")
+}
+
+/// The quoted path of `start.conf`, if this can be the data directory of one of Debian's clusters.
+fn debian_start_file(dir: &Path) -> Option<String> {
+    let cluster =
+        dir.strip_prefix("/var/lib/postgresql").ok().filter(|it| it.iter().count() == 2)?;
+    Some(quoted(
+        &Path::new("/etc/postgresql").join(cluster).join("start.conf").display().to_string(),
+    ))
 }
 
 /// Returns the parent directories, without duplicates and without `/`.
@@ -91,6 +104,16 @@ mod tests {
         let output = std::process::Command::new("sh").arg("-c").arg(local).output().unwrap();
         let remote = String::from_utf8(output.stdout).unwrap();
         assert!(remote.contains(r"[ -d '/srv/it'\''s here' ] || install"), "{remote}");
+    }
+
+    #[test]
+    fn an_adopted_cluster_of_debian_is_disabled() {
+        let line =
+            command(Path::new("main"), "n1", "h", &[Path::new("/var/lib/postgresql/17/main")]);
+        assert!(
+            line.contains("echo disabled >/etc/postgresql/17/main/start.conf; systemctl"),
+            "{line}"
+        );
     }
 
     #[test]

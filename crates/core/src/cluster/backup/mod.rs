@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline, WallTime};
+use crate::level::levels;
 use crate::reason::Diagnostic;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +103,10 @@ pub enum Task {
     Discard,
 }
 
+levels!(enum Task {
+    V0_2_0: [Backup, Verify, Expire, Drill, Restore(plan), Discard],
+});
+
 /// Stands for full and incremental backups where only the kind of a task matters.
 pub const BACKUP: Task = Task::Backup { full: true };
 
@@ -115,6 +120,10 @@ pub enum Target {
     Latest,
 }
 
+levels!(enum Target {
+    V0_2_0: [Time, Lsn, Name, Latest],
+});
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestorePlan {
     pub target: Target,
@@ -125,6 +134,8 @@ pub struct RestorePlan {
     /// The recovery must at least get to the segment that begins here.
     pub must_reach: Lsn,
 }
+
+levels!(struct RestorePlan { target });
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
@@ -139,6 +150,8 @@ pub struct Run {
     /// 0 if an operator has requested the task, which is then not repeated.
     pub attempt: u32,
 }
+
+levels!(struct Run { task });
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ended {
@@ -177,6 +190,10 @@ pub enum Done {
     },
     Discarded,
 }
+
+levels!(enum Done {
+    V0_2_0: [BackedUp, Verified, Expired, Drilled, Restored, Discarded],
+});
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restoring {
@@ -240,6 +257,13 @@ pub enum BackupCommand {
     },
 }
 
+levels!(enum BackupCommand {
+    V0_2_0: [
+        SetKey, KeyExported, Open, Archived { how }, AskFlush, Flushed, Begin(run), End { result },
+        CancelRestore, DecideRestore, FinishRestore,
+    ],
+});
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Progress {
     ByLeader,
@@ -248,6 +272,10 @@ pub enum Progress {
     /// No member has the segments before `next`.
     Skipped,
 }
+
+levels!(enum Progress {
+    V0_2_0: [ByLeader, LeaderLacks, Skipped],
+});
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupConflict {
@@ -261,6 +289,10 @@ pub enum BackupConflict {
     /// See [`Restoring::is_decided`].
     RestoreDecided(MemberName),
 }
+
+levels!(enum BackupConflict {
+    V0_2_0: [NoArchive, Outdated, Busy(task), NotRunning, LeaseHeld, RestoreDecided],
+});
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupProblem {

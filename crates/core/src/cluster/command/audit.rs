@@ -1,73 +1,96 @@
-//! Tokens, shared passwords and the audit log. Nothing here changes leases, elections or the synchronous standbys.
+//! The audit log.
+//!
+//! An operation or a result that not all members can decode is stored as its text, so every command can be audited.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::Entry;
-use crate::access_control::{AUDITS_KEPT, Audit, TOKENS_MAX, Token};
-use crate::command::{Command, Rejection};
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, Rejection};
+use crate::access_control::{AUDITS_KEPT, Audit};
+use crate::cluster::apply::Entry;
 use crate::event::EventDetail;
-use crate::ids::MemberName;
+use crate::format1::HasTextForm;
+use crate::ids::WallTime;
+use crate::level::{V0_1_0, Versioned};
 use crate::operation::AuditEnd;
 use crate::state::ClusterState;
 
-pub(super) fn apply(
-    state: &mut ClusterState,
-    entry: Entry,
-    command: Command,
-) -> Result<(), Rejection> {
-    match command {
-        Command::SetSecrets { secrets } => {
-            if state.secrets.is_some() {
-                return Err(Rejection::SecretsSet);
-            }
-            state.secrets = Some(secrets);
-            Ok(())
-        }
-        Command::RotateSecrets { mut secrets, seen, at } => {
-            let known = state.secrets.as_ref().map_or(0, |known| known.version);
-            if known != seen || state.secrets.is_none() {
-                return Err(Rejection::OtherSecrets(known));
-            }
-            secrets.version = seen + 1;
-            state.secrets = Some(secrets);
-            entry.record(state, at, &MemberName::default(), EventDetail::PasswordsReplaced);
-            Ok(())
-        }
-        Command::GrantToken { name, token } => grant(state, entry, name, token),
-        Command::RevokeToken { name, at } => {
-            if state.tokens.remove(&name).is_none() {
-                return Err(Rejection::UnknownToken(name));
-            }
-            let event = EventDetail::TokenRevoked { name };
-            entry.record(state, at, &MemberName::default(), event);
-            Ok(())
-        }
-        Command::BeginAudit { audit } => {
-            begin(state, audit.clipped());
-            Ok(())
-        }
-        Command::EndAudit { id, end } => finish(state, entry, id, end),
-        _ => Ok(()),
+/// An operator's command is about to be carried out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BeginAudit {
+    pub audit: Audit,
+}
+
+impl Apply for BeginAudit {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        begin(state, self.audit.clipped());
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.audit
+    }
+
+    fn convert_for(&mut self, level: u32) {
+        self.audit.operation.convert_for(level);
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.audit.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("begin-audit {}", self.audit.operation)
     }
 }
 
-fn grant(
-    state: &mut ClusterState,
-    entry: Entry,
-    name: String,
-    token: Token,
-) -> Result<(), Rejection> {
-    match state.tokens.get(&name) {
-        Some(known) if *known == token => return Ok(()),
-        Some(_) => return Err(Rejection::TokenThere(name)),
-        None if state.tokens.len() >= TOKENS_MAX => return Err(Rejection::TooManyTokens),
-        None => {}
+/// Records how an operator's command has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndAudit {
+    pub id: u64,
+    pub end: AuditEnd,
+}
+
+impl Apply for EndAudit {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { id, end } = self;
+        let known = state.audits.iter_mut().rev().find(|audit| audit.id == id);
+        let audit = known.ok_or(Rejection::NoSuchAudit)?;
+        if audit.end.is_some() {
+            return Ok(());
+        }
+        let end = end.clipped();
+        audit.end = Some(end.clone());
+        let (at, through) = (end.at, audit.through.clone());
+        let (who, from) = (audit.who.clone(), audit.from.clone());
+        let event =
+            EventDetail::OperationEnded { who, from, operation: audit.operation.clone(), end };
+        entry.record(state, at, &through, event);
+        Ok(())
     }
-    let (at, role, by) = (token.made, token.role, token.by.clone());
-    state.tokens.insert(name.clone(), token);
-    let event = EventDetail::TokenCreated { name, role, by };
-    entry.record(state, at, &MemberName::default(), event);
-    Ok(())
+
+    fn contents(&self) -> impl Versioned {
+        &self.end
+    }
+
+    fn convert_for(&mut self, level: u32) {
+        self.end.result.convert_for(level);
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.end.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("end-audit done={}", self.end.done)
+    }
 }
 
 fn begin(state: &mut ClusterState, audit: Audit) {
@@ -100,25 +123,10 @@ fn eviction_index(audits: &VecDeque<Audit>) -> usize {
         .unwrap_or(0)
 }
 
-fn finish(state: &mut ClusterState, entry: Entry, id: u64, end: AuditEnd) -> Result<(), Rejection> {
-    let known = state.audits.iter_mut().rev().find(|audit| audit.id == id);
-    let audit = known.ok_or(Rejection::NoSuchAudit)?;
-    if audit.end.is_some() {
-        return Ok(());
-    }
-    let end = end.clipped();
-    audit.end = Some(end.clone());
-    let (at, through) = (end.at, audit.through.clone());
-    let (who, from) = (audit.who.clone(), audit.from.clone());
-    let event = EventDetail::OperationEnded { who, from, operation: audit.operation.clone(), end };
-    entry.record(state, at, &through, event);
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::WallTime;
+    use crate::ids::MemberName;
     use crate::operation::{Operation, OperationError, Success};
 
     fn ended(id: u64, done: bool) -> AuditEnd {

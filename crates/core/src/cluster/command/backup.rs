@@ -1,86 +1,98 @@
 //! The archive, and the tasks of backups (docs/protocol.md, "Backups").
 
-pub(super) mod restore;
+mod restore;
 
-use super::{Entry, held_record};
-use crate::access_control::clip;
+use super::{Apply, DuringRestore, Rejection};
 use crate::backup::{
     Archive, BACKUP, BackupCommand, BackupConflict, Done, Ended, Progress, Run, Task,
 };
-use crate::command::Rejection;
+use crate::cluster::apply::{Entry, held_record};
 use crate::event::EventDetail;
 use crate::ids::{MemberName, Position, WallTime};
+use crate::level::{V0_2_0, Versioned};
 use crate::reason::Diagnostic;
 use crate::state::ClusterState;
+use crate::text::clip;
 
 const RESULTS_KEPT: usize = 20;
 /// This text is part of the replicated state, so all releases must use the same one.
 const ENDED_BY_RESTORE: &str = "a restore has begun";
 
-pub(super) fn apply(
-    state: &mut ClusterState,
-    entry: Entry,
-    command: BackupCommand,
-) -> Result<(), Rejection> {
-    match command {
-        BackupCommand::SetKey(key) => _ = state.backups.key.get_or_insert(key),
-        BackupCommand::KeyExported => state.backups.key_exported = state.backups.key.is_some(),
-        BackupCommand::Open { epoch, destination, segment_size, from, at } => {
-            held_record(state, epoch)?;
-            if state.backups.archive.as_ref().is_some_and(|it| it.destination == destination) {
-                return Ok(());
+impl Apply for BackupCommand {
+    const LEVEL: u32 = V0_2_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        match self {
+            BackupCommand::SetKey(key) => _ = state.backups.key.get_or_insert(key),
+            BackupCommand::KeyExported => state.backups.key_exported = state.backups.key.is_some(),
+            BackupCommand::Open { epoch, destination, segment_size, from, at } => {
+                held_record(state, epoch)?;
+                if state.backups.archive.as_ref().is_some_and(|it| it.destination == destination) {
+                    return Ok(());
+                }
+                if let Some(run) = &state.backups.running {
+                    return Err(busy(run));
+                }
+                state.backups.results.clear();
+                state.backups.archive = Some(opened(destination, segment_size, from, at));
             }
-            if let Some(run) = &state.backups.running {
-                return Err(busy(run));
+            BackupCommand::Archived { epoch, seen, next, how, at } => {
+                // After its release, the last leader completes the archive for a restore.
+                let is_current = epoch == state.epoch();
+                let archive = archive(state)?;
+                if !is_current || archive.next != seen {
+                    return Err(Rejection::Backup(BackupConflict::Outdated));
+                }
+                (archive.next, archive.leader_lacks_next) = (next, how == Progress::LeaderLacks);
+                if how == Progress::Skipped {
+                    (archive.gap, archive.needs_backup) = (Some(seen.lsn), true);
+                    entry.record(
+                        state,
+                        at,
+                        &MemberName::default(),
+                        EventDetail::ArchiveGap { from: seen.lsn, to: next.lsn },
+                    );
+                } else if next.lsn > seen.lsn {
+                    archive.archived_at = at;
+                }
             }
-            state.backups.results.clear();
-            state.backups.archive = Some(opened(destination, segment_size, from, at));
-        }
-        BackupCommand::Archived { epoch, seen, next, how, at } => {
-            // After its release, the last leader completes the archive for a restore.
-            let is_current = epoch == state.epoch();
-            let archive = archive(state)?;
-            if !is_current || archive.next != seen {
-                return Err(Rejection::Backup(BackupConflict::Outdated));
+            BackupCommand::AskFlush => {
+                let archive = archive(state)?;
+                archive.flushes_asked = archive.flushes_asked.saturating_add(1);
             }
-            (archive.next, archive.leader_lacks_next) = (next, how == Progress::LeaderLacks);
-            if how == Progress::Skipped {
-                (archive.gap, archive.needs_backup) = (Some(seen.lsn), true);
-                entry.record(
-                    state,
-                    at,
-                    &MemberName::default(),
-                    EventDetail::ArchiveGap { from: seen.lsn, to: next.lsn },
-                );
-            } else if next.lsn > seen.lsn {
-                archive.archived_at = at;
+            BackupCommand::Flushed { asked } => {
+                let archive = archive(state)?;
+                archive.flushes_done = archive.flushes_done.max(asked);
+            }
+            BackupCommand::Begin(run) => begin(state, entry, run)?,
+            BackupCommand::End { id, result, recoverable_since, at } => {
+                running(state, id)?;
+                let archive = archive(state)?;
+                archive.recoverable_since = recoverable_since.or(archive.recoverable_since);
+                end(state, entry, result, at);
+            }
+            BackupCommand::CancelRestore { id, cause, at } => {
+                restore::may_cancel(state, id)?;
+                end(state, entry, Err(cause), at);
+            }
+            BackupCommand::DecideRestore { id } => restore::decide(state, id)?,
+            BackupCommand::FinishRestore { id, incarnation, parent, end, at } => {
+                restore::finish(state, entry, id, incarnation, (parent, end), at)?;
             }
         }
-        BackupCommand::AskFlush => {
-            let archive = archive(state)?;
-            archive.flushes_asked = archive.flushes_asked.saturating_add(1);
-        }
-        BackupCommand::Flushed { asked } => {
-            let archive = archive(state)?;
-            archive.flushes_done = archive.flushes_done.max(asked);
-        }
-        BackupCommand::Begin(run) => begin(state, entry, run)?,
-        BackupCommand::End { id, result, recoverable_since, at } => {
-            running(state, id)?;
-            let archive = archive(state)?;
-            archive.recoverable_since = recoverable_since.or(archive.recoverable_since);
-            end(state, entry, result, at);
-        }
-        BackupCommand::CancelRestore { id, cause, at } => {
-            restore::may_cancel(state, id)?;
-            end(state, entry, Err(cause), at);
-        }
-        BackupCommand::DecideRestore { id } => restore::decide(state, id)?,
-        BackupCommand::FinishRestore { id, incarnation, parent, end, at } => {
-            restore::finish(state, entry, id, incarnation, (parent, end), at)?;
-        }
+        Ok(())
     }
-    Ok(())
+
+    fn contents(&self) -> impl Versioned {
+        self
+    }
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        "backup".to_owned()
+    }
 }
 
 fn opened(destination: String, segment_size: u64, from: Position, at: WallTime) -> Archive {
@@ -111,7 +123,7 @@ fn running(state: &ClusterState, id: u64) -> Result<&Run, Rejection> {
     run.ok_or(Rejection::Backup(BackupConflict::NotRunning))
 }
 
-fn busy(run: &Run) -> Rejection {
+pub(super) fn busy(run: &Run) -> Rejection {
     Rejection::Backup(BackupConflict::Busy(Box::new(run.task.clone())))
 }
 

@@ -1,67 +1,29 @@
-//! Switchovers and restarts that an operator has scheduled. A member removes an entry from the replicated state before it
-//! carries it out, so that this happens at most once.
+//! Scheduled switchovers and restarts.
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::Rejection;
+use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::apply::Entry;
 use crate::ids::{MemberName, WallTime};
-use crate::operation::Operation;
+use crate::level::{V0_2_0, Versioned};
+use crate::schedule::{Plan, Scheduled};
 use crate::state::ClusterState;
 
-/// An operation is left out if it cannot begin within this many milliseconds: its maintenance window may have ended.
-pub const MAX_DELAY_MS: u64 = 60_000;
-
+/// Schedules an operation. A cluster has at most one scheduled switchover, and a member at most one scheduled restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scheduled {
-    pub at: WallTime,
-    /// The member that restarts or hands over. Its clock decides.
-    pub member: MemberName,
-    pub plan: Plan,
-}
+pub struct Schedule(pub Scheduled);
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Plan {
-    Switchover {
-        candidate: Option<MemberName>,
-    },
-    /// The conditions are checked at the scheduled time. An empty one is always met.
-    Restart {
-        role: String,
-        pending: bool,
-        version_below: String,
-        timeout_ms: u64,
-    },
-}
+impl Apply for Schedule {
+    const LEVEL: u32 = V0_2_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
-impl Scheduled {
-    pub fn is_switchover(&self) -> bool {
-        matches!(self.plan, Plan::Switchover { .. })
-    }
-
-    pub fn operation(&self) -> Operation {
-        match &self.plan {
-            Plan::Switchover { candidate } => {
-                Operation::Switchover { candidate: candidate.clone().map(|name| name.0) }
-            }
-            Plan::Restart { .. } => Operation::Restart { member: self.member.0.clone() },
-        }
-    }
-
-    /// When `me` removes the entry. The other members do so only if its member has not.
-    pub fn due_for(&self, me: &MemberName) -> WallTime {
-        let wait_ms = if self.member == *me { 0 } else { 2 * MAX_DELAY_MS };
-        WallTime(self.at.0.saturating_add(wait_ms))
-    }
-}
-
-impl ClusterState {
-    /// A cluster has at most one scheduled switchover, and a member at most one scheduled restart.
-    pub(crate) fn add_to_schedule(&mut self, new: Scheduled) -> Result<(), Rejection> {
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        let Self(new) = self;
         let candidate = match &new.plan {
             Plan::Switchover { candidate } => candidate.as_ref(),
             Plan::Restart { .. } => None,
         };
-        let is_unknown = |name: &&MemberName| !self.members.contains_key(name);
+        let is_unknown = |name: &&MemberName| !state.members.contains_key(name);
         if let Some(unknown) = candidate.into_iter().chain([&new.member]).find(is_unknown) {
             return Err(Rejection::UnknownMember(unknown.clone()));
         }
@@ -69,17 +31,46 @@ impl ClusterState {
             old.is_switchover() == new.is_switchover()
                 && (new.is_switchover() || old.member == new.member)
         };
-        if self.schedule.iter().any(conflicts) {
+        if state.schedule.iter().any(conflicts) {
             return Err(Rejection::AlreadyScheduled);
         }
-        self.schedule.push(new);
+        state.schedule.push(new);
         Ok(())
     }
 
-    pub(crate) fn remove_from_schedule(&mut self, entry: &Scheduled) -> Result<(), Rejection> {
-        let index = self.schedule.iter().position(|it| it == entry);
-        self.schedule.remove(index.ok_or(Rejection::NotScheduled)?);
+    fn contents(&self) -> impl Versioned {
+        &self.0
+    }
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        format!("schedule {}", self.0.operation())
+    }
+}
+
+/// Cancels a scheduled operation, or claims it to carry it out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unschedule(pub Scheduled);
+
+impl Apply for Unschedule {
+    const LEVEL: u32 = V0_2_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        let index = state.schedule.iter().position(|it| *it == self.0);
+        state.schedule.remove(index.ok_or(Rejection::NotScheduled)?);
         Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.0
+    }
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        format!("unschedule {}", self.0.operation())
     }
 }
 
@@ -103,10 +94,14 @@ mod tests {
             (entry("n2", restart.clone()), Ok(())),
             (entry("n2", restart), Err(Rejection::AlreadyScheduled)),
         ] {
-            assert_eq!(state.add_to_schedule(new.clone()), expected, "{new:?}");
+            assert_eq!(
+                Schedule(new.clone()).apply(&mut state, Entry { index: 1 }),
+                expected,
+                "{new:?}"
+            );
         }
-        let switchover = entry("n1", to("n2"));
-        assert_eq!(state.remove_from_schedule(&switchover), Ok(()));
-        assert_eq!(state.remove_from_schedule(&switchover), Err(Rejection::NotScheduled));
+        let mut remove = || Unschedule(entry("n1", to("n2"))).apply(&mut state, Entry { index: 2 });
+        assert_eq!(remove(), Ok(()));
+        assert_eq!(remove(), Err(Rejection::NotScheduled));
     }
 }

@@ -3,57 +3,87 @@
 //! Only the settings change here. The holder of the lease then changes its `ttl` and the synchronous standbys, in the
 //! order that rules S2 and S8 require.
 
-use super::Entry;
-use crate::access_control::clip;
-use crate::command::{Command, Rejection};
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::apply::Entry;
 use crate::event::EventDetail;
-use crate::ids::MemberName;
-use crate::settings::Timings;
+use crate::ids::{MemberName, WallTime};
+use crate::level::{V0_2_0, Versioned};
+use crate::settings::Settings;
 use crate::settings_history::SettingsVersion;
 use crate::state::ClusterState;
+use crate::text::clip;
+use crate::timings::Timings;
 
-pub(super) fn apply(
-    state: &mut ClusterState,
-    entry: Entry,
-    command: Command,
-) -> Result<(), Rejection> {
-    let Command::ChangeSettings { seen, settings, mut keys, mut by, at } = command else {
-        return Ok(());
-    };
-    let current = state.settings_history.version();
-    let number = seen.checked_add(1).filter(|_| seen == current);
-    let number = number.ok_or(Rejection::OtherSettings(current))?;
-    // The timers of Raft follow from the profile, and cannot change while it runs.
-    if settings.profile != state.settings.profile
-        || Timings::for_profile(settings.profile, settings.ttl()).is_err()
-    {
-        return Err(Rejection::InvalidTimings);
+/// Replaces the settings of version `seen`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeSettings {
+    pub seen: u64,
+    pub settings: Settings,
+    /// What has changed, for the event.
+    pub keys: String,
+    pub by: String,
+    pub at: WallTime,
+}
+
+impl Apply for ChangeSettings {
+    const LEVEL: u32 = V0_2_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { seen, settings, mut keys, mut by, at } = self;
+        let current = state.settings_history.version();
+        let number = seen.checked_add(1).filter(|_| seen == current);
+        let number = number.ok_or(Rejection::OtherSettings(current))?;
+        // The timers of Raft follow from the profile, and cannot change while it runs.
+        if settings.profile != state.settings.profile
+            || Timings::for_profile(settings.profile, settings.ttl()).is_err()
+        {
+            return Err(Rejection::InvalidTimings);
+        }
+        clip(&mut by);
+        clip(&mut keys);
+        let (old, epoch) =
+            (std::mem::replace(&mut state.settings, settings.clone()), state.epoch());
+        state.settings_history.add(
+            &old,
+            SettingsVersion { number, at, by: by.clone(), settings },
+            epoch,
+        );
+        let event = EventDetail::SettingsChanged { version: number, keys, by };
+        entry.record(state, at, &MemberName::default(), event);
+        Ok(())
     }
-    clip(&mut by);
-    clip(&mut keys);
-    let (old, epoch) = (std::mem::replace(&mut state.settings, settings.clone()), state.epoch());
-    state.settings_history.add(
-        &old,
-        SettingsVersion { number, at, by: by.clone(), settings },
-        epoch,
-    );
-    let event = EventDetail::SettingsChanged { version: number, keys, by };
-    entry.record(state, at, &MemberName::default(), event);
-    Ok(())
+
+    fn contents(&self) -> impl Versioned {
+        &self.settings
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("change-settings {}", self.seen)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Outcome;
-    use crate::ids::{Epoch, WallTime};
+    use crate::command::{Command, Outcome};
+    use crate::ids::Epoch;
     use crate::record::LeaderRecord;
-    use crate::settings::{PermanentSlot, Settings};
+    use crate::settings::PermanentSlot;
     use crate::settings_history::VERSIONS_KEPT;
 
     fn change(state: &mut ClusterState, seen: u64, settings: Settings) -> Outcome {
         let (keys, by) = (String::new(), "ann".to_owned());
-        state.apply(seen, Command::ChangeSettings { seen, settings, keys, by, at: WallTime(0) })
+        state.apply(
+            seen,
+            Command::from(ChangeSettings { seen, settings, keys, by, at: WallTime(0) }),
+        )
     }
 
     fn with_ttl(ttl_ms: u64) -> Settings {

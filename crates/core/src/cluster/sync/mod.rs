@@ -33,6 +33,13 @@ pub struct Standby {
     pub data_id: DataId,
 }
 
+impl Standby {
+    /// The name under which it connects to its upstream server.
+    pub fn application_name(&self) -> String {
+        format!("{}-{}", self.member, self.data_id)
+    }
+}
+
 /// An election requires `votes` ballots of `voters`. The leader that recorded this quorum is not a voter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ElectionQuorum {
@@ -196,7 +203,7 @@ pub enum Step {
 /// require fewer votes.
 pub fn next(recorded: &Recorded<'_>, configured: &Configured<'_>, wanted: &CommitQuorum) -> Step {
     let Recorded { elections: recorded, settled } = *recorded;
-    let settled = settled || !safety_rules().settled;
+    let settled = settled || !safety_rules().no_pending_quorum_change;
     let goal = wanted.election_quorum();
     if configured.commits != wanted {
         let both = enough_for_both(recorded, configured.commits, wanted);

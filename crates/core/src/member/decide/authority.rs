@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use super::{holder, maintenance};
 use crate::action::{Action, Decision};
-use crate::command::Command;
+use crate::command::{Command, Reclaim, Release};
 use crate::event::ReleaseReason;
 use crate::ids::{BootInstant, Lsn, WallTime};
 use crate::reason::Reason;
 use crate::record::{LeaderRecord, LeaseState};
+use crate::timings::Timings;
 use crate::view::{DataView, PgView, Stopping, View};
 
 pub(super) struct Renewal {
@@ -139,14 +140,14 @@ pub(super) fn release_previous_incarnation(view: &View<'_>) -> Option<Decision> 
     if record.node_replaced || !view.agent.registered {
         return None;
     }
-    let release = Command::Release {
+    let release = Command::from(Release {
         epoch: record.epoch,
         renewals: record.renewals,
         holder: view.me.clone(),
         wal_lsn: disk_lsn(view),
         reason: ReleaseReason::GuardEnded,
         at: WallTime::default(),
-    };
+    });
     let reason = Reason::ReleasesPreviousLease(record.epoch);
     Some(Decision::act(Action::Propose(Box::new(release)), reason))
 }
@@ -159,8 +160,12 @@ pub(super) fn release_previous_incarnation(view: &View<'_>) -> Option<Decision> 
 pub(super) fn first_renewal_limit(view: &View<'_>, record: &LeaderRecord) -> Duration {
     let elapsed = view.now.since(view.lease.record_seen);
     let reports = view.peers.get(&record.holder).is_some_and(|peer| peer.age < elapsed);
-    let ttl = Duration::from_millis(record.ttl_ms);
-    if view.state.transfer.is_some() && reports { ttl } else { ttl / 2 }
+    let of_lease = Timings::new(view.state.settings.profile, Duration::from_millis(record.ttl_ms));
+    if view.state.transfer.is_some() && reports {
+        of_lease.first_renewal_after_switchover
+    } else {
+        of_lease.first_renewal
+    }
 }
 
 /// After a switchover, the previous leader reclaims the lease if the new leader does not renew it in half of
@@ -177,12 +182,12 @@ pub(super) fn reclaim(view: &View<'_>) -> Option<Decision> {
     if view.now < due {
         return Some(Decision::wait(Reason::AwaitsLeader(record.epoch)).until(due));
     }
-    let command = Command::Reclaim {
+    let command = Command::from(Reclaim {
         epoch: record.epoch,
         by: view.me.clone(),
         incarnation: view.agent.incarnation,
         at: WallTime::default(),
-    };
+    });
     Some(Decision::act(Action::Propose(Box::new(command)), reason))
 }
 

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use crate::action::{Action, Decision};
-use crate::command::Command;
+use crate::command::{Command, FinishBootstrap, GrantBootstrap};
 use crate::ids::{HistoryEntry, MemberName, Position, WallTime};
 use crate::reason::Reason;
 use crate::record::Bootstrap;
@@ -20,9 +20,9 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
                 return granted_to_me(view, *attempt);
             }
             let alive = view.peers.get(member).is_some_and(|peer| {
-                peer.age < view.timings.ttl && peer.incarnation == *incarnation
+                peer.age < view.timings.status_valid && peer.incarnation == *incarnation
             });
-            let wait_until = view.lease.record_seen + view.timings.ttl;
+            let wait_until = view.lease.record_seen + view.timings.bootstrap_grant;
             if *member != view.me && (alive || view.now < wait_until) {
                 return Decision::wait(Reason::BootstrapByOther(member.clone()))
                     .until(wait_until.max(view.now + view.timings.window));
@@ -65,12 +65,12 @@ fn choose(view: &View<'_>, attempt: u64) -> Decision {
     let chosen = best.map(|(name, _)| (*name).clone()).or(first);
     match chosen {
         Some(name) if name == view.me => {
-            let command = Command::GrantBootstrap {
+            let command = Command::from(GrantBootstrap {
                 attempt: attempt + 1,
                 member: name,
                 incarnation: view.agent.incarnation,
                 at: WallTime::default(),
-            };
+            });
             Decision::act(Action::Propose(Box::new(command)), Reason::BootstrapRequested)
         }
         Some(name) => Decision::wait(Reason::BootstrapByOther(name)),
@@ -132,7 +132,7 @@ fn report<'a>(view: &'a View<'_>, name: &MemberName) -> Option<Report<'a>> {
             DataView::Unknown => None,
         };
     }
-    let peer = view.peers.get(name).filter(|peer| peer.is_recent(view.timings.ttl))?;
+    let peer = view.peers.get(name).filter(|peer| peer.is_recent(&view.timings))?;
     Some(match peer.data? {
         PeerData::Empty => Report::Empty,
         PeerData::Cluster(system_identifier) => Report::Cluster(Existing {
@@ -157,7 +157,7 @@ fn granted_to_me(view: &View<'_>, attempt: u64) -> Decision {
         }
         DataView::Cluster(data) => match data.disk_end {
             Some(position) => {
-                let command = Command::FinishBootstrap {
+                let command = Command::from(FinishBootstrap {
                     attempt,
                     member: view.me.clone(),
                     incarnation,
@@ -165,7 +165,7 @@ fn granted_to_me(view: &View<'_>, attempt: u64) -> Decision {
                     position,
                     history: newest_ancestors(&data.history).to_vec(),
                     at: WallTime::default(),
-                };
+                });
                 Decision::act(Action::Propose(Box::new(command)), Reason::BootstrapFinishes)
             }
             None => Decision::wait(Reason::Probing),

@@ -8,7 +8,7 @@
 
 use super::{authority, sync};
 use crate::action::{Action, Decision};
-use crate::command::Command;
+use crate::command::{CloseElection, Command, OpenElection};
 use crate::election::count;
 use crate::eligibility::Ineligible;
 use crate::ids::{BootInstant, MemberName, WallTime};
@@ -58,13 +58,13 @@ pub(super) fn lapse(view: &View<'_>) -> Lapse {
         return Lapse::At(due);
     }
     let why = if view.state.failover.is_some() { OpenReason::Operator } else { why };
-    let command = Command::OpenElection {
+    let command = Command::from(OpenElection {
         observed_epoch: record.epoch,
         observed_renewals: record.renewals,
         reason: why,
         by: view.me.clone(),
         at: WallTime::default(),
-    };
+    });
     let action = Action::Propose(Box::new(command));
     Lapse::Now(Decision::act(action, Reason::OpensElection(why)))
 }
@@ -161,13 +161,13 @@ fn all_voted(view: &View<'_>, open: &Election) -> bool {
 fn close(view: &View<'_>, open: &Election) -> Decision {
     let quorum_required = view.state.sync.record().is_some() && !open.allow_data_loss;
     let wait_for_all =
-        !quorum_required && view.now.since(view.agent.started) < view.timings.ttl * 2;
+        !quorum_required && view.now.since(view.agent.started) < view.timings.new_agent;
     let opened = view.lease.election_seen;
     let awaited = awaited(view, open, wait_for_all);
     // An operator's candidate gets more time, because it cannot win without a ballot.
     let awaits_candidate = open.preferred.as_ref().is_some_and(|name| awaited.contains(name));
     let longer = wait_for_all || awaits_candidate;
-    let wait_until = opened + if longer { view.timings.ttl } else { view.timings.window };
+    let wait_until = opened + if longer { view.timings.long_window } else { view.timings.window };
     if let Some(first) = awaited.first()
         && view.now < wait_until
     {
@@ -179,19 +179,19 @@ fn close(view: &View<'_>, open: &Election) -> Decision {
         Err(why) => return Decision::wait(Reason::ElectionBlocked(why)),
     };
     // A member whose PostgreSQL failed while it last held the lease wins only if no other member can win within `ttl`.
-    let earliest_win = opened + view.timings.ttl;
+    let earliest_win = opened + view.timings.non_electable_delay;
     if open.ballots.get(&winner).is_some_and(|ballot| ballot.non_electable)
         && view.now < earliest_win
     {
         return Decision::wait(Reason::ElectionAwaits(winner)).until(earliest_win);
     }
     let waited = view.now.since(opened).as_millis();
-    let command = Command::CloseElection {
+    let command = Command::from(CloseElection {
         epoch: open.epoch,
         waited_ms: u64::try_from(waited).unwrap_or(u64::MAX),
         missing: without_ballot(view, open),
         at: WallTime::default(),
-    };
+    });
     Decision::act(Action::Propose(Box::new(command)), Reason::ClosesElection(winner))
 }
 

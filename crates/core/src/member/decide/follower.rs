@@ -111,7 +111,7 @@ fn stopped(view: &View<'_>, data: &ClusterData, leader: Option<&LeaderRecord>) -
 /// would only slow down the promotion, and clients are waiting for it.
 fn await_promotion(view: &View<'_>) -> Option<Decision> {
     let record = view.state.held()?;
-    let until = view.local.pg_since + view.timings.ttl / 2;
+    let until = view.local.pg_since + view.timings.start_after_promotion;
     if view.state.timelines.recorded_by(record.epoch).is_some() || view.now >= until {
         return None;
     }
@@ -217,7 +217,7 @@ fn following(
         return clone_because(view, CloneCause::WalRemoved { from: end });
     }
     // Shortly after a change of leader, PostgreSQL can report errors that pass.
-    let wait_until = view.local.pg_since + (view.timings.ttl * 3).max(PAUSE_MAX);
+    let wait_until = view.local.pg_since + view.timings.streaming_errors.max(PAUSE_MAX);
     if view.now >= wait_until && source.is_some() {
         // The former leader may have sent or archived more WAL after this member had compared the histories.
         if let Some(fork) = data.disk_end.and_then(|end| diverged_at(view, data, end)) {

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use super::authority::{disk_lsn, promised};
 use super::{min_duration_of, sync};
-use crate::access_control::clip;
 use crate::action::{Action, Decision};
-use crate::command::Command;
-use crate::eligibility::{Evidence, why_ineligible};
+use crate::command::{CancelSwitchover, Command, Release};
+use crate::eligibility::{Evidence, preferred_candidate, why_ineligible};
 use crate::event::{CancelReason, ReleaseReason};
 use crate::ids::{Lsn, MemberName, WallTime};
 use crate::reason::Reason;
-use crate::record::{LeaderRecord, Member};
+use crate::record::LeaderRecord;
 use crate::safety_rules::safety_rules;
+use crate::text::clip;
 use crate::view::{DataView, Job, PeerView, PgView, RunningPg, View};
 
 /// If another member could lead, the lease is released after this number of failed restarts.
@@ -173,14 +173,14 @@ fn step_down(
     match &view.local.pg {
         PgView::Running(_) => Decision::act(Action::Stop, reason),
         PgView::Stopped => {
-            let release = Command::Release {
+            let release = Command::from(Release {
                 epoch: record.epoch,
                 renewals: record.renewals,
                 holder: view.me.clone(),
                 wal_lsn: disk_lsn(view),
                 reason: release,
                 at: WallTime::default(),
-            };
+            });
             Decision::act(Action::Propose(Box::new(release)), reason)
         }
         PgView::Starting | PgView::Hung => Decision::act(Action::Kill, reason),
@@ -243,7 +243,7 @@ pub(super) fn why_switchover_failed(view: &View<'_>) -> Option<CancelReason> {
 /// Cancels the pending switchover.
 pub(super) fn cancel(epoch: crate::ids::Epoch, reason: CancelReason) -> Decision {
     let shown = Reason::SwitchoverCancelled { reason: reason.clone() };
-    let command = Command::CancelSwitchover { epoch, reason, at: WallTime::default() };
+    let command = Command::from(CancelSwitchover { epoch, reason, at: WallTime::default() });
     Decision::act(Action::Propose(Box::new(command)), shown)
 }
 
@@ -274,22 +274,15 @@ pub(super) fn why_not_ready(
     Some(CancelReason::CandidateNotReady { candidate: to.clone(), reason })
 }
 
-/// The best target of a switchover: highest priority, then first name.
+/// The best target of a switchover.
 pub(super) fn best_candidate(
     view: &View<'_>,
     record: &LeaderRecord,
     pg: &RunningPg,
 ) -> Option<MemberName> {
-    view.state
-        .members
-        .iter()
-        .filter(|(name, _)| **name != view.me)
-        .filter(|(name, _)| why_not_ready(view, record, pg, name).is_none())
-        .max_by(|a, b| {
-            let priority = |member: &Member| member.tags.failover_priority;
-            priority(a.1).cmp(&priority(b.1)).then(b.0.cmp(a.0))
-        })
-        .map(|(name, _)| name.clone())
+    let is_ready =
+        |name: &MemberName| *name != view.me && why_not_ready(view, record, pg, name).is_none();
+    preferred_candidate(view.state, is_ready).cloned()
 }
 
 /// Whether another member could lead while PostgreSQL is stopped here. No standby is streaming then, so only

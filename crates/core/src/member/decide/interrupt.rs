@@ -20,7 +20,7 @@ pub(super) fn decide(view: &View<'_>, job: Job) -> Decision {
 /// When and why the job is interrupted, unless it has ended by then.
 fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
     // Most starts end within this time, and a clean shutdown can follow.
-    let moment = view.timings.ttl / 2;
+    let moment = view.timings.start_grace;
     let (stopping, since) = (view.agent.stopping != Stopping::No, view.agent.stopping_since);
     match job {
         Job::Start | Job::StartInPlace | Job::Clone | Job::Initdb if stopping => {

@@ -9,7 +9,7 @@ use super::election::{self, Lapse};
 use super::holder::{best_candidate, why_not_ready};
 use super::{shutdown, sync};
 use crate::action::{Action, Decision};
-use crate::command::Command;
+use crate::command::{Command, Release};
 use crate::eligibility::Ineligible;
 use crate::event::ReleaseReason;
 use crate::ids::WallTime;
@@ -105,14 +105,14 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
         (PgView::Running(_) | PgView::Starting, _) => Decision::act(Action::Stop, why_fenced(view)),
         (PgView::Hung, _) => Decision::act(Action::Kill, why_fenced(view)),
         (PgView::Stopped, Some(record)) => {
-            let release = Command::Release {
+            let release = Command::from(Release {
                 epoch: record.epoch,
                 renewals: record.renewals,
                 holder: view.me.clone(),
                 wal_lsn: super::authority::disk_lsn(view),
                 reason: if is_restoring { ReleaseReason::Restore } else { ReleaseReason::Fenced },
                 at: WallTime::default(),
-            };
+            });
             Decision::act(Action::Propose(Box::new(release)), why_fenced(view))
         }
         (PgView::Stopped, None) if is_restoring => await_restore(view),

@@ -37,7 +37,7 @@ pub fn decide(view: &View<'_>) -> Decision {
     // minutes. The exceptions are the end of the agent, and a release: it contains the number of renewals,
     // so a further renewal would invalidate it.
     let releases = decision.actions.iter().any(|action| match action {
-        Action::Propose(command) => matches!(**command, Command::Release { .. }),
+        Action::Propose(command) => matches!(**command, Command::Release(_)),
         other => *other == Action::End,
     });
     if releases {
@@ -154,7 +154,7 @@ impl<'a> View<'a> {
     }
 
     fn recent_peer(&self, name: &MemberName) -> Option<&PeerView> {
-        self.peers.get(name).filter(|peer| peer.is_recent(self.timings.ttl))
+        self.peers.get(name).filter(|peer| peer.is_recent(&self.timings))
     }
 
     /// The last failure of `job`, and when to try again, if that is in the future.

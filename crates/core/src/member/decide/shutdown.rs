@@ -2,7 +2,7 @@
 
 use super::holder::{best_candidate, cancel, why_not_ready, why_switchover_failed};
 use crate::action::{Action, Decision};
-use crate::command::Command;
+use crate::command::{Command, Release, RequestSwitchover};
 use crate::event::ReleaseReason;
 use crate::ids::{MemberName, WallTime};
 use crate::reason::Reason;
@@ -29,14 +29,14 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
             if view.now >= limit {
                 return Decision::act(Action::End, Reason::Stopped);
             }
-            let release = Command::Release {
+            let release = Command::from(Release {
                 epoch: record.epoch,
                 renewals: record.renewals,
                 holder: view.me.clone(),
                 wal_lsn: super::authority::disk_lsn(view),
                 reason: ReleaseReason::Stopping,
                 at: WallTime::default(),
-            };
+            });
             let reason = Reason::StopsAndReleases(record.epoch);
             Decision::act(Action::Propose(Box::new(release)), reason).until(limit)
         }
@@ -76,11 +76,11 @@ pub(super) fn switch_over_to(
         let action = Action::SwitchOver { epoch: record.epoch, to };
         return Decision::act(action, reason);
     }
-    let command = Command::RequestSwitchover {
+    let command = Command::from(RequestSwitchover {
         epoch: record.epoch,
         from: view.me.clone(),
         to,
         at: WallTime::default(),
-    };
+    });
     Decision::act(Action::Propose(Box::new(command)), reason)
 }

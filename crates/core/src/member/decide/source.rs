@@ -40,7 +40,7 @@ pub(super) fn of_wal(view: &View<'_>, pg: &RunningPg) -> WalSource {
 
 /// The member whose status a new agent awaits before it chooses the source of a copy, and until when.
 pub(super) fn awaited_for_copy<'a>(view: &View<'a>) -> Option<(&'a MemberName, BootInstant)> {
-    let until = view.agent.started + view.timings.ttl;
+    let until = view.agent.started + view.timings.first_status;
     let mut others = view.state.members.iter().filter(|(name, _)| **name != view.me);
     let (name, _) =
         others.find(|(name, it)| it.tags.clonefrom && !view.peers.contains_key(name))?;

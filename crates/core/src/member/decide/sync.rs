@@ -9,7 +9,7 @@
 use super::{holder, source};
 use crate::action::{Action, Decision};
 use crate::cascade::WalSource;
-use crate::command::Command;
+use crate::command::{Barrier, ChangeSync, Command};
 use crate::event::{AsyncReason, ReleaseReason};
 use crate::ids::{BootInstant, Lsn, MemberName, WallTime};
 use crate::reason::Reason;
@@ -89,7 +89,8 @@ pub(super) fn has_election_quorum_without_me(
 /// the previous state would be rejected.
 fn own_change_pending(view: &View<'_>) -> Option<Decision> {
     let ahead = view.local.sync_settled.is_some_and(|own| own > view.state.sync.generation());
-    (ahead && safety_rules().settled).then(|| Decision::wait(Reason::InvalidatesSyncProposals))
+    (ahead && safety_rules().no_pending_quorum_change)
+        .then(|| Decision::wait(Reason::InvalidatesSyncProposals))
 }
 
 /// The commit quorum while no standby is available.
@@ -151,7 +152,8 @@ fn set_while_asynchronous(
 
 /// Whether no other change of the synchronous standbys can still be applied.
 fn settled(view: &View<'_>) -> bool {
-    view.local.sync_settled == Some(view.state.sync.generation()) || !safety_rules().settled
+    view.local.sync_settled == Some(view.state.sync.generation())
+        || !safety_rules().no_pending_quorum_change
 }
 
 fn reason_without_standbys(view: &View<'_>, record: &LeaderRecord) -> Reason {
@@ -226,7 +228,7 @@ fn pass_barrier(
     if !is_flushed(pg, &wanted) && safety_rules().barrier {
         return Decision::wait(Reason::AwaitsFlush(wanted));
     }
-    let command = Command::Barrier {
+    let command = Command::from(Barrier {
         epoch: record.epoch,
         incarnation: view.agent.incarnation,
         generation: sync.generation,
@@ -234,7 +236,7 @@ fn pass_barrier(
         lsn,
         commits: wanted.clone(),
         at: WallTime::default(),
-    };
+    });
     Decision::act(Action::Propose(Box::new(command)), Reason::PassesBarrier(wanted))
 }
 
@@ -247,7 +249,7 @@ fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) 
     let strict = view.state.settings.synchronous_mode_strict;
     let since = pg.sync.alone_since.map_or(view.now, |since| since.max(view.local.pg_since));
     if pg.standbys.is_empty() && holder::has_failover_quorum(view) {
-        let end = since + view.timings.ttl;
+        let end = since + view.timings.standbys_cannot_connect;
         if view.now >= end {
             return holder::give_up(view, record, ReleaseReason::StandbysCannotConnect);
         }
@@ -260,7 +262,7 @@ fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) 
     if !pg.standbys.is_empty() {
         return switch_to_asynchronous(view, record, AsyncReason::NoStandbyEligible);
     }
-    let end = since + view.timings.ttl * 2 / 5;
+    let end = since + view.timings.standbys_absent;
     if view.now < end {
         return Decision::wait(Reason::AwaitsStandbys).until(end);
     }
@@ -283,7 +285,7 @@ fn change(
     elections: Option<ElectionQuorum>,
     why: AsyncReason,
 ) -> Action {
-    Action::Propose(Box::new(Command::ChangeSync {
+    Action::Propose(Box::new(Command::from(ChangeSync {
         epoch: record.epoch,
         incarnation: view.agent.incarnation,
         generation: view.state.sync.generation(),
@@ -291,7 +293,7 @@ fn change(
         elections,
         why,
         at: WallTime::default(),
-    }))
+    })))
 }
 
 fn set(view: &View<'_>, record: &LeaderRecord, commits: CommitQuorum) -> Decision {
@@ -323,7 +325,7 @@ fn wanted(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
     // After a start and after a change of the quorum, the standbys connect one after the other. As long as enough of
     // them are connected, the quorum is kept, so that it does not change with each connection.
     let connecting_since = view.local.pg_since.max(pg.sync.changed);
-    let may_connect = view.now.since(connecting_since) < view.timings.ttl;
+    let may_connect = view.now.since(connecting_since) < view.timings.standbys_reconnect;
     let fewer = present.standbys.is_superset(&chosen.standbys) && present != chosen;
     let connected = candidates.iter().filter(|one| present.standbys.contains(&one.standby)).count();
     let keep = may_connect && fewer && present.is_meaningful() && connected >= present.acks;

@@ -3,8 +3,8 @@
 use super::*;
 use crate::ids::{Epoch, Incarnation, Timeline};
 use crate::record::{Bootstrap, LeaseState};
-use crate::settings::{Profile, Timings};
 use crate::state::ClusterState;
+use crate::timings::{Profile, Timings};
 use crate::view::{AgentView, ClusterData, LeaseView, LocalView, RunningPg};
 
 /// n1 holds the lease of epoch 3, and has recorded its timeline.

@@ -1,4 +1,4 @@
-//! Renders PostgreSQL's configuration as text; [`crate::prepare`] writes it.
+//! Renders PostgreSQL's configuration as text; [`crate::conf::prepare`] writes it.
 //!
 //! `postgresql.conf` remains as initdb or the user wrote it, except that its last line includes
 //! `howdah.conf`. Parameters that must take precedence over `postgresql.auto.conf` and never change
@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use howdah_core::{DataId, MemberName, Timeline};
 use howdah_pki::Paths;
 
+use crate::data::SideFile;
 pub(crate) use conf::RECOVERY_TARGETS;
 pub use conf::{AT_LEAST, Rendered, render_conf};
 pub use sync_names::{parse_sync_names, sync_names};
@@ -209,8 +210,8 @@ impl PgSettings {
             ("listen_addresses", self.listen.clone()),
             ("port", self.port.to_string()),
             ("unix_socket_directories", sockets.join(",")),
-            ("hba_file", in_data(crate::hba::HBA_FILE)),
-            ("ident_file", in_data(crate::hba::IDENT_FILE)),
+            ("hba_file", in_data(crate::conf::hba::HBA_FILE)),
+            ("ident_file", in_data(crate::conf::hba::IDENT_FILE)),
             ("cluster_name", self.cluster_name.clone()),
             ("restart_after_crash", "off".to_owned()),
             ("wal_log_hints", "on".to_owned()),
@@ -233,7 +234,7 @@ impl PgSettings {
     /// names the upstream server. It is beside the data directory, so that a copy of the data cannot
     /// stream and acknowledge commits in this member's name.
     pub fn main_file(&self) -> PathBuf {
-        crate::files::beside(&self.data_dir, ".howdah.conf")
+        SideFile::MainConf.path(&self.data_dir)
     }
 
     /// Rejects settings that cannot be rendered, before anything is written.
@@ -299,7 +300,7 @@ pub fn application_name(member: &MemberName, data_id: DataId) -> Result<String, 
             why: "must be 1 to 46 printable ASCII characters without spaces",
         });
     }
-    Ok(format!("{name}-{data_id}"))
+    Ok(howdah_core::sync::Standby { member: member.clone(), data_id }.application_name())
 }
 
 /// Member and data id in an application name. `None` if Howdah did not create the name.

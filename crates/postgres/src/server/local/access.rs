@@ -11,13 +11,14 @@ use howdah_core::{ClusterState, Epoch, MemberName, Problem};
 use howdah_pki::Paths;
 
 use super::{LocalPostgres, RequestError, Role, lock};
-use crate::clone::Source;
-use crate::passfile::{self, Secret};
-use crate::problems::ProblemKind;
-use crate::roles::{self, Login};
-use crate::session::{Session, SessionError};
-use crate::settings::{PgSettings, RoleNames, replaces_tls};
-use crate::{sockets, versions};
+use crate::conf::passfile::{self, Secret};
+use crate::conf::settings::{PgSettings, RoleNames, replaces_tls};
+use crate::conf::sockets;
+use crate::data::clone::Source;
+use crate::server::problems::ProblemKind;
+use crate::server::roles::{self, Login};
+use crate::server::session::{Session, SessionError};
+use crate::versions;
 
 const ROLES_LIMIT: Duration = Duration::from_secs(10);
 
@@ -49,7 +50,10 @@ impl LocalPostgres {
         }
         // Howdah writes these two itself.
         parameters.remove("restore_command");
-        let sockets = parameters.remove("unix_socket_directories").unwrap_or_default();
+        let mut sockets = parameters.remove("unix_socket_directories").unwrap_or_default();
+        if pg.has_system_socket {
+            sockets = format!("{sockets},{}", sockets::SYSTEM_DIR);
+        }
         let is_logical = |slot: &PermanentSlot| *slot != PermanentSlot::Physical;
         // Only the synchronization can drop a standby's copy of a slot, so it continues after the last one was removed.
         let previous = state.settings_history.versions.iter().rev().nth(1).map(|it| &it.settings);
@@ -67,7 +71,7 @@ impl LocalPostgres {
             parameters.insert("hot_standby_feedback".to_owned(), "on".to_owned());
         }
         // After a crash, PostgreSQL otherwise syncs each file, which takes seconds while refused clients fill its log.
-        if crate::layout::supports_syncfs(&pg.data_dir) {
+        if crate::data::layout::supports_syncfs(&pg.data_dir) {
             parameters
                 .entry("recovery_init_sync_method".to_owned())
                 .or_insert_with(|| "syncfs".to_owned());
@@ -101,11 +105,29 @@ impl LocalPostgres {
         }
     }
 
-    /// The member's certificates, unless PostgreSQL was built without TLS, or the user's parameters
-    /// name other certificates or switch TLS off.
+    /// False if PostgreSQL was built without TLS, or if the user's parameters name other certificates or switch TLS off.
+    pub fn uses_member_certificate(&self) -> bool {
+        let (state, own) = (self.state(), self.current_config());
+        let common = state
+            .settings
+            .parameters
+            .iter()
+            .filter(|(name, _)| !own.parameters.contains_key(*name));
+        let is_replaced =
+            common.chain(&own.parameters).any(|(name, value)| replaces_tls(name, value));
+        self.config.tls.is_some() && self.install.has_tls && !is_replaced
+    }
+
     pub(super) fn server_tls(&self) -> Option<Paths> {
-        let replaced = self.parameters().iter().any(|(name, value)| replaces_tls(name, value));
-        self.config.tls.clone().filter(|_| self.install.has_tls && !replaced)
+        let paths = self.config.tls.as_ref().filter(|_| self.uses_member_certificate())?;
+        Some(crate::data::modes::with_private_key(paths, &self.config.data_dir))
+    }
+
+    /// Makes the server read the member's certificate and key again.
+    pub async fn reload_certificates(&self) -> Result<(), RequestError> {
+        // Updates the copy of the key, if there is one.
+        self.server_tls();
+        self.reload().await
     }
 
     /// Passwords of the replication role and of the rewind role. Configured passwords take

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::LocalPostgres;
-use crate::procs::Kind;
+use crate::server::procs::Kind;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use howdah_core::{Lsn, WallTime};
 
 use super::{LocalPostgres, RequestError, lock};
-use crate::session::{Probe, WalReceiver};
-use crate::settings::Upstream;
+use crate::conf::settings::Upstream;
+use crate::server::session::{Probe, WalReceiver};
 
 /// If the replay makes no progress for this time, the archive lacks the WAL, too.
 const IDLE_LIMIT: Duration = Duration::from_secs(30);

@@ -8,8 +8,9 @@ use std::time::Duration;
 use howdah_core::{ClusterState, Lsn, MemberName, Timings};
 use howdah_pki::Paths;
 
+use crate::conf::passfile::Secret;
+use crate::data::first_contents::FirstContents;
 use crate::hooks::Hooks;
-use crate::passfile::Secret;
 
 #[derive(Clone, Debug)]
 pub struct LocalConfig {
@@ -37,7 +38,7 @@ pub struct LocalConfig {
     pub wal_dir: Option<PathBuf>,
     /// Further arguments for pg_basebackup.
     pub basebackup: Vec<String>,
-    /// See [`PgSettings::connection_options`](crate::settings::PgSettings::connection_options).
+    /// See [`PgSettings::connection_options`](crate::conf::settings::PgSettings::connection_options).
     pub connection_options: Vec<(&'static str, String)>,
     pub hooks: Hooks,
     pub superuser: String,
@@ -49,6 +50,11 @@ pub struct LocalConfig {
     pub tls: Option<Paths>,
     /// Options for initdb, such as `encoding=UTF8`.
     pub initdb: Vec<String>,
+    pub first_contents: FirstContents,
+    /// The server also has a socket where psql looks for it.
+    pub has_system_socket: bool,
+    /// Howdah's log gets a copy of the server's.
+    pub copies_log: bool,
     pub stop_timeout: Duration,
     /// The time limits until the cluster's settings are known.
     pub timings: Timings,

@@ -1,6 +1,6 @@
 //! The part of the local PostgreSQL's status that decisions do not use.
 
-use crate::session::Replication;
+use crate::server::session::Replication;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerDetails {

@@ -3,7 +3,7 @@
 use howdah_core::reason::Diagnostic;
 
 use super::{LocalPostgres, lock};
-use crate::server_log::{Cause, LogEnd};
+use crate::server::server_log::{Cause, LogEnd};
 
 /// The data counts as damaged when this number of servers has ended because of it.
 const DAMAGED_AFTER: u32 = 2;

@@ -9,12 +9,12 @@ use howdah_core::view::{ClusterData, DataView};
 use howdah_core::{HistoryEntry, Position};
 
 use super::{LocalPostgres, RequestError};
-use crate::control::{ClusterControlState, ControlData, ControlError};
-use crate::datadir::{self, DataDir, Marker};
-use crate::history;
-use crate::identity::{self, Loaded};
-use crate::swap;
-use crate::walscan::{DiskEnd, WalScan};
+use crate::data::control::{ClusterControlState, ControlData, ControlError};
+use crate::data::datadir::{self, DataDir, Marker};
+use crate::data::identity::{self, Loaded};
+use crate::data::swap;
+use crate::wal::history;
+use crate::wal::walscan::{DiskEnd, WalScan};
 
 /// A failed inspection of the data directory is repeated up to this many times.
 const INSPECT_RETRIES: u32 = 5;
@@ -31,6 +31,7 @@ pub(super) fn identity_at_start(
     data_dir: &Path,
     raft_dir: &Path,
 ) -> Result<Identity, RequestError> {
+    crate::data::stopped::resume(data_dir, raft_dir)?;
     let half_swapped = swap::is_interrupted(data_dir)?;
     let copy = identity::load_copy(raft_dir)?;
     let new = |last: Identity| Identity {
@@ -129,7 +130,7 @@ impl LocalPostgres {
             }
             let data_dir = data_dir.clone();
             tokio::task::spawn_blocking(move || {
-                crate::restored::discard_unfinished(&data_dir, true)
+                crate::data::restored::discard_unfinished(&data_dir, true)
             })
             .await??;
         }
@@ -183,7 +184,10 @@ impl LocalPostgres {
 
     /// Whether Howdah may have started a server with this data. If not, a server that uses it belongs to someone else.
     pub(super) fn has_used_data(&self) -> bool {
-        !matches!(crate::files::exists(&self.data_dir().join(crate::hba::HBA_FILE)), Ok(false))
+        !matches!(
+            crate::files::exists(&self.data_dir().join(crate::conf::hba::HBA_FILE)),
+            Ok(false)
+        )
     }
 
     /// Whether the data directory has contained this cluster's data. If so, a copy may replace what is left of it.

@@ -3,7 +3,7 @@
 use howdah_guard::client::GuardCallError;
 use howdah_guard::wire::{Refusal, Reply};
 
-use crate::session::SessionError;
+use crate::server::session::SessionError;
 
 /// The text is a message for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -58,19 +58,19 @@ macro_rules! failed_from {
 
 failed_from!(
     howdah_guard::orphans::OrphanError,
-    crate::clone::CloneError,
-    crate::control::ControlError,
+    crate::data::clone::CloneError,
+    crate::data::control::ControlError,
     crate::files::FileError,
     crate::tool::ToolError,
-    crate::history::HistoryError,
-    crate::initdb::InitdbError,
-    crate::passfile::PassfileError,
-    crate::prepare::PrepareError,
-    crate::rewind::CannotRewind,
-    crate::rewind::RewindError,
-    crate::saved_wal::SaveError,
-    crate::settings::SettingsError,
-    crate::swap::SwapError,
-    crate::walscan::WalScanError,
+    crate::wal::history::HistoryError,
+    crate::data::initdb::InitdbError,
+    crate::conf::passfile::PassfileError,
+    crate::conf::prepare::PrepareError,
+    crate::data::rewind::CannotRewind,
+    crate::data::rewind::RewindError,
+    crate::wal::saved_wal::SaveError,
+    crate::conf::settings::SettingsError,
+    crate::data::swap::SwapError,
+    crate::wal::walscan::WalScanError,
     tokio::task::JoinError,
 );

@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{LocalConfig, LocalPostgres, RequestError, lock};
-use crate::hba::HbaMode;
-use crate::settings::{Dynamic, MemberAddresses, Upstream};
-use crate::slots::slot_name;
-use crate::{adopted_conf, adopted_hba, prepare};
+use crate::conf::hba::HbaMode;
+use crate::conf::settings::{Dynamic, MemberAddresses, Upstream};
+use crate::conf::{adopted_conf, adopted_hba, prepare};
+use crate::server::slots::slot_name;
 
 /// Time limit for each call to PostgreSQL after a reload.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -133,7 +133,7 @@ impl LocalPostgres {
     /// Lets members connect from these addresses, and to them.
     pub async fn set_addresses(&self, addresses: MemberAddresses) -> Result<(), RequestError> {
         let before = std::mem::replace(&mut *lock(&self.addresses), addresses.clone());
-        let uses_sources = self.server_tls().is_none();
+        let uses_sources = !self.uses_member_certificate();
         if before.unresolved == addresses.unresolved
             && (before.sources == addresses.sources || !uses_sources)
         {

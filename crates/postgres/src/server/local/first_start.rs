@@ -3,11 +3,11 @@
 //! `initdb` leaves a marker in the data. It is removed before the first copy, so this happens once in a cluster.
 
 use super::{LocalPostgres, RequestError};
+use crate::conf::settings::conninfo_value;
+use crate::data::initdb::NEW_DATA;
 use crate::files;
-use crate::initdb::NEW_DATA;
-use crate::roles::{self, Login};
-use crate::session::Session;
-use crate::settings::conninfo_value;
+use crate::server::roles::{self, Login};
+use crate::server::session::Session;
 
 impl LocalPostgres {
     /// Called on the primary, before standbys can copy its data.

@@ -11,11 +11,12 @@ use howdah_core::settings::PermanentSlot;
 use howdah_core::{Lsn, Problem};
 
 use super::{LocalPostgres, RequestError};
+use crate::data::rewind;
 use crate::files::{self, IoContext as _};
-use crate::problems::replication::oldest_wal;
-use crate::session::{self, Account, Probe, Session, SessionError, Slot};
-use crate::slots::{self, SlotChange};
-use crate::{rewind, versions};
+use crate::server::problems::replication::oldest_wal;
+use crate::server::session::{self, Account, Probe, Session, SessionError, Slot};
+use crate::server::slots::{self, SlotChange};
+use crate::versions;
 
 /// The creation of a slot waits for the transactions that are running.
 const LIMIT: Duration = Duration::from_secs(4);

@@ -8,8 +8,8 @@ use howdah_core::Problem;
 use howdah_core::reason::Diagnostic;
 
 use super::LocalPostgres;
-use crate::problems::ProblemKind;
-use crate::session::{self, Account, DATABASES, Session, SessionError};
+use crate::server::problems::ProblemKind;
+use crate::server::session::{self, Account, DATABASES, Session, SessionError};
 
 impl LocalPostgres {
     /// In the order of preference.

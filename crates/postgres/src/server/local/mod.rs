@@ -17,6 +17,7 @@ mod disk;
 mod error;
 mod files;
 mod first_start;
+mod log_copy;
 mod logical_slots;
 mod login;
 mod overrides;
@@ -36,16 +37,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use howdah_core::member::Identity;
+use howdah_core::report::ProblemStore;
 use howdah_core::{ClusterState, Lsn, Timeline, Timings};
 use howdah_guard::client::GuardClient;
 use tokio::sync::Notify;
 
-use crate::control::ControlData;
-use crate::hba::HbaMode;
+use crate::conf::hba::HbaMode;
+use crate::conf::settings::{Dynamic, MemberAddresses};
+use crate::data::control::ControlData;
 use crate::install::Install;
-use crate::problems::Problems;
-use crate::session::{Session, SessionError};
-use crate::settings::{Dynamic, MemberAddresses};
+use crate::server::session::{Session, SessionError};
 pub(crate) use activity::Activity;
 pub use config::{Cluster, LocalConfig, Role};
 pub use details::{Progress, ServerDetails};
@@ -79,6 +80,7 @@ pub struct LocalPostgres {
     addresses: Mutex<MemberAddresses>,
     refused: Mutex<refusals::Refused>,
     diagnosis: Mutex<diagnosis::Diagnosis>,
+    log_tail: Option<Mutex<log_copy::LogTail>>,
     catch_up: Mutex<catch_up::CatchUp>,
     /// The index of the account that has worked last, see `login`.
     account: AtomicUsize,
@@ -90,15 +92,16 @@ pub struct LocalPostgres {
     /// See [`Progress`].
     percent: AtomicU32,
     bytes: AtomicU64,
-    /// Problems that an operator should know about.
-    pub problems: Problems,
+    /// Receives the problems that an operator should know about.
+    pub(crate) problems: Arc<dyn ProblemStore>,
+    oldest_wal: Mutex<Option<Lsn>>,
     /// Size of a WAL segment in bytes; 0: not read yet.
     segment_size: AtomicU64,
     /// For a standby without a WAL receiver: the last position for which the timeline was read from
     /// the WAL, and the result.
     timeline_read_at: Mutex<Option<(Lsn, Option<Timeline>)>>,
     /// The roles as they were last set on the local primary, if known, and their fingerprint.
-    roles_set: tokio::sync::Mutex<Option<(access::RolesSet, crate::passfile::Secret)>>,
+    roles_set: tokio::sync::Mutex<Option<(access::RolesSet, crate::conf::passfile::Secret)>>,
     /// Version of the cluster's passwords that the roles of the local primary have.
     secrets_version: AtomicU64,
     probe_now: Notify,
@@ -118,6 +121,7 @@ impl LocalPostgres {
         install: Install,
         guard: GuardClient,
         cluster: Box<dyn Cluster>,
+        problems: Arc<dyn ProblemStore>,
     ) -> Result<Self, RequestError> {
         let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
         let os_user = user.ok().flatten();
@@ -132,6 +136,9 @@ impl LocalPostgres {
             addresses: Mutex::default(),
             refused: Mutex::default(),
             diagnosis: Mutex::default(),
+            log_tail: config
+                .copies_log
+                .then(|| Mutex::new(log_copy::LogTail::at_end(&config.data_dir))),
             catch_up: Mutex::default(),
             account: AtomicUsize::new(0),
             pending_restart: Mutex::default(),
@@ -149,7 +156,8 @@ impl LocalPostgres {
             details: Mutex::default(),
             percent: AtomicU32::new(0),
             bytes: AtomicU64::new(0),
-            problems: Problems::default(),
+            problems,
+            oldest_wal: Mutex::default(),
             segment_size: AtomicU64::new(0),
             roles_set: tokio::sync::Mutex::default(),
             secrets_version: AtomicU64::new(0),
@@ -166,10 +174,6 @@ impl LocalPostgres {
     /// The time limits that follow from the cluster's settings.
     pub fn timings(&self) -> Timings {
         self.state().timings().unwrap_or(self.config.timings)
-    }
-
-    pub(crate) fn ttl(&self) -> Duration {
-        self.timings().ttl
     }
 
     /// The replicated state that this member has applied.
@@ -213,6 +217,15 @@ impl LocalPostgres {
         let size = control.wal_segment_size;
         self.segment_size.store(size, Ordering::Relaxed);
         Some(size)
+    }
+
+    /// Start of the oldest WAL that this primary still has.
+    pub fn oldest_wal(&self) -> Option<Lsn> {
+        *lock(&self.oldest_wal)
+    }
+
+    pub(crate) fn set_oldest_wal(&self, lsn: Option<Lsn>) {
+        *lock(&self.oldest_wal) = lsn;
     }
 
     /// Progress of the current copy or rewind.

@@ -4,10 +4,10 @@
 use howdah_core::Problem;
 
 use super::{LocalPostgres, RequestError};
-use crate::prepare;
-use crate::problems::ProblemKind;
-use crate::session::Session;
-use crate::settings::{Dynamic, boolean, render_conf};
+use crate::conf::prepare;
+use crate::conf::settings::{Dynamic, boolean, render_conf};
+use crate::server::problems::ProblemKind;
+use crate::server::session::Session;
 
 const SYNC_NAMES: &str = "synchronous_standby_names";
 const SYNC_COMMIT: &str = "synchronous_commit";

@@ -10,11 +10,12 @@ use howdah_core::view::Replay;
 use howdah_core::{Lsn, Problem, Timeline};
 
 use super::{LocalPostgres, ServerDetails, lock};
-use crate::control::ControlData;
-use crate::problems::ProblemKind;
-use crate::session::{self, Probe, Replication, Session, SessionError, WalReceiver};
-use crate::settings::{parse_application_name, parse_sync_names};
-use crate::{history, limits};
+use crate::conf::limits;
+use crate::conf::settings::{parse_application_name, parse_sync_names};
+use crate::data::control::ControlData;
+use crate::server::problems::ProblemKind;
+use crate::server::session::{self, Probe, Replication, Session, SessionError, WalReceiver};
+use crate::wal::history;
 
 /// The SQLSTATE if all replication slots are in use.
 const NO_FREE_SLOT: &str = "53400";

@@ -8,11 +8,11 @@ use howdah_core::problem::{Refusal, Refusals};
 use howdah_core::reason::Diagnostic;
 
 use super::{LocalPostgres, RequestError, lock};
-use crate::hba::{HBA_FILE, IDENT_FILE};
-use crate::judge::{Judge, LeftOut};
-use crate::problems::ProblemKind;
-use crate::session::{Session, SessionError};
-use crate::settings::PgSettings;
+use crate::conf::hba::{HBA_FILE, IDENT_FILE};
+use crate::conf::judge::{Judge, LeftOut};
+use crate::conf::settings::PgSettings;
+use crate::server::problems::ProblemKind;
+use crate::server::session::{Session, SessionError};
 use crate::{files, versions};
 
 const LEFT_OUT: &str = "# PostgreSQL refuses the line that was here.";
@@ -110,7 +110,7 @@ impl LocalPostgres {
         };
         let sockets = parameters.get("unix_socket_directories").map_or("", String::as_str);
         lock(&self.refused).socket_dirs =
-            crate::sockets::usable(sockets, &self.data_dir(), self.config.port).1;
+            crate::conf::sockets::usable(sockets, &self.data_dir(), self.config.port).1;
         let (bin_dir, data_dir, user) =
             (self.install.bin_dir.clone(), self.data_dir(), self.os_user.clone());
         let judge = move || {

@@ -13,10 +13,10 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{GUARD_LIMIT, LocalPostgres, RequestError, lock, settings_proof};
-use crate::hba::HbaMode;
-use crate::history;
-use crate::procs::{Children, Proc};
-use crate::settings::sync_names;
+use crate::conf::hba::HbaMode;
+use crate::conf::settings::sync_names;
+use crate::server::procs::{Children, Proc};
+use crate::wal::history;
 
 /// Time limit for the reply to a kill request. The guard continues to try after it.
 const KILL_LIMIT: Duration = Duration::from_secs(15);
@@ -50,8 +50,8 @@ impl LocalPostgres {
         self.sync_names_known.store(postmaster.is_none(), Ordering::Relaxed);
         self.begin_diagnosis();
         self.judge_parameters().await?;
-        let hba = std::fs::read_to_string(self.data_dir().join(crate::hba::HBA_FILE));
-        let admits_clients = hba.is_ok_and(|text| !crate::hba::blocks_clients(&text));
+        let hba = std::fs::read_to_string(self.data_dir().join(crate::conf::hba::HBA_FILE));
+        let admits_clients = hba.is_ok_and(|text| !crate::conf::hba::blocks_clients(&text));
         if admits_clients {
             lock(&self.last_written).1 = HbaMode::Open;
         }
@@ -300,6 +300,12 @@ impl LocalPostgres {
 
     /// Reports to the guard that everything is stopped as requested.
     pub async fn report_shutdown(&self) {
+        let data_dir = &self.config.data_dir;
+        if crate::data::mounts::is_mount_point(data_dir).unwrap_or(false)
+            && let Err(why) = crate::data::stopped::record(data_dir, &self.config.raft_dir)
+        {
+            tracing::warn!(%why, "cannot record the orderly stop");
+        }
         if let Err(why) = self.guard(Request::Shutdown, GUARD_LIMIT).await {
             tracing::warn!(%why, "the guard did not accept the shutdown report");
         }

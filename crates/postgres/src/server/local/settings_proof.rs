@@ -13,12 +13,11 @@ use howdah_core::Lsn;
 use howdah_core::sync::CommitQuorum;
 
 use super::RequestError;
-use crate::settings::{parse_sync_names, sync_names};
+use crate::conf::settings::{parse_sync_names, sync_names};
+use crate::data::SideFile;
 
 fn path(data_dir: &Path) -> PathBuf {
-    let mut name = data_dir.as_os_str().to_owned();
-    name.push(".sync");
-    name.into()
+    SideFile::QuorumProof.path(data_dir)
 }
 
 /// Process id and start time, which identify a process until the machine restarts.

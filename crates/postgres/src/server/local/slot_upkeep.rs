@@ -6,9 +6,9 @@ use std::time::Duration;
 use howdah_core::{Lsn, Problem, cascade};
 
 use super::{LocalPostgres, RequestError};
-use crate::problems::ProblemKind;
-use crate::session::{Probe, Session, SessionError, Slot};
-use crate::slots::{self, SlotChange};
+use crate::server::problems::ProblemKind;
+use crate::server::session::{Probe, Session, SessionError, Slot};
+use crate::server::slots::{self, SlotChange};
 
 /// How many logical slots a status names.
 const NAMED_SLOTS: usize = 10;

@@ -12,11 +12,14 @@ use tokio::time::Instant;
 use super::probe::NoStatus;
 use super::server::DISK_LIMIT;
 use super::{Activity, LocalPostgres, RequestError, lock};
-use crate::control::ControlData;
-use crate::datadir::Marker;
-use crate::hba::HbaMode;
-use crate::settings::{Dynamic, Upstream};
-use crate::{args, history, limits, prepare, server_log, signals};
+use crate::conf::hba::HbaMode;
+use crate::conf::settings::{Dynamic, Upstream};
+use crate::conf::{args, limits, prepare};
+use crate::data::control::ControlData;
+use crate::data::datadir::Marker;
+use crate::data::signals;
+use crate::server::server_log;
+use crate::wal::history;
 
 /// Pauses between probes of a server that is starting. They grow with the time that the start takes.
 const MIN_PAUSE: Duration = Duration::from_millis(5);
@@ -72,6 +75,7 @@ impl LocalPostgres {
             args.extend(limits::raising_args(&self.install, &args, &control).await);
         }
         self.begin_diagnosis();
+        self.skip_copied_log();
         let request = Request::StartPostgres(StartPostgres {
             program: self.install.postgres(),
             args,
@@ -104,7 +108,11 @@ impl LocalPostgres {
         let (started_at, mut activity, mut refused_since) = (Instant::now(), Activity::new(), None);
         // New WAL can contain the repair of a role.
         let has_upstream = self.last_written().0.upstream != Upstream::Isolated;
-        let login_limit = if has_upstream { self.ttl() * 2 } else { self.ttl() / 5 };
+        let login_limit = if has_upstream {
+            self.timings().login_with_upstream
+        } else {
+            self.timings().login_without_upstream
+        };
         loop {
             let (_, result) = self.open_and_probe(PROBE_LIMIT).await;
             let postmaster = self.find_postmaster().await;

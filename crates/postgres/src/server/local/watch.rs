@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::probe::NoStatus;
 use super::{Activity, GUARD_LIMIT, LocalPostgres};
-use crate::session::{DATABASES, Session, SessionError};
+use crate::server::session::{DATABASES, Session, SessionError};
 
 /// The pause between probes while a decision, here or on another member, waits for the results, and
 /// after a failed probe.
@@ -43,7 +43,7 @@ impl LocalPostgres {
         let (mut last, mut kept, mut failures) = (None, None, 0);
         let mut activity = Activity::new();
         loop {
-            let (every, limit) = (self.ttl() / 10, self.timings().probe_timeout);
+            let (every, limit) = (self.timings().probe_every, self.timings().probe_timeout);
             let mut pause = every;
             if let Ok(Reply::Status(status)) = self.guard(Request::Status, GUARD_LIMIT).await
                 && let Some(postmaster) = status.postmaster

@@ -10,8 +10,8 @@ use howdah_core::Position;
 use howdah_core::member::host::{DiskEvidence, Event};
 
 use super::{LocalPostgres, RequestError};
-use crate::control::ControlData;
-use crate::signals;
+use crate::data::control::ControlData;
+use crate::data::signals;
 
 const PAUSE: Duration = Duration::from_millis(100);
 

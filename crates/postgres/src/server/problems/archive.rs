@@ -7,10 +7,10 @@ use howdah_core::Problem;
 use howdah_core::reason::Diagnostic;
 
 use super::ProblemKind;
+use crate::data::layout::entries;
 use crate::files::IoContext as _;
-use crate::layout::entries;
-use crate::local::{LocalPostgres, RequestError};
-use crate::session::Session;
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::session::Session;
 use crate::tool::Tool;
 
 const QUERY_LIMIT: Duration = Duration::from_secs(2);

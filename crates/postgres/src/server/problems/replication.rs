@@ -7,11 +7,11 @@ use howdah_core::{Lsn, Problem};
 use nix::sys::statvfs::statvfs;
 
 use super::ProblemKind;
-use crate::local::{LocalPostgres, RequestError};
-use crate::saved_wal::segment_of;
-use crate::server_log::LogEnd;
-use crate::session::{Probe, Session, Slot, WalReceiver};
-use crate::slots::{self, SlotChange};
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::server_log::LogEnd;
+use crate::server::session::{Probe, Session, Slot, WalReceiver};
+use crate::server::slots::{self, SlotChange};
+use crate::wal::saved_wal::segment_of;
 
 /// A slot that retains less WAL than this, in bytes, is harmless.
 const HARMLESS_BYTES: u64 = 64 << 20;

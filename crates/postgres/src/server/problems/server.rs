@@ -4,8 +4,8 @@ use howdah_core::Problem;
 use howdah_core::problem::{Refusal, Refusals, SyncCommitOverride};
 use howdah_core::reason::Diagnostic;
 
-use crate::local::RequestError;
-use crate::session::Session;
+use crate::server::local::RequestError;
+use crate::server::session::Session;
 
 /// Maximum use of the connections that are available to clients, in percent.
 const MAX_CONNECTIONS_PERCENT: i64 = 95;

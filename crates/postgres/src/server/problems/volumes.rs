@@ -13,9 +13,9 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::sys::time::TimeSpec;
 
 use super::ProblemKind;
-use crate::layout::tablespace_links;
-use crate::local::LocalPostgres;
-use crate::swap::kept_data;
+use crate::data::layout::tablespace_links;
+use crate::data::swap::kept_data;
+use crate::server::local::LocalPostgres;
 
 /// A volume counts as stalled if a small write takes longer than this.
 const WRITE_LIMIT: Duration = Duration::from_secs(3);
@@ -27,8 +27,11 @@ const MIN_FREE_PERCENT: u64 = 5;
 
 pub(super) async fn check(postgres: &LocalPostgres) {
     let (data, raft) = (postgres.data_dir(), postgres.config.raft_dir.clone());
-    if let Ok(found) = tokio::task::spawn_blocking(move || VolumeProblems::find(&data, &raft)).await
-    {
+    let find = move || {
+        crate::data::modes::repair(&data);
+        VolumeProblems::find(&data, &raft)
+    };
+    if let Ok(found) = tokio::task::spawn_blocking(find).await {
         postgres.problems.set(ProblemKind::DataVolume, found.data);
         postgres.problems.set(ProblemKind::WalVolume, found.wal);
         postgres.problems.set(ProblemKind::RaftVolume, found.raft);

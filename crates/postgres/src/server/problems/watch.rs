@@ -6,8 +6,8 @@ use std::time::Duration;
 use howdah_core::Problem;
 
 use super::{ProblemKind, archive, replication, server, volumes};
-use crate::local::{LocalPostgres, RequestError};
-use crate::server_log::LogEnd;
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::server_log::LogEnd;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for test writes of a leader, if only they can show that its commits hang.
@@ -84,7 +84,7 @@ async fn check(postgres: &LocalPostgres, not_streaming_since: &mut Option<LogEnd
         .problems
         .set(ProblemKind::UnguardedServer, unguarded.then_some(Problem::UnguardedServer));
     let oldest = if primary { replication::oldest_wal(postgres).await } else { None };
-    postgres.problems.set_oldest_wal(oldest);
+    postgres.set_oldest_wal(oldest);
 }
 
 fn log_failure<T>(result: Result<T, RequestError>) -> Option<T> {

@@ -3,10 +3,10 @@
 use howdah_core::Lsn;
 
 use super::{Manifest, Save, Transaction, segment_of};
-use crate::history;
 use crate::install::Install;
 use crate::tool::Tool;
-use crate::walscan::WalScan;
+use crate::wal::history;
+use crate::wal::walscan::WalScan;
 
 /// Limit of the transactions that a manifest lists. All commits are counted.
 const MAX_LISTED: usize = 100_000;

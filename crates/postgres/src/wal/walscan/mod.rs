@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 use howdah_core::{HistoryEntry, Lsn, Position, Timeline};
 
-use crate::control::ControlData;
+use crate::data::control::ControlData;
 use page::{Reader, Stop};
 use record::Next;
 

@@ -1,32 +1,15 @@
 //! A restore of the whole cluster: it begins, is decided, and is finished (docs/protocol.md, "Backups").
 
-use super::{archive, busy, end, running};
-use crate::apply::{Entry, change_of, grant};
+use super::{archive, end, running};
 use crate::backup::{BackupConflict, Done, Restoring};
-use crate::command::{Command, Rejection};
+use crate::cluster::apply::{Entry, change_of, grant};
+use crate::command::Rejection;
 use crate::event::ChangeReason;
 use crate::ids::{HistoryEntry, Incarnation, Lsn, MemberName, Position, WallTime};
 use crate::lineage::{HistoryConflict, TimelineRecord};
 use crate::record::ChangeKind;
 use crate::safety_rules::safety_rules;
 use crate::state::{ClusterState, SyncState};
-
-/// A restore relies on its fences, and on its timeline being the newest one. Until it ends, the log therefore rejects
-/// the commands that change the fences or lead to a grant of the lease.
-pub(in crate::apply) fn conflict(state: &ClusterState, command: &Command) -> Option<Rejection> {
-    let run = state.backups.restore()?;
-    let conflicts = matches!(
-        command,
-        Command::SetPause { .. }
-            | Command::SetFence { .. }
-            | Command::CastBallot { .. }
-            | Command::CloseElection { .. }
-            | Command::RequestSwitchover { .. }
-            | Command::TransferLease { .. }
-            | Command::Reclaim { .. }
-    );
-    conflicts.then(|| busy(run))
-}
 
 pub(super) fn begin(state: &mut ClusterState) {
     let timeline = state.timelines.next_free();

@@ -2,6 +2,7 @@ use crate::backup::schedule::{Slots, Standby, due, runner};
 use crate::backup::{
     BACKUP, BackupCommand, BackupConflict, Done, Progress, RestorePlan, Run, Target, Task,
 };
+use crate::command::{CloseElection, SetFence};
 use crate::reason::Diagnostic;
 use crate::*;
 
@@ -158,13 +159,13 @@ fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped
     assert_eq!(state.fenced.len(), 1, "a failed restore lets the cluster continue");
 
     assert_eq!((begin(&mut state), state.fenced.len()), (None, 3));
-    let unfence = Command::SetFence { member: "n1".into(), fenced: false, at: WallTime(0) };
-    let close = Command::CloseElection {
+    let unfence = Command::from(SetFence { member: "n1".into(), fenced: false, at: WallTime(0) });
+    let close = Command::from(CloseElection {
         epoch: Epoch(2),
         waited_ms: 0,
         missing: Vec::new(),
         at: WallTime(0),
-    };
+    });
     for command in [unfence, close] {
         let busy = BackupConflict::Busy(Box::new(Task::Restore(plan.clone())));
         assert_eq!(state.apply(9, command), Outcome::Rejected(Rejection::Backup(busy)));

@@ -1,0 +1,19 @@
+//! Functions for `fuzz/properties` that nothing else outside this crate calls. This is not a stable
+//! interface.
+
+use std::collections::BTreeMap;
+
+use howdah_core::report::ClusterView;
+
+use crate::metrics::Metrics;
+use crate::rest;
+
+/// Status code, content type and body of the response to a GET request.
+pub fn rest_response(
+    view: &ClusterView<'_>,
+    path: &str,
+    query: &BTreeMap<String, String>,
+) -> (u16, &'static str, String) {
+    let answer = rest::respond_to_get(view, &Metrics::default(), path, query);
+    (answer.code, answer.content_type, answer.body)
+}

@@ -1,0 +1,184 @@
+//! Lists the backups, begins tasks, and exports the key. Clients read the result of a task with `Backups`.
+
+use std::sync::Arc;
+
+use howdah_backup::worker::{choose_runner, store};
+use howdah_backup::{BackupError, Engine as _};
+use howdah_core::backup::catalog::Catalog;
+use howdah_core::backup::wal::WalPath;
+use howdah_core::backup::{self, BackupCommand, BackupConflict, Done, Task};
+use howdah_core::operation::{Operation, OperationError, Success};
+use howdah_core::{ClusterState, Epoch, MemberName, Rejection, level};
+use howdah_node::{NodeHandle, clock};
+use howdah_rpc::access::Caller;
+use howdah_rpc::control::{
+    self, BackupKeyRequest, BackupKeyResponse, BackupTask, BackupsResponse, StartBackupTaskRequest,
+};
+use howdah_rpc::convert::named;
+use howdah_rpc::error_reason::ErrorReason;
+use tonic::Status;
+
+use crate::runner::{self, ForAudit, Outcome, Perform, Run};
+
+pub(super) fn refused(why: impl std::fmt::Display) -> Status {
+    ErrorReason::Refused.status(why.to_string())
+}
+
+pub(super) fn conflict(why: BackupConflict) -> OperationError {
+    OperationError::Rejected(Rejection::Backup(why))
+}
+
+/// Carries out an operation that requires an archive.
+pub(super) async fn run<P: Perform<Error = OperationError>>(
+    node: &Arc<NodeHandle>,
+    caller: &Caller,
+    operation: P,
+) -> Result<P::Done, Status> {
+    if node.state().backups.archive.is_none() {
+        return Err(refused(conflict(BackupConflict::NoArchive)));
+    }
+    runner::run(node, caller, operation).await.map_err(refused)
+}
+
+pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsResponse, Status> {
+    let (config, state) = (node.configured(), node.state());
+    let (backup, backups) = (store::configured(&config).map_err(refused)?, &state.backups);
+    let (waiting_segments, facts) =
+        node.with_view(|view| (view.waiting_segments(), view.backup_facts()));
+    let tasks = backups.results.iter().map(BackupTask::from);
+    let with_previous_data = facts.into_iter().filter(|(_, it)| it.has_previous_data);
+    let mut response = BackupsResponse {
+        destination: backup.destination.clone(),
+        archive: store::archive_name(&state),
+        waiting_segments,
+        next_backup_ms: backup.next_backup(clock::wall()).unwrap_or_default().0,
+        tasks: tasks.chain(backups.running.iter().map(BackupTask::from)).collect(),
+        previous_data_on: with_previous_data.map(|(name, _)| name.0).collect(),
+        ..BackupsResponse::default()
+    };
+    let Some((archive, path)) = store::archive(backup, &state) else { return Ok(response) };
+    (response.archived_lsn, response.archived_at_ms) = (archive.next.lsn.0, archive.archived_at.0);
+    response.recoverable_since_ms = archive.recoverable_since.unwrap_or_default().0;
+    if tasks_only {
+        return Ok(response);
+    }
+    match async { store::engine(&config, &state, &node.statuses)?.contents().await }.await {
+        Ok(contents) => {
+            response.recoverable_since_ms =
+                contents.catalog.recoverable_since(&path).unwrap_or_default().0;
+            response.backups = listed(&contents.catalog, &path, &state);
+        }
+        Err(BackupError(why)) => response.store_error = why,
+    }
+    Ok(response)
+}
+
+fn listed(catalog: &Catalog, path: &WalPath, state: &ClusterState) -> Vec<control::Backup> {
+    let usable: Vec<&str> = catalog.usable(path).map(|it| it.label.as_str()).collect();
+    let drill_ms = |of: &str| {
+        state.backups.results_of(&Task::Drill).find_map(|it| match &it.result {
+            Ok(Done::Drilled { label, recovery_ms, .. }) if label == of => Some(*recovery_ms),
+            _ => None,
+        })
+    };
+    let all = catalog.backups.iter().map(|it| control::Backup {
+        label: it.label.clone(),
+        full: it.is_full,
+        member: it.member.clone(),
+        timeline: it.stop.timeline.0,
+        ended_ms: it.ended_at.0,
+        bytes: it.bytes,
+        stored_bytes: it.stored_bytes,
+        current: usable.contains(&it.label.as_str()),
+        drill_ms: drill_ms(&it.label).unwrap_or(0),
+    });
+    all.collect()
+}
+
+/// Begins a task of an operator.
+pub(super) struct BeginTask {
+    pub task: Task,
+    pub runner: MemberName,
+    pub epoch: Epoch,
+}
+
+impl BeginTask {
+    pub fn requested(node: &NodeHandle, request: &StartBackupTaskRequest) -> Result<Self, Status> {
+        let (config, state) = (node.configured(), node.state());
+        let backup = store::configured(&config).map_err(refused)?;
+        let needs_full = state.backups.archive.as_ref().is_some_and(|it| it.needs_backup);
+        let task = match request.task.as_str() {
+            "full" | "incremental" => Task::Backup { full: request.task == "full" || needs_full },
+            "verify" => Task::Verify,
+            "expire" => Task::Expire,
+            "drill" => Task::Drill,
+            _ => {
+                let text = "the task must be full, incremental, verify, expire or drill";
+                return Err(Status::invalid_argument(text));
+            }
+        };
+        let runner = node.with_view(|view| match named(&request.member) {
+            Some(name) if view.backup_facts().contains_key(&name) => Ok(name),
+            Some(_) => Err(refused("this is not a reachable member with a section `backup`")),
+            None => Ok(choose_runner(view, backup, config.tls.is_some(), (&task, 1))
+                .unwrap_or_else(|| node.me.clone())),
+        })?;
+        if matches!(task, Task::Backup { .. }) && state.held().is_none() {
+            return Err(refused("a backup needs a leader; see `howdah explain`"));
+        }
+        Ok(Self { task, runner, epoch: state.epoch() })
+    }
+}
+
+impl Perform for BeginTask {
+    const LEVEL: u32 = level::V0_2_0;
+    type Done = BackupTask;
+    type Error = OperationError;
+
+    fn for_audit(&self) -> Option<Operation> {
+        Some(Operation::BackupTask(self.task.clone()))
+    }
+
+    async fn perform(self, run: &Run) -> Result<BackupTask, OperationError> {
+        let Self { task, runner, epoch } = self;
+        let (id, at) = (run.node.state().backups.begun.saturating_add(1), clock::wall());
+        let begun = backup::Run { id, task, runner, epoch, at, slot: None, attempt: 0 };
+        let shown = BackupTask::from(&begun);
+        run.apply(BackupCommand::Begin(begun)).await?;
+        Ok(shown)
+    }
+}
+
+impl ForAudit<Success> for BackupTask {
+    fn for_audit(&self) -> Success {
+        Success::TaskBegun { id: self.id }
+    }
+}
+
+/// Returns the key only if the audit log has recorded the request.
+pub(super) async fn key(
+    node: &Arc<NodeHandle>,
+    caller: &Caller,
+) -> Result<BackupKeyResponse, Status> {
+    let config = node.configured();
+    let key =
+        store::configured(&config).and_then(|it| store::key(it, &node.state())).map_err(refused)?;
+    let key = key.ok_or_else(|| refused("the backups are not encrypted; see backup.encryption"))?;
+    run(node, caller, BackupKeyRequest {}).await?;
+    Ok(BackupKeyResponse { key: key.reveal().to_owned() })
+}
+
+impl Perform for BackupKeyRequest {
+    const LEVEL: u32 = level::V0_2_0;
+    type Done = Success;
+    type Error = OperationError;
+
+    fn for_audit(&self) -> Option<Operation> {
+        Some(Operation::ExportBackupKey)
+    }
+
+    async fn perform(self, run: &Run) -> Outcome {
+        run.apply(BackupCommand::KeyExported).await?;
+        Ok(Success::KeyExported)
+    }
+}

@@ -1,0 +1,59 @@
+//! Follows a switchover or a failover to its end.
+
+use std::time::Duration;
+
+use howdah_core::operation::{OperationError, Progress, Success, WaitingFor};
+use howdah_core::report::ClusterView;
+use howdah_core::view::Job;
+use howdah_core::{Epoch, MemberName, Reason};
+use howdah_node::Seen;
+
+use crate::runner::{Outcome, Run};
+
+/// Reports events until a member accepts writes in an epoch after `epoch`, or until the change was canceled. Fails if
+/// the leader has not worked on the change for `limit`.
+pub(super) async fn follow(
+    run: &Run,
+    epoch: Epoch,
+    candidate: Option<MemberName>,
+    limit: Duration,
+) -> Outcome {
+    let mut last_reported = run.node.state().events.back().map_or(0, |event| event.index);
+    let look = |view: &ClusterView<'_>| {
+        let reported = last_reported;
+        for event in view.state.events.iter().filter(|event| event.index > reported) {
+            run.report(Progress::Event(Box::new(event.clone())));
+            last_reported = event.index;
+        }
+        match result(view, epoch, candidate.as_ref()) {
+            Some(result) => Seen::Result(result),
+            None if leader_is_busy(view) => Seen::Progress,
+            None => Seen::Nothing,
+        }
+    };
+    run.follow(WaitingFor::NewLeader, limit, look).await
+}
+
+fn result(view: &ClusterView<'_>, epoch: Epoch, candidate: Option<&MemberName>) -> Option<Outcome> {
+    let state = view.state;
+    if let Some(record) = state.held().filter(|record| record.epoch > epoch)
+        && view.why_not_writable().is_none()
+    {
+        let (leader, epoch) = (record.holder.clone(), record.epoch);
+        return Some(match candidate.filter(|candidate| **candidate != leader) {
+            Some(candidate) => {
+                Err(OperationError::OtherWinner { leader, candidate: candidate.clone() })
+            }
+            None => Ok(Success::LeaderChanged { leader, epoch }),
+        });
+    }
+    let is_pending =
+        state.switchover.is_some() || state.failover.is_some() || state.election.is_some();
+    (state.epoch() == epoch && !is_pending).then_some(Err(OperationError::LeaderUnchanged))
+}
+
+/// Whether the leader completes a checkpoint or shuts down, which can take long.
+fn leader_is_busy(view: &ClusterView<'_>) -> bool {
+    let reason = view.leader().and_then(|leader| view.recent_status(leader)?.reason.known());
+    matches!(reason, Some(Reason::Busy(Job::SwitchOver | Job::Stop | Job::Prepare)))
+}

@@ -1,0 +1,233 @@
+//! `howdah.control.v1`, the API for operators and programs, and the list of its operations.
+//!
+//! Every member serves it: the state is the same on all members, and commands are forwarded to the Raft leader or to
+//! the member that they concern. Each operation implements [`Perform`] in a file of its own, and [`runner`] carries it
+//! out. The comment of a method in the `.proto` file names the role that it requires.
+
+mod backups;
+mod failover;
+mod fence;
+mod leader_change;
+mod passwords;
+pub(crate) mod pause;
+pub(crate) mod reinit;
+mod reload;
+mod restart;
+mod restore;
+pub(crate) mod schedule;
+pub(crate) mod settings;
+mod switchover;
+mod tokens;
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use howdah_core::operation::{self, Check, OperationError, Success};
+use howdah_core::{Epoch, MemberName, WallTime};
+use howdah_node::NodeHandle;
+use howdah_rpc::access::Caller;
+use howdah_rpc::control::control_server::Control;
+use howdah_rpc::control::*;
+use howdah_rpc::convert::named;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::{Request, Response, Status};
+
+use crate::queries;
+use crate::runner::{self, Perform};
+
+type Answer<T> = Result<Response<T>, Status>;
+type Streaming<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type Steps = Streaming<Progress>;
+
+#[derive(Clone)]
+pub(crate) struct ControlService(pub Arc<NodeHandle>);
+
+impl ControlService {
+    /// Starts the operation that `create` makes of the request, and responds with its progress.
+    fn start<R, P>(&self, request: Request<R>, create: impl FnOnce(R) -> P) -> Answer<Steps>
+    where
+        P: Perform<Done = Success, Error = OperationError>,
+    {
+        let caller = Caller::from_request(&request);
+        let progress = runner::start(&self.0, &caller, create(request.into_inner()));
+        streaming(ReceiverStream::new(progress))
+    }
+
+    /// Carries out a request that is an operation with a single response.
+    async fn run<P: Perform>(&self, request: Request<P>) -> Result<P::Done, P::Error> {
+        runner::run(&self.0, &Caller::from_request(&request), request.into_inner()).await
+    }
+}
+
+fn streaming<T: 'static>(
+    items: impl Stream<Item: Into<T>> + Send + 'static,
+) -> Answer<Streaming<T>> {
+    Ok(Response::new(Box::pin(items.map(|item| Ok(item.into())))))
+}
+
+fn dry_run(checks: Vec<Check>) -> Answer<Steps> {
+    streaming(tokio_stream::once(operation::Progress::Checks(checks)))
+}
+
+#[tonic::async_trait]
+impl Control for ControlService {
+    type StatusStream = Streaming<ClusterStatus>;
+    async fn status(&self, request: Request<StatusRequest>) -> Answer<Self::StatusStream> {
+        streaming(queries::reports(self.0.clone(), request.into_inner().watch))
+    }
+
+    type EventsStream = Streaming<Event>;
+    async fn events(&self, request: Request<EventsRequest>) -> Answer<Self::EventsStream> {
+        streaming(queries::events(&self.0, request.into_inner().follow))
+    }
+
+    async fn routes(&self, request: Request<RoutesRequest>) -> Answer<RoutesResponse> {
+        Ok(Response::new(queries::routes::answer(&self.0, request.into_inner()).await))
+    }
+
+    async fn history(&self, _: Request<HistoryRequest>) -> Answer<HistoryResponse> {
+        Ok(Response::new(queries::history(&self.0.state())))
+    }
+
+    async fn explain(&self, request: Request<ExplainRequest>) -> Answer<ExplainResponse> {
+        let epoch = Epoch(request.into_inner().epoch);
+        self.0.with_view(|view| queries::explain(view, epoch)).map(Response::new)
+    }
+
+    async fn lost(&self, _: Request<LostRequest>) -> Answer<LostResponse> {
+        queries::lost::answer(&self.0).await.map(Response::new)
+    }
+
+    async fn log(&self, _: Request<LogRequest>) -> Answer<LogResponse> {
+        queries::log(&self.0).map(Response::new)
+    }
+
+    async fn audit(&self, _: Request<AuditRequest>) -> Answer<AuditResponse> {
+        let entries = self.0.state().audits.iter().map(AuditEntry::from).collect();
+        Ok(Response::new(AuditResponse { entries }))
+    }
+
+    type SwitchoverStream = Steps;
+    async fn switchover(&self, request: Request<SwitchoverRequest>) -> Answer<Steps> {
+        if request.get_ref().dry_run {
+            return dry_run(switchover::checks(&self.0, request.get_ref()).await.0);
+        }
+        self.start(request, |it| it)
+    }
+
+    type FailoverStream = Steps;
+    async fn failover(&self, request: Request<FailoverRequest>) -> Answer<Steps> {
+        if request.get_ref().dry_run {
+            return dry_run(self.0.with_view(|view| failover::checks(view, request.get_ref())));
+        }
+        self.start(request, |it| it)
+    }
+
+    type ReinitStream = Steps;
+    async fn reinit(&self, request: Request<ReinitRequest>) -> Answer<Steps> {
+        self.start(request, |it| reinit::Reinit { member: MemberName(it.member), wait: true })
+    }
+
+    type RestartStream = Steps;
+    async fn restart(&self, request: Request<RestartRequest>) -> Answer<Steps> {
+        self.start(request, |it| it)
+    }
+
+    type ScheduleStream = Steps;
+    async fn schedule(&self, mut request: Request<ScheduleRequest>) -> Answer<Steps> {
+        let missing = || Status::invalid_argument("the request contains no operation");
+        let operation = request.get_mut().operation.take().ok_or_else(missing)?;
+        self.start(request, |it| schedule::Add::new(&self.0.state(), WallTime(it.at_ms), operation))
+    }
+
+    type FlushStream = Steps;
+    async fn flush(&self, request: Request<FlushRequest>) -> Answer<Steps> {
+        self.start(request, |it| schedule::Cancel::new(&self.0.state(), named(&it.restart_of)))
+    }
+
+    async fn reload(&self, request: Request<ReloadRequest>) -> Answer<ReloadResponse> {
+        Ok(Response::new(self.run(request).await.map_err(reload::status)?.into()))
+    }
+
+    type PauseStream = Steps;
+    async fn pause(&self, request: Request<PauseRequest>) -> Answer<Steps> {
+        self.start(request, |_| pause::Pause { paused: true })
+    }
+
+    type ResumeStream = Steps;
+    async fn resume(&self, request: Request<ResumeRequest>) -> Answer<Steps> {
+        self.start(request, |_| pause::Pause { paused: false })
+    }
+
+    type FenceStream = Steps;
+    async fn fence(&self, request: Request<FenceRequest>) -> Answer<Steps> {
+        self.start(request, |it| fence::Fence { member: MemberName(it.member), fenced: true })
+    }
+
+    type UnfenceStream = Steps;
+    async fn unfence(&self, request: Request<UnfenceRequest>) -> Answer<Steps> {
+        self.start(request, |it| fence::Fence { member: MemberName(it.member), fenced: false })
+    }
+
+    async fn create_token(
+        &self,
+        request: Request<CreateTokenRequest>,
+    ) -> Answer<CreateTokenResponse> {
+        self.run(request).await.map(Response::new).map_err(|error| error.status)
+    }
+
+    async fn list_tokens(&self, _: Request<ListTokensRequest>) -> Answer<ListTokensResponse> {
+        Ok(Response::new(tokens::list(&self.0.state())))
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<RevokeTokenRequest>,
+    ) -> Answer<RevokeTokenResponse> {
+        tokens::check_name(&request.get_ref().name)?;
+        self.run(request).await.map_err(|error| error.status)?;
+        Ok(Response::new(RevokeTokenResponse {}))
+    }
+
+    type RotateSecretsStream = Steps;
+    async fn rotate_secrets(&self, request: Request<RotateSecretsRequest>) -> Answer<Steps> {
+        self.start(request, |it| it)
+    }
+
+    async fn get_config(&self, _: Request<GetConfigRequest>) -> Answer<GetConfigResponse> {
+        Ok(Response::new(settings::current(&self.0)))
+    }
+
+    async fn edit_config(&self, request: Request<EditConfigRequest>) -> Answer<EditConfigResponse> {
+        Ok(Response::new(self.run(request).await?))
+    }
+
+    async fn config_history(
+        &self,
+        _: Request<ConfigHistoryRequest>,
+    ) -> Answer<ConfigHistoryResponse> {
+        Ok(Response::new(settings::history(&self.0.state())))
+    }
+
+    async fn backups(&self, request: Request<BackupsRequest>) -> Answer<BackupsResponse> {
+        backups::list(&self.0, request.into_inner().tasks_only).await.map(Response::new)
+    }
+
+    async fn start_backup_task(
+        &self,
+        request: Request<StartBackupTaskRequest>,
+    ) -> Answer<BackupTask> {
+        let task = backups::BeginTask::requested(&self.0, request.get_ref())?;
+        backups::run(&self.0, &Caller::from_request(&request), task).await.map(Response::new)
+    }
+
+    async fn restore(&self, request: Request<RestoreRequest>) -> Answer<RestoreResponse> {
+        let caller = Caller::from_request(&request);
+        restore::answer(&self.0, &caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn backup_key(&self, request: Request<BackupKeyRequest>) -> Answer<BackupKeyResponse> {
+        backups::key(&self.0, &Caller::from_request(&request)).await.map(Response::new)
+    }
+}

@@ -1,0 +1,115 @@
+//! Plans a restore of the whole cluster, begins it, cancels it, or deletes the previous data.
+
+use std::sync::Arc;
+
+use howdah_backup::plan::Request;
+use howdah_backup::worker::preview::{Preview, preview};
+use howdah_core::backup::{BackupCommand, BackupConflict, Target, Task};
+use howdah_core::operation::{Operation, OperationError, Success};
+use howdah_core::reason::Diagnostic;
+use howdah_core::{Lsn, level};
+use howdah_node::{NodeHandle, clock};
+use howdah_rpc::access::Caller;
+use howdah_rpc::control::restore_request::Action;
+use howdah_rpc::control::{RestorePlan, RestoreRequest, RestoreResponse};
+use tonic::Status;
+
+use super::backups::{self, BeginTask, conflict, refused};
+use crate::runner::{Outcome, Perform, Run};
+
+/// PostgreSQL's limit for the name of a restore point.
+const MAX_NAME: usize = 63;
+
+pub(super) async fn answer(
+    node: &Arc<NodeHandle>,
+    caller: &Caller,
+    request: RestoreRequest,
+) -> Result<RestoreResponse, Status> {
+    let state = node.state();
+    let begin =
+        |task, runner| backups::run(node, caller, BeginTask { task, runner, epoch: state.epoch() });
+    let (target, undo) = match request.action {
+        Some(Action::AtMicros(micros)) => (Target::Time(micros), false),
+        Some(Action::ToLsn(lsn)) => (Target::Lsn(Lsn(lsn)), false),
+        Some(Action::ToName(name))
+            if (1..=MAX_NAME).contains(&name.len()) && !name.contains(char::is_control) =>
+        {
+            (Target::Name(name), false)
+        }
+        Some(Action::Latest(true)) => (Target::Latest, false),
+        Some(Action::Undo(true)) => (Target::Latest, true),
+        Some(Action::Cancel(true)) if !request.dry_run => {
+            return backups::run(node, caller, Cancel).await.map(|_| RestoreResponse::default());
+        }
+        Some(Action::Discard(true)) if !request.dry_run => {
+            let task = begin(Task::Discard, node.me.clone()).await?;
+            return Ok(RestoreResponse { plan: None, task: Some(task) });
+        }
+        _ => {
+            let text = "the request contains no valid target; a name has 1 to 63 bytes";
+            return Err(Status::invalid_argument(text));
+        }
+    };
+    if let Some(run) = state.backups.restore() {
+        return Err(refused(BackupConflict::Busy(Box::new(run.task.clone()))));
+    }
+    let from = Some(request.from_backup).filter(|it| !it.is_empty());
+    let planning = preview(node, Request { target, undo, from, accept_gap: request.accept_gap });
+    let preview = Box::pin(planning).await.map_err(refused)?;
+    let plan = Some(shown(&preview));
+    if request.dry_run {
+        return Ok(RestoreResponse { plan, task: None });
+    }
+    if preview.runner_facts.free_bytes < preview.plan.backup.bytes {
+        let runner = preview.runner;
+        return Err(refused(format!(
+            "{runner} has too little free space beside its data; see --dry-run"
+        )));
+    }
+    let task = begin(Task::Restore(preview.plan.for_log()), preview.runner).await?;
+    Ok(RestoreResponse { plan, task: Some(task) })
+}
+
+fn shown(preview: &Preview) -> RestorePlan {
+    let plan = &preview.plan;
+    RestorePlan {
+        backup: plan.backup.label.clone(),
+        timeline: plan.path.timeline.0,
+        last_commit: preview.last_commit.map(|at| at.to_string()).unwrap_or_default(),
+        member: preview.runner.0.clone(),
+        data_bytes: plan.backup.bytes,
+        wal_bytes: plan.bytes() - plan.backup.bytes,
+        free_bytes: preview.runner_facts.free_bytes,
+        estimated_ms: preview.estimated_ms,
+        keeps_present_data: !preview.runner_facts.has_previous_data,
+        present_data_is_archived: preview.is_archived,
+    }
+}
+
+struct Cancel;
+
+impl Perform for Cancel {
+    const LEVEL: u32 = level::V0_2_0;
+    type Done = Success;
+    type Error = OperationError;
+
+    fn for_audit(&self) -> Option<Operation> {
+        Some(Operation::CancelRestore)
+    }
+
+    async fn perform(self, run: &Run) -> Outcome {
+        let state = run.node.state();
+        let restore = state.backups.restore().ok_or(conflict(BackupConflict::NotRunning))?;
+        let (id, at) = (restore.id, clock::wall());
+        let cause = Diagnostic("an operator has cancelled it".to_owned());
+        // A runner that is lost would never finish a restore that is decided.
+        let command =
+            if run.node.with_view(|view| view.backup_facts().contains_key(&restore.runner)) {
+                BackupCommand::CancelRestore { id, cause, at }
+            } else {
+                BackupCommand::End { id, result: Err(cause), recoverable_since: None, at }
+            };
+        run.apply(command).await?;
+        Ok(Success::RestoreCancelled)
+    }
+}

@@ -1,0 +1,51 @@
+//! Changes the leader without losing a write.
+
+use std::time::Duration;
+
+use howdah_core::command::RequestSwitchover;
+use howdah_core::operation::{Check, Operation, OperationError, Step, Success};
+use howdah_core::report::{ClusterView, first_unmet, may_catch_up};
+use howdah_core::{MemberName, level};
+use howdah_node::{NodeHandle, clock};
+use howdah_rpc::control::SwitchoverRequest;
+use howdah_rpc::convert::named;
+
+use super::leader_change;
+use crate::runner::{Outcome, Perform, Run};
+
+/// How long a switchover waits for a standby that lags, as all do for a moment after a WAL switch.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(3);
+
+/// The preconditions, and the candidate.
+pub(super) async fn checks(
+    node: &NodeHandle,
+    request: &SwitchoverRequest,
+) -> (Vec<Check>, Option<MemberName>) {
+    let (leader, candidate) = (named(&request.leader), named(&request.candidate));
+    let check =
+        |view: &ClusterView<'_>| view.switchover_checks(leader.as_ref(), candidate.as_ref());
+    let settled = |view: &ClusterView<'_>| Some(check(view)).filter(|(it, _)| !may_catch_up(it));
+    node.wait_until(CATCH_UP_LIMIT, settled).await.unwrap_or_else(|| node.with_view(check))
+}
+
+impl Perform for SwitchoverRequest {
+    const LEVEL: u32 = level::V0_1_0;
+    type Done = Success;
+    type Error = OperationError;
+
+    fn for_audit(&self) -> Option<Operation> {
+        Some(Operation::Switchover { candidate: named(&self.candidate).map(|name| name.0) })
+    }
+
+    async fn perform(self, run: &Run) -> Outcome {
+        let (checks, candidate) = checks(&run.node, &self).await;
+        first_unmet(&checks).map_or(Ok(()), Err)?;
+        let to = candidate.ok_or(OperationError::NoCandidate)?;
+        let state = run.node.state();
+        let from = state.held().ok_or(OperationError::NoLeader)?.holder.clone();
+        let (epoch, at) = (state.epoch(), clock::wall());
+        run.apply(RequestSwitchover { epoch, from: from.clone(), to: to.clone(), at }).await?;
+        run.step(Step::HandoverRequested { from, to: to.clone() });
+        leader_change::follow(run, epoch, Some(to), run.node.timings().switchover_result).await
+    }
+}

@@ -1,0 +1,94 @@
+//! `howdah.peer.v1`, the API for other members: this member's status, and commands for it.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_core::{MemberName, level};
+use howdah_node::{LocalCommand, NodeHandle};
+use howdah_rpc::access::ConnectionInfo;
+use howdah_rpc::convert::encode_status;
+use howdah_rpc::error_reason::ErrorReason;
+use howdah_rpc::peer::peer_server::Peer;
+use howdah_rpc::peer::{
+    self, ReinitRequest, ReinitResponse, ReloadRequest, ReloadResponse, RestartRequest,
+    RestartResponse, WatchRequest,
+};
+use tokio_stream::Stream;
+use tonic::{Request, Response, Status};
+
+/// No member has a longer name.
+const MAX_NAME_BYTES: usize = 63;
+/// The shortest time between two messages with a status.
+const STATUS_INTERVAL: Duration = Duration::from_millis(10);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+#[derive(Clone)]
+pub(crate) struct PeerService(pub Arc<NodeHandle>);
+
+impl PeerService {
+    /// Rejects a request that was sent to the wrong member, for example because of a wrong address.
+    fn check_target(&self, scope: &str, member: &str) -> Result<(), Status> {
+        self.check_cluster(scope)?;
+        if member == self.0.me.0 {
+            return Ok(());
+        }
+        Err(ErrorReason::OtherMember.status(format!("this is member {}, not {member}", self.0.me)))
+    }
+
+    fn check_cluster(&self, scope: &str) -> Result<(), Status> {
+        let own = &self.0.config.scope;
+        if scope == own {
+            return Ok(());
+        }
+        Err(ErrorReason::OtherMember.status(format!("this is cluster {own}, not {scope}")))
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<peer::Status, Status>> + Send>>;
+
+    async fn watch(&self, request: Request<WatchRequest>) -> Answer<Self::WatchStream> {
+        let from = request.extensions().get::<ConnectionInfo>().and_then(|info| info.caller.from);
+        let (request, node) = (request.into_inner(), self.0.clone());
+        self.check_cluster(&request.scope)?;
+        if let Some(from) = from.filter(|_| request.member.len() <= MAX_NAME_BYTES) {
+            node.statuses.record_source(MemberName(request.member), from.ip().to_canonical());
+        }
+        let every = Duration::from_millis(u64::from(request.every_ms.clamp(50, 10_000)));
+        let (sender, receiver) = tokio::sync::mpsc::channel(4);
+        let mut own = node.statuses.own_changes();
+        tokio::spawn(async move {
+            loop {
+                let with_texts = node.state().feature_level < level::V0_2_0;
+                let status = encode_status(&own.borrow_and_update(), with_texts);
+                if sender.send(Ok(status)).await.is_err() {
+                    return;
+                }
+                tokio::time::sleep(STATUS_INTERVAL).await;
+                // If nothing changes, the status is sent again, to show that this member is alive.
+                if let Ok(Err(_)) = tokio::time::timeout(every, own.changed()).await {
+                    return;
+                }
+            }
+        });
+        Ok(Response::new(Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver))))
+    }
+
+    async fn reinit(&self, request: Request<ReinitRequest>) -> Answer<ReinitResponse> {
+        self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
+        Ok(Response::new(self.0.commands.send(LocalCommand::Reinit).await.into()))
+    }
+
+    async fn restart(&self, request: Request<RestartRequest>) -> Answer<RestartResponse> {
+        self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
+        Ok(Response::new(self.0.commands.send(LocalCommand::Restart).await.into()))
+    }
+
+    async fn reload(&self, request: Request<ReloadRequest>) -> Answer<ReloadResponse> {
+        self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
+        Ok(Response::new(self.0.commands.reload().await.into()))
+    }
+}

@@ -1,0 +1,184 @@
+//! Carries out the operations that operators request, over gRPC, over REST, or by a schedule.
+//!
+//! The server has checked the caller's role. The runner then does the same for every operation: it begins the entry in
+//! the audit log, checks the feature level and the preconditions, performs the operation, and records the result. The
+//! entry comes first, so that the audit log also shows what was refused.
+//!
+//! An operation proposes a command or asks a member, and then follows the log and the members' status. The control loops
+//! do the work, which continues if the client disconnects or this member fails.
+
+mod audit;
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use howdah_core::operation::{
+    Ending, Operation, OperationError, Progress, Step, Success, WaitingFor,
+};
+use howdah_core::report::ClusterView;
+use howdah_core::{Command, level};
+use howdah_node::{NodeHandle, Proposer, Seen};
+use howdah_rpc::access::Caller;
+use tokio::sync::mpsc;
+
+/// A client that does not read misses further steps, but not the result.
+const MAX_UNREAD_STEPS: usize = 256;
+
+/// An operation, with the arguments of its request.
+pub(crate) trait Perform: Sized + Send + Sync + 'static {
+    /// The feature level that all members must have: that of the release that has introduced the operation.
+    const LEVEL: u32;
+    /// Only an operation that one member carries out alone also works without a majority.
+    const NEEDS_MAJORITY: bool = true;
+
+    type Done: ForAudit<Success> + Send + 'static;
+    type Error: ForAudit<OperationError> + From<OperationError> + Send + 'static;
+
+    /// What the audit log records; `None` for a dry run, which changes nothing.
+    fn for_audit(&self) -> Option<Operation>;
+
+    /// The preconditions.
+    fn check(&self, _view: &ClusterView<'_>) -> Result<(), OperationError> {
+        Ok(())
+    }
+
+    fn perform(self, run: &Run) -> impl Future<Output = Result<Self::Done, Self::Error>> + Send;
+}
+
+/// A result, which can contain more than the audit log may show.
+pub(crate) trait ForAudit<T> {
+    fn for_audit(&self) -> T;
+}
+
+impl ForAudit<Self> for Success {
+    fn for_audit(&self) -> Self {
+        self.clone()
+    }
+}
+
+impl ForAudit<Self> for OperationError {
+    fn for_audit(&self) -> Self {
+        self.clone()
+    }
+}
+
+pub(crate) type Outcome = Result<Success, OperationError>;
+pub(crate) type ProgressReceiver = mpsc::Receiver<Progress>;
+
+/// What an operation uses while it is performed.
+pub(crate) struct Run {
+    pub node: Arc<NodeHandle>,
+    pub caller: Caller,
+    progress: mpsc::Sender<Progress>,
+}
+
+impl Run {
+    /// Returns when this member has applied the command.
+    pub async fn apply(&self, command: impl Into<Command>) -> Result<(), OperationError> {
+        self.node.apply(command, Proposer::Operator).await
+    }
+
+    pub fn step(&self, step: Step) {
+        self.report(Progress::Step(step));
+    }
+
+    pub fn report(&self, progress: Progress) {
+        let _ = self.progress.try_send(progress);
+    }
+
+    /// Whether the client has stopped receiving the progress.
+    pub fn client_is_gone(&self) -> bool {
+        self.progress.is_closed()
+    }
+
+    /// Waits until `look` finds the result. Fails if it finds no progress for `limit`.
+    pub async fn follow(
+        &self,
+        waiting_for: WaitingFor,
+        limit: Duration,
+        look: impl FnMut(&ClusterView<'_>) -> Seen<Outcome>,
+    ) -> Outcome {
+        let timed_out = OperationError::TimedOut { waiting_for, seconds: limit.as_secs() };
+        self.node.follow(limit, look).await.unwrap_or(Err(timed_out))
+    }
+
+    /// Waits until the cluster has reached a state, at most for `limit`.
+    pub async fn wait_until(
+        &self,
+        waiting_for: WaitingFor,
+        limit: Duration,
+        mut is_reached: impl FnMut(&ClusterView<'_>) -> bool,
+    ) -> Result<(), OperationError> {
+        let timed_out = OperationError::TimedOut { waiting_for, seconds: limit.as_secs() };
+        self.node.wait_until(limit, |view| is_reached(view).then_some(())).await.ok_or(timed_out)
+    }
+
+    fn new(node: &Arc<NodeHandle>, caller: &Caller) -> (Self, ProgressReceiver) {
+        let (progress, receiver) = mpsc::channel(MAX_UNREAD_STEPS);
+        (Self { node: node.clone(), caller: caller.clone(), progress }, receiver)
+    }
+
+    /// Returns the result, and the entry in the audit log, which the caller must end.
+    async fn execute<P: Perform>(&self, operation: P) -> (Result<P::Done, P::Error>, audit::Entry) {
+        let mut entry = audit::Entry::default();
+        let steps = async {
+            if let Some(recorded) = operation.for_audit() {
+                entry.begin(&self.node, &self.caller, recorded, P::NEEDS_MAJORITY).await?;
+            }
+            // The level is 0 until the first member has reported its own.
+            if P::LEVEL > self.node.state().feature_level.max(level::V0_1_0) {
+                return Err(OperationError::MembersTooOld.into());
+            }
+            self.node.with_view(|view| operation.check(view))?;
+            Box::pin(operation.perform(self)).await
+        };
+        let result = AssertUnwindSafe(steps).catch_unwind().await;
+        (result.unwrap_or_else(|_| Err(OperationError::Interrupted.into())), entry)
+    }
+}
+
+/// Starts an operation, and returns its progress. The last message contains the result, and the stream ends when the
+/// audit log has it.
+pub(crate) fn start(
+    node: &Arc<NodeHandle>,
+    caller: &Caller,
+    operation: impl Perform<Done = Success, Error = OperationError>,
+) -> ProgressReceiver {
+    let (run, receiver) = Run::new(node, caller);
+    tokio::spawn(async move {
+        let (result, entry) = run.execute(operation).await;
+        let leader = run.node.with_view(|view| view.leader().cloned());
+        let ending = Progress::Ended(Ending { result: result.clone(), leader });
+        // Neither waits for the other: the client may not read, and the majority may be lost.
+        let _ = tokio::join!(run.progress.send(ending), entry.end(&run.node, result));
+    });
+    receiver
+}
+
+/// Waits for the end of an operation, and ignores its steps.
+pub(crate) async fn ending(mut progress: ProgressReceiver) -> Ending {
+    while let Some(message) = progress.recv().await {
+        if let Progress::Ended(ending) = message {
+            return ending;
+        }
+    }
+    Ending { result: Err(OperationError::Interrupted), leader: None }
+}
+
+/// Carries out an operation that has a single response. It continues if the future is dropped.
+pub(crate) async fn run<P: Perform>(
+    node: &Arc<NodeHandle>,
+    caller: &Caller,
+    operation: P,
+) -> Result<P::Done, P::Error> {
+    let (run, _steps) = Run::new(node, caller);
+    let task = tokio::spawn(async move {
+        let (result, entry) = run.execute(operation).await;
+        let recorded = result.as_ref().map(ForAudit::for_audit).map_err(ForAudit::for_audit);
+        entry.end(&run.node, recorded).await;
+        result
+    });
+    task.await.unwrap_or_else(|_| Err(OperationError::Interrupted.into()))
+}

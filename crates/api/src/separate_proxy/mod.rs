@@ -1,0 +1,186 @@
+//! `howdah proxy`: a proxy that is not a member. It has no PostgreSQL, no vote and no files, and asks all members for
+//! the routes.
+
+mod answers;
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::routing::get;
+use howdah_config::SeparateProxyConfig;
+use howdah_core::text::plain;
+use howdah_node::clock;
+use howdah_proxy::Proxy;
+use howdah_proxy::route::{Topology, Write, routes};
+use howdah_rpc::access::Access;
+use howdah_rpc::channel;
+use howdah_rpc::control::RoutesRequest;
+use howdah_rpc::control::control_client::ControlClient;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+
+use crate::rest::answer::Answer;
+use crate::{ServeError, rest};
+use answers::Answers;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Answers also change their meaning by becoming old.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Serves clients until `stop` returns.
+///
+/// # Errors
+/// If a port cannot be used.
+pub async fn run(
+    config: &SeparateProxyConfig,
+    access: Access,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
+    let proxy = Arc::new(Proxy::open(&config.proxy.options())?);
+    let listener = TcpListener::bind(config.rest_listen).await.map_err(|source| {
+        ServeError::Listen { address: format!("{} (restapi.listen)", config.rest_listen), source }
+    })?;
+    for port in proxy.status() {
+        tracing::info!("listening on {} ({})", port.address, port.kind.name());
+    }
+    let answers = watch::Sender::new(Answers::default());
+    let serve = async {
+        let router = router(config, proxy.clone(), answers.subscribe());
+        tokio::select! {
+            () = rest::serve::serve(listener, Access::Insecure, None, router) => {}
+            () = stop => {}
+        }
+        proxy.drain(config.proxy.drain_timeout).await;
+    };
+    tokio::select! {
+        () = serve => {}
+        () = follow(config, &access, &proxy, &answers) => {}
+        () = reload_certificates(&access) => {}
+    }
+    Ok(())
+}
+
+fn router(
+    config: &SeparateProxyConfig,
+    proxy: Arc<Proxy>,
+    answers: watch::Receiver<Answers>,
+) -> Router {
+    let (scope, name) = (config.scope.clone(), config.name.clone());
+    let why_not = move || answers.borrow().why_not_ready(clock::boot()).map(str::to_owned);
+    let page = move || rest::metrics::of_proxy(&scope, &name, &proxy.status());
+    Router::new()
+        .route("/ready", get(move || ready(Answer::readiness(why_not()))))
+        .route("/metrics", get(move || ready(Answer::metrics(page()))))
+        .fallback(|| {
+            ready(Answer::error(
+                404,
+                "a proxy has no such path",
+                "use /ready or /metrics, or ask a member",
+            ))
+        })
+}
+
+/// Asks each member that is configured or that the others name, and passes the topology to the proxy.
+async fn follow(
+    config: &SeparateProxyConfig,
+    access: &Access,
+    proxy: &Proxy,
+    answers: &watch::Sender<Answers>,
+) {
+    let (mut changes, mut last_route) = (answers.subscribe(), None);
+    let (mut tasks, mut asked) = (JoinSet::new(), BTreeMap::<String, AbortHandle>::new());
+    loop {
+        let now = clock::boot();
+        let known = changes.borrow_and_update().topology(now);
+        let topology = Topology {
+            primary_reads: config.proxy.primary_reads,
+            zone: config.zone.clone(),
+            ..known
+        };
+        proxy.update(&topology);
+        log_change(routes(&topology).write, &mut last_route);
+        let members = [&config.members, changes.borrow().control_addresses(now)].concat();
+        let ended =
+            asked.extract_if(.., |address, task| !members.contains(address) || task.is_finished());
+        ended.for_each(|(_, task)| task.abort());
+        while tasks.try_join_next().is_some() {}
+        for address in members {
+            asked.entry(address.clone()).or_insert_with(|| {
+                tasks.spawn(ask(
+                    address,
+                    access.clone(),
+                    config.proxy.max_lag_bytes,
+                    answers.clone(),
+                ))
+            });
+        }
+        let lease_left =
+            topology.leader.and_then(|leader| leader.until).map(|until| until.since(now));
+        let _ =
+            timeout(lease_left.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL), changes.changed())
+                .await;
+    }
+}
+
+fn log_change(route: Write, last: &mut Option<Write>) {
+    match &route {
+        _ if last.as_ref() == Some(&route) => {}
+        Write::To(it) => {
+            tracing::info!("the primary is {} at {}, in epoch {}", it.name, it.address, it.epoch)
+        }
+        Write::Wait(why) => tracing::info!("connections to the primary wait: {}", plain(why)),
+    }
+    *last = Some(route);
+}
+
+async fn ask(address: String, access: Access, max_lag_bytes: u64, answers: watch::Sender<Answers>) {
+    let mut client = match channel::lazy(&address, CONNECT_TIMEOUT, &access) {
+        Ok(channel) => ControlClient::new(channel),
+        Err(why) => return tracing::warn!("{why}"),
+    };
+    let (mut known_version, mut last_failure) = (0, String::new());
+    loop {
+        let sent = clock::boot();
+        let failure = match timeout(
+            ANSWER_TIMEOUT,
+            client.routes(RoutesRequest { known_version, max_lag_bytes }),
+        )
+        .await
+        {
+            Ok(Ok(response)) => {
+                known_version = response.get_ref().version;
+                answers.send_modify(|it| it.record(address.clone(), response.into_inner(), sent));
+                last_failure.clear();
+                continue;
+            }
+            Ok(Err(status)) => channel::root_cause(&status),
+            Err(_) => "no answer".to_owned(),
+        };
+        if failure != last_failure {
+            tracing::warn!("cannot get the routes from {address}: {}", plain(&failure));
+        }
+        (known_version, last_failure) = (0, failure);
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Never returns.
+async fn reload_certificates(access: &Access) {
+    loop {
+        sleep(CERTIFICATE_INTERVAL).await;
+        // A certificate from a password has no files. Until other files fit together, the previous ones stay in use.
+        if let Access::Tls(store) = access.clone()
+            && let Ok(Ok(true)) = tokio::task::spawn_blocking(move || store.reload()).await
+        {
+            tracing::info!("loaded new certificates");
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! `howdah proxy`: runs only the proxy.
+
+use howdah_config::{SeparateProxyConfig, Sources, Warning};
+use howdah_pki::ca::CA_LIFETIME;
+use howdah_pki::{CertificateRequest, Identity, Paths, Role, TlsStore, derived};
+use howdah_rpc::access::Access;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::agent::{AgentArgs, config_file, log_to_stderr};
+use super::run::{scratch_dir, warn};
+use crate::args::Global;
+use crate::failure::{DONE, Failure};
+
+pub(super) async fn run(global: &Global, args: &AgentArgs) -> Result<u8, Failure> {
+    let listen = |kind| signal(kind).map_err(Failure::io("cannot handle signals"));
+    let (mut terminate, mut interrupt) =
+        (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let (config, warnings) = load(global)?;
+    warn(&warnings);
+    let access = access(&config).map_err(|why| Failure::Usage(format!("tls: {why}")))?;
+    let log = log_to_stderr(args.log_format, &config.log)?;
+    let stop = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    let result = howdah_api::separate_proxy::run(&config, access, stop).await;
+    log.finish();
+    result.map(|()| DONE).map_err(|why| Failure::Error(why.to_string()))
+}
+
+pub(super) fn load(global: &Global) -> Result<(SeparateProxyConfig, Vec<Warning>), Failure> {
+    let loaded = Sources::read(&config_file(global)).and_then(SeparateProxyConfig::from_sources);
+    loaded.map_err(|error| Failure::Usage(error.to_string()))
+}
+
+fn access(config: &SeparateProxyConfig) -> Result<Access, Box<dyn std::error::Error>> {
+    let load = |paths| Ok(Access::Tls(TlsStore::load(paths, Some(&config.scope))?));
+    let Some(password) = &config.password else {
+        return config.tls.clone().map_or(Ok(Access::Insecure), load);
+    };
+    // The key remains only in this process, so the certificate needs no renewal.
+    let (dir, identity) =
+        (scratch_dir()?, Identity::new(&config.scope, Role::Viewer, &config.name)?);
+    let request = CertificateRequest { identity, hosts: Vec::new(), lifetime: CA_LIFETIME };
+    let paths = Paths::in_dir(dir.path());
+    derived::authority(&config.scope, password.reveal())?.issue_into(&request, &paths)?;
+    load(paths)
+}

@@ -1,0 +1,118 @@
+//! `howdah psql`: replaces this process by psql, connected to the right member.
+
+use std::env::var_os;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use howdah_config::Config;
+use howdah_core::report::ClusterReport;
+use nix::unistd::{Uid, User, geteuid};
+
+use super::dsn::{local_config, target};
+use crate::args::{DsnFormat, Global, PsqlArgs, TargetArgs};
+use crate::client;
+use crate::failure::Failure;
+use crate::output::dsn::{self, Target};
+
+pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure> {
+    if args.format.is_some() {
+        let text = "--format has no effect with `howdah psql`; remove it, or use `howdah dsn` to \
+                    print a connection string";
+        // If stderr is closed, the warning is lost.
+        let _ = writeln!(std::io::stderr(), "howdah: warning: {text}");
+    }
+    let status = client::reach(&client::endpoints(global)?).await?.status;
+    let (mut target, mut psql) = (target(global, &status, &args.target)?, Command::new("psql"));
+    if var_os("PGSSLMODE").is_some() && args.target.sslrootcert.is_none() {
+        target.verification = None;
+    }
+    if let Some(config) =
+        local_config(global).filter(|it| global.endpoint.is_none() && !has_own_login(args, it))
+        && let Some(owner) = owner(&config)
+    {
+        let superuser = &config.postgresql.authentication.superuser;
+        target.username.clone_from(&superuser.username);
+        if is_local(&status, &args.target, &config) {
+            use_socket(&mut psql, &mut target, &config, &owner);
+        } else if let Some(password) =
+            superuser.password.as_ref().filter(|it| is_accepted(it.reveal(), &target))
+        {
+            // Only this user and root can read the environment.
+            psql.env("PGPASSWORD", password.reveal());
+        }
+    }
+    let error = psql.arg("-d").arg(dsn::render(DsnFormat::Libpq, &target)).args(&args.args).exec();
+    Err(Failure::Error(format!("cannot start psql ({error}); install the PostgreSQL client")))
+}
+
+/// Whether the user has chosen another role than the superuser, or has a password that psql finds.
+fn has_own_login(args: &PsqlArgs, config: &Config) -> bool {
+    let superuser = &config.postgresql.authentication.superuser.username;
+    !["", superuser].contains(&args.target.username.as_str())
+        || args.args.iter().any(|arg| names_role(arg))
+        || ["PGUSER", "PGPASSWORD", "PGPASSFILE", "PGSERVICE"]
+            .iter()
+            .any(|name| var_os(name).is_some())
+        || std::env::home_dir().is_some_and(|home| home.join(".pgpass").exists())
+}
+
+/// Whether this argument of psql is `--username` or `-U`, which can follow short options without values.
+fn names_role(arg: &str) -> bool {
+    let short = arg.strip_prefix('-').unwrap_or_default();
+    arg.starts_with("--u")
+        || short.trim_start_matches(|c| "aAbeEHlnqsStwWxXz01".contains(c)).starts_with('U')
+}
+
+/// Adopted data has another password, and users can change it. psql must then ask for it.
+fn is_accepted(password: &str, target: &Target) -> bool {
+    let mut psql = Command::new("psql");
+    psql.args(["-Xw", "-c", "", "-d", &dsn::render(DsnFormat::Libpq, target)]);
+    psql.env("PGPASSWORD", password).output().is_ok_and(|it| it.status.success())
+}
+
+/// The user that runs PostgreSQL.
+struct Owner {
+    uid: u32,
+    gid: u32,
+}
+
+/// `None` unless this process is that user, or root.
+fn owner(config: &Config) -> Option<Owner> {
+    let meta = config.socket_dir().metadata().ok()?;
+    [0, meta.uid()]
+        .contains(&geteuid().as_raw())
+        .then(|| Owner { uid: meta.uid(), gid: meta.gid() })
+}
+
+fn is_local(status: &ClusterReport, args: &TargetArgs, config: &Config) -> bool {
+    let own = status.members.iter().find(|it| it.name == config.name && it.admits_clients);
+    args.proxy.is_none()
+        && own.is_some_and(|own| {
+            args.member.as_ref().map_or(args.role.matches(own), |name| *name == own.name.0)
+        })
+}
+
+/// On the socket, the owner becomes the superuser without a password.
+fn use_socket(psql: &mut Command, target: &mut Target, config: &Config, owner: &Owner) {
+    target.hosts =
+        vec![(config.socket_dir().display().to_string(), config.postgresql.port.to_string())];
+    target.verification = None;
+    if geteuid().is_root() {
+        let home =
+            User::from_uid(Uid::from_raw(owner.uid)).ok().flatten().map(|user| ("HOME", user.dir));
+        psql.uid(owner.uid).gid(owner.gid).envs(home);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::names_role;
+
+    #[test]
+    fn only_the_option_names_a_role() {
+        assert!(["-U", "-AtUapp", "--username=app"].into_iter().all(names_role));
+        assert!(!["-cUPDATE t", "--set=AUTOCOMMIT=off", "UPDATE t"].into_iter().any(names_role));
+    }
+}

@@ -1,0 +1,80 @@
+//! The configuration of `howdah proxy`. It can be that of the members, whose other keys are then ignored.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use howdah_pki::Paths;
+
+use crate::reader::Section;
+use crate::{
+    ConfigError, HostPort, LogConfig, ProxyConfig, Secret, Sources, Warning, hooks, log, proxy,
+    rest, sections, shared, tls,
+};
+
+#[derive(Clone, Debug)]
+pub struct SeparateProxyConfig {
+    pub scope: String,
+    /// For the labels of the metrics.
+    pub name: String,
+    /// HOST:PORT of the gRPC services of some members.
+    pub members: Vec<String>,
+    pub password: Option<Secret>,
+    pub tls: Option<Paths>,
+    pub log: LogConfig,
+    pub proxy: ProxyConfig,
+    pub rest_listen: SocketAddr,
+    /// Standbys in this zone are preferred.
+    pub zone: String,
+}
+
+impl SeparateProxyConfig {
+    /// # Errors
+    /// `ConfigError` with all errors if the configuration is invalid.
+    pub fn from_sources(sources: Sources) -> Result<(Self, Vec<Warning>), ConfigError> {
+        let sources = Sources { is_for_proxy: true, ..sources };
+        let report = sources.report();
+        let root = sources.complete_tree(None, &report)?;
+        let config = read(&Section::root(&report, &root));
+        Ok((config, report.into_warnings()?))
+    }
+}
+
+fn read(top: &Section<'_>) -> SeparateProxyConfig {
+    let raft = top.section("raft");
+    let listed = shared::members(&raft).into_iter().map(|it| it.address);
+    let others = ["self_addr", "partner_addrs"]
+        .into_iter()
+        .filter(|key| raft.has(key))
+        .flat_map(|key| raft.list(key));
+    let members = listed.chain(others.filter_map(|(text, _)| HostPort::parse(&text)));
+    let has_files = tls::names_files(top);
+    let config = SeparateProxyConfig {
+        scope: top.value("scope"),
+        name: if top.has("name") { top.value("name") } else { "proxy".to_owned() },
+        members: members.map(|at| at.to_string()).collect(),
+        password: sections::password(&raft).filter(|_| !has_files),
+        tls: tls::read(top, "".as_ref()).0.filter(|_| has_files),
+        log: log::read(top),
+        proxy: proxy::read(top),
+        rest_listen: rest::listen(
+            &top.section("restapi"),
+            (Ipv4Addr::LOCALHOST, rest::PORT).into(),
+        )
+        .0,
+        zone: top.section("tags").text("zone").unwrap_or_default(),
+    };
+    if config.members.is_empty() {
+        top.report.error(
+            &top.place("raft"),
+            "raft.members",
+            "is missing",
+            "list the members, for example in HOWDAH_RAFT_MEMBERS",
+        );
+    }
+    if config.proxy.listen.is_empty() {
+        top.error("proxy", "has no port", "set `proxy.read_write`, for example to 127.0.0.1:5000");
+    }
+    // Otherwise, the sections of the members' methods would be unknown keys.
+    hooks::read(&top.section("postgresql"), &top.section("bootstrap"));
+    top.report_unknown_keys();
+    config
+}

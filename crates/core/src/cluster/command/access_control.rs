@@ -1,0 +1,146 @@
+//! Shared passwords and tokens. Nothing here changes leases, elections or the synchronous standbys.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, Rejection};
+use crate::access_control::{TOKENS_MAX, Token};
+use crate::cluster::apply::Entry;
+use crate::event::EventDetail;
+use crate::ids::{MemberName, WallTime};
+use crate::level::{V0_1_0, Versioned};
+use crate::record::Secrets;
+use crate::state::ClusterState;
+
+/// Sets the first secrets; rejected if there are any.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetSecrets {
+    pub secrets: Secrets,
+}
+
+impl Apply for SetSecrets {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        let Self { secrets } = self;
+        if state.secrets.is_some() {
+            return Err(Rejection::SecretsSet);
+        }
+        state.secrets = Some(secrets);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        "set-secrets".to_owned()
+    }
+}
+
+/// Replaces the secrets of version `seen`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RotateSecrets {
+    pub secrets: Secrets,
+    pub seen: u64,
+    pub at: WallTime,
+}
+
+impl Apply for RotateSecrets {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { mut secrets, seen, at } = self;
+        let known = state.secrets.as_ref().map_or(0, |known| known.version);
+        if known != seen || state.secrets.is_none() {
+            return Err(Rejection::OtherSecrets(known));
+        }
+        secrets.version = seen + 1;
+        state.secrets = Some(secrets);
+        entry.record(state, at, &MemberName::default(), EventDetail::PasswordsReplaced);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("rotate-secrets seen={}", self.seen)
+    }
+}
+
+/// Adds a bearer token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrantToken {
+    pub name: String,
+    pub token: Token,
+}
+
+impl Apply for GrantToken {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { name, token } = self;
+        match state.tokens.get(&name) {
+            Some(known) if *known == token => return Ok(()),
+            Some(_) => return Err(Rejection::TokenThere(name)),
+            None if state.tokens.len() >= TOKENS_MAX => return Err(Rejection::TooManyTokens),
+            None => {}
+        }
+        let (at, role, by) = (token.made, token.role, token.by.clone());
+        state.tokens.insert(name.clone(), token);
+        let event = EventDetail::TokenCreated { name, role, by };
+        entry.record(state, at, &MemberName::default(), event);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.token.role
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.token.made = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("grant-token {}", self.name)
+    }
+}
+
+/// Removes a bearer token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokeToken {
+    pub name: String,
+    pub at: WallTime,
+}
+
+impl Apply for RevokeToken {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { name, at } = self;
+        if state.tokens.remove(&name).is_none() {
+            return Err(Rejection::UnknownToken(name));
+        }
+        let event = EventDetail::TokenRevoked { name };
+        entry.record(state, at, &MemberName::default(), event);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("revoke-token {}", self.name)
+    }
+}

@@ -1,0 +1,121 @@
+//! The cluster's first data: one member at a time may provide it, and it is accepted once.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, BootstrapConflict, DuringRestore, ProposalKind, Rejection};
+use crate::cluster::apply::{Entry, change_of, grant};
+use crate::event::{ChangeReason, EventDetail};
+use crate::ids::{HistoryEntry, Incarnation, MemberName, Position, Timeline, WallTime};
+use crate::level::{V0_1_0, V0_2_0, Versioned};
+use crate::lineage::in_order;
+use crate::record::{Bootstrap, ChangeKind};
+use crate::state::{ClusterState, SyncState};
+
+/// Lets one member create the cluster's first data, or contribute its own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrantBootstrap {
+    /// One more than the previous attempt.
+    pub attempt: u64,
+    pub member: MemberName,
+    pub incarnation: Incarnation,
+    pub at: WallTime,
+}
+
+impl Apply for GrantBootstrap {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+    const KIND: ProposalKind = ProposalKind::Bootstrap;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { attempt, member, incarnation, at } = self;
+        let last = match &state.bootstrap {
+            Bootstrap::Pending => 0,
+            Bootstrap::Granted { attempt, .. } => *attempt,
+            Bootstrap::Done { .. } => {
+                return Err(Rejection::Bootstrap(BootstrapConflict::Finished));
+            }
+        };
+        if Some(attempt) != last.checked_add(1) {
+            let conflict = BootstrapConflict::InProgress { attempt: last };
+            return Err(Rejection::Bootstrap(conflict));
+        }
+        if !state.members.contains_key(&member) {
+            return Err(Rejection::UnknownMember(member));
+        }
+        state.bootstrap = Bootstrap::Granted { attempt, member: member.clone(), incarnation };
+        entry.record(state, at, &member, EventDetail::BootstrapStarted { attempt });
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("grant-bootstrap attempt={} member={}", self.attempt, self.member)
+    }
+}
+
+/// The cluster has data, and the member that brought it leads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinishBootstrap {
+    pub attempt: u64,
+    pub member: MemberName,
+    pub incarnation: Incarnation,
+    pub system_identifier: u64,
+    pub position: Position,
+    pub history: Vec<HistoryEntry>,
+    pub at: WallTime,
+}
+
+impl Apply for FinishBootstrap {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+    const KIND: ProposalKind = ProposalKind::Bootstrap;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { attempt, member, incarnation, system_identifier, position, history, at } = self;
+        let granted = Bootstrap::Granted { attempt, member: member.clone(), incarnation };
+        if state.bootstrap != granted {
+            return Err(Rejection::Bootstrap(BootstrapConflict::OtherAttempt));
+        }
+        can_begin_with(position.timeline, &history)?;
+        state.bootstrap = Bootstrap::Done { system_identifier };
+        state.own_hba_replaces = state.feature_level >= V0_2_0;
+        let reason = ChangeReason::Bootstrap { position };
+        let mut change = change_of(state, ChangeKind::Bootstrap, &member, at, reason);
+        let epoch = grant(state, member.clone(), incarnation);
+        // The first leader continues the timeline of its data, so no new number is reserved.
+        state.timelines.reserved.clear();
+        state.timelines.begin_with(epoch, position.timeline, &history);
+        if let Some(record) = state.leader.as_mut() {
+            record.reserved = position.timeline;
+            record.wal_lsn = position.lsn;
+        }
+        state.sync = SyncState::Async { since: epoch, generation: 0 };
+        change.timeline = Some((position.timeline, position.lsn));
+        state.record_change(change);
+        entry.record(state, at, &member, EventDetail::BootstrapFinished);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("finish-bootstrap attempt={} member={}", self.attempt, self.member)
+    }
+}
+
+/// Checks that other members can follow data with this history.
+fn can_begin_with(timeline: Timeline, history: &[HistoryEntry]) -> Result<(), Rejection> {
+    if timeline == Timeline(0) || timeline == Timeline(u32::MAX) {
+        return Err(Rejection::Bootstrap(BootstrapConflict::UnusableTimeline(timeline)));
+    }
+    in_order(history, timeline).map_err(Rejection::History)
+}

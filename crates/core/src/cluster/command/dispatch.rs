@@ -1,0 +1,169 @@
+//! What each command must define, and the macro that passes calls from `Command` to the struct of a command.
+
+use super::{Command, Rejection, backup};
+use crate::cluster::apply::Entry;
+use crate::ids::WallTime;
+use crate::level::{V0_1_0, Versioned};
+use crate::state::ClusterState;
+
+/// A command of the replicated log.
+pub(super) trait Apply {
+    /// The level of the release that has introduced the command; see [`crate::level`].
+    const LEVEL: u32;
+    const DURING_RESTORE: DuringRestore;
+    /// Matters only for commands that `decide` proposes.
+    const KIND: ProposalKind = ProposalKind::Other;
+
+    /// Changes the state. If it returns an error, it must not have changed anything.
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection>;
+
+    /// The fields that are or contain an enum, whose variants can be newer than the command. Several fields are returned
+    /// as a pair; the body is empty if there is none.
+    fn contents(&self) -> impl Versioned;
+
+    /// Replaces contents that members of `level` cannot decode by an older form. If there is none, the command is
+    /// refused.
+    fn convert_for(&mut self, _level: u32) {}
+
+    /// Sets the time at which the command is proposed, if it contains this time.
+    fn stamp(&mut self, now: WallTime);
+
+    /// The command in a few words and without secrets, for logs and golden scripts.
+    fn brief(&self) -> String;
+}
+
+/// Whether a command is applied while a restore is running. A restore relies on its fences, and on its timeline being
+/// the newest one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DuringRestore {
+    Permitted,
+    /// For commands that change the fences, or lead to a grant of the lease.
+    Rejected,
+}
+
+/// A member has at most one pending proposal of each kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ProposalKind {
+    Release,
+    Reclaim,
+    OpenElection,
+    Ballot,
+    CloseElection,
+    Timeline,
+    Sync,
+    Bootstrap,
+    Switchover,
+    Other,
+}
+
+/// A command was not proposed, because not all members can decode it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("not all members support the command; upgrade them first (feature level {required})")]
+pub struct MembersTooOld {
+    pub required: u32,
+}
+
+/// Defines `Command` from the list of its variants.
+macro_rules! commands {
+    ($($(#[$attribute:meta])* $variant:ident($command:ty),)*) => {
+        /// An entry of the replicated log.
+        #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+        pub enum Command {
+            $($(#[$attribute])* $variant($command),)*
+        }
+
+        $(impl From<$command> for Command {
+            fn from(command: $command) -> Self {
+                Self::$variant(command)
+            }
+        })*
+
+        impl Command {
+            /// Each command, and the level that has introduced it.
+            pub const VARIANT_LEVELS: &[(&str, u32)] =
+                &[$((stringify!($variant), <$command>::LEVEL),)*];
+
+            pub fn name(&self) -> &'static str {
+                match self {
+                    $(Self::$variant(_) => stringify!($variant),)*
+                }
+            }
+
+            /// The feature level from which members can decode this command, including its contents.
+            pub fn required_level(&self) -> u32 {
+                use $crate::level::Versioned;
+                match self {
+                    $(Self::$variant(command) => <$command>::LEVEL.max(command.contents().level()),)*
+                }
+            }
+
+            /// Sets the command's wall-clock time, if it has one.
+            #[must_use]
+            pub fn stamped(mut self, now: $crate::WallTime) -> Self {
+                match &mut self {
+                    $(Self::$variant(command) => command.stamp(now),)*
+                }
+                self
+            }
+
+            pub(crate) fn brief(&self) -> String {
+                match self {
+                    $(Self::$variant(command) => command.brief(),)*
+                }
+            }
+
+            pub(crate) fn kind(&self) -> ProposalKind {
+                match self {
+                    $(Self::$variant(_) => <$command>::KIND,)*
+                }
+            }
+
+            fn convert_for(&mut self, level: u32) {
+                match self {
+                    $(Self::$variant(command) => command.convert_for(level),)*
+                }
+            }
+
+            pub(super) fn apply(
+                self,
+                state: &mut $crate::ClusterState,
+                entry: $crate::cluster::apply::Entry,
+            ) -> Result<(), Rejection> {
+                match self {
+                    $(Self::$variant(command) => dispatch::apply(command, state, entry),)*
+                }
+            }
+        }
+    };
+}
+pub(super) use commands;
+
+pub(super) fn apply<C: Apply>(
+    command: C,
+    state: &mut ClusterState,
+    entry: Entry,
+) -> Result<(), Rejection> {
+    match (C::DURING_RESTORE, state.backups.restore()) {
+        (DuringRestore::Rejected, Some(restore)) => Err(backup::busy(restore)),
+        (DuringRestore::Rejected, None) | (DuringRestore::Permitted, _) => {
+            command.apply(state, entry)
+        }
+    }
+}
+
+impl Command {
+    /// The command in a form that all members of a cluster with this feature level can decode.
+    ///
+    /// Every proposal must pass through this function. A rejection in `apply` would be too late: a member that cannot
+    /// decode an entry of the log ends.
+    ///
+    /// # Errors
+    /// `MembersTooOld` if there is no such form.
+    pub fn for_level(mut self, cluster_level: u32) -> Result<Self, MembersTooOld> {
+        // The level is 0 until the first member has reported its own.
+        let level = cluster_level.max(V0_1_0);
+        self.convert_for(level);
+        let required = self.required_level();
+        if required > level { Err(MembersTooOld { required }) } else { Ok(self) }
+    }
+}

@@ -1,0 +1,297 @@
+//! Elections, from their opening to the grant of the lease to the winner, and failovers that operators request.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, ProposalKind, Rejection};
+use crate::cluster::apply::{Entry, change_of, grant, mark_complete};
+use crate::election::{Count, before_promotion_by_hand, count};
+use crate::eligibility::{Evidence, Ineligible, why_ineligible};
+use crate::event::{ChangeReason, Choice, ChosenBy, EventDetail};
+use crate::format1::HasTextForm;
+use crate::ids::{Epoch, MemberName, WallTime};
+use crate::level::{V0_1_0, Versioned};
+use crate::record::{
+    Ballot, ChangeKind, Election, FailoverRequest, LeaseState, OpenReason, Verdict,
+};
+use crate::state::{ClusterState, SyncState};
+use crate::sync::Standby;
+
+/// Ends the epoch and starts an election.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenElection {
+    pub observed_epoch: Epoch,
+    pub observed_renewals: u64,
+    pub reason: OpenReason,
+    pub by: MemberName,
+    pub at: WallTime,
+}
+
+impl Apply for OpenElection {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+    const KIND: ProposalKind = ProposalKind::OpenElection;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { observed_epoch, observed_renewals, reason, by, at } = self;
+        if let Some(election) = &state.election {
+            return Err(Rejection::ElectionOpen(election.epoch));
+        }
+        let Some(record) = state.leader.as_mut() else {
+            return Err(Rejection::Stale { epoch: Epoch(0), renewals: 0 });
+        };
+        if (record.epoch, record.renewals) != (observed_epoch, observed_renewals) {
+            return Err(Rejection::Stale { epoch: record.epoch, renewals: record.renewals });
+        }
+        let requested = state.failover.as_ref().filter(|request| request.epoch == record.epoch);
+        let allowed = requested.is_some_and(|request| {
+            // In maintenance mode the holder's guard has no deadline, so an unreachable holder may still
+            // accept writes.
+            record.state == LeaseState::Released || request.holder_is_stopped
+        });
+        if record.paused && !allowed {
+            return Err(Rejection::Paused);
+        }
+        record.state = LeaseState::Revoked;
+        let (former, wal_lsn, epoch) = (record.holder.clone(), record.wal_lsn, record.epoch.next());
+        let request = state.failover.take().filter(|request| request.epoch == observed_epoch);
+        state.election = Some(Election {
+            epoch,
+            reason,
+            opened_by: by.clone(),
+            former: Some(former),
+            wal_lsn,
+            preferred: request.as_ref().and_then(|request| request.candidate.clone()),
+            allow_data_loss: request.is_some_and(|request| request.allow_data_loss),
+            ballots: std::collections::BTreeMap::new(),
+            opened_at: at,
+        });
+        state.switchover = None;
+        state.transfer = None;
+        entry.record(state, at, &by, EventDetail::ElectionOpened { reason });
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.reason
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!(
+            "open-election over={}/{} ({})",
+            self.observed_epoch, self.observed_renewals, self.reason
+        )
+    }
+}
+
+/// Votes, or replaces the member's earlier ballot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CastBallot {
+    pub epoch: Epoch,
+    pub member: MemberName,
+    pub ballot: Ballot,
+    pub at: WallTime,
+}
+
+impl Apply for CastBallot {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+    const KIND: ProposalKind = ProposalKind::Ballot;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { epoch, member, ballot, at } = self;
+        if !state.members.contains_key(&member) {
+            return Err(Rejection::UnknownMember(member));
+        }
+        let election = state.election.as_mut().filter(|election| election.epoch == epoch);
+        let election = election.ok_or(Rejection::NoElection(epoch))?;
+        let position = ballot.position;
+        if election.ballots.insert(member.clone(), ballot.clone()) != Some(ballot) {
+            entry.record(state, at, &member, EventDetail::BallotCast { position });
+        }
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.ballot
+    }
+
+    fn convert_for(&mut self, level: u32) {
+        if let Some(why) = &mut self.ballot.ineligible {
+            why.convert_for(level);
+        }
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("ballot epoch={} of {}", self.epoch, self.member)
+    }
+}
+
+/// Determines the winner of an election.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CloseElection {
+    pub epoch: Epoch,
+    /// How long the proposer waited for ballots.
+    pub waited_ms: u64,
+    /// Members without a ballot.
+    #[serde(rename = "not_heard")]
+    pub missing: Vec<MemberName>,
+    pub at: WallTime,
+}
+
+impl Apply for CloseElection {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+    const KIND: ProposalKind = ProposalKind::CloseElection;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { epoch, waited_ms, missing, at } = self;
+        let election = state.election.clone().filter(|election| election.epoch == epoch);
+        let election = election.ok_or(Rejection::NoElection(epoch))?;
+        let count = count(state, &election);
+        let winner = count.winner.clone()?;
+        let (opened, choice) = (election.reason, choice(&election, &count, &winner));
+        let reason = ChangeReason::Election { opened, choice };
+        let mut change = change_of(state, ChangeKind::Election, &winner, at, reason);
+        change.required_position = count.required_position;
+        change.verdicts = count.verdicts;
+        change.waited_ms = waited_ms;
+        change.missing = missing;
+        change.allow_data_loss = election.allow_data_loss;
+        change.synchronous &= !election.allow_data_loss;
+        let ballot = &election.ballots[&winner];
+        let (incarnation, data_id) = (ballot.incarnation, ballot.data_id);
+        if let Some((_, timeline)) = before_promotion_by_hand(state, ballot) {
+            state.timelines.reserve_up_to(timeline, epoch);
+        }
+        let missing_standbys = missing_votes(state, &election);
+        let epoch = grant(state, winner.clone(), incarnation);
+        if let Some(missing) = missing_standbys {
+            state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };
+            entry.record(state, at, &winner, EventDetail::ElectedWithoutQuorum { missing });
+        }
+        mark_complete(state, &winner, data_id);
+        state.record_change(change);
+        entry.record(state, at, &winner, EventDetail::LeaderElected { opened, choice });
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        let names: Vec<&str> = self.missing.iter().map(MemberName::as_str).collect();
+        format!("close-election epoch={} waited={}ms missing={names:?}", self.epoch, self.waited_ms)
+    }
+}
+
+/// The synchronous standbys that have not voted; `None` if the election quorum applies or replication is asynchronous.
+fn missing_votes(state: &ClusterState, election: &Election) -> Option<Vec<MemberName>> {
+    let sync = state.sync.record().filter(|_| election.allow_data_loss)?;
+    let has_voted = |one: &&Standby| {
+        election.ballots.get(&one.member).is_some_and(|ballot| ballot.data_id == one.data_id)
+    };
+    let missing = sync.elections.voters.iter().filter(|one| !has_voted(one));
+    Some(missing.map(|one| one.member.clone()).collect())
+}
+
+fn choice(election: &Election, count: &Count, winner: &MemberName) -> Choice {
+    let eligible: Vec<&Verdict> =
+        count.verdicts.iter().filter(|verdict| verdict.ineligible.is_none()).collect();
+    let position = eligible.iter().find(|verdict| verdict.chosen).and_then(|verdict| verdict.reach);
+    let equals = eligible.iter().filter(|verdict| verdict.reach == position).count();
+    let by = if eligible.len() == 1 {
+        ChosenBy::OnlyEligible
+    } else if equals == 1 {
+        ChosenBy::Position
+    } else if election.preferred.as_ref() == Some(winner) {
+        ChosenBy::Operator { equals }
+    } else {
+        ChosenBy::Priority { equals }
+    };
+    Choice { by, position: position.unwrap_or_default() }
+}
+
+/// An operator wants another leader: the present epoch ends, or the open election is changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failover {
+    pub epoch: Epoch,
+    pub candidate: Option<MemberName>,
+    pub allow_data_loss: bool,
+    /// The operator guarantees that the holder's PostgreSQL is stopped (maintenance mode only).
+    #[serde(default)]
+    pub holder_is_stopped: bool,
+    pub at: WallTime,
+}
+
+impl Apply for Failover {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { epoch, candidate, allow_data_loss, holder_is_stopped, at } = self;
+        let request = FailoverRequest { epoch, candidate, allow_data_loss, holder_is_stopped };
+        let current = state.epoch();
+        if request.epoch != current {
+            let renewals = state.leader.as_ref().map_or(0, |record| record.renewals);
+            return Err(Rejection::Stale { epoch: current, renewals });
+        }
+        if let Some(candidate) = &request.candidate {
+            eligible_by_state(state, candidate)?;
+        }
+        let event = EventDetail::FailoverRequested {
+            candidate: request.candidate.clone(),
+            allow_data_loss: request.allow_data_loss,
+            holder_is_stopped: request.holder_is_stopped,
+        };
+        let candidate = request.candidate.clone().unwrap_or_default();
+        match state.election.as_mut() {
+            Some(election) => {
+                election.preferred = request.candidate.or(election.preferred.take());
+                election.allow_data_loss |= request.allow_data_loss;
+            }
+            None => {
+                if let Some(record) = state.leader.as_mut() {
+                    record.evicted = true;
+                }
+                state.switchover = None;
+                state.failover = Some(request);
+            }
+        }
+        entry.record(state, at, &candidate, event);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("failover epoch={}", self.epoch)
+    }
+}
+
+/// Checks some conditions for the candidate of a switchover or failover. The proposer has checked the others, such as
+/// fencing.
+pub(super) fn eligible_by_state(
+    state: &ClusterState,
+    candidate: &MemberName,
+) -> Result<(), Rejection> {
+    match why_ineligible(state, candidate, &Evidence::None) {
+        None => Ok(()),
+        Some(Ineligible::NotAMember) => Err(Rejection::UnknownMember(candidate.clone())),
+        Some(why) => Err(Rejection::NotEligible { member: candidate.clone(), why }),
+    }
+}

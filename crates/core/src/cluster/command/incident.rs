@@ -1,0 +1,44 @@
+//! Events of a member's PostgreSQL.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::apply::Entry;
+use crate::event::EventDetail;
+use crate::ids::{MemberName, WallTime};
+use crate::incident::Incident;
+use crate::level::{V0_2_0, Versioned};
+use crate::state::ClusterState;
+
+/// Records an event of a member's PostgreSQL.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordIncident {
+    pub member: MemberName,
+    pub incident: Incident,
+    /// When it happened.
+    pub at: WallTime,
+}
+
+impl Apply for RecordIncident {
+    const LEVEL: u32 = V0_2_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { member, incident, at } = self;
+        if !state.members.contains_key(&member) {
+            return Err(Rejection::UnknownMember(member));
+        }
+        entry.record(state, at, &member, EventDetail::Incident(incident.clipped()));
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.incident
+    }
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        format!("incident of {}", self.member)
+    }
+}

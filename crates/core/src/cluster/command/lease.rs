@@ -1,0 +1,182 @@
+//! The lease: renewals, its release, and the timeline that its holder started.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, ProposalKind, Rejection};
+use crate::cluster::apply::{Entry, held_record};
+use crate::event::{EventDetail, ReleaseReason};
+use crate::format1::HasTextForm;
+use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Nonce, Timeline, WallTime};
+use crate::level::{V0_1_0, V0_2_0, Versioned};
+use crate::record::LeaseState;
+use crate::state::ClusterState;
+
+/// The holder renews its lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renew {
+    pub epoch: Epoch,
+    pub incarnation: Incarnation,
+    /// Identifies this attempt.
+    pub nonce: Nonce,
+    pub ttl_ms: u64,
+    pub wal_lsn: Lsn,
+    /// Maintenance mode: the guard has no deadline, and no election is opened unless an operator requests it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+    /// Number of renewals that the proposer saw. `paused` and `ttl_ms` can change only if this number is still
+    /// correct, because a delayed copy would otherwise contradict the guard's deadline.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub seen: u64,
+}
+
+impl Apply for Renew {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        let Self { epoch, incarnation, nonce, ttl_ms, wal_lsn, paused, seen } = self;
+        let guards_ttl = state.feature_level >= V0_2_0;
+        let record = held_record(state, epoch)?;
+        if record.incarnation != incarnation {
+            return Err(Rejection::OtherIncarnation(record.incarnation));
+        }
+        if record.evicted {
+            return Err(Rejection::Evicted(epoch));
+        }
+        let changes_terms = record.paused != paused || (guards_ttl && record.ttl_ms != ttl_ms);
+        if changes_terms && record.renewals != seen {
+            return Err(Rejection::Stale { epoch, renewals: record.renewals });
+        }
+        record.renewals += 1;
+        record.nonce = nonce;
+        record.ttl_ms = ttl_ms;
+        record.wal_lsn = record.wal_lsn.max(wal_lsn);
+        record.paused = paused;
+        // The target of a switchover leads now: the source can no longer reclaim the lease.
+        state.transfer = None;
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        format!("renew epoch={}", self.epoch)
+    }
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// The holder gives its lease back. Its PostgreSQL is proven to be stopped or in recovery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    pub epoch: Epoch,
+    pub renewals: u64,
+    pub holder: MemberName,
+    pub wal_lsn: Option<Lsn>,
+    pub reason: ReleaseReason,
+    pub at: WallTime,
+}
+
+impl Apply for Release {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+    const KIND: ProposalKind = ProposalKind::Release;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { epoch, renewals, holder, wal_lsn, reason, at } = self;
+        // If PostgreSQL ended with the leader's guard, no operator stopped it for maintenance. Maintenance mode is
+        // then suspended until a leader accepts clients again.
+        let suspends = reason == ReleaseReason::GuardEnded && state.feature_level >= V0_2_0;
+        let paused = state.pause_wanted && !suspends;
+        let record = held_record(state, epoch)?;
+        if record.renewals != renewals {
+            return Err(Rejection::Stale { epoch: record.epoch, renewals: record.renewals });
+        }
+        if record.holder != holder {
+            return Err(Rejection::OtherHolder(record.holder.clone()));
+        }
+        record.state = LeaseState::Released;
+        record.paused = paused;
+        if let Some(lsn) = wal_lsn {
+            record.wal_lsn = record.wal_lsn.max(lsn);
+        }
+        state.switchover = None;
+        entry.record(state, at, &holder, EventDetail::LeaseReleased { reason });
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.reason
+    }
+
+    fn convert_for(&mut self, level: u32) {
+        self.reason.convert_for(level);
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("release epoch={} renewals={}", self.epoch, self.renewals)
+    }
+}
+
+/// Records the timeline that the holder's promotion started.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordTimeline {
+    pub epoch: Epoch,
+    pub incarnation: Incarnation,
+    pub timeline: Timeline,
+    /// The part of PostgreSQL's history file that the log does not contain yet.
+    pub history: Vec<HistoryEntry>,
+    pub at: WallTime,
+}
+
+impl Apply for RecordTimeline {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+    const KIND: ProposalKind = ProposalKind::Timeline;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { epoch, incarnation, timeline, history, at } = self;
+        let record = held_record(state, epoch)?;
+        if record.incarnation != incarnation {
+            return Err(Rejection::OtherIncarnation(record.incarnation));
+        }
+        if record.reserved != timeline {
+            return Err(Rejection::OtherTimeline { given: timeline, reserved: record.reserved });
+        }
+        let holder = record.holder.clone();
+        if state.timelines.recorded.get(&timeline).is_some_and(|known| known.epoch == epoch) {
+            return Ok(());
+        }
+        state.timelines.record(epoch, timeline, &history).map_err(Rejection::History)?;
+        let fork = history.last().map_or(Lsn(0), |parent| parent.end);
+        // WAL that the former leader wrote after the fork is lost. Compared with it, the standbys of the new
+        // leader would seem to lag, and none would be eligible in the next election.
+        if let Some(record) = state.leader.as_mut() {
+            record.wal_lsn = fork;
+        }
+        if let Some(change) = state.changes.iter_mut().find(|change| change.epoch == epoch) {
+            change.timeline = Some((timeline, fork));
+        }
+        entry.record(state, at, &holder, EventDetail::TimelineStarted { timeline, fork });
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("record-timeline epoch={} timeline={}", self.epoch, self.timeline)
+    }
+}

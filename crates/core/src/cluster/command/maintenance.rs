@@ -1,0 +1,95 @@
+//! Maintenance mode and fencing.
+//!
+//! While a lease is held, only its holder changes `paused`, by a renewal: only the holder can determine
+//! whether its guard has a deadline (docs/protocol.md, "Maintenance mode and fencing").
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::apply::Entry;
+use crate::event::EventDetail;
+use crate::ids::{MemberName, WallTime};
+use crate::level::{V0_1_0, Versioned};
+use crate::record::LeaseState;
+use crate::state::ClusterState;
+
+/// Requests the start or the end of maintenance mode. While the lease is held, the holder's next renewal
+/// carries this out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetPause {
+    pub paused: bool,
+    pub at: WallTime,
+}
+
+impl Apply for SetPause {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { paused, at } = self;
+        if let Some(election) = state.election.as_ref().filter(|_| paused) {
+            return Err(Rejection::ElectionOpen(election.epoch));
+        }
+        if state.pause_wanted == paused {
+            return Ok(());
+        }
+        state.pause_wanted = paused;
+        if let Some(record) =
+            state.leader.as_mut().filter(|record| record.state != LeaseState::Held)
+        {
+            record.paused = paused;
+        }
+        let event = EventDetail::MaintenanceMode { on: paused };
+        entry.record(state, at, &MemberName::default(), event);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("set-pause {}", self.paused)
+    }
+}
+
+/// Fences a member, so that its PostgreSQL stays stopped, or unfences it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetFence {
+    pub member: MemberName,
+    pub fenced: bool,
+    pub at: WallTime,
+}
+
+impl Apply for SetFence {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { member, fenced, at } = self;
+        if !state.members.contains_key(&member) {
+            return Err(Rejection::UnknownMember(member));
+        }
+        let (changed, event) = if fenced {
+            (state.fenced.insert(member.clone()), EventDetail::Fenced)
+        } else {
+            (state.fenced.remove(&member), EventDetail::Unfenced)
+        };
+        if changed {
+            entry.record(state, at, &member, event);
+        }
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("set-fence {} {}", self.member, self.fenced)
+    }
+}

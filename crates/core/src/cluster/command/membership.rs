@@ -1,0 +1,120 @@
+//! Commands that found the Raft group, add or change a member, or retire a node.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::apply::Entry;
+use crate::event::EventDetail;
+use crate::ids::{ClusterId, MemberName, NodeId, WallTime};
+use crate::level::{V0_1_0, V0_2_0, Versioned};
+use crate::record::Member;
+use crate::settings::Settings;
+use crate::state::ClusterState;
+
+/// First command of a Raft group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundGroup {
+    pub cluster_id: ClusterId,
+    pub scope: String,
+    pub settings: Settings,
+}
+
+impl Apply for FoundGroup {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        let Self { cluster_id, scope, settings } = self;
+        if state.cluster_id != ClusterId(0) {
+            return Err(Rejection::AlreadyFounded);
+        }
+        state.cluster_id = cluster_id;
+        state.scope = scope;
+        state.settings = settings;
+        Ok(())
+    }
+
+    /// The settings do not count: the cluster has no level yet, and begins with that of its first member.
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        "found-group".to_owned()
+    }
+}
+
+/// Removes a Raft node from the group. Its id is never used again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetireNode {
+    pub node_id: NodeId,
+}
+
+impl Apply for RetireNode {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        state.tombstones.insert(self.node_id);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        format!("retire-node {}", self.node_id)
+    }
+}
+
+/// A member joined or changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpsertMember {
+    pub name: MemberName,
+    pub member: Member,
+    pub at: WallTime,
+}
+
+impl Apply for UpsertMember {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { name, member, at } = self;
+        if state.tombstones.contains(&member.node_id) {
+            return Err(Rejection::Retired(member.node_id));
+        }
+        let required = state.feature_level;
+        if required >= V0_2_0 && member.feature_level < required {
+            return Err(Rejection::TooOld { member: name, required });
+        }
+        let event = match state.members.get(&name) {
+            Some(known) if *known == member => return Ok(()),
+            Some(known) if known.node_id != member.node_id => {
+                EventDetail::MemberReplaced { node_id: member.node_id }
+            }
+            Some(_) => EventDetail::MemberChanged,
+            None => EventDetail::MemberJoined { postgres_address: member.postgres_address.clone() },
+        };
+        let replaced = matches!(event, EventDetail::MemberReplaced { .. });
+        if let Some(record) = state.leader.as_mut().filter(|record| record.holder == name) {
+            record.node_replaced |= replaced && required >= V0_2_0;
+        }
+        state.members.insert(name.clone(), member);
+        // All releases store this event in the format of the level that results from it.
+        state.raise_feature_level();
+        entry.record(state, at, &name, event);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("member {}", self.name)
+    }
+}

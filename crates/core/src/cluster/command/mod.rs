@@ -1,0 +1,78 @@
+//! The list of the commands of the replicated log. Each command is a struct that implements [`Apply`].
+//!
+//! A command is complete: applying it needs neither a clock nor the configuration. Wall-clock times in
+//! it are for display, and for the expiry of tokens. Every command that gives or takes authority names
+//! the state that its proposer saw (compare-and-set), so that a delayed or repeated copy gives or takes none.
+
+mod dispatch;
+mod outcome;
+
+mod access_control;
+mod audit;
+mod backup;
+mod bootstrap;
+mod election;
+mod incident;
+mod lease;
+mod maintenance;
+mod membership;
+mod schedule;
+mod settings;
+mod switchover;
+mod sync;
+
+pub use dispatch::MembersTooOld;
+pub(crate) use dispatch::ProposalKind;
+use dispatch::{Apply, DuringRestore, commands};
+pub use outcome::*;
+
+pub use access_control::*;
+pub use audit::*;
+pub use bootstrap::*;
+pub use election::*;
+pub use incident::*;
+pub use lease::*;
+pub use maintenance::*;
+pub use membership::*;
+pub use schedule::*;
+pub use settings::*;
+pub use switchover::*;
+pub use sync::*;
+
+use crate::backup::BackupCommand;
+
+// The name of a variant is stored in the log, and must not change.
+commands! {
+    FoundGroup(FoundGroup),
+    RetireNode(RetireNode),
+    SetSecrets(SetSecrets),
+    UpsertMember(UpsertMember),
+    GrantBootstrap(GrantBootstrap),
+    FinishBootstrap(FinishBootstrap),
+    Renew(Renew),
+    Release(Release),
+    OpenElection(OpenElection),
+    CastBallot(CastBallot),
+    CloseElection(CloseElection),
+    RecordTimeline(RecordTimeline),
+    ChangeSync(ChangeSync),
+    Barrier(Barrier),
+    Failover(Failover),
+    SetPause(SetPause),
+    SetFence(SetFence),
+    ChangeSettings(ChangeSettings),
+    Backup(BackupCommand),
+    Schedule(Schedule),
+    Unschedule(Unschedule),
+    RecordIncident(RecordIncident),
+    RequestSwitchover(RequestSwitchover),
+    RotateSecrets(RotateSecrets),
+    GrantToken(GrantToken),
+    RevokeToken(RevokeToken),
+    BeginAudit(BeginAudit),
+    EndAudit(EndAudit),
+    CancelSwitchover(CancelSwitchover),
+    TransferLease(TransferLease),
+    #[serde(rename = "TakeBack")]
+    Reclaim(Reclaim),
+}

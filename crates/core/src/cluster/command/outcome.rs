@@ -1,0 +1,199 @@
+//! The outcomes of applying a command.
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::BackupConflict;
+use crate::eligibility::Ineligible;
+use crate::event::Quorum;
+use crate::format1::Format1Text;
+use crate::ids::{Epoch, Incarnation, Lsn, MemberName, NodeId, Timeline};
+use crate::level::levels;
+use crate::lineage::{HistoryConflict, LogPosition};
+use crate::record::LeaseState;
+
+/// The result of applying a command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The state has the requested contents, whether or not the command changed anything.
+    Applied,
+    /// The state is unchanged.
+    Rejected(Rejection),
+}
+
+/// Why a command was rejected. `message` has the texts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Rejection {
+    AlreadyFounded,
+    SecretsSet,
+    /// The secrets have this version, not the one that the proposer saw.
+    OtherSecrets(u64),
+    /// The settings have this version, not the one that the proposer saw.
+    OtherSettings(u64),
+    /// The settings have another profile, or a `ttl` that is too short for it.
+    InvalidTimings,
+    Backup(BackupConflict),
+    AlreadyScheduled,
+    NotScheduled,
+    TokenThere(String),
+    UnknownToken(String),
+    TooManyTokens,
+    NoSuchAudit,
+    /// The Raft node was removed.
+    Retired(NodeId),
+    /// The member runs a version that is too old for the cluster's data.
+    TooOld {
+        member: MemberName,
+        required: u32,
+    },
+    /// The proposer saw an older leader record.
+    Stale {
+        epoch: Epoch,
+        renewals: u64,
+    },
+    LeaseState(LeaseState),
+    /// The lease belongs to another incarnation of the guard.
+    OtherIncarnation(Incarnation),
+    /// An operator ended this epoch.
+    Evicted(Epoch),
+    Paused,
+    /// No real cluster reaches the end of a counter, so the state must be forged or damaged.
+    #[serde(rename = "NoneLeft")]
+    CounterExhausted(Counter),
+    OtherHolder(MemberName),
+    NoElection(Epoch),
+    ElectionOpen(Epoch),
+    #[serde(rename = "NobodyEligible")]
+    NoneEligible(Candidates),
+    /// The member with the most WAL may not lead, and no eligible member has as much.
+    PositionNotReached {
+        #[serde(rename = "holder")]
+        member: MemberName,
+        required: LogPosition,
+        why: Option<Ineligible>,
+    },
+    /// Too few synchronous standbys have voted with the data with which they acknowledged commits.
+    VotesMissing {
+        have: usize,
+        need: usize,
+        missing: Vec<MemberName>,
+        /// The ballot of one of these members would be sufficient, too.
+        complete: Vec<MemberName>,
+    },
+    /// Another change of the synchronous standbys came first.
+    OtherGeneration(u64),
+    BarrierPending(Epoch),
+    NoBarrier,
+    #[serde(rename = "BadSync")]
+    InvalidQuorum(InvalidQuorum),
+    /// PostgreSQL started another timeline than the lease reserved.
+    OtherTimeline {
+        given: Timeline,
+        reserved: Timeline,
+    },
+    History(HistoryConflict),
+    Bootstrap(BootstrapConflict),
+    UnknownMember(MemberName),
+    NotEligible {
+        member: MemberName,
+        why: Ineligible,
+    },
+    SwitchoverPending {
+        from: MemberName,
+        to: MemberName,
+    },
+    NoSwitchover,
+    /// The target of a switchover lacks WAL of its source.
+    Behind {
+        to: MemberName,
+        reached: Lsn,
+        wanted: Lsn,
+    },
+}
+
+levels!(enum Rejection {
+    V0_1_0: [
+        AlreadyFounded, SecretsSet, OtherSecrets, TokenThere, UnknownToken, TooManyTokens,
+        NoSuchAudit, Retired, Stale, LeaseState(state), OtherIncarnation, Evicted, Paused,
+        CounterExhausted(counter), OtherHolder, NoElection, ElectionOpen, NoneEligible(candidates),
+        OtherGeneration, BarrierPending, NoBarrier, InvalidQuorum(quorum), OtherTimeline,
+        History(conflict), Bootstrap(conflict), UnknownMember, NotEligible { why },
+        SwitchoverPending, NoSwitchover, Behind,
+    ],
+    V0_2_0: [
+        OtherSettings, InvalidTimings, Backup(conflict), AlreadyScheduled, NotScheduled, TooOld,
+        PositionNotReached { why }, VotesMissing,
+    ],
+    V0_3_0: [],
+});
+
+impl std::error::Error for Rejection {}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Counter {
+    Epoch,
+    Renewal,
+    SyncChange,
+    Timeline,
+    #[serde(untagged)]
+    Format1(Format1Text),
+}
+
+levels!(enum Counter {
+    V0_1_0: [Format1],
+    V0_2_0: [Epoch, Renewal, SyncChange, Timeline],
+});
+
+/// The ballots of an election in which no member is eligible.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Candidates {
+    Ineligible(Vec<(MemberName, Ineligible)>),
+    #[serde(untagged)]
+    Format1(Format1Text),
+}
+
+levels!(enum Candidates {
+    V0_1_0: [Format1],
+    V0_2_0: [Ineligible(ineligible)],
+});
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InvalidQuorum {
+    CannotBeMet(Quorum),
+    IncludesLeader(MemberName),
+    /// `synchronous_mode_strict` forbids asynchronous replication.
+    Strict,
+    #[serde(untagged)]
+    Format1(Format1Text),
+}
+
+levels!(enum InvalidQuorum {
+    V0_1_0: [Format1],
+    V0_2_0: [CannotBeMet, IncludesLeader, Strict],
+});
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BootstrapConflict {
+    Finished,
+    InProgress {
+        attempt: u64,
+    },
+    OtherAttempt,
+    /// PostgreSQL cannot continue from this timeline.
+    UnusableTimeline(Timeline),
+    #[serde(untagged)]
+    Format1(Format1Text),
+}
+
+levels!(enum BootstrapConflict {
+    V0_1_0: [Format1],
+    V0_2_0: [Finished, InProgress, OtherAttempt, UnusableTimeline],
+});
+
+impl From<Result<(), Rejection>> for Outcome {
+    fn from(result: Result<(), Rejection>) -> Self {
+        match result {
+            Ok(()) => Outcome::Applied,
+            Err(rejection) => Outcome::Rejected(rejection),
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Switchovers: requested, carried out, cancelled, or reclaimed by their source.
+
+use serde::{Deserialize, Serialize};
+
+use super::election::eligible_by_state;
+use super::{Apply, DuringRestore, ProposalKind, Rejection};
+use crate::cluster::apply::{Entry, change_of, grant, held_record, mark_complete};
+use crate::election::judge;
+use crate::eligibility::not_synchronous;
+use crate::event::{CancelReason, ChangeReason, EventDetail};
+use crate::format1::HasTextForm;
+use crate::ids::{Epoch, Incarnation, Lsn, MemberName, WallTime};
+use crate::level::{V0_1_0, Versioned};
+use crate::record::{Ballot, ChangeKind, Switchover, Transfer};
+use crate::state::ClusterState;
+
+/// Asks the holder to hand over to another member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestSwitchover {
+    pub epoch: Epoch,
+    pub from: MemberName,
+    pub to: MemberName,
+    pub at: WallTime,
+}
+
+impl Apply for RequestSwitchover {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+    const KIND: ProposalKind = ProposalKind::Switchover;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { epoch, from, to, at } = self;
+        let record = held_record(state, epoch)?;
+        if record.holder != from {
+            return Err(Rejection::OtherHolder(record.holder.clone()));
+        }
+        if let Some(pending) = &state.switchover {
+            let (from, to) = (pending.from.clone(), pending.to.clone());
+            return Err(Rejection::SwitchoverPending { from, to });
+        }
+        eligible_by_state(state, &to)?;
+        state.switchover = Some(Switchover { from: from.clone(), epoch, to: to.clone() });
+        entry.record(state, at, &from, EventDetail::SwitchoverRequested { to });
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("request-switchover epoch={} to={}", self.epoch, self.to)
+    }
+}
+
+/// Withdraws the switchover that was requested in `epoch`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CancelSwitchover {
+    pub epoch: Epoch,
+    pub reason: CancelReason,
+    pub at: WallTime,
+}
+
+impl Apply for CancelSwitchover {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+    const KIND: ProposalKind = ProposalKind::Switchover;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { epoch, reason, at } = self;
+        let pending = state.switchover.take_if(|pending| pending.epoch == epoch);
+        let pending = pending.ok_or(Rejection::NoSwitchover)?;
+        let event = EventDetail::SwitchoverCancelled { reason };
+        entry.record(state, at, &pending.from, event);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.reason
+    }
+
+    fn convert_for(&mut self, level: u32) {
+        self.reason.convert_for(level);
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("cancel-switchover epoch={}", self.epoch)
+    }
+}
+
+/// Transfers the lease to the target of a switchover. It replaces an election, because `from`
+/// proves where its WAL ends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferLease {
+    pub from: MemberName,
+    pub incarnation: Incarnation,
+    pub epoch: Epoch,
+    pub renewals: u64,
+    pub to: MemberName,
+    /// End of the shutdown checkpoint of `from`.
+    pub shutdown_lsn: Lsn,
+    pub ballot: Ballot,
+    pub at: WallTime,
+}
+
+impl Apply for TransferLease {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { from, incarnation, epoch, renewals, to, shutdown_lsn, ballot, at } = self;
+        let record = held_record(state, epoch)?;
+        if record.renewals != renewals {
+            return Err(Rejection::Stale { epoch: record.epoch, renewals: record.renewals });
+        }
+        if record.incarnation != incarnation || record.holder != from {
+            return Err(Rejection::OtherIncarnation(record.incarnation));
+        }
+        let wanted = Switchover { from: from.clone(), epoch, to: to.clone() };
+        if state.switchover.as_ref() != Some(&wanted) {
+            return Err(Rejection::NoSwitchover);
+        }
+        if state.barrier_pending() {
+            return Err(Rejection::BarrierPending(epoch));
+        }
+        if let Some(why) = not_synchronous(state, &to, ballot.data_id) {
+            return Err(Rejection::NotEligible { member: to, why });
+        }
+        let mut verdict = judge(state, &to, &ballot, None);
+        if let Some(why) = verdict.ineligible {
+            return Err(Rejection::NotEligible { member: to, why });
+        }
+        // Only a position on the source's own timeline is comparable.
+        let reach = verdict.reach.filter(|reach| reach.epoch == epoch).unwrap_or_default();
+        if reach.lsn < shutdown_lsn {
+            let (reached, wanted) = (reach.lsn, shutdown_lsn);
+            return Err(Rejection::Behind { to, reached, wanted });
+        }
+        verdict.chosen = true;
+        let reason = ChangeReason::Switchover { shutdown_lsn };
+        let mut change = change_of(state, ChangeKind::Switchover, &to, at, reason);
+        change.former_wal_lsn = shutdown_lsn;
+        change.verdicts.push(verdict);
+        let granted = grant(state, to.clone(), ballot.incarnation);
+        mark_complete(state, &to, ballot.data_id);
+        if let Some(record) = state.leader.as_mut() {
+            record.wal_lsn = record.wal_lsn.max(shutdown_lsn);
+        }
+        state.transfer = Some(Transfer { from: from.clone(), incarnation, epoch: granted });
+        state.record_change(change);
+        let event = EventDetail::LeadershipTransferred { from, shutdown_lsn };
+        entry.record(state, at, &to, event);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.ballot
+    }
+
+    fn convert_for(&mut self, level: u32) {
+        if let Some(why) = &mut self.ballot.ineligible {
+            why.convert_for(level);
+        }
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("transfer epoch={} to={}", self.epoch, self.to)
+    }
+}
+
+/// The source of a switchover reclaims the lease, because the target has not renewed it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reclaim {
+    /// The target's epoch.
+    pub epoch: Epoch,
+    pub by: MemberName,
+    pub incarnation: Incarnation,
+    pub at: WallTime,
+}
+
+impl Apply for Reclaim {
+    const LEVEL: u32 = V0_1_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+    const KIND: ProposalKind = ProposalKind::Reclaim;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { epoch, by, incarnation, at } = self;
+        let record = held_record(state, epoch)?;
+        if record.renewals != 0 {
+            return Err(Rejection::Stale { epoch: record.epoch, renewals: record.renewals });
+        }
+        if state.transfer != Some(Transfer { from: by.clone(), incarnation, epoch }) {
+            return Err(Rejection::NoSwitchover);
+        }
+        let change = change_of(state, ChangeKind::Reclaim, &by, at, ChangeReason::Reclaimed);
+        grant(state, by.clone(), incarnation);
+        state.record_change(change);
+        entry.record(state, at, &by, EventDetail::LeadershipReclaimed);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("take-back epoch={}", self.epoch)
+    }
+}

@@ -1,0 +1,19 @@
+//! What all members agree on: the replicated state, the commands that change it, and the rules that they follow.
+
+pub mod access_control;
+mod apply;
+pub mod backup;
+pub mod command;
+pub mod election;
+pub mod eligibility;
+pub mod event;
+pub mod incident;
+pub mod level;
+pub mod lineage;
+pub mod membership;
+pub mod record;
+pub mod schedule;
+pub mod settings;
+pub mod settings_history;
+pub mod state;
+pub mod sync;

@@ -1,0 +1,60 @@
+//! Switchovers and restarts that an operator has scheduled. A member removes an entry from the replicated state before it
+//! carries it out, so that this happens at most once.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{MemberName, WallTime};
+use crate::level::levels;
+use crate::operation::Operation;
+
+/// An operation is left out if it cannot begin within this many milliseconds: its maintenance window may have ended.
+pub const MAX_DELAY_MS: u64 = 60_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scheduled {
+    pub at: WallTime,
+    /// The member that restarts or hands over. Its clock decides.
+    pub member: MemberName,
+    pub plan: Plan,
+}
+
+levels!(struct Scheduled { plan });
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Plan {
+    Switchover {
+        candidate: Option<MemberName>,
+    },
+    /// The conditions are checked at the scheduled time. An empty one is always met.
+    Restart {
+        role: String,
+        pending: bool,
+        version_below: String,
+        timeout_ms: u64,
+    },
+}
+
+levels!(enum Plan {
+    V0_2_0: [Switchover, Restart],
+});
+
+impl Scheduled {
+    pub fn is_switchover(&self) -> bool {
+        matches!(self.plan, Plan::Switchover { .. })
+    }
+
+    pub fn operation(&self) -> Operation {
+        match &self.plan {
+            Plan::Switchover { candidate } => {
+                Operation::Switchover { candidate: candidate.clone().map(|name| name.0) }
+            }
+            Plan::Restart { .. } => Operation::Restart { member: self.member.0.clone() },
+        }
+    }
+
+    /// When `me` removes the entry. The other members do so only if its member has not.
+    pub fn due_for(&self, me: &MemberName) -> WallTime {
+        let wait_ms = if self.member == *me { 0 } else { 2 * MAX_DELAY_MS };
+        WallTime(self.at.0.saturating_add(wait_ms))
+    }
+}

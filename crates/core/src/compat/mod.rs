@@ -1,0 +1,3 @@
+//! Formats of earlier releases.
+
+pub mod format1;

@@ -1,0 +1,6 @@
+//! Values that the configuration shares with the parts that it configures. They are here so that `howdah-config` does
+//! not depend on these parts.
+
+pub mod proxy;
+pub mod raft;
+pub mod vip;

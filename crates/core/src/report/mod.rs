@@ -1,0 +1,63 @@
+//! The reports about the cluster that users see.
+//!
+//! Each member publishes a [`MemberStatus`]. A [`ClusterView`] combines these with the replicated state, and yields
+//! the [`ClusterReport`] and the preconditions of commands. gRPC, REST, the metrics, the proxy and the command line all
+//! read these types. Nothing here gives a member the right to write.
+
+mod cluster;
+mod finding;
+mod names;
+mod preconditions;
+pub mod problem;
+mod problem_kind;
+mod raft;
+mod readiness;
+mod restart;
+mod status;
+mod view;
+
+pub use cluster::{
+    ClusterReport, Lag, MemberReport, NotWritable, PendingChange, ScheduledOperation, Synchrony,
+};
+pub use finding::{AppliedLog, Finding, MemberFinding, Severity, different_states};
+pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
+pub use preconditions::{first_unmet, may_catch_up};
+pub use problem_kind::{ProblemKind, ProblemStore};
+pub use raft::{GroupNode, RaftStatus, Voters};
+pub use readiness::{Readiness, ReadinessHistory};
+pub use restart::{RestartConditions, RestartOrder};
+pub use status::{BackupFacts, MemberStatus, ProxyReport, ReceivedStatus, WalSender};
+pub use view::ClusterView;
+
+/// A fact that another process has reported.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reported<T> {
+    Known(T),
+    /// Only its text is available: the control API and version 0.1.0 send texts, and a newer version can send a fact
+    /// that this one does not know.
+    Text(String),
+}
+
+impl<T> Reported<T> {
+    pub fn known(&self) -> Option<&T> {
+        match self {
+            Self::Known(fact) => Some(fact),
+            Self::Text(_) => None,
+        }
+    }
+}
+
+impl<T> Default for Reported<T> {
+    fn default() -> Self {
+        Self::Text(String::new())
+    }
+}
+
+impl<T: std::fmt::Display> std::fmt::Display for Reported<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Known(fact) => fact.fmt(f),
+            Self::Text(text) => f.write_str(text),
+        }
+    }
+}

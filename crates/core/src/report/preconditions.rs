@@ -1,0 +1,172 @@
+//! The preconditions of a switchover and of a failover, as `--dry-run` lists them.
+
+use super::ClusterView;
+use crate::MemberName;
+use crate::eligibility::{Evidence, Ineligible, Requirement, preferred_candidate};
+use crate::operation::{Check, Found, OperationError, PossibleLoss, Precondition};
+
+fn check(precondition: Precondition, found: Found, unmet: Option<OperationError>) -> Check {
+    Check { precondition, unmet, found }
+}
+
+pub fn first_unmet(checks: &[Check]) -> Option<OperationError> {
+    checks.iter().find_map(|check| check.unmet.clone())
+}
+
+fn all_met(checks: &[Check]) -> bool {
+    checks.iter().all(|check| check.unmet.is_none())
+}
+
+/// Whether the lag of a standby may be the only obstacle.
+pub fn may_catch_up(checks: &[Check]) -> bool {
+    let by_lag = [Precondition::Candidate(Requirement::HasRecentWal), Precondition::HasCandidate];
+    let mut unmet = checks.iter().filter(|check| check.unmet.is_some());
+    !all_met(checks) && unmet.all(|check| by_lag.contains(&check.precondition))
+}
+
+impl ClusterView<'_> {
+    /// The preconditions of a switchover, and its candidate. The operator may have named the leader and the candidate.
+    pub fn switchover_checks(
+        &self,
+        named_leader: Option<&MemberName>,
+        named_candidate: Option<&MemberName>,
+    ) -> (Vec<Check>, Option<MemberName>) {
+        let leader = self.leader();
+        let found = Found::Members(leader.into_iter().cloned().collect());
+        let no_leader = leader.is_none().then_some(OperationError::NoLeader);
+        let mut checks =
+            vec![self.has_majority(), check(Precondition::HasLeader, found.clone(), no_leader)];
+        if let Some((leader, named)) = leader.zip(named_leader) {
+            let unmet =
+                (leader != named).then(|| OperationError::OtherLeader { leader: leader.clone() });
+            checks.push(check(Precondition::LeaderMatches, found, unmet));
+        }
+        let pending = self.state.switchover.as_ref().map(|pending| {
+            let (from, to) = (pending.from.clone(), pending.to.clone());
+            OperationError::SwitchoverPending { from, to }
+        });
+        checks.push(check(Precondition::NoSwitchoverPending, Found::Nothing, pending));
+        let is_ready =
+            |name: &MemberName| Some(name) != leader && all_met(&self.switchover_candidate(name));
+        let candidate = named_candidate.or_else(|| preferred_candidate(self.state, is_ready));
+        match candidate {
+            Some(name) if Some(name) == leader => {
+                let unmet = Some(OperationError::IsLeader { member: name.clone() });
+                let precondition = Precondition::Candidate(Requirement::IsNotLeader);
+                checks.push(check(
+                    precondition,
+                    Found::Ineligible(Ineligible::AlreadyLeader),
+                    unmet,
+                ));
+            }
+            Some(name) => checks.extend(self.switchover_candidate(name)),
+            None => {
+                let unmet = Some(OperationError::NoCandidate);
+                checks.push(check(Precondition::HasCandidate, Found::Members(Vec::new()), unmet));
+            }
+        }
+        checks.extend(self.slots_left_behind());
+        (checks, candidate.cloned())
+    }
+
+    pub fn failover_checks(
+        &self,
+        candidate: Option<&MemberName>,
+        allow_data_loss: bool,
+    ) -> Vec<Check> {
+        let mut checks = vec![self.has_majority()];
+        if let Some(name) = candidate {
+            checks.extend(self.failover_candidate(name, allow_data_loss));
+            return checks;
+        }
+        let others = self.state.members.keys().filter(|name| Some(*name) != self.leader());
+        let candidates: Vec<MemberName> = others
+            .filter(|name| all_met(&self.failover_candidate(name, allow_data_loss)))
+            .cloned()
+            .collect();
+        let unmet = candidates.is_empty().then_some(OperationError::NoCandidate);
+        checks.push(check(Precondition::HasCandidate, Found::Members(candidates), unmet));
+        let loss = Found::Loss(self.possible_loss(allow_data_loss));
+        checks.push(check(Precondition::PossibleLoss, loss, None));
+        checks
+    }
+
+    fn has_majority(&self) -> Check {
+        let voters = self.voters();
+        let unmet = (!voters.has_quorum).then_some(OperationError::NoMajority);
+        let found = if voters.lacks_only_a_raft_leader() {
+            Found::NoRaftLeader
+        } else {
+            Found::Voters { reachable: voters.reachable, total: voters.total }
+        };
+        check(Precondition::HasMajority, found, unmet)
+    }
+
+    fn switchover_candidate(&self, candidate: &MemberName) -> Vec<Check> {
+        let status = self.recent_peer(candidate);
+        let (epoch, written) = (self.state.epoch(), self.leader_lsn().unwrap_or_default());
+        let evidence = Evidence::Switchover { status: status.as_ref(), epoch, written };
+        self.candidate_checks(candidate, &evidence)
+    }
+
+    fn failover_candidate(&self, candidate: &MemberName, allow_data_loss: bool) -> Vec<Check> {
+        let status = self.recent_peer(candidate);
+        let written = self.leader_lsn().filter(|_| !allow_data_loss);
+        self.candidate_checks(candidate, &Evidence::Failover { status: status.as_ref(), written })
+    }
+
+    /// Checks each requirement for a candidate. Only some of them are checked again when the command is applied. In a
+    /// switchover, the leader then checks all of them again.
+    fn candidate_checks(&self, candidate: &MemberName, evidence: &Evidence<'_>) -> Vec<Check> {
+        let check_one = |requirement: &Requirement| {
+            let unmet = requirement.unmet(self.state, candidate, evidence);
+            let found = match &unmet {
+                Some(reason) => Found::Ineligible(reason.clone()),
+                None if *requirement == Requirement::IsMember => {
+                    Found::Members(vec![candidate.clone()])
+                }
+                None => Found::Nothing,
+            };
+            let error = unmet.map(|reason| not_ready(candidate, reason));
+            check(Precondition::Candidate(*requirement), found, error)
+        };
+        let applies = |requirement: &&Requirement| {
+            let synchronous = [Requirement::LeaderPassedBarrier, Requirement::IsSynchronous];
+            self.state.sync.record().is_some() || !synchronous.contains(*requirement)
+        };
+        let mut checks = Vec::new();
+        for requirement in evidence.requirements().iter().filter(applies) {
+            checks.push(check_one(requirement));
+            // Without a recent status, the other requirements cannot be checked.
+            let needed = matches!(requirement, Requirement::IsMember | Requirement::IsReachable);
+            if needed && !all_met(&checks) {
+                break;
+            }
+        }
+        checks
+    }
+
+    fn slots_left_behind(&self) -> Option<Check> {
+        let slots = self.last_status_of_leader()?.logical_slots.clone();
+        (!slots.is_empty())
+            .then(|| check(Precondition::LogicalSlots, Found::SlotsLeftBehind(slots), None))
+    }
+
+    fn possible_loss(&self, allow_data_loss: bool) -> PossibleLoss {
+        let allowed_bytes = self.state.settings.maximum_lag_on_failover_bytes;
+        match self.state.sync.record() {
+            Some(_) if allow_data_loss => PossibleLoss::AcknowledgedCommits,
+            Some(_) => PossibleLoss::Nothing,
+            None if allow_data_loss => PossibleLoss::AllMissingWal,
+            None => PossibleLoss::Asynchronous { allowed_bytes },
+        }
+    }
+}
+
+fn not_ready(candidate: &MemberName, reason: Ineligible) -> OperationError {
+    match reason {
+        Ineligible::NotAMember => OperationError::NoSuchMember { member: candidate.0.clone() },
+        Ineligible::AlreadyLeader => OperationError::IsLeader { member: candidate.clone() },
+        reason => OperationError::CandidateNotReady { member: candidate.clone(), reason },
+    }
+}

@@ -1,0 +1,90 @@
+//! How the parts of a member report their problems.
+
+use super::problem::Problem;
+
+/// The present problems of this member.
+pub trait ProblemStore: Send + Sync {
+    /// Sets or removes the problem of this kind.
+    fn set(&self, kind: ProblemKind, problem: Option<Problem>);
+
+    fn get(&self, kind: ProblemKind) -> Option<Problem>;
+
+    fn has(&self, kind: ProblemKind) -> bool {
+        self.get(kind).is_some()
+    }
+}
+
+/// There is at most one problem of each kind.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemKind {
+    /// The volume of the data directory is nearly full, read-only or inaccessible.
+    DataVolume,
+    /// The same for the volume of the WAL, if it is a separate one.
+    WalVolume,
+    /// The same for the volume of the replicated log, if it is a separate one.
+    RaftVolume,
+    /// A volume does not complete writes.
+    Stalled,
+    /// PostgreSQL refuses a part of Howdah's configuration.
+    LeftOut,
+    /// PostgreSQL's own configuration files have errors.
+    FileErrors,
+    /// The superuser cannot log in.
+    Superuser,
+    NotStreaming,
+    ReplayPaused,
+    /// An inactive slot retains much WAL.
+    SlotRetainsWal,
+    /// The slot of a member has lost its WAL.
+    SlotLost,
+    LogicalSlot,
+    PermanentSlot,
+    /// WAL from this standby's time as the primary cannot be archived.
+    NotArchived,
+    /// The data directory has the wrong owner or mode.
+    Permissions,
+    /// A previous data directory is kept for an operator.
+    OldData,
+    /// The replicated log has refused a command for good.
+    CommandRefused,
+    /// Nearly all connections are in use.
+    Connections,
+    /// PostgreSQL accepts connections, but opens no session.
+    SessionsBlocked,
+    /// A server runs in the data directory, but the guard has not started it.
+    UnguardedServer,
+    /// PostgreSQL cannot archive WAL.
+    Archive,
+    /// A promotion takes unusually long.
+    Promotion,
+    /// A job has failed repeatedly.
+    Failing,
+    /// Commits wait for standbys that are not streaming, or for none although synchronous
+    /// replication is configured.
+    Sync,
+    /// The guard cannot manage the virtual address.
+    Vip,
+    /// The certificates cannot be loaded, or one of them must be replaced.
+    Certificates,
+    /// A role, a database or a subscription overrides `synchronous_commit`.
+    SyncCommitBypassed,
+    /// PostgreSQL does not use Howdah's value for a parameter that Howdah controls.
+    ParametersOverridden,
+    /// Replication slots for other members are missing.
+    Slots,
+    /// The role for monitoring could not be set up.
+    Monitoring,
+    /// Howdah cannot archive WAL.
+    NotArchiving,
+    /// This member cannot use the store.
+    BackupStore,
+    BackupDestination,
+    /// The last backup has failed or is overdue, or the archive has a gap.
+    Backup,
+    Verification,
+    Drill,
+    BackupKey,
+    Restoring,
+    /// The background task with this name has ended.
+    Task(String),
+}

@@ -1,0 +1,134 @@
+//! The replicated state together with the last status of each member.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{
+    BackupFacts, GroupNode, MemberState, MemberStatus, NotWritable, RaftStatus, ReceivedStatus,
+    Voters,
+};
+use crate::sync::Standby;
+use crate::view::PeerView;
+use crate::{BootInstant, ClusterState, Incarnation, Lsn, MemberName};
+
+/// Everything that one member knows about the cluster at one moment.
+#[derive(Clone, Copy)]
+pub struct ClusterView<'a> {
+    pub state: &'a ClusterState,
+    pub me: &'a MemberName,
+    /// The status of this member.
+    pub own: &'a MemberStatus,
+    /// The last status of each other member.
+    pub peers: &'a BTreeMap<MemberName, ReceivedStatus>,
+    pub raft: &'a RaftStatus,
+    pub now: BootInstant,
+}
+
+impl<'a> ClusterView<'a> {
+    /// The last status of a member, and its age.
+    pub fn status_of(&self, name: &MemberName) -> Option<(&'a MemberStatus, Duration)> {
+        if name == self.me {
+            return Some((self.own, Duration::ZERO));
+        }
+        self.peers.get(name).map(|report| (&*report.status, self.now.since(report.at)))
+    }
+
+    /// The status of a member, unless it is older than `ttl`. Decisions require a newer one, see [`Self::recent_peer`].
+    pub fn recent_status(&self, name: &MemberName) -> Option<&'a MemberStatus> {
+        let (status, age) = self.status_of(name)?;
+        (age <= self.state.settings.timings().status_valid).then_some(status)
+    }
+
+    /// The last status of a member, if it is recent enough for decisions.
+    pub fn recent_peer(&self, name: &MemberName) -> Option<PeerView> {
+        let (status, age) = self.status_of(name)?;
+        let peer = status.peer_view(age);
+        let standby = peer.standby(name);
+        let mut senders = self.last_status_of_leader().into_iter().flat_map(|it| &it.wal_senders);
+        let flushed = senders.find(|it| it.serves(&standby)).and_then(|it| it.flushed);
+        let peer = peer.with_flushed(flushed);
+        peer.is_recent(&self.state.settings.timings()).then_some(peer)
+    }
+
+    /// The other members whose status is recent, with their incarnations.
+    pub fn received_members(&self) -> BTreeMap<MemberName, Incarnation> {
+        let received =
+            |name: &MemberName| Some((name.clone(), self.recent_status(name)?.incarnation));
+        self.peers.keys().filter_map(received).collect()
+    }
+
+    /// The leader, unless its lease was released or revoked.
+    pub fn leader(&self) -> Option<&'a MemberName> {
+        self.state.held().map(|record| &record.holder)
+    }
+
+    /// However old it is.
+    pub fn last_status_of_leader(&self) -> Option<&'a MemberStatus> {
+        self.status_of(self.leader()?).map(|(status, _)| status)
+    }
+
+    /// The end of the leader's WAL according to its status, or else to its last renewal.
+    pub fn leader_lsn(&self) -> Option<Lsn> {
+        let record = self.state.held()?;
+        let primary = self.recent_status(&record.holder).filter(|status| status.is_primary());
+        Some(primary.map_or(record.wal_lsn, |status| status.position.lsn))
+    }
+
+    /// Why the cluster cannot accept writes, as far as this member knows; `None` if it can.
+    pub fn why_not_writable(&self) -> Option<NotWritable> {
+        if self.state.system_identifier().is_none() {
+            return Some(NotWritable::NoData);
+        }
+        if let Some(open) = &self.state.election {
+            return Some(NotWritable::ElectionOpen(open.epoch));
+        }
+        let Some(leader) = self.leader() else {
+            return Some(NotWritable::NoLeader { paused: self.state.paused() });
+        };
+        let Some(status) = self.recent_status(leader) else {
+            return Some(NotWritable::LeaderUnreachable(leader.clone()));
+        };
+        if !(status.is_primary() && status.admits_clients) {
+            let (leader, reason) = (leader.clone(), status.reason.clone());
+            return Some(NotWritable::LeaderNotReady { leader, reason });
+        }
+        if status.state == MemberState::Stalled {
+            return Some(NotWritable::LeaderStalled(leader.clone()));
+        }
+        let (why, waited) = status.waiting_commits.clone()?;
+        Some(NotWritable::CommitsWait { why, waited })
+    }
+
+    pub fn voters(&self) -> Voters {
+        let name = |node: &GroupNode| MemberName::from(node.member.as_str());
+        let voters: Vec<MemberName> = self.raft.voters.iter().map(name).collect();
+        let reachable = voters.iter().filter(|name| self.recent_status(name).is_some()).count();
+        // A member that has just started has not received any status yet, so only an old one proves a loss.
+        let lost = voters.iter().filter(|name| self.status_of(name).is_some()).count() - reachable;
+        // Raft can still name a leader for a moment after most voters are lost.
+        let has_quorum = self.raft.quorum && lost * 2 < voters.len().max(1);
+        Voters { reachable, total: voters.len(), has_quorum }
+    }
+
+    /// Whether the member `name` is a synchronous standby. An election may then need its ballot to find all
+    /// acknowledged commits.
+    pub fn is_sync_standby(&self, name: &MemberName) -> bool {
+        let Some((sync, (status, _))) = self.state.sync.record().zip(self.status_of(name)) else {
+            return false;
+        };
+        sync.elections.voters.contains(&Standby { member: name.clone(), data_id: status.data_id })
+    }
+
+    /// The number of complete WAL segments that are not archived yet.
+    pub fn waiting_segments(&self) -> u64 {
+        let known = self.state.backups.archive.as_ref().zip(self.leader_lsn());
+        known.map_or(0, |(archive, end)| end.bytes_since(archive.next.lsn) / archive.segment_size)
+    }
+
+    /// The facts of the members whose status is recent, and which have a section `backup`.
+    pub fn backup_facts(&self) -> BTreeMap<MemberName, BackupFacts> {
+        let facts =
+            |name: &MemberName| Some((name.clone(), self.recent_status(name)?.backups.clone()?));
+        self.state.members.keys().filter_map(facts).collect()
+    }
+}

@@ -1,0 +1,42 @@
+//! Makes texts from clients and other programs safe to store and to show.
+
+/// The longest text that the replicated state stores, in characters.
+const TEXT_MAX: usize = 500;
+
+/// Escapes characters that would move a terminal's cursor or change the direction of the text.
+pub fn plain(text: &str) -> String {
+    let changes_direction = |c| matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() || changes_direction(c) {
+            shown.extend(c.escape_default());
+        } else {
+            shown.push(c);
+        }
+    }
+    shown
+}
+
+/// Escapes `text` and limits its length.
+pub fn clip(text: &mut String) {
+    *text = plain(text);
+    if let Some((at, _)) = text.char_indices().nth(TEXT_MAX) {
+        text.truncate(at);
+        text.push('…');
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_are_escaped_and_long_texts_are_cut() {
+        assert_eq!(plain("fence n1, größer"), "fence n1, größer");
+        assert_eq!(plain("x\r\n\u{1b}[2K\u{9b}"), "x\\r\\n\\u{1b}[2K\\u{9b}");
+        assert_eq!(plain("a\u{202e}b"), "a\\u{202e}b");
+        let mut long = "\u{1b}".repeat(TEXT_MAX);
+        clip(&mut long);
+        assert_eq!(long.chars().count(), TEXT_MAX + 1);
+    }
+}

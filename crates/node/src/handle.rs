@@ -1,0 +1,179 @@
+//! What all tasks of a member share.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_config::Config;
+use howdah_consensus::{Node, ProposeError};
+use howdah_core::operation::OperationError;
+use howdah_core::report::{ClusterReport, ClusterView};
+use howdah_core::{ClusterState, Command, MemberName, Outcome, Rejection, Timings};
+use howdah_rpc::access::Access;
+use howdah_rpc::peer_client::RemoteMember;
+use tokio::sync::watch;
+
+use crate::local_commands::LocalCommands;
+use crate::problems::Problems;
+use crate::statuses::StatusStore;
+use crate::supervisor::Supervisor;
+use crate::{clock, peers};
+
+/// This member, apart from its PostgreSQL.
+pub struct NodeHandle {
+    pub me: MemberName,
+    /// The configuration at the start.
+    pub config: Config,
+    /// The configuration, with the changes of all reloads.
+    pub current_config: watch::Sender<Arc<Config>>,
+    /// How gRPC connections with other members and operators are secured.
+    pub access: Access,
+    /// This member's node of the replicated log.
+    pub log: Node,
+    pub statuses: StatusStore,
+    pub problems: Arc<Problems>,
+    pub tasks: Supervisor,
+    /// Sends commands to the control loop.
+    pub commands: LocalCommands,
+}
+
+/// Why a command is not known to have been applied.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotApplied {
+    /// The replicated state does not allow it.
+    #[error("{0}")]
+    Rejected(Rejection),
+    #[error(transparent)]
+    Log(#[from] ProposeError),
+}
+
+impl From<NotApplied> for OperationError {
+    fn from(error: NotApplied) -> Self {
+        match error {
+            NotApplied::Rejected(why) => Self::Rejected(why),
+            NotApplied::Log(ProposeError::Unknown(_)) => Self::OutcomeUnknown,
+            NotApplied::Log(ProposeError::MembersTooOld(_)) => Self::MembersTooOld,
+            NotApplied::Log(ProposeError::NotReady(_) | ProposeError::Refused(_)) => {
+                Self::NoMajority
+            }
+        }
+    }
+}
+
+/// Who wants a command to be applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proposer {
+    /// If the log refuses the command for good, this is reported as a problem, because no client waits for the result.
+    Member,
+    /// The operator gets the result.
+    Operator,
+}
+
+impl NodeHandle {
+    pub fn new(config: Config, access: Access, log: Node, commands: LocalCommands) -> Self {
+        let problems = Arc::new(Problems::default());
+        Self {
+            me: config.name.clone(),
+            current_config: watch::Sender::new(Arc::new(config.clone())),
+            config,
+            access,
+            log,
+            statuses: StatusStore::default(),
+            tasks: Supervisor::new(problems.clone()),
+            problems,
+            commands,
+        }
+    }
+
+    /// Starts Raft, and receives the status of the other members. The gRPC server must be running.
+    pub fn start(self: &Arc<Self>) {
+        self.log.start_with(|name, task| self.tasks.spawn(name, task, |task| task()));
+        self.tasks.spawn("status of the members", self.clone(), peers::run);
+    }
+
+    /// The replicated state as this member has applied it.
+    pub fn state(&self) -> Arc<ClusterState> {
+        self.log.applied().borrow().state.clone()
+    }
+
+    /// The configuration, with the changes of all reloads.
+    pub fn configured(&self) -> Arc<Config> {
+        self.current_config.borrow().clone()
+    }
+
+    pub fn data_dir(&self) -> &Path {
+        &self.config.postgresql.data_dir
+    }
+
+    /// The time limits that follow from the cluster's settings. The limit for a switchover is always the configured one.
+    pub fn timings(&self) -> Timings {
+        let timings = self.state().timings().unwrap_or_else(|| self.config.timings());
+        Timings { switchover: self.config.handover_timeout, ..timings }
+    }
+
+    /// Calls `read` with everything that this member knows about the cluster now.
+    pub fn with_view<T>(&self, read: impl FnOnce(&ClusterView<'_>) -> T) -> T {
+        let (state, raft) = (self.state(), self.log.status());
+        let (own, peers) = (self.statuses.own(), self.statuses.peers());
+        let now = clock::boot();
+        read(&ClusterView {
+            state: &state,
+            me: &self.me,
+            own: &own,
+            peers: &peers,
+            raft: &raft,
+            now,
+        })
+    }
+
+    pub fn report(&self) -> ClusterReport {
+        self.with_view(|view| view.report())
+    }
+
+    /// Writes a command to the replicated log, and returns its index when the Raft leader has applied it.
+    pub async fn propose(
+        &self,
+        command: impl Into<Command>,
+        proposer: Proposer,
+        limit: Duration,
+    ) -> Result<u64, NotApplied> {
+        let command = command.into().stamped(clock::wall());
+        let name = command.name();
+        let result = self.log.propose(command, limit).await;
+        if proposer == Proposer::Member {
+            self.problems.proposed(name, result.as_ref().err());
+        }
+        let proposed = result?;
+        match proposed.outcome {
+            Outcome::Applied => Ok(proposed.index),
+            Outcome::Rejected(why) => Err(NotApplied::Rejected(why)),
+        }
+    }
+
+    /// Like [`Self::propose`], but waits until this member has applied the command, so that its state includes it.
+    pub async fn apply(
+        &self,
+        command: impl Into<Command>,
+        proposer: Proposer,
+    ) -> Result<(), OperationError> {
+        let limit = self.timings().operator_proposal;
+        let index = self.propose(command, proposer, limit).await?;
+        let mut applied = self.log.applied();
+        match tokio::time::timeout(limit, applied.wait_for(|it| it.index >= index)).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(OperationError::MemberBehindLog),
+        }
+    }
+
+    /// A client for the agent of a member. It shares the connection with Raft's messages.
+    pub fn remote(&self, name: &MemberName) -> Result<RemoteMember, OperationError> {
+        let unknown = || OperationError::NoSuchMember { member: name.0.clone() };
+        let state = self.state();
+        let address = &state.members.get(name).ok_or_else(unknown)?.control_address;
+        let channel = self.log.channel(address).map_err(|why| {
+            tracing::warn!(member = %name, %why, "cannot connect to the member");
+            OperationError::MemberUnreachable { member: name.clone() }
+        })?;
+        Ok(RemoteMember::new(channel, self.config.scope.clone(), name.clone()))
+    }
+}

@@ -1,0 +1,19 @@
+//! What all tasks of a member share: the replicated log, the status of the members, the problems, and the supervisor of
+//! the background tasks. Nothing here needs a local PostgreSQL.
+
+pub mod clock;
+mod handle;
+mod local_commands;
+mod peers;
+mod problems;
+pub mod secrets;
+mod statuses;
+mod supervisor;
+mod waiting;
+
+pub use handle::{NodeHandle, NotApplied, Proposer};
+pub use local_commands::{LocalCommand, LocalCommands, PendingCommand};
+pub use problems::Problems;
+pub use statuses::{OwnLease, StatusStore};
+pub use supervisor::Supervisor;
+pub use waiting::{Changes, Seen};

@@ -1,0 +1,78 @@
+//! Receives the status of the other members.
+//!
+//! There is one stream to each other member in the replicated state. A stream that breaks is opened again; until then,
+//! the last status of that member remains stored and becomes older.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_core::MemberName;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
+
+use crate::clock;
+use crate::handle::NodeHandle;
+
+const MIN_RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Runs until the agent ends.
+pub async fn run(node: Arc<NodeHandle>) {
+    let (mut applied, mut tasks) = (node.log.applied(), JoinSet::new());
+    let mut streams: BTreeMap<MemberName, (String, AbortHandle)> = BTreeMap::new();
+    loop {
+        let state = applied.borrow_and_update().state.clone();
+        streams.retain(|name, (address, task)| {
+            let same = state.members.get(name).is_some_and(|it| it.control_address == *address);
+            if !same {
+                task.abort();
+            }
+            same
+        });
+        for (name, member) in state.members.iter().filter(|(name, _)| **name != node.me) {
+            if !streams.contains_key(name) {
+                let task = tasks.spawn(watch(node.clone(), name.clone()));
+                streams.insert(name.clone(), (member.control_address.clone(), task));
+            }
+        }
+        tokio::select! {
+            changed = applied.changed() => if changed.is_err() { return },
+            Some(ended) = tasks.join_next() => {
+                // The supervisor reports the panic, and all streams are opened again.
+                if let Some(panic) = ended.err().and_then(|why| why.try_into_panic().ok()) {
+                    std::panic::resume_unwind(panic);
+                }
+            }
+        }
+    }
+}
+
+/// Returns only if the member's address is invalid.
+async fn watch(node: Arc<NodeHandle>, name: MemberName) {
+    let Ok(mut remote) = node.remote(&name) else { return };
+    loop {
+        // A member sends each change immediately, and an unchanged status at an interval, to show that it is alive. A new
+        // member learns the cluster's ttl only when it has joined.
+        let timings = node.timings();
+        if let Some(mut stream) = remote.watch(&node.me, timings.status_every).await {
+            let receiving = async {
+                // A silent stream is broken, even if TCP has not detected this.
+                while let Ok(Some(status)) =
+                    timeout(timings.status_stream_silence, stream.next()).await
+                {
+                    if status.member == name {
+                        node.statuses.record(status, clock::boot());
+                    }
+                }
+            };
+            let mut applied = node.log.applied();
+            let has_other_ttl =
+                applied.wait_for(|it| it.state.timings().is_some_and(|now| now.ttl != timings.ttl));
+            tokio::select! {
+                () = receiving => {}
+                Ok(_) = has_other_ttl => {}
+            }
+        }
+        tokio::time::sleep(MIN_RETRY_PAUSE.max(timings.heartbeat)).await;
+    }
+}

@@ -1,0 +1,94 @@
+//! The present problems of this member.
+//!
+//! The member's status contains them, and the log their beginning and their end. They are in memory only, and are
+//! detected again after a restart.
+
+use std::collections::BTreeMap;
+
+use howdah_consensus::ProposeError;
+use howdah_core::Problem;
+use howdah_core::reason::Diagnostic;
+use howdah_core::report::{ProblemKind, ProblemStore};
+use howdah_core::text::plain;
+use parking_lot::Mutex;
+
+#[derive(Debug, Default)]
+pub struct Problems {
+    known: Mutex<BTreeMap<ProblemKind, Problem>>,
+    /// The name of the last command that the replicated log has refused.
+    refused: Mutex<Option<&'static str>>,
+}
+
+impl ProblemStore for Problems {
+    fn set(&self, kind: ProblemKind, problem: Option<Problem>) {
+        Self::set(self, kind, problem);
+    }
+
+    fn get(&self, kind: ProblemKind) -> Option<Problem> {
+        self.known.lock().get(&kind).cloned()
+    }
+}
+
+impl Problems {
+    /// Sets or removes the problem of this kind.
+    pub fn set(&self, kind: ProblemKind, problem: Option<Problem>) {
+        let mut known = self.known.lock();
+        match problem {
+            None => {
+                if let Some(old) = known.remove(&kind) {
+                    tracing::info!("resolved: {}", plain(&old.to_string()));
+                }
+            }
+            Some(problem) => {
+                // Logged only when the problem begins, because the numbers in its text often change.
+                if known.insert(kind, problem.clone()).is_none() {
+                    tracing::warn!("{}", plain(&problem.to_string()));
+                }
+            }
+        }
+    }
+
+    pub fn all(&self) -> Vec<Problem> {
+        self.known.lock().values().cloned().collect()
+    }
+
+    /// Notes the result of a proposal. A command that the log refuses for good is a problem, until the log accepts one
+    /// with the same name.
+    pub(crate) fn proposed(&self, name: &'static str, error: Option<&ProposeError>) {
+        let mut refused = self.refused.lock();
+        let cause = match error {
+            Some(ProposeError::Refused(why)) => Some(why.clone()),
+            Some(ProposeError::MembersTooOld(why)) => Some(why.to_string()),
+            None if *refused == Some(name) => None,
+            None | Some(ProposeError::Unknown(_) | ProposeError::NotReady(_)) => return,
+        };
+        *refused = cause.is_some().then_some(name);
+        self.set(ProblemKind::CommandRefused, cause.map(Diagnostic).map(Problem::CommandRefused));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_command_is_a_problem_until_one_of_its_kind_is_accepted() {
+        let problems = Problems::default();
+        problems.proposed("SetPause", Some(&ProposeError::Refused("too large".into())));
+        problems.proposed("SetFence", None);
+        assert_eq!(problems.all(), [Problem::CommandRefused(Diagnostic("too large".into()))]);
+        problems.proposed("SetPause", None);
+        assert!(problems.all().is_empty());
+    }
+
+    #[test]
+    fn problem_is_replaced_by_a_newer_one_and_removed() {
+        let problems = Problems::default();
+        let blocked = |after_ms| Some(Problem::SessionsBlocked { after_ms });
+        problems.set(ProblemKind::SessionsBlocked, blocked(1));
+        problems.set(ProblemKind::SessionsBlocked, blocked(2));
+        assert_eq!(problems.all(), [Problem::SessionsBlocked { after_ms: 2 }]);
+        problems.set(ProblemKind::SessionsBlocked, None);
+        assert!(problems.all().is_empty());
+    }
+}

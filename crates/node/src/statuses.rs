@@ -1,0 +1,116 @@
+//! The latest status of this member and of the others.
+//!
+//! The control loop publishes this member's status, and `peers` records what the other members send. The store is in
+//! memory only: after a restart, it is empty until the other members send their status. Elections are decided by the
+//! ballots in the replicated log, not by this store.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use howdah_core::report::{MemberStatus, ProxyReport, ReceivedStatus};
+use howdah_core::{BootInstant, Epoch, MemberName};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// Limits the memory that callers with invented names can occupy.
+const MAX_SOURCES: usize = 1024;
+
+/// How long this member may act as the leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OwnLease {
+    /// The epoch for which the guard has a deadline.
+    pub armed: Option<Epoch>,
+    pub deadline: Option<BootInstant>,
+}
+
+#[derive(Debug, Default)]
+pub struct StatusStore {
+    own: watch::Sender<Arc<MemberStatus>>,
+    lease: watch::Sender<OwnLease>,
+    peers: Mutex<BTreeMap<MemberName, ReceivedStatus>>,
+    peer_changed: watch::Sender<()>,
+    sources: watch::Sender<BTreeMap<MemberName, IpAddr>>,
+}
+
+impl StatusStore {
+    /// Publishes this member's status, except for the report of the proxy. The other members receive it if it has
+    /// changed.
+    pub fn publish(&self, status: MemberStatus) {
+        self.own.send_if_modified(|known| {
+            let status = MemberStatus { proxy: known.proxy, ..status };
+            let has_changed = **known != status;
+            if has_changed {
+                *known = Arc::new(status);
+            }
+            has_changed
+        });
+    }
+
+    /// Changes the report of the proxy, and publishes it immediately.
+    pub fn update_proxy(&self, change: impl FnOnce(&mut ProxyReport)) {
+        self.own.send_if_modified(|known| {
+            let mut proxy = known.proxy;
+            change(&mut proxy);
+            let has_changed = proxy != known.proxy;
+            if has_changed {
+                Arc::make_mut(known).proxy = proxy;
+            }
+            has_changed
+        });
+    }
+
+    /// Publishes the lease to this member's proxy.
+    pub fn publish_lease(&self, lease: OwnLease) {
+        self.lease.send_if_modified(|known| std::mem::replace(known, lease) != lease);
+    }
+
+    pub fn lease(&self) -> watch::Receiver<OwnLease> {
+        self.lease.subscribe()
+    }
+
+    /// This member's status.
+    pub fn own(&self) -> Arc<MemberStatus> {
+        self.own.borrow().clone()
+    }
+
+    pub fn own_changes(&self) -> watch::Receiver<Arc<MemberStatus>> {
+        self.own.subscribe()
+    }
+
+    /// Records the status of another member.
+    pub(crate) fn record(&self, status: MemberStatus, at: BootInstant) {
+        let received = ReceivedStatus { status: Arc::new(status), at };
+        let previous = self.peers.lock().insert(received.status.member.clone(), received.clone());
+        if previous.is_none_or(|previous| previous.status != received.status) {
+            self.peer_changed.send_replace(());
+        }
+    }
+
+    /// The latest status of each other member.
+    pub fn peers(&self) -> BTreeMap<MemberName, ReceivedStatus> {
+        self.peers.lock().clone()
+    }
+
+    /// The latest status of another member, however old it is.
+    pub fn peer(&self, name: &MemberName) -> Option<Arc<MemberStatus>> {
+        self.peers.lock().get(name).map(|received| received.status.clone())
+    }
+
+    /// Notifies when the status of another member changes.
+    pub fn peer_changes(&self) -> watch::Receiver<()> {
+        self.peer_changed.subscribe()
+    }
+
+    /// Records the address from which the agent of a member has connected.
+    pub fn record_source(&self, member: MemberName, from: IpAddr) {
+        self.sources.send_if_modified(|sources| {
+            (sources.len() < MAX_SOURCES || sources.contains_key(&member))
+                && sources.insert(member, from) != Some(from)
+        });
+    }
+
+    pub fn sources(&self) -> watch::Receiver<BTreeMap<MemberName, IpAddr>> {
+        self.sources.subscribe()
+    }
+}

@@ -1,0 +1,12 @@
+//! PostgreSQL's configuration: parameters, access rules, passwords and arguments.
+
+pub mod adopted_conf;
+pub mod adopted_hba;
+pub mod args;
+pub mod hba;
+pub mod judge;
+pub mod limits;
+pub mod passfile;
+pub mod prepare;
+pub mod settings;
+pub mod sockets;

@@ -1,0 +1,71 @@
+//! The field `facts` of a member's status, which contains typed values as JSON.
+
+use std::collections::BTreeMap;
+
+use howdah_core::report::problem::WaitingCommits;
+use howdah_core::report::{BackupFacts, MemberStatus, Readiness, Reported};
+use howdah_core::{Incarnation, Lsn, MemberName, Problem, Reason};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+#[derive(Serialize)]
+struct Sent<'a> {
+    reason: Option<&'a Reason>,
+    problems: Vec<&'a Problem>,
+    waiting_commits: Option<&'a WaitingCommits>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    logical_slots: &'a [String],
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    slot_positions: &'a BTreeMap<String, Lsn>,
+    settings_version: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backups: Option<&'a BackupFacts>,
+    receives: Option<&'a BTreeMap<MemberName, Incarnation>>,
+    readiness: Option<Readiness>,
+    uses_member_certificate: bool,
+}
+
+pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
+    let facts = Sent {
+        reason: status.reason.known(),
+        problems: status.problems.iter().filter_map(Reported::known).collect(),
+        waiting_commits: status.waiting_commits.as_ref().and_then(|(why, _)| why.known()),
+        logical_slots: &status.logical_slots,
+        slot_positions: &status.slot_positions,
+        settings_version: status.settings_version,
+        backups: status.backups.as_ref(),
+        receives: status.receives.as_ref(),
+        readiness: status.readiness,
+        uses_member_certificate: status.uses_member_certificate,
+    };
+    serde_json::to_vec(&facts).unwrap_or_default()
+}
+
+/// Each fact is decoded separately, because a newer version can send facts that this version does not know.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Received {
+    pub reason: Value,
+    pub problems: Vec<Value>,
+    pub waiting_commits: Value,
+    pub logical_slots: Vec<String>,
+    pub slot_positions: BTreeMap<String, Lsn>,
+    pub settings_version: u64,
+    pub backups: Value,
+    pub receives: Option<BTreeMap<MemberName, Incarnation>>,
+    pub readiness: Value,
+    pub uses_member_certificate: bool,
+}
+
+/// `None` for `null`. If this version does not know the fact, the text contains only its name.
+pub(super) fn decode<Fact: DeserializeOwned>(value: &Value) -> Option<Reported<Fact>> {
+    let unknown = |_| {
+        let name = value.as_str().or_else(|| value.as_object()?.keys().next().map(String::as_str));
+        let name = name.unwrap_or("no name");
+        Reported::Text(format!(
+            "reported by a newer version of Howdah ({name}): run `howdah list` on that member"
+        ))
+    };
+    (!value.is_null()).then(|| Fact::deserialize(value).map_or_else(unknown, Reported::Known))
+}

@@ -1,0 +1,265 @@
+//! The status that members exchange.
+
+use std::time::Duration;
+
+use howdah_core::operation::CopyProgress;
+use howdah_core::report::{
+    BackupFacts, MemberStatus, ProxyReport, Readiness, ReplicationState, Reported, WalSender,
+};
+use howdah_core::view::PeerData;
+use howdah_core::{
+    DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Timeline, WallTime,
+};
+use serde::Deserialize as _;
+
+use super::{decode_pending, encode_pending, facts, present, text_or_empty};
+use crate::peer::{Ancestor, Standby, Status};
+
+/// `with_texts` adds the facts as texts, for members of version 0.1.0, which can read only those.
+pub fn encode_status(status: &MemberStatus, with_texts: bool) -> Status {
+    let waiting_commits = status.waiting_commits.as_ref();
+    let waited_ms = waiting_commits.map_or(0, |(_, waited)| waited.as_millis());
+    let problems = status.problems.iter().filter(|_| with_texts);
+    Status {
+        member: status.member.0.clone(),
+        node_id: status.node_id.0,
+        incarnation: status.incarnation.0,
+        state: status.state.to_string(),
+        in_recovery: status.in_recovery,
+        running: status.running,
+        streaming_epoch: status.streaming_epoch.unwrap_or_default().0,
+        timeline: status.position.timeline.0,
+        receive_lsn: status.position.lsn.0,
+        replay_lsn: status.replay_lsn.unwrap_or_default().0,
+        promise: status.promise.0,
+        data_dir: encode_data(status.data).to_owned(),
+        system_identifier: status.system_identifier().unwrap_or(0),
+        eligible: status.eligible,
+        open_for_clients: status.admits_clients,
+        progress_percent: status.progress.map_or(0, |it| it.percent),
+        progress_bytes: status.progress.map_or(0, |it| it.bytes),
+        in_progress: status.progress.is_some(),
+        server_version: status.server_version.unwrap_or(0),
+        postmaster_start_ms: status.started_at.unwrap_or_default().0,
+        quorum: status.has_quorum,
+        data_id: status.data_id.0,
+        stopping: status.stopping,
+        checkpointed_since_promotion: status.checkpointed,
+        pending_restart: encode_pending(&status.pending_restart),
+        replication_state: text_or_empty(status.replication_state.as_ref()),
+        oldest_wal_lsn: status.oldest_wal.unwrap_or_default().0,
+        replication: status.wal_senders.iter().cloned().map(Standby::from).collect(),
+        replay_lag_ms: status.replay_lag_ms,
+        writes_wait_ms: u64::try_from(waited_ms).unwrap_or(u64::MAX),
+        open_epoch: status.open_epoch.unwrap_or_default().0,
+        closing: status.proxy.handing_over,
+        doors_epoch: status.proxy.epoch.unwrap_or_default().0,
+        doors_hold_epoch: status.proxy.hold_epoch.unwrap_or_default().0,
+        secrets_version: status.secrets_version,
+        ancestors: status.history.iter().map(encode_ancestor).collect(),
+        was_writable: status.was_writable,
+        facts: facts::encode(status),
+        reason: text_or_empty(with_texts.then_some(&status.reason)),
+        troubles: problems.map(ToString::to_string).collect(),
+        writes_wait: text_or_empty(waiting_commits.filter(|_| with_texts).map(|(why, _)| why)),
+    }
+}
+
+impl From<Status> for MemberStatus {
+    fn from(status: Status) -> Self {
+        let typed = serde_json::from_slice::<facts::Received>(&status.facts).ok();
+        let (reason, problems, waiting_commits) = match &typed {
+            Some(facts) => (
+                facts::decode(&facts.reason).unwrap_or_default(),
+                facts.problems.iter().filter_map(facts::decode).collect(),
+                facts::decode(&facts.waiting_commits),
+            ),
+            None => (
+                Reported::Text(status.reason),
+                status.troubles.into_iter().map(Reported::Text).collect(),
+                present(status.writes_wait).map(Reported::Text),
+            ),
+        };
+        let (facts, waited) =
+            (typed.unwrap_or_default(), Duration::from_millis(status.writes_wait_ms));
+        let progress =
+            CopyProgress { percent: status.progress_percent, bytes: status.progress_bytes };
+        Self {
+            member: MemberName(status.member),
+            node_id: NodeId(status.node_id),
+            incarnation: Incarnation(status.incarnation),
+            state: status.state.as_str().into(),
+            reason,
+            problems,
+            has_quorum: status.quorum,
+            stopping: status.stopping,
+            eligible: status.eligible,
+            promise: Epoch(status.promise),
+            data: decode_data(&status.data_dir, status.system_identifier),
+            data_id: DataId(status.data_id),
+            position: Position {
+                timeline: Timeline(status.timeline),
+                lsn: Lsn(status.receive_lsn),
+            },
+            history: status.ancestors.iter().map(decode_ancestor).collect(),
+            was_writable: status.was_writable,
+            progress: status.in_progress.then_some(progress),
+            running: status.running,
+            in_recovery: status.in_recovery,
+            admits_clients: status.open_for_clients,
+            server_version: present(status.server_version),
+            started_at: present(WallTime(status.postmaster_start_ms)),
+            pending_restart: decode_pending(status.pending_restart),
+            settings_version: facts.settings_version,
+            wal_senders: status.replication.into_iter().map(WalSender::from).collect(),
+            logical_slots: facts.logical_slots,
+            streaming_epoch: present(Epoch(status.streaming_epoch)),
+            replication_state: present(&*status.replication_state).map(ReplicationState::from),
+            replay_lsn: present(Lsn(status.replay_lsn)),
+            replay_lag_ms: status.replay_lag_ms,
+            open_epoch: present(Epoch(status.open_epoch)),
+            checkpointed: status.checkpointed_since_promotion,
+            oldest_wal: present(Lsn(status.oldest_wal_lsn)),
+            waiting_commits: waiting_commits.map(|why| (why, waited)),
+            slot_positions: facts.slot_positions,
+            secrets_version: status.secrets_version,
+            proxy: ProxyReport {
+                epoch: present(Epoch(status.doors_epoch)),
+                hold_epoch: present(Epoch(status.doors_hold_epoch)),
+                handing_over: status.closing,
+            },
+            backups: BackupFacts::deserialize(facts.backups).ok(),
+            receives: facts.receives,
+            readiness: Readiness::deserialize(facts.readiness).ok(),
+            uses_member_certificate: facts.uses_member_certificate,
+        }
+    }
+}
+
+fn encode_data(data: Option<PeerData>) -> &'static str {
+    match data {
+        None => "unknown",
+        Some(PeerData::Empty) => "empty",
+        Some(PeerData::Unusable) => "unusable",
+        Some(PeerData::Cluster(_)) => "cluster",
+    }
+}
+
+fn decode_data(name: &str, system_identifier: u64) -> Option<PeerData> {
+    [PeerData::Empty, PeerData::Unusable, PeerData::Cluster(system_identifier)]
+        .into_iter()
+        .find(|data| encode_data(Some(*data)) == name)
+}
+
+fn encode_ancestor(entry: &HistoryEntry) -> Ancestor {
+    Ancestor { timeline: entry.timeline.0, end_lsn: entry.end.0 }
+}
+
+fn decode_ancestor(ancestor: &Ancestor) -> HistoryEntry {
+    HistoryEntry { timeline: Timeline(ancestor.timeline), end: Lsn(ancestor.end_lsn) }
+}
+
+impl From<WalSender> for Standby {
+    fn from(sender: WalSender) -> Self {
+        let WalSender { user, application_name, client_addr, state, sync_state, flushed } = sender;
+        let flush_lsn = flushed.unwrap_or_default().0;
+        Self { user, application_name, client_addr, state, sync_state, flush_lsn }
+    }
+}
+
+impl From<Standby> for WalSender {
+    fn from(standby: Standby) -> Self {
+        let Standby { user, application_name, client_addr, state, sync_state, flush_lsn } = standby;
+        let flushed = present(Lsn(flush_lsn));
+        Self { user, application_name, client_addr, state, sync_state, flushed }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use howdah_core::report::problem::WaitingCommits;
+    use howdah_core::report::{MemberState, PendingChange};
+    use howdah_core::{Problem, Reason};
+
+    use super::*;
+
+    /// No field has its default value, so that a field that the conversion forgets is noticed.
+    fn full_status() -> MemberStatus {
+        let waiting = Reported::Known(WaitingCommits { missing: vec!["n2".into()] });
+        MemberStatus {
+            member: "n1".into(),
+            node_id: NodeId(1),
+            incarnation: Incarnation(2),
+            state: MemberState::Copying,
+            reason: Reported::Known(Reason::Leads(Epoch(7))),
+            problems: vec![Reported::Known(Problem::NoSynchronousStandby)],
+            has_quorum: true,
+            stopping: true,
+            eligible: true,
+            promise: Epoch(3),
+            data: Some(PeerData::Cluster(4)),
+            data_id: DataId(5),
+            position: Position { timeline: Timeline(6), lsn: Lsn(7) },
+            history: vec![HistoryEntry { timeline: Timeline(8), end: Lsn(9) }],
+            was_writable: true,
+            progress: Some(CopyProgress { percent: 10, bytes: 11 }),
+            running: true,
+            in_recovery: true,
+            admits_clients: true,
+            server_version: Some(12),
+            started_at: Some(WallTime(13)),
+            pending_restart: [("port".to_owned(), PendingChange::parse("1->2"))].into(),
+            settings_version: 14,
+            wal_senders: vec![WalSender { flushed: Some(Lsn(15)), ..WalSender::default() }],
+            logical_slots: vec!["slot".into()],
+            streaming_epoch: Some(Epoch(16)),
+            replication_state: Some(ReplicationState::ArchiveRecovery),
+            replay_lsn: Some(Lsn(17)),
+            replay_lag_ms: 18,
+            open_epoch: Some(Epoch(19)),
+            checkpointed: true,
+            oldest_wal: Some(Lsn(20)),
+            waiting_commits: Some((waiting, Duration::from_secs(21))),
+            slot_positions: [("n2".to_owned(), Lsn(22))].into(),
+            secrets_version: 23,
+            proxy: ProxyReport {
+                epoch: Some(Epoch(24)),
+                hold_epoch: Some(Epoch(25)),
+                handing_over: true,
+            },
+            backups: Some(BackupFacts { port: 26, ..BackupFacts::default() }),
+            receives: Some([("n2".into(), Incarnation(27))].into()),
+            readiness: Some(Readiness::Joining),
+            uses_member_certificate: true,
+        }
+    }
+
+    #[test]
+    fn status_arrives_unchanged() {
+        for status in [full_status(), MemberStatus::default()] {
+            for with_texts in [false, true] {
+                assert_eq!(MemberStatus::from(encode_status(&status, with_texts)), status);
+            }
+        }
+    }
+
+    #[test]
+    fn version_0_1_0_exchanges_texts() {
+        assert_eq!(encode_status(&full_status(), false).reason, "");
+        let old = Status { facts: Vec::new(), ..encode_status(&full_status(), true) };
+        let status = MemberStatus::from(old);
+        assert_eq!(status.reason, Reported::Text("leading in epoch 7".into()));
+        assert_eq!(status.problems, [Reported::Text(Problem::NoSynchronousStandby.to_string())]);
+        assert!(status.waiting_commits.is_some_and(|(why, _)| why.to_string().ends_with("(n2)")));
+    }
+
+    #[test]
+    fn unknown_fact_of_a_newer_version_hides_no_other_fact() {
+        let facts =
+            br#"{"reason": "Leads2", "problems": [{"New": 1}, "NoSynchronousStandby"], "x": 1}"#;
+        let status = MemberStatus::from(Status { facts: facts.to_vec(), ..Status::default() });
+        assert!(status.reason.to_string().contains("Leads2"), "{status:?}");
+        assert!(status.problems[0].to_string().contains("New"), "{status:?}");
+        assert_eq!(status.problems[1], Reported::Known(Problem::NoSynchronousStandby));
+    }
+}

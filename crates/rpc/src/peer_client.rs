@@ -1,0 +1,80 @@
+//! Calls another member's `howdah.peer.v1` with the types of `howdah_core`.
+
+use std::time::Duration;
+
+use howdah_core::MemberName;
+use howdah_core::operation::{OperationError, ReloadError, Reloaded};
+use howdah_core::report::MemberStatus;
+use tonic::transport::Channel;
+use tonic::{Response, Status, Streaming};
+
+use crate::convert::decode_refusal;
+use crate::peer::peer_client::PeerClient;
+use crate::peer::{self, ReinitRequest, ReloadRequest, RestartRequest, WatchRequest};
+
+/// Another member of the cluster `scope`.
+pub struct RemoteMember {
+    client: PeerClient<Channel>,
+    scope: String,
+    name: MemberName,
+}
+
+/// The status of another member, whenever it sends one.
+pub struct StatusStream(Streaming<peer::Status>);
+
+impl StatusStream {
+    /// `None` if the stream has ended or is broken.
+    pub async fn next(&mut self) -> Option<MemberStatus> {
+        self.0.message().await.ok().flatten().map(MemberStatus::from)
+    }
+}
+
+impl RemoteMember {
+    pub fn new(channel: Channel, scope: String, name: MemberName) -> Self {
+        Self { client: PeerClient::new(channel), scope, name }
+    }
+
+    /// Asks the member to send each change of its status, and an unchanged status at the interval `every`. `None` if it
+    /// cannot be reached within that time.
+    pub async fn watch(&mut self, me: &MemberName, every: Duration) -> Option<StatusStream> {
+        let every_ms = u32::try_from(every.as_millis()).unwrap_or(u32::MAX);
+        let request = WatchRequest { scope: self.scope.clone(), member: me.0.clone(), every_ms };
+        let opened = tokio::time::timeout(every, self.client.watch(request)).await.ok()?.ok()?;
+        Some(StatusStream(opened.into_inner()))
+    }
+
+    /// Returns when the member has accepted the request.
+    pub async fn reinit(&mut self, limit: Duration) -> Result<(), OperationError> {
+        let request = ReinitRequest { scope: self.scope.clone(), member: self.name.0.clone() };
+        let answer = response(&self.name, limit, self.client.reinit(request)).await?;
+        if answer.accepted { Ok(()) } else { Err(decode_refusal(&answer.refusal)) }
+    }
+
+    /// Returns when the member has accepted the request.
+    pub async fn restart(&mut self, limit: Duration) -> Result<(), OperationError> {
+        let request = RestartRequest { scope: self.scope.clone(), member: self.name.0.clone() };
+        let answer = response(&self.name, limit, self.client.restart(request)).await?;
+        if answer.accepted { Ok(()) } else { Err(decode_refusal(&answer.refusal)) }
+    }
+
+    /// A member that does not respond may have reloaded its configuration nevertheless.
+    pub async fn reload(&mut self, limit: Duration) -> Result<Reloaded, ReloadError> {
+        let request = ReloadRequest { scope: self.scope.clone(), member: self.name.0.clone() };
+        response(&self.name, limit, self.client.reload(request)).await?.into()
+    }
+}
+
+async fn response<T>(
+    member: &MemberName,
+    limit: Duration,
+    request: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, OperationError> {
+    match tokio::time::timeout(limit, request).await {
+        Ok(Ok(answer)) => return Ok(answer.into_inner()),
+        Ok(Err(why)) => {
+            tracing::warn!(%member, why = why.message(), "a request to the member failed")
+        }
+        Err(_) => {}
+    }
+    Err(OperationError::MemberUnreachable { member: member.clone() })
+}

@@ -1,0 +1,137 @@
+"""Writes the certificates and the configuration files of a new cluster, and creates its tables."""
+
+import shutil
+from pathlib import Path
+
+from howdah_compat.fixtures import PGBACKREST, ROOT, STORED_CONFIGURATION, USER, write_configuration
+from howdah_compat.members import ADDRESSES, BACKUP_PORT, NAMES, Members
+from howdah_compat.process import ClusterError, Program, write_private
+from howdah_compat.sql_client import APPLICATION_PASSWORD, run_as_application, run_as_superuser
+
+CONFIGURATION = """\
+scope: shop
+name: {name}
+profile: fast
+user: {USER}
+log: {{ level: info, type: plain }}
+tls:
+  ca: {ROOT}/{name}/tls/ca.crt
+  cert: {ROOT}/{name}/tls/tls.crt
+  key: {ROOT}/{name}/tls/tls.key
+  {ca_key}
+raft:
+  data_dir: {ROOT}/{name}/raft
+  self_addr: {control}
+  bind_addr: {control}
+  partner_addrs: [{partners}]
+restapi:
+  listen: {rest}
+  connect_address: {rest}
+  authentication: {{ username: ops, password_file: {ROOT}/{name}/rest.password }}
+proxy:
+  read_write: {read_write}
+  read_only: {read_only}
+  any: {any}
+  agent_check: {agent_check}
+  hold_timeout: 20s
+  max_lag: 32MB
+postgresql:
+  listen: {postgres}
+  connect_address: {postgres}
+  data_dir: {ROOT}/{name}/data
+  authentication:
+    monitoring: {{ username: watcher, password: watch-today }}
+  parameters: {{ work_mem: 5MB }}
+  pg_hba: [ host all all 127.0.0.0/8 scram-sha-256 ]
+bootstrap:
+  dcs:
+    ttl: 4s
+    maximum_lag_on_failover: 2MB
+    primary_start_timeout: 60s
+    synchronous_mode: {mode}
+    postgresql:
+      use_pg_rewind: true
+      parameters:
+        shared_buffers: 16MB
+        wal_level: logical
+        max_connections: 60
+        max_wal_size: 64MB
+        min_wal_size: 32MB
+        log_min_duration_statement: 1s
+      pg_hba: [ local all all peer, host all all 127.0.0.0/8 scram-sha-256 ]
+  initdb: [ encoding: UTF8, locale: C, data-checksums, wal-segsize: 1 ]
+tags: {{ zone: {zone}, failover_priority: {priority} }}
+"""
+# The member of the fixture "quorum" that has the CA key and an expired certificate.
+RENEWING_MEMBER = "n3"
+# The longest validity of a certificate.
+VALID_DAYS = "3650"
+
+
+def backup_section(destination: Path) -> str:
+    """The retention period is so long that recorded backups do not expire."""
+    return f"""\
+backup:
+  destination_path: {destination}
+  program: {PGBACKREST}
+  port: {BACKUP_PORT}
+  schedule: "0 2 * * *"
+  full_schedule: "0 2 * * 0"
+  retention_policy: {VALID_DAYS}d
+  archive_timeout: 1h
+  encryption: AES256
+  use_for_copies: never
+"""
+
+
+def create_configuration(root: Path, program: Program, mode: str, more: str = "") -> None:
+    """Creates the certificates and the configuration files as a user does. `more` adds sections."""
+
+    def run(*arguments: str) -> None:
+        done = program.run("pki", *arguments, "--dir", str(root / "pki"))
+        if done.code != 0:
+            raise ClusterError(f"howdah pki {' '.join(arguments)}: {done.err}")
+
+    run("init", "--scope", "shop", "--days", VALID_DAYS)
+    run("issue", "admin", "anna", "--out", str(root / "admin"), "--days", VALID_DAYS)
+    for position, name in enumerate(NAMES):
+        home = root / name
+        home.mkdir()
+        issue = ("issue", "member", name, "--host", "127.0.0.1", "--days", VALID_DAYS)
+        run(*issue, "--out", str(home / "tls"))
+        ca_key = ""
+        if mode == "quorum" and name == RENEWING_MEMBER:
+            shutil.copy(root / "pki/ca.key", home / "tls/ca.key")
+            ca_key = f"ca_key: {ROOT}/{name}/tls/ca.key"
+        partners = [ADDRESSES[other]["control"] for other in NAMES if other != name]
+        text = CONFIGURATION.format(
+            name=name,
+            mode=mode,
+            ca_key=ca_key,
+            partners=", ".join(partners),
+            zone="ab"[position % 2],
+            priority=2 if name == "n2" else 1,
+            ROOT=ROOT,
+            USER=USER,
+            **ADDRESSES[name],
+        )
+        (home / STORED_CONFIGURATION).write_text(text + more)
+        write_private(home / "rest.password", "rest-today\n")
+    write_configuration(root)
+
+
+def create_tables(members: Members) -> None:
+    run_as_superuser(
+        members,
+        members.wait_until_healthy(),
+        f"create role app login password '{APPLICATION_PASSWORD}';"
+        "create table ledger (id int primary key, amount int, word text);"
+        "create table written (id int primary key);"
+        "grant all on ledger, written to app;",
+    )
+    insert_rows(1, 2000)
+
+
+def insert_rows(first: int, last: int) -> None:
+    rows = f"select n, n * 7, md5(n::text) from generate_series({first}, {last}) n"
+    run_as_application(f"insert into ledger {rows}")

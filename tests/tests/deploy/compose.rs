@@ -1,0 +1,206 @@
+//! Each file in deploy/compose: the commands of its users, a stop of the leader's container, and `down` and `up`.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use howdah_tests::ProxyClients;
+use howdah_tests::proxy_clients::{Attempt, Outcome, longest_gaps, session};
+use tokio_postgres::Config;
+
+use super::docker::Docker;
+
+/// Changes only what must be unique on the host. Names of stopped containers are not looked up outside.
+const ISOLATE: &str = r#"sed -i -e "s/127.0.0.1:/$HOST:/; s/172.20.0.0.16/10.79.0.0\/24/; /container_name:/d" \
+    -e "s/^    hostname: \(.*\)/&\n    container_name: $P-\1/; s/^  restart:/  dns: 127.0.0.1\n&/" compose.yaml"#;
+/// A stop may interrupt writes for this much longer than a switchover.
+const MARGIN: Duration = Duration::from_secs(1);
+/// Other tests can delay one of the two, so the comparison may be repeated.
+const ROUNDS: usize = 4;
+
+struct Deployment {
+    docker: Docker,
+    /// For the published port 5000.
+    client: Config,
+}
+
+impl Deployment {
+    async fn up(dir: &str, login: &str) -> Result<Option<Self>> {
+        let Some(docker) = Docker::new("compose")? else { return Ok(None) };
+        docker.run(&format!(
+            "cp -r \"$CHECKOUT/deploy/compose/{dir}/.\" . && chmod -R a+rX . && {ISOLATE}"
+        ))?;
+        docker.run("printf '%s\\n' POSTGRES_PASSWORD=for-tests HOWDAH_RAFT_PASSWORD=only-for-tests-and-long-enough >.env")?;
+        docker.run("compose up -d")?;
+        docker.healthy(4).await?;
+        let client: Config =
+            format!("host={} port=5000 {login}", docker.variables["HOST"]).parse()?;
+        session(&client).await?.batch_execute("CREATE TABLE t (id bigint)").await?;
+        Ok(Some(Self { docker, client }))
+    }
+
+    fn leader(&self, asked: &str) -> Result<String> {
+        self.docker.run(&format!("docker exec $P-{asked} howdah list -o json | jq -re .leader"))
+    }
+
+    fn clients(&self) -> ProxyClients {
+        ProxyClients::with_configs([self.client.clone()], Duration::from_millis(30))
+    }
+
+    /// Runs the command, and returns the longest time without a write.
+    async fn interruption(&self, clients: &ProxyClients, line: &str) -> Result<Duration> {
+        clients.wait_for_writes(5).await?;
+        let began = Instant::now();
+        self.docker.run(line)?;
+        clients.wait_for_writes(5).await?;
+        longest_gaps(&clients.attempts(), &[began]).pop().context("no write")
+    }
+
+    async fn until_all_stream(&self, asked: &str) -> Result<()> {
+        let line = format!(
+            "docker exec $P-{asked} howdah list -o json | jq '[.members[] | select(.state == \"streaming\")] | length'"
+        );
+        self.docker.eventually(&line, "2").await?;
+        self.docker.healthy(4).await
+    }
+
+    async fn failover_test(&self, member: &str) -> Result<()> {
+        let clients = self.clients();
+        for round in 1.. {
+            let switchover = self
+                .interruption(&clients, &format!("docker exec $P-{member} howdah switchover --yes"))
+                .await?;
+            self.until_all_stream(member).await?;
+            let leader = self.leader(member)?;
+            let stop = self.interruption(&clients, &format!("docker stop $P-{leader}")).await?;
+            println!(
+                "without writes: switchover {:.2} s, docker stop {:.2} s",
+                switchover.as_secs_f64(),
+                stop.as_secs_f64()
+            );
+            self.docker
+                .run(&format!("[ $(docker wait $P-{leader}) = 0 ]; docker start $P-{leader}"))?;
+            self.until_all_stream(member).await?;
+            self.docker.expect(&format!("docker exec $P-{member} howdah history -o json | jq -r '.[-1] | .kind + \" \" + .from'"), &format!("switchover {leader}"))?;
+            if stop <= switchover + MARGIN {
+                break;
+            }
+            ensure!(round < ROUNDS, "a stop interrupts writes much longer than a switchover");
+        }
+        let acknowledged = acknowledged(clients).await;
+        self.docker.run("compose down; compose up -d")?;
+        self.docker.healthy(4).await?;
+        self.check_rows(&acknowledged).await
+    }
+
+    async fn check_rows(&self, acknowledged: &BTreeSet<i64>) -> Result<()> {
+        let rows = session(&self.client).await?.query("SELECT id FROM t", &[]).await?;
+        let lost = acknowledged.difference(&rows.iter().map(|row| row.get(0)).collect()).count();
+        println!("rows lost: {lost} of {}", acknowledged.len());
+        ensure!(lost == 0, "{lost} rows are lost");
+        Ok(())
+    }
+
+    async fn has_backup(&self, member: &str) -> Result<()> {
+        self.docker
+            .eventually(
+                &format!(
+                    "docker exec $P-{member} howdah backup list -o json | jq '.backups[].type'"
+                ),
+                "full",
+            )
+            .await
+    }
+}
+
+async fn acknowledged(clients: ProxyClients) -> BTreeSet<i64> {
+    let id = |it: Attempt| if let Outcome::Wrote { id, .. } = it.outcome { Some(id) } else { None };
+    clients.finish().await.into_iter().filter_map(id).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_short_file_survives_a_killed_leader_and_a_failure_of_dns() -> Result<()> {
+    let Some(it) = Deployment::up(".", "user=postgres password=for-tests").await? else {
+        return Ok(());
+    };
+    let docker = &it.docker;
+    docker.expect(
+        "docker exec $P-n2 howdah psql -- -Atc 'SELECT pg_is_in_recovery()::text'",
+        "false",
+    )?;
+    docker.run(
+        "(umask 077; sed -n s/HOWDAH_RAFT_PASSWORD=//p .env >secret); howdah pki ca --scope main --password-file secret >ca.crt
+         psql \"host=localhost hostaddr=$HOST port=5000 user=postgres password=for-tests sslmode=verify-full sslrootcert=ca.crt\" -c ''",
+    )?;
+    docker.eventually("docker exec $P-n1 howdah list | grep -c 'Quorum Standby'", "2").await?;
+    docker.run("docker exec -u 0 $(compose ps -q proxy) sh -c 'echo nameserver 127.0.0.1 >/etc/resolv.conf; ! getent hosts n2'")?;
+    let clients = it.clients();
+    let outage = it.interruption(&clients, &format!("docker kill $P-{}", it.leader("n1")?)).await?;
+    println!("without writes: docker kill {:.2} s", outage.as_secs_f64());
+    it.check_rows(&acknowledged(clients).await).await?;
+    docker.passed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn patroni_with_two_ports() -> Result<()> {
+    let login = "user=postgres password=postgres_password dbname=eda_backend";
+    let Some(it) = Deployment::up("patroni-two-ports", login).await? else { return Ok(()) };
+    for (line, part) in [
+        ("curl -fs http://$HOST:8008/cluster | jq '.members[].name'", "patroni-replica2"),
+        (
+            "curl -fs http://$HOST:{8008/master,8009/replica,8010/health,8010/ready}",
+            "\"ready\":true",
+        ),
+        (
+            "docker exec $P-patroni-master psql -U postgres -c 'SELECT state FROM pg_stat_replication'",
+            "streaming",
+        ),
+        (
+            "psql postgresql://admin:admin@$HOST:5001/eda_backend -c 'SELECT pg_is_in_recovery()::text'",
+            "true",
+        ),
+        (
+            "docker exec $P-patroni-replica1 pg_basebackup -U postgres -D /backup/base -Ft -z -P -c fast 2>&1",
+            "100%",
+        ),
+        ("docker logs $P-patroni-master 2>&1", "database system is ready to accept connections"),
+    ] {
+        it.docker.expect(line, part)?;
+    }
+    it.has_backup("patroni-master").await?;
+    it.failover_test("patroni-master").await?;
+    it.docker.passed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn patroni_with_one_port() -> Result<()> {
+    let login = "user=admin password=secret dbname=postgres";
+    let Some(it) = Deployment::up("patroni-one-port", login).await? else { return Ok(()) };
+    let psql = |member, sql| {
+        format!("docker exec $P-patroni-{member} psql -U admin -d postgres -c '{sql}'")
+    };
+    it.docker
+        .run(&psql("master", "CREATE TABLE test_table AS SELECT datcollate FROM pg_database"))?;
+    for member in ["replica-1", "replica-2"] {
+        it.docker.eventually(&psql(member, "SELECT * FROM test_table"), "en_US.UTF-8").await?;
+    }
+    it.failover_test("patroni-master").await?;
+    it.docker.passed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn primary_with_a_standby_and_a_read_only_server() -> Result<()> {
+    let login = "user=admin password=admin123 dbname=proyecto_db";
+    let Some(it) = Deployment::up("primary-standby", login).await? else { return Ok(()) };
+    let sql = "SELECT count(*), pg_is_in_recovery(), current_setting('wal_keep_size') FROM proyecto.usuarios";
+    for (port, row) in [(5432, "5|f|512MB"), (5433, "5|t|512MB"), (5434, "5|t|512MB")] {
+        it.docker.expect(&format!("psql -h $HOST -p {port} '{login}' -Atc \"{sql}\""), row)?;
+    }
+    it.has_backup("postgresql-primary").await?;
+    it.failover_test("postgresql-primary").await?;
+    ensure!(
+        it.leader("postgresql-primary")? != "postgresql-readonly",
+        "the read-only server leads"
+    );
+    it.docker.passed()
+}

@@ -1,0 +1,142 @@
+//! The packages, and the procedures of docs/install.md, docs/upgrade.md and docs/uninstall.md.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use howdah_tests::net::Net;
+use howdah_tests::systemd_machine::SystemdMachine;
+
+use super::Shell;
+
+const DIST: &str = r#"COMPRESSION=0 "$CHECKOUT/tools/dist" "$PROGRAM""#;
+/// The file `root@HOST` contains the first process of that machine. `on N` is `ssh` to member N.
+const SSH: &str = r#"
+ssh() { nsenter --target "$(cat "$1")" --all env -i PATH=/usr/sbin:/usr/bin HOME=/root sh -ec "$2"; }
+on() { ssh "root@10.77.$1.2" "$2"; }
+everywhere() { for n in 1 2 3; do on $n "$1"; done; }
+install_package() { for n in 1 2 3; do on $n 'cat >/tmp/howdah.deb; apt-get install -y /tmp/howdah.deb' <"$1"; done; }
+"#;
+
+#[test]
+fn lintian_and_rpmlint_report_no_error() -> Result<()> {
+    let shell = Shell::new("package-lint")?;
+    shell.run(&format!("{DIST} .; sha256sum --check SHA256SUMS"))?;
+    println!("{}", shell.run("lintian --allow-root --fail-on error *.deb")?);
+    println!(
+        "{}",
+        shell.run("rpmlint --config \"$CHECKOUT/deploy/packages/rpm/rpmlint.toml\" *.rpm")?
+    );
+    shell.run("rpm --root $PWD/root --install --nodeps --noscripts *.rpm; tar -xf *.tar.gz")?;
+    shell.run("for usr in root/usr postgresql-howdah-*/; do $usr/bin/howdah --version; ls $usr/share/man/man1/howdah-run.1.gz; done")?;
+    shell.passed()
+}
+
+#[tokio::test]
+async fn the_deb_is_installed_upgraded_under_load_and_removed() -> Result<()> {
+    let mut shell = Shell::new("package")?;
+    let (Some(system), Some(net)) = (shell.system("machine")?, Net::or_skip()?) else {
+        return shell.passed();
+    };
+    shell.run(&format!("for n in 1 2; do FORMATS=deb REVISION=$n {DIST} $n; done"))?;
+    let mut machines = Vec::new();
+    for node in 1..=3 {
+        let Some(machine) =
+            SystemdMachine::boot_system(system.as_ref(), &net.name(node), &shell.test_env).await?
+        else {
+            return shell.passed();
+        };
+        shell.run(&format!("echo {} >root@{}", machine.pid(), net.address(node)))?;
+        machines.push(machine);
+    }
+    net.enter(Net::CLIENTS)?;
+    shell.prelude += SSH;
+    let result = install(&mut shell)
+        .and_then(|()| upgrade_under_load(&shell))
+        .and_then(|rows| remove(&shell, &rows));
+    result.inspect_err(|_| {
+        eprintln!("{}", shell.run("everywhere 'journalctl -u howdah -n 15'").unwrap_or_default())
+    })?;
+    drop(machines);
+    shell.passed()
+}
+
+fn install(shell: &mut Shell) -> Result<()> {
+    shell
+        .expect("install_package 1/*.deb; on 1 'systemctl is-active howdah || true'", "inactive")?;
+    shell.run(
+        "howdah init --scope main n1=10.77.1.2 n2=10.77.2.2 n3=10.77.3.2 | grep ^tar >commands",
+    )?;
+    shell.expect("! eval \"$(head -n 1 commands)\" 2>&1", "pg_dropcluster --stop 15 main")?;
+    shell.run("everywhere 'systemctl disable --now postgresql; timeout 30 sh -c \"while pg_isready; [ \\$? != 2 ]; do sleep 0.1; done\"'; . ./commands; everywhere 'howdah ready --wait 120'")?;
+    shell.run(r#"on 1 "runuser -u postgres -- psql -c \"CREATE ROLE app LOGIN PASSWORD 'for-tests'\" -c 'CREATE DATABASE app OWNER app'""#)?;
+    for user in ["root", "postgres"] {
+        let line = format!(
+            "everywhere 'runuser -u {user} -- howdah psql -- -wAtc \"SELECT user, pg_is_in_recovery()\"'"
+        );
+        shell.expect(&line, &["postgres|f"; 3].join("\n"))?;
+    }
+    let dsn = shell.run("howdah --keys main/admin --endpoint 10.77.1.2:7432 dsn -d app -U app")?;
+    ensure!(dsn.contains("sslmode=verify-full"), "{dsn}");
+    shell.variables.extend([("DSN", dsn), ("PGPASSWORD", "for-tests".to_owned())]);
+    shell.run("psql \"$DSN\" -c 'CREATE TABLE t (id int)'").map(drop)
+}
+
+/// Returns the acknowledged rows.
+fn upgrade_under_load(shell: &Shell) -> Result<BTreeSet<u32>> {
+    let insert = |id: &u32| shell.run(&format!("psql \"$DSN\" -c 'INSERT INTO t VALUES ({id})'"));
+    let is_done = AtomicBool::new(false);
+    let write = || {
+        let ids = (1..).take_while(|_| !is_done.load(Ordering::SeqCst));
+        ids.inspect(|_| std::thread::sleep(Duration::from_millis(50)))
+            .filter(|id| insert(id).is_ok())
+            .collect::<BTreeSet<_>>()
+    };
+    let rows = std::thread::scope(|scope| {
+        let (writer, upgraded) = (scope.spawn(write), upgrade(shell));
+        is_done.store(true, Ordering::SeqCst);
+        upgraded.map(|()| writer.join().unwrap_or_default())
+    })?;
+    ensure!(!rows.is_empty(), "no write was acknowledged");
+    insert(&0)?;
+    Ok(rows)
+}
+
+fn upgrade(shell: &Shell) -> Result<()> {
+    let processes = || {
+        shell.run("everywhere 'systemctl show -p MainPID howdah; head -n 1 /var/lib/howdah/data/postmaster.pid'")
+    };
+    let before = processes()?;
+    shell.expect("install_package 2/*.deb", "continues with the previous program")?;
+    ensure!(processes()? == before, "the package has restarted something");
+    shell.expect("on 3 'howdah doctor || true'", "was replaced")?;
+    shell.run(
+        "for n in 3 2 1; do on $n 'systemctl restart howdah && howdah ready --wait 120'; done",
+    )?;
+    ensure!(
+        !shell.run("on 3 'howdah doctor || true'")?.contains("was replaced"),
+        "the finding remains"
+    );
+    Ok(())
+}
+
+fn remove(shell: &Shell, rows: &BTreeSet<u32>) -> Result<()> {
+    let leader =
+        shell.run("on 1 'howdah pause >/dev/null; howdah list -o json' | jq -r .leader[1:]")?;
+    shell.run(&format!("for n in $(seq 3 | grep -v {leader}) {leader}; do on $n 'apt-get purge -y postgresql-howdah'; done"))?;
+    let kept = shell.run(&format!(
+        r#"on {leader} "[ ! -e /usr/bin/howdah ]; cd /var/lib/howdah/data; [ ! -e postmaster.pid ]
+        sed -i \"/^include 'howdah.conf'/d\" postgresql.conf
+        mkdir -m 0700 /root/howdah-settings && mv howdah* /root/howdah-settings/ && rm -f standby.signal
+        echo disabled >/etc/postgresql/15/main/start.conf
+        cd / && pg_createcluster --port 5432 --datadir /var/lib/howdah/data 15 plain >&2
+        systemctl daemon-reload && systemctl enable --now postgresql
+        runuser -u postgres -- psql app -qAt -c 'INSERT INTO t VALUES (0)' -c 'TABLE t'""#
+    ))?;
+    let lost =
+        rows.difference(&kept.lines().filter_map(|line| line.parse().ok()).collect()).count();
+    println!("rows lost: {lost} of {}", rows.len());
+    ensure!(lost == 0, "{lost} rows are lost");
+    Ok(())
+}
