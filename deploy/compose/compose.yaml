@@ -1,0 +1,38 @@
+# Three members and a proxy. docs/containers.md explains this file.
+x-howdah: &howdah
+  image: ${HOWDAH_IMAGE:-howdah:17}
+  restart: unless-stopped
+  stop_grace_period: 180s # for the switchover and the last checkpoint
+  shm_size: 256m # for parallel queries
+  dns_opt: ["timeout:1", "attempts:1"] # the lookup of a stopped member must not delay a failover
+  environment:
+    POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?write the password of the superuser to .env}
+    HOWDAH_RAFT_PASSWORD: ${HOWDAH_RAFT_PASSWORD:?write a random secret of 20 or more characters to .env}
+    HOWDAH_RAFT_MEMBERS: n1, n2, n3
+    HOWDAH_TLS_EXTRA_HOSTS: proxy, localhost
+    HOWDAH_BOOTSTRAP_DCS_SYNCHRONOUS_MODE: quorum
+
+services:
+  n1:
+    <<: *howdah
+    hostname: n1
+    volumes: ["n1:/var/lib/postgresql"]
+  n2:
+    <<: *howdah
+    hostname: n2
+    volumes: ["n2:/var/lib/postgresql"]
+  n3:
+    <<: *howdah
+    hostname: n3
+    volumes: ["n3:/var/lib/postgresql"]
+  proxy:
+    <<: *howdah
+    command: howdah proxy
+    ports:
+      - 127.0.0.1:5000:5000 # the primary
+      - 127.0.0.1:5001:5001 # the standbys
+
+volumes:
+  n1:
+  n2:
+  n3:

@@ -1,0 +1,39 @@
+# PostgreSQL, pgBackRest and Howdah. `make image` builds it, with the program `howdah` in the context.
+#
+# It is not derived from the image `postgres`, whose stop signal would skip the switchover, and whose VOLUME would hide a
+# missing mount.
+ARG BASE=debian:trixie-slim
+FROM $BASE
+ARG PG_MAJOR=17
+
+# The user has the ids of the official image, so that it can use the volumes of that image. The repository of the
+# PostgreSQL project is added only if Debian lacks the versions. The key that ssl-cert generates must not be shipped.
+RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
+    add() { apt-get install --yes --no-install-recommends "$@"; }; \
+    apt-get update; \
+    add passwd; \
+    getent group postgres || groupadd --system --gid 999 postgres; \
+    getent passwd postgres || useradd --system --uid 999 --gid 999 --home-dir /var/lib/postgresql --shell /bin/bash postgres; \
+    mkdir -p /etc/postgresql-common/createcluster.d; \
+    echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/howdah.conf; \
+    if ! apt-get satisfy --simulate "postgresql-$PG_MAJOR, pgbackrest (>= 2.55)" >/dev/null 2>&1; then \
+        add ca-certificates gnupg postgresql-common; \
+        /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y; \
+    fi; \
+    add "postgresql-$PG_MAJOR" pgbackrest ca-certificates libnss-wrapper locales tzdata xz-utils zstd; \
+    localedef --inputfile en_US --charmap UTF-8 en_US.UTF-8; \
+    apt-get clean; \
+    rm -rf /var/lib/apt/lists/* /etc/ssl/private/ssl-cert-snakeoil.key; \
+    install -d /docker-entrypoint-initdb.d /etc/howdah; \
+    install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/run/postgresql /backups
+
+ENV HOWDAH_CONTAINER=true LANG=en_US.utf8 PG_MAJOR=$PG_MAJOR PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH
+# A number, so that Kubernetes can verify that it is not root.
+USER 999:999
+EXPOSE 5000 5001 5432 7432 8008
+HEALTHCHECK --interval=5s --timeout=5s --start-period=5m CMD ["howdah", "ready"]
+CMD ["howdah", "run"]
+
+COPY howdah /usr/bin/howdah
+# Fails if the program needs a newer C library than the base has.
+RUN ["howdah", "--version"]
