@@ -45,6 +45,8 @@ async fn diverged_leader_is_rewound_and_its_diverged_wal_is_saved() -> Result<()
     ensure!(rows == "0", "{rows} rows of the old timeline are visible");
     let log = cluster.members[old].log();
     ensure!(log.contains("rewinding to"), "the old leader was not rewound");
+    let mut kept = std::fs::read_dir(cluster.members[old].data.with_extension("kept-log"))?;
+    ensure!(kept.next().is_some(), "PostgreSQL's log from before the rewind was not kept");
     check_lost_commit(&cluster, old).await?;
     cluster.check_logs()
 }

@@ -22,6 +22,7 @@ use crate::data::datadir::{self, DataDir, Marker};
 use crate::data::first_contents::FirstContents;
 use crate::data::identity::{self, Loaded};
 use crate::data::initdb::{self, InitdbOptions};
+use crate::data::kept_log;
 use crate::data::{clone, rewind};
 use crate::files::{FileError, IoContext as _};
 use crate::server::local::{LocalPostgres, RequestError};
@@ -125,6 +126,7 @@ pub async fn rewind(
     let from = rewind_source(postgres, source)?;
     let kept = keep_common_wal(&data_dir, fork, &control).await?;
     let (database, epoch) = (check_source(postgres, &from).await?, postgres.state().epoch());
+    keep_log(postgres).await?;
     let rewinding =
         rewind::run_rewind(&postgres.install, &data_dir, &control, &from, database, |line| {
             if let Some(percent) = percent_of(line) {
@@ -150,6 +152,19 @@ pub async fn rewind(
         return Err(why);
     }
     Ok(Marker::Rewinding.clear(&data_dir)?)
+}
+
+async fn keep_log(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    let data_dir = postgres.data_dir();
+    match tokio::task::spawn_blocking(move || kept_log::keep(&data_dir, kept_log::KEPT_BYTES))
+        .await?
+    {
+        Ok(kept) => {
+            tracing::info!("PostgreSQL's log from before the rewind is in {}", kept.display())
+        }
+        Err(why) => tracing::warn!(%why, "cannot keep PostgreSQL's log from before the rewind"),
+    }
+    Ok(())
 }
 
 /// Keeps WAL from before the fork point, which recovery after the rewind may need and the source

@@ -75,14 +75,18 @@ impl Place {
     /// A stage of the place at `path`, if it exists. Unlike [`Self::of`], this does not read the table of mounts, so it
     /// is cheap enough for regular checks.
     pub(crate) fn existing_stage(path: &Path, stage: Stage) -> Result<Option<PathBuf>, FileError> {
-        let dir = follow_link(path)?;
-        for stays in [false, true] {
-            let candidate = Self { dir: dir.clone(), stays }.stage(stage);
+        for candidate in Self::possible_stages(path, stage)? {
             if files::exists(&candidate)? {
                 return Ok(Some(candidate));
             }
         }
         Ok(None)
+    }
+
+    /// Where a stage of the place at `path` is, depending on whether the directory stays.
+    pub(crate) fn possible_stages(path: &Path, stage: Stage) -> Result<[PathBuf; 2], FileError> {
+        let dir = follow_link(path)?;
+        Ok([false, true].map(|stays| Self { dir: dir.clone(), stays }.stage(stage)))
     }
 
     /// The place of a tablespace. Other versions of PostgreSQL can have data in the same directory.

@@ -7,6 +7,7 @@ pub mod datadir;
 pub mod first_contents;
 pub mod identity;
 pub mod initdb;
+pub(crate) mod kept_log;
 pub mod layout;
 pub mod lock;
 pub mod modes;

@@ -26,6 +26,8 @@ pub enum SideFile {
     LostWal,
     /// The directory of links to WAL that a rewind must not remove. It is beside `pg_wal` if that is elsewhere.
     KeptWal,
+    /// The directory with PostgreSQL's log from before the last rewind.
+    KeptLog,
     /// The renames that put a copy in use, until they are complete.
     SwapPlan,
     /// Receives the files from `postgresql.adopt_from`, and then becomes the data directory.
@@ -56,6 +58,7 @@ impl SideFile {
             Self::Backup => ".backup",
             Self::LostWal => ".lost",
             Self::KeptWal => ".kept-wal",
+            Self::KeptLog => ".kept-log",
             Self::SwapPlan => ".swap",
             Self::Adopting => ".adopting",
             Self::Rewinding => ".rewinding",

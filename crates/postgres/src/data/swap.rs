@@ -71,7 +71,7 @@ fn check_complete(data_dir: &Path, new: &Path) -> Result<(), SwapError> {
 }
 
 /// Replaces the data with the complete data in [`Stage::New`]. With `keep_old`, the old data is moved to
-/// [`Stage::Diverged`]; data that was kept there earlier is deleted, so that repeated copies cannot fill the volume.
+/// [`Stage::Diverged`]; data that was kept there earlier gets a number.
 pub fn swap_in(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
     write_plan(data_dir, keep_old)?;
     finish(data_dir)
@@ -89,8 +89,11 @@ fn write_plan(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
         (false, false, false) => Stage::Replaced,
         _ => Stage::Removed,
     };
-    remove_data(&layout.data.stage(stage), stage)?;
     let old = layout.data.stage(stage);
+    if stage == Stage::Diverged && files::exists(&old.join("PG_VERSION"))? {
+        set_aside(&old)?;
+    }
+    remove_data(&old, stage)?;
     let mut steps = Vec::new();
     let mut links = keep_links(&layout.data.dir, &new)?;
     if let Some(wal) = &layout.wal {
@@ -250,6 +253,39 @@ pub fn remove_replaced(data_dir: &Path) -> Result<(), FileError> {
 /// Where replaced data is kept for an operator; `None` if there is none.
 pub fn kept_data(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
     Place::existing_stage(data_dir, Stage::Diverged)
+}
+
+/// Like [`kept_data`], but also finds data that was kept earlier, and has a number.
+pub fn any_kept_data(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
+    for stage in Place::possible_stages(data_dir, Stage::Diverged)? {
+        let is_kept = |entry: &PathBuf| *entry == stage || entry.with_extension("") == stage;
+        let found = entries(stage.parent().unwrap_or(&stage))?.into_iter().filter(is_kept).min();
+        if found.is_some() {
+            return Ok(found);
+        }
+    }
+    Ok(None)
+}
+
+/// Appends a number to the name of kept data, and to those of its WAL and tablespaces. It may contain the only copy of a
+/// commit. After a crash, the next call continues with the same number.
+fn set_aside(kept: &Path) -> Result<(), FileError> {
+    let numbered = |path: &Path, number: u32| files::beside(path, &format!(".{number}"));
+    let number = (1..u32::MAX).find(|number| !numbered(kept, *number).exists()).unwrap_or(0);
+    let wal = kept.join("pg_wal");
+    let wal = fs::read_link(&wal).ok().map(|target| (wal, target));
+    for (path, from) in tablespace_links(kept)?.into_iter().chain(wal) {
+        if Stage::Diverged.is_at(&from) {
+            let to = numbered(&from, number);
+            if files::exists(&from)? {
+                fs::rename(&from, &to).context("rename", &from)?;
+                files::sync_parent(&to)?;
+            }
+            Step::Link { path, target: to }.take()?;
+        }
+    }
+    fs::rename(kept, numbered(kept, number)).context("rename", kept)?;
+    files::sync_parent(kept)
 }
 
 pub fn remove_kept_data(data_dir: &Path) -> Result<(), FileError> {

@@ -108,6 +108,14 @@ fn old_data_stays_until_a_copy_streams() {
         ("third".into(), "second".into())
     );
     assert!(!stage(&data, Stage::Replaced).exists());
+
+    copy(&data, None, "fourth");
+    swap_in(&data, true).unwrap();
+    let earlier = root.path().join("data.diverged.1");
+    assert_eq!(label(&stage(&data, Stage::Diverged)), "third");
+    remove_kept_data(&data).unwrap();
+    assert_eq!(label(&earlier), "second");
+    assert_eq!(any_kept_data(&data).unwrap(), Some(earlier));
 }
 
 #[test]

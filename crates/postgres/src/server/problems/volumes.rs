@@ -14,7 +14,7 @@ use nix::sys::time::TimeSpec;
 
 use super::ProblemKind;
 use crate::data::layout::tablespace_links;
-use crate::data::swap::kept_data;
+use crate::data::swap::any_kept_data;
 use crate::server::local::LocalPostgres;
 
 /// A volume counts as stalled if a small write takes longer than this.
@@ -94,7 +94,7 @@ impl VolumeProblems {
         let existing = data_dir.ancestors().find(|path| path.exists()).unwrap_or(data_dir);
         let wal = std::fs::canonicalize(data_dir.join("pg_wal"));
         let own_wal = wal.ok().filter(|wal| device(wal) != device(existing));
-        let kept = kept_data(data_dir).ok().flatten();
+        let kept = any_kept_data(data_dir).ok().flatten();
         Self {
             data: volume(Volume::Data, existing),
             wal: own_wal.and_then(|wal| volume(Volume::Wal, &wal)),
