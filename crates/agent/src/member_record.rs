@@ -39,7 +39,11 @@ fn next_command(context: &Context, state: &ClusterState) -> Option<Command> {
     if raft.cluster_id.is_none() || state.cluster_id == ClusterId(0) {
         return None;
     }
-    let member = member_record(context, raft.node_id);
+    let mut member = member_record(context, raft.node_id);
+    let was_delayed = state.members.get(&name).is_some_and(|known| known.tags.is_delayed());
+    if context.postgres.details().is_delayed.unwrap_or(was_delayed) {
+        member.tags = member.tags.delayed();
+    }
     if state.members.get(&name) != Some(&member) {
         return Some(UpsertMember { name, member, at: clock::wall() }.into());
     }
@@ -52,7 +56,7 @@ fn member_record(context: &Context, node_id: howdah_core::NodeId) -> Member {
     let tags = &config.tags;
     Member {
         node_id,
-        control_address: config.raft.self_addr.clone(),
+        control_address: context.node.config.raft.self_addr.clone(),
         postgres_address: config.postgresql.connect_address.to_string(),
         api_url: format!(
             "{}://{}/patroni",

@@ -41,7 +41,7 @@ fn check_title(title: &str) {
         let list = [Proc { pid: 3, ppid: 2, title: title.to_owned() }];
         let children = Children::of(2, cluster, &list);
         let proves = !matches!(of(title), Kind::WalReceiver | Kind::Unnamed);
-        assert_eq!(children.proves_no_walreceiver(), proves);
-        assert!(Children::of(9, cluster, &list).proves_no_walreceiver());
+        assert_eq!(children.possible_walreceivers().is_empty(), proves);
+        assert!(Children::of(9, cluster, &list).possible_walreceivers().is_empty());
     }
 }

@@ -45,6 +45,16 @@ async fn dropped_database_and_changed_roles_do_not_prevent_a_failover() -> Resul
     switch_over(&cluster, (first + 1) % 3).await?;
     let second = two_standbys_stream(&cluster).await?;
 
+    // The agent has no session left now, and gets one through another database.
+    let leader = &cluster.members[second];
+    wait_for("a spare database is recorded", LIMIT, || async {
+        Ok(std::fs::metadata(leader.data.join("howdah_database"))?)
+    })
+    .await?;
+    administer(leader, "ALTER DATABASE template1 ALLOW_CONNECTIONS false")?;
+    let is_open = "SELECT datallowconn FROM pg_database WHERE datname = 'template1'";
+    client_gets(leader, "app", is_open, "t").await?;
+
     administer(&cluster.members[second], "ALTER ROLE postgres NOLOGIN")?;
     cluster.wait_for_problem(second, "cannot log in as the superuser", LIMIT).await?;
     let third = cluster.fail_leader(LIMIT).await?;

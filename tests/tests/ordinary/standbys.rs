@@ -1,6 +1,6 @@
 //! Standbys follow whatever the settings are, and are copied only if their data is damaged.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use howdah_tests::{Cluster, Member, Options, wait_for};
 use nix::sys::signal::Signal;
 
@@ -62,6 +62,16 @@ async fn standbys_adopt_the_limits_of_the_primary_and_may_be_delayed() -> Result
     let end = primary.psql("SELECT pg_current_wal_lsn()")?;
     client_gets(delayed, "postgres", &format!("SELECT pg_last_wal_receive_lsn() >= '{end}'"), "t")
         .await?;
+    wait_for("the delayed standby is no candidate", LIMIT, || async {
+        let members = cluster.status().await?.members;
+        let tags = &members.iter().find(|it| it.name == delayed.name).context("no member")?.tags;
+        ensure!(
+            ["nofailover", "nosync", "noloadbalance"].iter().all(|tag| tags.contains_key(*tag)),
+            "{tags:?}"
+        );
+        Ok(())
+    })
+    .await?;
     // After this restart, it does not stream for an hour.
     restart(&delayed.name)?;
     client_gets(delayed, "postgres", "SELECT count(*) FROM t", "1").await?;

@@ -46,6 +46,9 @@ fn set_up_by_hand(cluster: &Cluster) -> Result<()> {
 async fn running_servers_are_taken_over_when_they_stop() -> Result<()> {
     let mut cluster = Cluster::new("takeover", Options::default())?;
     set_up_by_hand(&cluster)?;
+    // An earlier cluster of Howdah may have left its files.
+    let data = &cluster.members[1].data;
+    howdah_tests::member::copy(&data.join("pg_hba.conf"), &data.join("howdah_hba.conf"))?;
     let writer = start_writer(&cluster, 20).await?;
     (0..3).try_for_each(|index| cluster.start(index))?;
     wait_for("all members wait", LIMIT, || async {

@@ -18,6 +18,8 @@ pub enum WalSource {
     Archive,
 }
 
+const DELAYED: &str = "delayed_replay";
+
 /// These tags are in `other`, so that version 0.1.0 stores the same record.
 impl Tags {
     pub fn replicatefrom(&self) -> Option<MemberName> {
@@ -27,6 +29,19 @@ impl Tags {
 
     pub fn nostream(&self) -> bool {
         self.other.get("nostream").is_some_and(|value| value == "true")
+    }
+
+    /// The standby has a `recovery_min_apply_delay`.
+    pub fn is_delayed(&self) -> bool {
+        self.other.get(DELAYED).is_some_and(|value| value == "true")
+    }
+
+    /// The tags of a standby whose data is old on purpose. It neither leads, nor acknowledges commits, nor serves readers
+    /// or other members.
+    #[must_use]
+    pub fn delayed(mut self) -> Self {
+        self.other.insert(DELAYED.to_owned(), "true".to_owned());
+        Self { nofailover: true, nosync: true, noloadbalance: true, clonefrom: false, ..self }
     }
 }
 
@@ -52,7 +67,7 @@ pub(crate) fn is_up_to_date(state: &ClusterState, tags: &Tags, status: &PeerView
     let gets_wal = status.streaming_epoch == state.epoch() || tags.nostream();
     let timeline = state.followable().map(|record| record.reserved);
     let serves = status.running && status.in_recovery && status.admits_clients && !status.stopping;
-    serves && gets_wal && timeline == Some(status.position.timeline)
+    serves && gets_wal && !tags.is_delayed() && timeline == Some(status.position.timeline)
 }
 
 /// Where `member` should get its WAL now. `recent` returns the status of a member, if it is recent.

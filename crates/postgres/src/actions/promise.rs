@@ -9,16 +9,17 @@ use std::time::Duration;
 
 use howdah_core::Epoch;
 use howdah_core::member::host::Answer;
+use tokio::time::Instant;
 
 use super::block_clients;
 use crate::conf::hba::HbaMode;
-use crate::conf::settings::Upstream;
-use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::local::{LocalPostgres, Processes, RequestError};
 
-const PROOF_LIMIT: Duration = Duration::from_secs(2);
-/// For a server without a source of WAL, such as one that was restarted after a failed proof. On an overloaded machine,
-/// it would otherwise be killed again and again.
-const ISOLATED_PROOF_LIMIT: Duration = Duration::from_secs(10);
+/// A WAL receiver that has not ended after this time hangs.
+const WALRECEIVER_LIMIT: Duration = Duration::from_secs(2);
+/// On a busy machine, each reload and each session can take long. Killing PostgreSQL would take even longer.
+const PROOF_LIMIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// Ends the WAL receiver, and proves that none is running. `epoch` is the epoch of the promise.
 pub async fn end_walreceiver(
@@ -31,9 +32,7 @@ pub async fn end_walreceiver(
     if postgres.guard_hangs().await {
         return kill_without_guard(postgres).await;
     }
-    let is_isolated = postgres.last_written().0.upstream == Upstream::Isolated;
-    let limit = if is_isolated { ISOLATED_PROOF_LIMIT } else { PROOF_LIMIT };
-    let proven = tokio::time::timeout(limit, prove(postgres, epoch, limit)).await;
+    let proven = tokio::time::timeout(PROOF_LIMIT, prove(postgres, epoch)).await;
     let proven =
         proven.unwrap_or_else(|_| Err(RequestError::Failed("the proof took too long".into())));
     match proven {
@@ -53,11 +52,7 @@ async fn kill_without_guard(postgres: &LocalPostgres) -> Result<Answer, RequestE
     Ok(Answer::KilledWithoutGuard)
 }
 
-async fn prove(
-    postgres: &LocalPostgres,
-    epoch: Epoch,
-    limit: Duration,
-) -> Result<(), RequestError> {
+async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestError> {
     let (role_settings, mode) = postgres.last_written();
     // During an election, a standby continues to serve clients until it wins. The target of a
     // switchover already has the lease, so its clients are blocked now: the reloads below prove
@@ -70,33 +65,50 @@ async fn prove(
     postgres.write_files(role_settings.promised(), mode)?;
     let postmaster = postgres.postmaster().await?;
     // The proof that clients are blocked needs a session from before each reload.
-    let mut before = if has_lease { Some(postgres.session(limit).await?) } else { None };
+    let mut before = if has_lease { Some(postgres.session(PROOF_LIMIT).await?) } else { None };
     for check in 1.. {
         let (session, processes) = if let Some(before) = before.take() {
             block_clients::reload_and_end_sessions(postgres, postmaster, before).await?
         } else {
             postgres.reload().await?;
-            let session = postgres.session(limit).await?;
+            let session = postgres.session(PROOF_LIMIT).await?;
             (session, postgres.processes().await?)
         };
-        let children = processes.children();
+        let had_walreceiver = end_walreceivers(postgres, processes).await?;
         // One check is not sufficient: the postmaster may still start a WAL receiver that was
         // requested before the first reload took effect.
-        let proven = children.proves_no_walreceiver() && session.has_no_wal_source().await?;
+        let proven = !had_walreceiver && session.has_no_wal_source().await?;
         if proven && check >= block_clients::CHECKS {
             if has_lease {
                 postgres.set_clients_blocked(postmaster);
             }
             return Ok(());
         }
-        for pid in children.walreceivers() {
+        before = has_lease.then_some(session);
+    }
+    Ok(())
+}
+
+/// Ends the WAL receivers in this process list, and waits until its processes without a title have one or have ended.
+/// Returns whether there was a WAL receiver. Later processes do not matter: clients and probes start new ones all the time.
+async fn end_walreceivers(
+    postgres: &LocalPostgres,
+    mut processes: Processes,
+) -> Result<bool, RequestError> {
+    let mut left = processes.children().possible_walreceivers();
+    let mut first_seen = None;
+    while !left.is_empty() {
+        for pid in processes.children().walreceivers() {
+            if first_seen.get_or_insert_with(Instant::now).elapsed() >= WALRECEIVER_LIMIT {
+                return Err(RequestError::Failed("the WAL receiver does not end".into()));
+            }
             // The process may already have ended; the next process list shows it.
             let _ = postgres.signal(pid, nix::libc::SIGTERM, None).await;
         }
-        before = has_lease.then_some(session);
-        if !proven {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        processes = postgres.processes().await?;
+        let possible = processes.children().possible_walreceivers();
+        left.retain(|pid| possible.contains(pid));
     }
-    Ok(())
+    Ok(first_seen.is_some())
 }

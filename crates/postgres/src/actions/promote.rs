@@ -30,7 +30,7 @@ pub async fn block_clients(postgres: &LocalPostgres) -> Result<Answer, RequestEr
     // terminated. It is read from the files, because a session would be terminated as well.
     let disk_end = async {
         let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
-        postgres.disk_end(&control).await
+        postgres.disk_end_after(&control, postgres.details().replayed).await
     };
     let (session, end) = tokio::join!(block_clients::block(postgres), disk_end);
     let (_, (position, history)) = (session?, end?);

@@ -46,7 +46,8 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
     let mut put = |line: String| writeln!(text, "{line}").expect("writing to a string cannot fail");
     // While clients are blocked, this line admits only the agent, which uses these databases.
     let own = DATABASES.join(",");
-    let databases = if mode == HbaMode::Open { "all" } else { &own };
+    let spare = settings.spare_database.as_ref().map(|spare| format!("{own},\"{spare}\""));
+    let databases = if mode == HbaMode::Open { "all" } else { spare.as_ref().unwrap_or(&own) };
     put(format!("local {databases} \"{}\" peer map=howdah", roles.superuser));
     put(format!("local {own} \"{}\" peer map=howdah", roles.replication));
     // With certificates, a stolen password is not enough to connect, and the address does not matter.

@@ -2,8 +2,8 @@
 //!
 //! The agent provides the process list. A promise requires proof that no WAL receiver is running.
 //! The visibility barrier requires proof that no session began before the HBA file was reloaded.
-//! A child that has not set its title yet ([`Kind::Unnamed`]) could be either, so it prevents both
-//! proofs.
+//! A child that has not set its title yet ([`Kind::Unnamed`]) could be either, so both proofs
+//! wait for it.
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proc {
@@ -152,9 +152,9 @@ impl<'a> Children<'a> {
         self.pids(Kind::Startup).first().copied()
     }
 
-    /// Whether there is neither a WAL receiver nor a child that could still become one.
-    pub fn proves_no_walreceiver(&self) -> bool {
-        !self.list.iter().any(|(_, k)| matches!(k, Kind::WalReceiver | Kind::Unnamed))
+    /// The WAL receivers, and the children that could still become one.
+    pub fn possible_walreceivers(&self) -> Vec<i32> {
+        [Kind::WalReceiver, Kind::Unnamed].map(|kind| self.pids(kind)).concat()
     }
 }
 
@@ -203,11 +203,11 @@ mod tests {
             proc(21, 20, "postgres: demo: walreceiver streaming 0/1"),
         ];
         let children = Children::of(10, "demo", &list);
-        assert!(children.proves_no_walreceiver());
+        assert!(children.possible_walreceivers().is_empty());
         assert_eq!(children.startup(), Some(11));
         assert_eq!((children.walsenders(), children.clients()), (vec![12], vec![13]));
         assert_eq!(Children::of(20, "demo", &list).walreceivers(), [21]);
         list.push(proc(14, 10, "/usr/lib/postgresql/15/bin/postgres -D /pg"));
-        assert!(!Children::of(10, "demo", &list).proves_no_walreceiver());
+        assert_eq!(Children::of(10, "demo", &list).possible_walreceivers(), [14]);
     }
 }

@@ -102,6 +102,7 @@ impl LocalPostgres {
             more_socket_dirs: sockets::usable(&sockets, &pg.data_dir, pg.port).0,
             connection_options: pg.connection_options.clone(),
             syncs_slots,
+            spare_database: self.spare_database(),
         }
     }
 

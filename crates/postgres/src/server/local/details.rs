@@ -14,6 +14,11 @@ pub struct ServerDetails {
     /// replay.
     pub replay_lag_ms: u64,
     pub replay_paused: bool,
+    /// On a standby: the end of the replayed WAL.
+    pub replayed: Option<howdah_core::Lsn>,
+    /// Whether the server replays the leader's WAL with a delay. `None` if this is not known, because it follows no
+    /// leader: it may be a former leader that must win the next election.
+    pub is_delayed: Option<bool>,
     /// The time of the last replayed commit, by the primary's clock.
     pub last_replayed: Option<howdah_core::WallTime>,
     /// The first logical slots that would stay on this member in a change of leader.

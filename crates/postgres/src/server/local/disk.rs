@@ -6,7 +6,7 @@ use std::time::Duration;
 use howdah_core::member::Identity;
 use howdah_core::reason::Diagnostic;
 use howdah_core::view::{ClusterData, DataView};
-use howdah_core::{HistoryEntry, Position};
+use howdah_core::{HistoryEntry, Lsn, Position};
 
 use super::{LocalPostgres, RequestError};
 use crate::data::control::{ClusterControlState, ControlData, ControlError};
@@ -161,8 +161,12 @@ impl LocalPostgres {
             ))));
         }
         // Its clients are still writing, so the end of its WAL is not known yet.
-        if !running && !self.has_used_data() && self.server_runs().await? {
-            return Ok(DataView::InUse);
+        if !running {
+            let controls_data = self.controls_data();
+            self.kill_spared_server().await?;
+            if !controls_data && self.server_runs().await? {
+                return Ok(DataView::InUse);
+            }
         }
         if cluster.marker == Some(Marker::Rewinding) {
             return Ok(DataView::Incomplete);
@@ -182,7 +186,13 @@ impl LocalPostgres {
         self.describe(&control, running, cluster.has_backup_label).await.map(DataView::Cluster)
     }
 
-    /// Whether Howdah may have started a server with this data. If not, a server that uses it belongs to someone else.
+    /// If not, a server that uses the data belongs to someone else. The data of a new cluster can have the files of an
+    /// earlier one.
+    pub(super) fn controls_data(&self) -> bool {
+        self.has_used_data() && self.state().system_identifier().is_some()
+    }
+
+    /// Whether Howdah may have started a server with this data.
     pub(super) fn has_used_data(&self) -> bool {
         !matches!(
             crate::files::exists(&self.data_dir().join(crate::conf::hba::HBA_FILE)),
@@ -230,25 +240,23 @@ impl LocalPostgres {
     /// Like [`Self::disk_end`], for a server that may still be replaying WAL.
     pub async fn current_end(&self) -> Result<(Position, Vec<HistoryEntry>), RequestError> {
         let limit = Duration::from_secs(2);
-        // The search for the end begins at the last checkpoint in the control file. A server that
-        // is disconnected from its upstream still replays WAL, and removes old segments. If it
-        // removes one that the search still needs, the search ends too early, before the replayed
-        // position. It is then repeated from the new checkpoint.
+        // A server that is disconnected from its upstream still replays WAL, and removes old
+        // segments. If it removes one that the search still needs, the search ends too early,
+        // before the replayed position. It is then repeated.
         let mut last = None;
         for _ in 0..5 {
-            let disk = async {
-                let control = ControlData::read(&self.install, &self.data_dir()).await?;
-                self.disk_end(&control).await
-            };
-            let (disk, session) = tokio::join!(disk, self.session(limit));
-            let (end, history) = disk?;
-            // The replayed position must be read after the disk, because it verifies the end that
-            // was found there.
-            let replayed = match session {
-                Ok(session) => session.replayed().await?.unwrap_or_default(),
-                Err(_) if !self.server_runs().await? => end.lsn,
+            let data_dir = self.data_dir();
+            let (control, session) =
+                tokio::join!(ControlData::read(&self.install, &data_dir), self.session(limit));
+            let session = match session {
+                Ok(session) => session,
+                Err(_) if !self.server_runs().await? => return self.disk_end(&control?).await,
                 Err(why) => return Err(why.into()),
             };
+            let (end, history) = self.disk_end_after(&control?, session.replayed().await?).await?;
+            // The replayed position must be read after the disk, because it verifies the end that
+            // was found there.
+            let replayed = session.replayed().await?.unwrap_or_default();
             if replayed <= end.lsn {
                 return Ok((end, history));
             }
@@ -273,7 +281,17 @@ impl LocalPostgres {
         &self,
         control: &ControlData,
     ) -> Result<(Position, Vec<HistoryEntry>), RequestError> {
-        let (end, history) = self.scan_wal(control, control.scan_start()).await?;
+        self.disk_end_after(control, None).await
+    }
+
+    /// Like [`Self::disk_end`], but skips the WAL that the running server has `replayed`. The duration of an election
+    /// then does not depend on the time since the last restartpoint.
+    pub async fn disk_end_after(
+        &self,
+        control: &ControlData,
+        replayed: Option<Lsn>,
+    ) -> Result<(Position, Vec<HistoryEntry>), RequestError> {
+        let (end, history) = self.scan(control, control.scan_start(), replayed).await?;
         Ok((end.position, history))
     }
 
@@ -282,6 +300,15 @@ impl LocalPostgres {
         &self,
         control: &ControlData,
         from: Position,
+    ) -> Result<(DiskEnd, Vec<HistoryEntry>), RequestError> {
+        self.scan(control, from, None).await
+    }
+
+    async fn scan(
+        &self,
+        control: &ControlData,
+        from: Position,
+        replayed: Option<Lsn>,
     ) -> Result<(DiskEnd, Vec<HistoryEntry>), RequestError> {
         let control = control.clone();
         let data_dir = self.data_dir();
@@ -297,7 +324,8 @@ impl LocalPostgres {
         };
         let scan_history = full.clone();
         let end = tokio::task::spawn_blocking(move || {
-            WalScan::of(&data_dir, &control, &scan_history, newest).disk_end(from)
+            WalScan::of(&data_dir, &control, &scan_history, newest)
+                .disk_end_after(from, replayed.unwrap_or_default())
         })
         .await??;
         let history =

@@ -33,6 +33,7 @@ impl LocalPostgres {
             match session::connect(&config.socket_dir, config.port, *account, limit).await {
                 Ok(session) => {
                     self.account.store(nth, Ordering::Relaxed);
+                    self.needs_spare.store(false, Ordering::Relaxed);
                     if session.is_superuser || refusal.is_some() {
                         let cause = refusal.filter(|_| !session.is_superuser);
                         let problem = cause.map(|why: SessionError| {
@@ -46,6 +47,10 @@ impl LocalPostgres {
                 Err(why) if nth == 0 => refusal = Some(why),
                 Err(_) => {}
             }
+        }
+        // Like a session in the second database, it must be short: it prevents DROP DATABASE.
+        if let Some(session) = self.session_in_spare(accounts[1], limit).await {
+            return Ok(session);
         }
         Err(refusal.unwrap_or(SessionError::Lost("no account can log in".to_owned())))
     }

@@ -26,6 +26,7 @@ mod refusals;
 mod server;
 mod settings_proof;
 mod slot_upkeep;
+mod spare_database;
 mod start;
 mod watch;
 mod watch_disk;
@@ -84,6 +85,11 @@ pub struct LocalPostgres {
     catch_up: Mutex<catch_up::CatchUp>,
     /// The index of the account that has worked last, see `login`.
     account: AtomicUsize,
+    /// No account could log in; see `spare_database`.
+    needs_spare: AtomicBool,
+    /// A server that the guard has not started was left running, because it may belong to a cluster that is being taken
+    /// over.
+    has_spared_server: AtomicBool,
     /// Parameters that require a restart, as `old->new`.
     pending_restart: Mutex<BTreeMap<String, String>>,
     pub(crate) cluster: Box<dyn Cluster>,
@@ -141,6 +147,8 @@ impl LocalPostgres {
                 .then(|| Mutex::new(log_copy::LogTail::at_end(&config.data_dir))),
             catch_up: Mutex::default(),
             account: AtomicUsize::new(0),
+            needs_spare: AtomicBool::new(false),
+            has_spared_server: AtomicBool::new(false),
             pending_restart: Mutex::default(),
             timeline_read_at: Mutex::default(),
             config,

@@ -94,15 +94,9 @@ impl LocalPostgres {
     ) -> Result<ServerStatus, SessionError> {
         let probe = session.probe().await?;
         self.adopt_sync_names(&probe.synchronous_standby_names);
-        let failed = self.maintain_slots(session, &probe).await.err();
-        // Other errors pass, or are reported as those of the probe.
-        let refused = failed.filter(
-            |why| matches!(why, SessionError::Statement { code, .. } if code == NO_FREE_SLOT),
-        );
-        self.problems.set(
-            ProblemKind::Slots,
-            refused.map(|why| Problem::SlotsMissing(Diagnostic(why.to_string()))),
-        );
+        if !probe.in_recovery {
+            self.report_slots(self.maintain_slots(session, &probe).await);
+        }
         let mut seen = self.status_from(&probe);
         self.correct_timeline(&probe, &mut seen).await;
         self.server_is_ready();
@@ -114,6 +108,15 @@ impl LocalPostgres {
             seen.replay = Replay::NeedsRestart;
         }
         Ok(seen)
+    }
+
+    /// Reports if no place was left for a slot. Other errors pass, or are reported as those of the probe.
+    pub(crate) fn report_slots(&self, result: Result<(), SessionError>) {
+        let refused = result.err().filter(
+            |why| matches!(why, SessionError::Statement { code, .. } if code == NO_FREE_SLOT),
+        );
+        let problem = refused.map(|why| Problem::SlotsMissing(Diagnostic(why.to_string())));
+        self.problems.set(ProblemKind::Slots, problem);
     }
 
     /// Without a WAL receiver, a standby reports the newest timeline in its control file. If pg_wal
@@ -158,11 +161,14 @@ impl LocalPostgres {
 
     /// Returns the part of a probe's result that decisions use, and stores the [`ServerDetails`].
     pub fn status_from(&self, probe: &Probe) -> ServerStatus {
+        let follows = !probe.upstream.is_empty() || self.uses_only_archive();
         *lock(&self.details) = ServerDetails {
             server_version: probe.server_version,
             started_ms: probe.started.0,
             replay_lag_ms: replay_lag_ms(probe),
             replay_paused: probe.replay_paused,
+            replayed: probe.replay_lsn,
+            is_delayed: (follows || !probe.has_apply_delay).then_some(probe.has_apply_delay),
             last_replayed: probe.last_replayed,
             replication: probe.replication.clone(),
             logical_slots: self.slots_left_behind(probe),

@@ -24,7 +24,7 @@ const KILL_LIMIT: Duration = Duration::from_secs(15);
 /// disk can be slow.
 pub(super) const DISK_LIMIT: Duration = Duration::from_secs(15);
 /// A guard that has not answered a request after this time may hang.
-const HANGING_GUARD: Duration = Duration::from_millis(300);
+const HANGING_GUARD: Duration = Duration::from_secs(1);
 
 impl LocalPostgres {
     /// Sends a request to the guard. Nothing on this path waits for the runtime's thread pool, which
@@ -43,9 +43,8 @@ impl LocalPostgres {
         let status = self.guard_status().await?;
         let postmaster = status.postmaster;
         if postmaster.is_none() && self.has_used_data() {
-            // `decide` releases the lease of an earlier incarnation, because it assumes that the
-            // PostgreSQL server of that time has ended. If it is still running, it is killed first.
-            self.kill_foreign_server().await?;
+            self.has_spared_server.store(true, Ordering::Relaxed);
+            self.kill_spared_server().await?;
         }
         self.sync_names_known.store(postmaster.is_none(), Ordering::Relaxed);
         self.begin_diagnosis();
@@ -69,6 +68,16 @@ impl LocalPostgres {
         });
         let identity = self.identity_at_start;
         Ok(Adopted { incarnation: status.incarnation, identity, server })
+    }
+
+    /// `decide` releases the lease of an earlier incarnation, because it assumes that the PostgreSQL server of that time
+    /// has ended. If it is still running, it is killed as soon as it is known that the data is not being taken over.
+    pub(super) async fn kill_spared_server(&self) -> Result<(), RequestError> {
+        if self.has_spared_server.load(Ordering::Relaxed) && self.controls_data() {
+            self.kill_foreign_server().await?;
+            self.has_spared_server.store(false, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     pub(super) async fn guard_status(&self) -> Result<Status, RequestError> {

@@ -118,6 +118,9 @@ impl LocalPostgres {
         if let (Err(NoStatus::Alive | NoStatus::LoginRefused(_)), Some(old)) = (&result, old)
             && let Ok(seen) = self.read_status(&old.session).await
         {
+            if let Err(why) = self.keep_way_in(&old.session).await {
+                tracing::debug!(%why, "cannot check the agent's databases");
+            }
             (session, result) = (Some(old.session), Ok(seen));
         }
         // A session in template1 prevents CREATE DATABASE.

@@ -120,7 +120,11 @@ async fn check_server(
     log_failure(postgres.check_access_rules(session).await);
     replication::check_stream(postgres, probe, not_streaming_since).await;
     log_failure(postgres.choose_wal_source(probe).await);
-    log_failure(postgres.follow_slots(session, probe).await.map_err(Into::into));
+    let followed = postgres.follow_slots(session, probe).await;
+    if !primary {
+        postgres.report_slots(followed);
+    }
+    log_failure(postgres.keep_way_in(session).await);
     postgres.problems.set(ProblemKind::PermanentSlot, postgres.create_logical_slots(probe).await);
     postgres.problems.set(ProblemKind::LogicalSlot, replication::logical_slot(postgres, probe));
     if primary {

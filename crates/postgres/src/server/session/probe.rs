@@ -27,6 +27,8 @@ pub struct Probe {
     pub replay_paused: bool,
     /// Standby: whether the replay is waiting because of `recovery_min_apply_delay`.
     pub replay_delayed: bool,
+    /// Standby: whether `recovery_min_apply_delay` is set.
+    pub has_apply_delay: bool,
     /// Standby: commit time of the last replayed transaction, by the primary's clock.
     pub last_replayed: Option<WallTime>,
     pub wal_receiver: Option<WalReceiver>,
@@ -129,7 +131,8 @@ const SERVER: &str = "SELECT r, (SELECT system_identifier FROM pg_control_system
   current_setting('primary_conninfo'), current_setting('server_version_num'),
   current_setting('synchronous_standby_names'), (extract(epoch FROM now()) * 1000)::int8,
   CASE WHEN r AND current_setting('recovery_min_apply_delay') <> '0'
-       THEN EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay') ELSE false END
+       THEN EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay') ELSE false END,
+  r AND current_setting('recovery_min_apply_delay') <> '0'
 FROM (SELECT pg_is_in_recovery() AS r) AS role";
 
 // Until a WAL receiver gets its first message, the times of the last message are both the time of its start.
@@ -201,6 +204,7 @@ fn server_row(row: &TextRow) -> Result<Probe, SessionError> {
         replay_lsn: lsn(row, 5)?,
         receive_lsn: lsn(row, 6)?,
         replay_delayed: row.flag(15, WHAT)?,
+        has_apply_delay: row.flag(16, WHAT)?,
         replay_paused: row.flag(7, WHAT)?,
         started: wall(row.value(9, "the start time")?),
         now: wall(row.value(14, "the time")?),

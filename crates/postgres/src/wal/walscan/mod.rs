@@ -131,6 +131,31 @@ impl<'a> WalScan<'a> {
         })
     }
 
+    /// Like [`Self::disk_end`], if the WAL up to `valid` is known to be valid. The scan begins with a record before that
+    /// position, so that the back link of the next one is checked.
+    pub fn disk_end_after(&self, from: Position, valid: Lsn) -> Result<DiskEnd, WalScanError> {
+        self.check_segment_size()?;
+        let start = self.record_before(valid.0, from.lsn.0);
+        let end = start.and_then(|lsn| self.disk_end(Position { lsn: Lsn(lsn), ..from }).ok());
+        end.filter(|end| end.position.lsn >= valid).map_or_else(|| self.disk_end(from), Ok)
+    }
+
+    /// The first record of the last page on which one begins before `end`, if this is after `lowest`.
+    fn record_before(&self, end: u64, lowest: u64) -> Option<u64> {
+        let mut before = end;
+        while before > lowest {
+            // A reader expects its pages in ascending order.
+            let mut reader = Reader::new(self);
+            // After a switch of the segment, its remaining pages are empty.
+            let first = reader.first_record_of_page(before - 1).ok().flatten();
+            if let Some(first) = first.filter(|first| *first < end) {
+                return (first > lowest).then_some(first);
+            }
+            before = (before - 1) - (before - 1).checked_rem(reader.block() as u64)?;
+        }
+        None
+    }
+
     /// The data of the record that starts at `at`; `None` if it is not valid, or cannot be read.
     pub(crate) fn record_data(&self, at: Lsn) -> Option<Vec<u8>> {
         let mut data = Vec::new();

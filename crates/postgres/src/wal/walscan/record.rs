@@ -47,6 +47,15 @@ impl Reader<'_> {
         self.begin(at).map(|cursor| cursor.page + cursor.offset as u64)
     }
 
+    /// The first byte of the first record that begins on the page with `lsn`; `None` if an earlier record fills the page.
+    pub(super) fn first_record_of_page(&mut self, lsn: u64) -> Result<Option<u64>, Stop> {
+        let page = self.load_containing(lsn)?;
+        let continues = self.info() & FIRST_IS_CONTRECORD != 0;
+        let rest = if continues { u64::from(self.remaining_length()) } else { 0 };
+        let offset = self.header_len() as u64 + rest.next_multiple_of(8);
+        Ok((offset < self.block() as u64).then(|| page + offset))
+    }
+
     fn begin(&mut self, at: u64) -> Result<Cursor, Stop> {
         let page = self.load_containing(at)?;
         let mut offset = (at - page) as usize;

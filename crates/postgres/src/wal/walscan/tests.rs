@@ -137,6 +137,25 @@ fn follows_records_across_pages_and_segments() {
 }
 
 #[test]
+fn replayed_wal_is_skipped_and_the_end_is_the_same() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(1);
+    let first = writer.record(&[1; 100], HEAP, 0);
+    let mut ends = vec![0, first];
+    for size in [3, 8_000, 1_200_000, 8_121, 1_100_000, 50, 20_000, 1] {
+        writer.record(&vec![size as u8; size], HEAP, 0);
+        ends.push(writer.at);
+    }
+    writer.save(dir.path());
+    let after = |valid| scan(dir.path(), &[], 1).disk_end_after(position(1, first), Lsn(valid));
+    // The last position is past the end, as if the disk had lost WAL.
+    for valid in ends.into_iter().chain([writer.at + 30_000]) {
+        assert_eq!(after(valid).unwrap().position, position(1, writer.at), "after {valid}");
+    }
+    assert_eq!((after(0).unwrap().segments_read, after(writer.at).unwrap().segments_read), (3, 1));
+}
+
+#[test]
 fn truncation_and_bit_flips_end_the_wal() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::new(1);
