@@ -8,6 +8,7 @@ use howdah_config::Config;
 use howdah_consensus::{Node, OpenError, Options};
 use howdah_core::Timings;
 use howdah_core::options::raft::MAX_VOTERS;
+use howdah_core::report::ProblemKind;
 use howdah_core::text::plain;
 use howdah_guard::client::GuardClient;
 use howdah_guard::wire::Event;
@@ -177,6 +178,7 @@ impl Agent {
         let data_lock = lock_data_dir(&config).await?;
         let (local_commands, commands) = LocalCommands::channel();
         let node = Arc::new(NodeHandle::new(config, access, log, local_commands));
+        node.problems.set(ProblemKind::Password, node.config.weak_password());
         let (local, cluster) =
             (local_config(&node.config, install.major), KnownCluster(node.clone()));
         let postgres =
@@ -307,6 +309,7 @@ fn open_timed_out(config: &Config) -> OpenError {
 
 fn options(config: &Config, timings: Timings, access: &Access) -> Options {
     Options {
+        founding_refusal: config.weak_password().map(|weak| weak.to_string()),
         dir: config.raft.data_dir.clone(),
         scope: config.scope.clone(),
         member: config.name.clone(),

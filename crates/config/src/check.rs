@@ -307,6 +307,14 @@ impl Checker<'_> {
         if !dir.exists() {
             self.writable_parent("raft.data_dir", &dir, user);
         }
+        if self.config.weak_password().is_some() && !dir.exists() {
+            let remedy = "use the output of `head -c 32 /dev/urandom | base64` on all members";
+            self.add(
+                "raft.password",
+                "is too weak for a new cluster".to_owned(),
+                remedy.to_owned(),
+            );
+        }
         if let Some(meta) = self.directory("raft.data_dir", &dir) {
             self.owned("raft.data_dir", &dir, &meta, user);
         }

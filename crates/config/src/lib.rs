@@ -215,6 +215,12 @@ pub struct BootstrapConfig {
 }
 
 impl Config {
+    /// The problem if `raft.password` can be guessed, unless `insecure` is set. Such a password founds no cluster.
+    pub fn weak_password(&self) -> Option<howdah_core::Problem> {
+        let password = self.raft.password.as_ref().filter(|_| !self.insecure)?;
+        sections::weakness(password).map(|_| howdah_core::Problem::WeakPassword)
+    }
+
     /// Reads a file, or the `*.yml` files of a directory, and the `HOWDAH_*` variables and password files.
     ///
     /// # Errors

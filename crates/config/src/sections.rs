@@ -132,11 +132,20 @@ fn raft(top: &Section<'_>) -> RaftConfig {
 /// Anyone who can connect gets a certificate of the CA, and can test guesses of the password with it.
 pub(super) fn password(section: &Section<'_>) -> Option<Secret> {
     let password = crate::password::read(section)?;
-    if password.reveal().chars().count() < 20 {
-        let what = "has fewer than 20 characters: an attacker who can connect may guess it";
+    if let Some(weakness) = weakness(&password) {
+        let what = &format!("{weakness}: an attacker who can connect may guess it");
         section.warn("password", what, "use the output of `head -c 32 /dev/urandom | base64`");
     }
     Some(password)
+}
+
+pub(super) fn weakness(password: &Secret) -> Option<&'static str> {
+    let different: std::collections::BTreeSet<char> = password.reveal().chars().collect();
+    if password.reveal().chars().count() < 20 {
+        Some("has fewer than 20 characters")
+    } else {
+        (different.len() < 8).then_some("has fewer than 8 different characters")
+    }
 }
 
 fn partners(section: &Section<'_>, self_addr: &str) -> Vec<String> {

@@ -37,6 +37,7 @@ fn options(dir: &Path) -> Options {
             connect_timeout: Duration::from_millis(150),
         },
         settings: Settings::default(),
+        founding_refusal: None,
         max_voters: 5,
     }
 }

@@ -124,6 +124,10 @@ async fn try_run(core: &NodeCore) -> io::Result<()> {
                 }
             }
             Next::Claim => {
+                if let Some(why) = context.options.founding_refusal.clone() {
+                    context.fail(Fatal::MayNotFound(why));
+                    return Ok(());
+                }
                 let cluster_id = rand::random_range(1..u64::MAX);
                 tracing::info!(cluster_id, "trying to found the Raft group");
                 let claim = Identity { cluster_id, founding: true, ..identity };
@@ -176,7 +180,7 @@ async fn initialize(core: &NodeCore) -> io::Result<()> {
 }
 
 /// Asks the leader to add this node to the group. Follows the leader's address in the responses. Returns the group's id
-/// if the request was accepted. The error contains the refusal if another node has this member's name.
+/// if the request was accepted. The error contains the refusal if another node has this member's name or this node's id.
 pub(crate) async fn ask_to_join(
     core: &NodeCore,
     addresses: Vec<String>,
@@ -197,7 +201,7 @@ pub(crate) async fn ask_to_join(
                     reason = refusal_text(&answer),
                     "the request to join the Raft group was rejected"
                 );
-                if let Ok(refusal @ JoinRefusal::NameInUse { .. }) =
+                if let Ok(refusal @ (JoinRefusal::NameInUse { .. } | JoinRefusal::IsClone { .. })) =
                     serde_json::from_slice(&answer.refusal)
                 {
                     return Err(Some(refusal));
@@ -252,6 +256,7 @@ mod tests {
 
     fn partner(node_id: u64, token: u64, cluster_id: u64, founding: bool) -> HelloResponse {
         HelloResponse {
+            address: String::new(),
             scope: "demo".into(),
             member: "b".into(),
             node_id,

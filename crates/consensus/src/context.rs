@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -35,9 +36,12 @@ pub enum Fatal {
         "{0}; to add the member again as a new node, move its Raft directory away and restart the member"
     )]
     Removed(String),
-    /// Another running node has this member's name.
+    /// Another running node has this member's name, or this node's id.
     #[error("{0}")]
     NameInUse(JoinRefusal),
+    /// See `Options::founding_refusal`.
+    #[error("cannot found a new cluster: {0}")]
+    MayNotFound(String),
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -55,6 +59,8 @@ pub(crate) struct NodeContext {
     /// Nodes that have answered at a configured address: their address in the membership, and that one.
     moved: Mutex<BTreeMap<u64, (String, String)>>,
     ack_history: Mutex<AckHistory>,
+    /// Raft may send messages, because this node was not found to be a clone of a running one.
+    pub may_send: AtomicBool,
     fatal: watch::Sender<Option<Fatal>>,
 }
 
@@ -70,6 +76,7 @@ impl NodeContext {
             addresses: Mutex::default(),
             moved: Mutex::default(),
             ack_history: Mutex::default(),
+            may_send: AtomicBool::new(false),
             fatal,
         }
     }

@@ -10,6 +10,7 @@
 //! If the store or Raft fails, [`Node::fatal`] reports it. The agent must then stop PostgreSQL and end the process.
 
 mod ack_history;
+mod address;
 mod bootstrap;
 mod context;
 #[doc(hidden)]
@@ -87,6 +88,8 @@ pub struct Options {
     pub timings: Timings,
     /// Initial cluster-wide settings of a new group.
     pub settings: Settings,
+    /// Why this node may join a group, but not found one.
+    pub founding_refusal: Option<String>,
     /// Maximum number of voters. Further nodes are learners.
     pub max_voters: usize,
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::context::Fatal;
 use crate::node::NodeCore;
 use crate::types::{LogId, Types};
-use crate::{bootstrap, membership};
+use crate::{address, bootstrap, membership};
 
 /// Interval between two steps while the membership must be changed.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
@@ -137,6 +137,7 @@ pub(crate) async fn watch_store(core: Arc<NodeCore>) {
 
 /// Joins or founds a group, and then maintains the membership.
 pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
+    address::check_at_start(&core).await;
     bootstrap::run(&core).await;
     let ask_after = core.context.options.timings.election_max * ASK_IF_REMOVED_AFTER;
     let mut last_quorum = Instant::now();
@@ -146,19 +147,15 @@ pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
         if status.quorum {
             last_quorum = Instant::now();
         }
-        if !status.quorum && address_has_changed(&core) {
+        if !status.quorum && address::has_changed(&core) {
             core.context.find_moved_nodes().await;
         }
         let mut interval = IDLE_INTERVAL;
         if status.is_leader {
             let settled = membership::maintain(&core).await;
             interval = if settled { IDLE_INTERVAL } else { BUSY_INTERVAL };
-        } else if address_has_changed(&core) {
-            // The other nodes still have the old address, and cannot reach this node. Joining again updates it.
-            let mut addresses: Vec<String> = status.leader_address.into_iter().collect();
-            addresses.extend(other_addresses(&core));
-            // A refusal is logged, and the request is repeated later.
-            let _ = bootstrap::ask_to_join(&core, addresses).await;
+        } else if address::has_changed(&core) {
+            address::announce(&core).await;
         } else if last_quorum.elapsed() > ask_after {
             ask_if_removed(&core).await;
             last_quorum = Instant::now();
@@ -191,26 +188,8 @@ pub(crate) async fn record_feature_level(core: Arc<NodeCore>) {
     }
 }
 
-/// Whether this member's address in the configuration differs from the one in the membership.
-fn address_has_changed(core: &NodeCore) -> bool {
-    let metrics = core.metrics();
-    let known = metrics.membership_config.get_node(&core.context.me);
-    known.is_some_and(|known| known.address != core.context.options.self_addr)
-}
-
-/// The addresses of all other nodes in the configuration and in the membership.
-fn other_addresses(core: &NodeCore) -> Vec<String> {
-    let metrics = core.metrics();
-    let nodes = metrics.membership_config.nodes().filter(|(id, _)| **id != core.context.me);
-    let mut addresses = core.context.options.partner_addrs.clone();
-    addresses.extend(nodes.map(|(_, node)| node.address.clone()));
-    addresses.sort();
-    addresses.dedup();
-    addresses
-}
-
 async fn ask_if_removed(core: &NodeCore) {
-    for address in &other_addresses(core) {
+    for address in &address::of_others(core) {
         if core.context.hello(address).await.is_some_and(|answer| answer.removed) {
             let scope = &core.context.options.scope;
             let text =

@@ -15,6 +15,7 @@ use howdah_core::{ClusterId, Command, MemberName, NodeId};
 use howdah_rpc::raft::{JoinRequest, JoinResponse};
 use openraft::{ChangeMembers, RaftMetrics};
 
+use crate::address;
 use crate::node::NodeCore;
 use crate::propose::propose;
 use crate::types::{Peer, Types};
@@ -65,7 +66,11 @@ pub(crate) async fn join(core: &NodeCore, request: JoinRequest) -> JoinResponse 
     let known = membership.get_node(&request.node_id).cloned();
     let joined = match known {
         Some(known) if known == peer => Ok(()),
-        Some(_) => {
+        Some(known) => {
+            let refusal = address::why_not_moved(core, request.node_id, &known, &peer.address);
+            if let Some(refusal) = refusal.await {
+                return refuse(core, &refusal);
+            }
             let nodes = BTreeMap::from([(request.node_id, peer)]);
             change(core, Change::SetNodes(nodes), true).await
         }

@@ -10,6 +10,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use howdah_core::NodeId;
@@ -73,6 +74,9 @@ impl Link {
         F: FnOnce(RaftClient<Channel>, tonic::Request<Envelope>) -> R + Send,
         R: Future<Output = Result<Response<Answer>, Status>> + Send,
     {
+        if !self.context.may_send.load(Ordering::Relaxed) {
+            return Err(unreachable("this node has not checked its address yet"));
+        }
         let client = self.context.client_for_node(self.target).map_err(unreachable)?;
         let payload = postcard::to_stdvec(request).map_err(network)?;
         let mut request = tonic::Request::new(self.context.envelope(self.target, payload));

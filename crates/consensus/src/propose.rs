@@ -156,7 +156,7 @@ pub(crate) async fn propose(
     let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
         let left = deadline - Instant::now();
-        let answer = match core.leader() {
+        let answer = match core.leader().filter(|_| !crate::address::has_changed(core)) {
             None => ProposeAnswer::NotLeader,
             Some((leader, _)) if leader == core.context.me => {
                 propose_here(core, logged.clone(), left).await

@@ -185,6 +185,7 @@ impl Raft for RaftService {
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
             bootstrap_token: identity.token,
+            address: self.0.context.options.self_addr.clone(),
         }))
     }
 

@@ -144,7 +144,7 @@ impl ControlLoop {
                     // reject the node again.
                     let (what, end) = match why {
                         Some(Fatal::Removed(_)) => ("this node was removed from the group", End::Removed),
-                        Some(Fatal::NameInUse(_)) => ("this node cannot join the group", End::Removed),
+                        Some(Fatal::NameInUse(_) | Fatal::MayNotFound(_)) => ("this node cannot join the group", End::Removed),
                         _ => ("the replicated log failed", End::Internal),
                     };
                     tracing::error!("{what}; PostgreSQL is killed");

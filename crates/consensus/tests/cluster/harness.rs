@@ -66,6 +66,7 @@ impl Member {
                 connect_timeout: Duration::from_millis(150),
             },
             settings: Settings { ttl_ms: TTL_MS, ..Settings::default() },
+            founding_refusal: None,
             max_voters: 5,
         }
     }

@@ -383,6 +383,31 @@ fn a_single_node_founds_a_group_and_rejects_large_commands() {
 }
 
 #[test]
+fn a_clone_does_not_displace_the_running_original() {
+    let root = tempfile::tempdir().unwrap();
+    let mut members = members(root.path(), 24670, 4);
+    let mut clone = members.pop().unwrap();
+    members.iter_mut().for_each(|member| member.partners.retain(|it| *it != clone.address));
+    start_all(&mut members);
+    wait_for_group(&members, 3);
+    // The clone of a Raft leader would continue its term.
+    let first = leader(&members);
+    members[first].kill();
+    let copied =
+        std::process::Command::new("cp").arg("-a").args([&members[first].dir, &clone.dir]).status();
+    assert!(copied.unwrap().success());
+    members[first].start();
+    let before = wait_for_group(&members, 3);
+
+    (clone.name, clone.partners) = (members[first].name.clone(), Vec::new());
+    clone.start();
+    let why = wait_for("the end of the clone", || clone.node().fatal().borrow().clone());
+    assert!(matches!(why, Fatal::NameInUse(JoinRefusal::IsClone { .. })), "{why}");
+    assert_eq!(wait_for_group(&members, 3)[0].voters, before[0].voters);
+    assert!(members.iter().all(|member| member.node().fatal().borrow().is_none()));
+}
+
+#[test]
 fn a_member_can_move_to_another_address() {
     let root = tempfile::tempdir().unwrap();
     let mut members = members(root.path(), 24660, 3);

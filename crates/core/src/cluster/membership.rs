@@ -22,6 +22,11 @@ pub enum JoinRefusal {
         address: String,
         node: NodeId,
     },
+    /// The node still runs at its recorded address, so the one that asks has a copy of its files.
+    IsClone {
+        member: MemberName,
+        address: String,
+    },
     PreviousNodeResponded(NodeId),
     RemovesPreviousNode(NodeId),
     PreviousNodeNotRemoved {

@@ -21,6 +21,11 @@ impl Display for JoinRefusal {
                 "member `{member}` is already running at {address} as node {node}; choose another name for \
                  this member"
             ),
+            Self::IsClone { member, address } => write!(
+                f,
+                "this machine has a copy of the files of member `{member}`, which is still running at {address}; stop \
+                 that member to move it here, or delete raft.data_dir here and choose another name"
+            ),
             Self::PreviousNodeResponded(node) => {
                 write!(
                     f,

@@ -24,7 +24,7 @@ impl Display for Problem {
             Self::UnguardedServer => f.write_str(
                 "PostgreSQL was started outside Howdah, and can become a second primary: stop it with `pg_ctl stop`",
             ),
-            Self::CommandRefused(_) | Self::TaskEnded { .. } => agent(self, f),
+            Self::CommandRefused(_) | Self::TaskEnded { .. } | Self::WeakPassword => agent(self, f),
             Self::CertificatesNotLoaded(_)
             | Self::CertificateEnds(_)
             | Self::CertificateNotRenewed { .. }
@@ -102,6 +102,10 @@ fn agent(problem: &Problem, f: &mut Formatter<'_>) -> Result {
         Problem::CommandRefused(cause) => write!(
             f,
             "the replicated log refuses a command of this member: correct the cause ({cause})"
+        ),
+        Problem::WeakPassword => f.write_str(
+            "raft.password is so weak that anyone who can connect may guess it and control the cluster: give all \
+             members the same output of `head -c 32 /dev/urandom | base64`, and restart them together",
         ),
         Problem::TaskEnded { task, count, cause } => write!(
             f,

@@ -103,6 +103,8 @@ pub enum Problem {
     /// `synchronous_mode` is on, but no connected standby can be synchronous, so commits wait for none.
     NoSynchronousStandby,
     VirtualAddress(Diagnostic),
+    /// `raft.password` is so short or simple that it can be guessed with any certificate of the cluster.
+    WeakPassword,
     CertificatesNotLoaded(Diagnostic),
     /// The member cannot renew its certificate, because it does not have the CA's key.
     CertificateEnds(Validity),

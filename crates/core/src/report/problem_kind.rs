@@ -66,6 +66,8 @@ pub enum ProblemKind {
     Vip,
     /// The certificates cannot be loaded, or one of them must be replaced.
     Certificates,
+    /// `raft.password` can be guessed.
+    Password,
     /// A role, a database or a subscription overrides `synchronous_commit`.
     SyncCommitBypassed,
     /// PostgreSQL does not use Howdah's value for a parameter that Howdah controls.
