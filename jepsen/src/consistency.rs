@@ -26,7 +26,7 @@ const STORE_FAULTS: &[Nemesis] = &[Nemesis::FsyncFails, Nemesis::WritesTorn, Nem
 
 const DISK_ERRORS: &[Nemesis] = &[Nemesis::FsyncFails, Nemesis::WritesTorn];
 
-const OUTDATED_LOG: &[Nemesis] = &[Nemesis::LogOlder];
+const OUTDATED_LOG: &[Nemesis] = &[Nemesis::LogOlder, Nemesis::SnapshotRestored];
 
 const EXPECTED_ERRORS: [ExpectedError; 12] = [
     // The leader did not renew its lease in time, for example because it was cut off.

@@ -326,7 +326,7 @@ fn kinds([net, volumes, disks]: [bool; 3], mode: &str) -> (Vec<Nemesis>, Vec<Str
     let (mut kinds, mut skipped) = (Vec::new(), Vec::new());
     for one in Nemesis::all() {
         match one.missing_requirement(net, volumes, disks) {
-            None if mode == "off" && one == Nemesis::Wiped => {
+            None if mode == "off" && matches!(one, Nemesis::Wiped | Nemesis::SnapshotRestored) => {
                 let why = "it would delete the list of lost transactions, which the test needs";
                 skipped.push(format!("{}: {why}", one.name()));
             }

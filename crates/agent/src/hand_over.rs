@@ -123,10 +123,8 @@ async fn target_ballot(
             incarnation: status.incarnation,
             data_id: status.data_id,
             position: status.position,
-            history: Vec::new(),
-            ineligible: None,
-            non_electable: false,
             priority: tags.unwrap_or_default().failover_priority,
+            ..Ballot::default()
         })
     };
     let missing =

@@ -51,6 +51,7 @@ fn renewal(number: u64) -> Command {
         wal_lsn: Lsn(number * 8192),
         paused: false,
         seen: 0,
+        acknowledged: None,
     })
 }
 

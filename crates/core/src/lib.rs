@@ -23,7 +23,7 @@ pub mod timings;
 // The folders arrange the source. Code imports their modules from here.
 pub use cluster::{
     access_control, backup, command, election, eligibility, event, incident, level, lineage,
-    membership, record, schedule, settings, settings_history, state, sync,
+    membership, protection, record, schedule, settings, settings_history, state, sync,
 };
 pub use compat::format1;
 pub use member::decide::{self, decide};

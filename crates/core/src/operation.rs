@@ -453,6 +453,11 @@ pub enum PossibleLoss {
     AcknowledgedCommits,
     /// Asynchronous replication, and the operator allows any loss.
     AllMissingWal,
+    /// The operator allows a loss, and `candidate` has the most WAL of the reachable candidates. It lacks this much of
+    /// the WAL that is known to exist.
+    Known { candidate: MemberName, bytes: u64 },
+    /// No standby is synchronous, so the election waits for the leader's ballot.
+    NothingWithLeader,
     /// Asynchronous replication.
     Asynchronous { allowed_bytes: u64 },
 }

@@ -88,6 +88,22 @@ rules! {
     restore_decided,
     /// Restored data has a new id.
     restore_id,
+    /// The winner of an election has the position up to which the log knows that commits were acknowledged (S7).
+    acknowledged,
+    /// Unless the ballots prove that nothing is lost, an election waits for a reachable candidate with more WAL.
+    best_data,
+    /// While `synchronous_mode` is on and no election quorum is recorded, only the leader counts as complete (S7).
+    leader_only,
+    /// A timeline on which no client was admitted does not keep other data from winning an election (S7).
+    lost_timeline,
+    /// Data of unknown origin wins an election only if an operator names it.
+    known_origin,
+    /// The first data is accepted only after each member has inspected its data directory again.
+    inspected_after_grant,
+    /// In maintenance mode, PostgreSQL is started, stopped or replaced only at an operator's request.
+    maintenance,
+    /// A member with a new address does nothing until the log has this address, because it may be a clone.
+    known_address,
 }
 
 /// The rules in force: all of them.

@@ -48,6 +48,7 @@ fn seeds() -> std::ops::Range<u64> {
 struct Totals {
     jobs: BTreeMap<String, usize>,
     changes: BTreeMap<String, usize>,
+    situations: BTreeMap<&'static str, usize>,
     /// Acknowledged commits that must not be lost, because replication was synchronous.
     acknowledged: usize,
     sync_changes: usize,
@@ -75,6 +76,9 @@ fn run_all(settings: &Settings, prepare: fn(Sim) -> Sim) -> Totals {
                 totals.sync_changes += report.sync_changes;
                 for (job, count) in report.jobs {
                     *totals.jobs.entry(job).or_insert(0) += count;
+                }
+                for (situation, count) in report.situations {
+                    *totals.situations.entry(situation).or_insert(0) += count;
                 }
                 for (kind, count) in report.changes {
                     *totals.changes.entry(kind).or_insert(0) += count;
@@ -119,6 +123,7 @@ fn no_acknowledged_commit_is_lost(synchronous_mode: Mode, synchronous_mode_stric
         let acknowledged = totals.acknowledged;
         assert!(acknowledged > 10_000, "only {acknowledged} commits were acknowledged");
         assert!(totals.sync_changes > 500, "the synchronous standbys hardly changed");
+        assert!(totals.situations.len() >= 4, "only these occurred: {:?}", totals.situations);
     }
 }
 

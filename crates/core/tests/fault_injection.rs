@@ -21,15 +21,15 @@ fn settings(synchronous_mode: Mode, synchronous_mode_strict: bool) -> Settings {
 /// The first seed to try. Without some rules, only few seeds fail, and to try all seeds before them would take minutes.
 fn first_seed(name: &str) -> u64 {
     match name {
-        "nonce" => 1800,
-        "flushed_first" => 2140,
-        "floor" => 1570,
-        "barrier" => 1650,
+        "nonce" => 2070,
+        "barrier" => 2390,
         "data_id" => 430,
-        "promise" => 340,
-        "running_server" => 1000,
-        "guard_answer_required" => 350,
+        "promise" => 360,
+        "running_server" => 1210,
+        "guard_answer_required" => 380,
+        "best_data" => 160,
         "restore_decided" => 140,
+        "restore_id" => 320,
         _ => 0,
     }
 }
@@ -43,6 +43,7 @@ fn assert_detected(name: &str, rules: SafetyRules) {
             if let Err(trace) = with_rules(rules, run) {
                 let first = trace.lines().next().unwrap_or_default();
                 println!("{name}: seed {seed}, mode {mode}: {first}");
+                assert!(run().is_ok(), "the seed also fails with all rules");
                 return;
             }
         }
@@ -66,7 +67,6 @@ rules!(
     promise,
     votes,
     log_first,
-    flushed_first,
     barrier,
     barrier_applied,
     data_id,
@@ -76,7 +76,13 @@ rules!(
     saved_first,
     guard_answer_required,
     running_server,
-    floor,
+    acknowledged,
+    best_data,
+    leader_only,
+    lost_timeline,
+    known_origin,
+    inspected_after_grant,
+    maintenance,
 );
 
 #[test]
@@ -96,10 +102,7 @@ fn restores() {
 #[test]
 fn restore_after_release() {
     let script = include_str!("../testscripts/decide/restore_without_release");
-    let run = || goldenscript::generate(&mut Golden::default(), script);
-    assert!(run().is_ok());
-    let error = with_rules(SafetyRules { restore_after_release: false, ..ALL }, run).unwrap_err();
-    assert!(error.to_string().contains("more than one primary"), "{error}");
+    assert_script_detects("restore_after_release", script, "more than one primary");
 }
 
 /// An agent ends after it has written the files that admit clients, and before PostgreSQL reads them. This is too rare
@@ -118,27 +121,51 @@ fn adopted_reload() {
     assert!((1..60).any(|steps| !with_rules(rules, || recovers(steps))));
 }
 
+/// Checks that the script runs with all rules, and fails with this message without the named one.
+fn assert_script_detects(name: &str, script: &str, message: &str) {
+    let run = || goldenscript::generate(&mut Golden::default(), script);
+    run().unwrap();
+    let error = with_rules(SafetyRules::all_but(name).unwrap(), run).unwrap_err();
+    assert!(error.to_string().contains(message), "{name}: {error}");
+}
+
+/// In elections, the rule `acknowledged` hides the absence of this one. A leader that restarts in place relies on it.
+#[test]
+fn floor() {
+    let script =
+        "healthy n1 n2 n3\nwrite 500\nrun 3s\ncrash-postgres n1\nroll-back n1 200\nrecover\n---\n";
+    assert_script_detects("floor", script, "whose history differs");
+}
+
+/// The rule `acknowledged` hides the absence of this one, unless the leader fails before its next renewal. Here, n3
+/// replaces n2 as the synchronous standby, although it lacks a commit, and n2 cannot vote.
+#[test]
+fn flushed_first() {
+    let script = "healthy n1 n2 n3 mode=on strict=yes\nlag n3\nwrite 500\nrun 50ms\ntag n2 nosync\nrun 450ms\n\
+                  crash-machine n1\nfail n2 FindEnd times=1000\nrun 10s\n---\n";
+    assert_script_detects("flushed_first", script, "wins without acknowledged commits");
+}
+
 /// The random faults do not change the data of a stopped server, so a script does.
 #[test]
 fn data_changed_by_hand() {
     let script = include_str!("../testscripts/decide/data_changed_by_hand");
-    let run = || goldenscript::generate(&mut Golden::default(), script);
-    assert!(run().is_ok());
     for name in ["recent_inspection", "complete_wal", "standby_only"] {
-        let error = with_rules(SafetyRules::all_but(name).unwrap(), run).unwrap_err();
-        assert!(error.to_string().contains("whose history differs"), "{name}: {error}");
+        assert_script_detects(name, script, "whose history differs");
     }
 }
 
-/// The random faults neither add data of other primaries nor block sessions, so scripts do.
+/// The random faults do not found a cluster from the data of two primaries, block sessions, or clone machines, so
+/// scripts do.
 #[test]
-fn foreign_data_and_blocked_sessions() {
+fn foreign_data_blocked_sessions_and_clones() {
     let two_primaries = include_str!("../testscripts/decide/data_of_two_primaries");
     let sessions_blocked = include_str!("../testscripts/decide/sessions_blocked");
     for (name, script) in [
         ("origin", two_primaries),
         ("one_writer", two_primaries),
         ("disk_evidence", sessions_blocked),
+        ("known_address", include_str!("../testscripts/decide/clone")),
     ] {
         let passes = || {
             goldenscript::generate(&mut Golden::default(), script)

@@ -135,6 +135,7 @@ impl World {
             ineligible: (unusual && index == 1).then_some(howdah_core::Ineligible::CannotStart),
             non_electable: unusual && index == 2,
             priority,
+            ..Ballot::default()
         }
     }
 
@@ -179,6 +180,7 @@ impl World {
                 wal_lsn: self.ends[holder].0.lsn,
                 paused: matches!(kind, Kind::RenewPaused),
                 seen: record.renewals,
+                acknowledged: None,
             }),
             Kind::Release => Command::from(Release {
                 epoch,

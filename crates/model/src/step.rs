@@ -44,6 +44,7 @@ impl World {
                     wal_lsn: FIRST.lsn,
                     paused: false,
                     seen,
+                    acknowledged: None,
                 }));
             }
             Act::ApplyNext(id) => self.apply_next(id),

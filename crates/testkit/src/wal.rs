@@ -18,10 +18,13 @@ pub struct Wal {
 impl Wal {
     /// Whether this WAL contains everything up to `lsn` of `timeline`.
     pub fn holds(&self, timeline: Timeline, lsn: Lsn) -> bool {
-        if timeline == self.end.timeline {
-            return lsn <= self.end.lsn;
-        }
-        self.history.iter().any(|entry| entry.timeline == timeline && lsn <= entry.end)
+        self.end_on(timeline).is_some_and(|end| lsn <= end)
+    }
+
+    /// How far this WAL follows `timeline`; `None` if it is not part of its history.
+    pub fn end_on(&self, timeline: Timeline) -> Option<Lsn> {
+        let earlier = self.history.iter().find(|entry| entry.timeline == timeline);
+        (timeline == self.end.timeline).then_some(self.end.lsn).or(earlier.map(|entry| entry.end))
     }
 
     /// Whether this WAL is a prefix of `other`.

@@ -99,6 +99,7 @@ fn view<'a>(draw: &mut Draw<'_>, situation: &'a Situation) -> View<'a> {
             stopping: draw.choose(&[Stopping::No, Stopping::No, Stopping::Orderly, Stopping::Fast]),
             stopping_since: instant(draw),
             registered: draw.flag(),
+            has_moved: draw.byte() == u8::MAX,
             members_expected: usize::from(draw.byte() % 8),
         },
         lease: LeaseView {
@@ -185,6 +186,8 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
         sync_settled: draw.flag().then(|| situation.state.sync.generation()),
         may_write: draw.byte() == u8::MAX,
         lost_wal: draw.byte() == u8::MAX,
+        has_known_origin: draw.flag(),
+        inspected_in: situation.state.bootstrap.attempt().filter(|_| draw.flag()),
         promoted_by_hand: draw.byte().is_multiple_of(8).then_some(Timeline(2)),
         useless_copies: (0..draw.byte() % 5).map(|_| instant(draw)).collect(),
     }

@@ -2,13 +2,13 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use howdah_tests::member::copy;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Machine, manager};
+use howdah_tests::{Cluster, Machine, manager};
 use nix::sys::signal::Signal;
 
 use super::{Environment, Nemesis, RECOVERY_LIMIT, SHORT};
@@ -107,33 +107,22 @@ pub(super) async fn wipe(
     environment.cluster.start(index)
 }
 
-/// The machine fails, and returns with an older copy of its replicated log. If the group removes
-/// this node, the member ends; then the log is deleted, as the error message asks the operator to
-/// do.
+/// The machine fails, and returns with an older copy of its replicated log.
 pub(super) async fn restore_old_log(
     environment: &mut Environment<'_>,
     index: usize,
     length: Duration,
 ) -> Result<()> {
     let cluster = &mut *environment.cluster;
-    let copy = cluster.members[index].dir.join("older");
+    let copy = cluster.members[index].dir.join(OLD_LOG);
     remove(&copy)?;
     cluster.members[index].kill_processes();
     cluster.members[index].copy_raft(&copy)?;
-    cluster.start(index)?;
-    cluster.settle_quietly(RECOVERY_LIMIT).await?;
-    tokio::time::sleep(length.min(SHORT)).await;
+    run_on(cluster, index, length).await?;
     cluster.members[index].kill_processes();
     cluster.members[index].put_raft_back(&copy)?;
     cluster.start(index)?;
-    // If the Raft leader has changed meanwhile, the new one treats this node as one that lags, and
-    // does not remove it.
-    let ended = cluster.members[index].ended(REMOVAL_LIMIT).await;
-    if ended.is_ok() {
-        remove(&cluster.members[index].raft)?;
-        cluster.start(index)?;
-    }
-    Ok(())
+    rejoin_if_removed(cluster, index).await
 }
 
 /// The machine fails, and returns with an older copy of its data directory and identity file.
@@ -143,25 +132,76 @@ pub(super) async fn restore_old_data(
     length: Duration,
 ) -> Result<()> {
     let cluster = &mut *environment.cluster;
-    let member = &mut cluster.members[index];
-    let (data, identity) = (member.data.clone(), member.data.with_extension("howdah"));
-    let (old_data, old_identity) = (member.dir.join("older"), member.dir.join("older.howdah"));
-    remove(&old_data)?;
-    remove(&old_identity)?;
-    member.kill_processes();
-    copy(&data, &old_data)?;
-    copy(&identity, &old_identity)?;
+    cluster.members[index].kill_processes();
+    save_data(cluster, index)?;
+    run_on(cluster, index, length).await?;
+    cluster.members[index].kill_processes();
+    put_data_back(cluster, index)?;
+    cluster.start(index)
+}
+
+/// All machines fail, and one of them is restored from a snapshot, so that none of its files shows the loss.
+pub(super) async fn restore_snapshot(
+    environment: &mut Environment<'_>,
+    index: usize,
+    length: Duration,
+) -> Result<()> {
+    let cluster = &mut *environment.cluster;
+    let log = cluster.members[index].dir.join(OLD_LOG);
+    remove(&log)?;
+    cluster.members[index].kill_processes();
+    cluster.members[index].copy_raft(&log)?;
+    save_data(cluster, index)?;
+    run_on(cluster, index, length).await?;
+    cluster.members.iter_mut().for_each(|member| member.kill_processes());
+    cluster.members[index].put_raft_back(&log)?;
+    put_data_back(cluster, index)?;
+    (0..cluster.members.len()).try_for_each(|each| cluster.start(each))?;
+    rejoin_if_removed(cluster, index).await
+}
+
+/// The name of the copy of the Raft directory.
+const OLD_LOG: &str = "older-log";
+
+/// Starts the member again, and lets the copies of its files become outdated.
+async fn run_on(cluster: &mut Cluster, index: usize, length: Duration) -> Result<()> {
     cluster.start(index)?;
     cluster.settle_quietly(RECOVERY_LIMIT).await?;
     tokio::time::sleep(length.min(SHORT)).await;
-    cluster.members[index].kill_processes();
-    remove(&data)?;
-    remove(&identity)?;
-    copy(&old_data, &data)?;
-    copy(&old_identity, &identity)?;
+    Ok(())
+}
+
+/// If the group removes a node with an outdated log, the member ends. Its log is then deleted, as the error message asks
+/// the operator to do. A new Raft leader treats the node as one that lags, and does not remove it.
+async fn rejoin_if_removed(cluster: &mut Cluster, index: usize) -> Result<()> {
+    if cluster.members[index].ended(REMOVAL_LIMIT).await.is_ok() {
+        remove(&cluster.members[index].raft)?;
+        cluster.start(index)?;
+    }
+    Ok(())
+}
+
+/// The data directory and the identity file, each with the path of its copy.
+fn data_files(cluster: &Cluster, index: usize) -> [(PathBuf, PathBuf); 2] {
+    let member = &cluster.members[index];
+    let identity = member.data.with_extension("howdah");
+    [(member.data.clone(), member.dir.join("older")), (identity, member.dir.join("older.howdah"))]
+}
+
+fn save_data(cluster: &Cluster, index: usize) -> Result<()> {
+    data_files(cluster, index).iter().try_for_each(|(present, old)| {
+        remove(old)?;
+        copy(present, old)
+    })
+}
+
+fn put_data_back(cluster: &Cluster, index: usize) -> Result<()> {
+    for (present, old) in data_files(cluster, index) {
+        remove(&present)?;
+        copy(&old, &present)?;
+    }
     // A restore is complete only when it is on disk; otherwise a later power failure would damage it.
-    nix::unistd::syncfs(fs::File::open(&data)?)?;
-    cluster.start(index)
+    Ok(nix::unistd::syncfs(fs::File::open(&cluster.members[index].data)?)?)
 }
 
 fn remove(path: &Path) -> Result<()> {

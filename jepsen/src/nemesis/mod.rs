@@ -77,6 +77,8 @@ pub enum Nemesis {
     AgentAndGuardStopped,
     /// The member crashes and returns with older data.
     DataOlder,
+    /// All members crash, and one returns with its data and its replicated log from a snapshot.
+    SnapshotRestored,
     /// The member crashes and returns without its replicated log.
     LogWiped,
     /// The member crashes and returns with an older copy of its replicated log.
@@ -316,6 +318,7 @@ impl Nemesis {
             self,
             Self::Wiped
                 | Self::DataOlder
+                | Self::SnapshotRestored
                 | Self::Reinit
                 | Self::CopyInterrupted
                 | Self::PromotedByHand
@@ -375,6 +378,7 @@ impl Nemesis {
             Self::LogWiped => data::wipe(environment, index, length, data::Wipe::Log).await,
             Self::LogOlder => data::restore_old_log(environment, index, length).await,
             Self::DataOlder => data::restore_old_data(environment, index, length).await,
+            Self::SnapshotRestored => data::restore_snapshot(environment, index, length).await,
             Self::Wiped => data::wipe(environment, index, length, data::Wipe::Everything).await,
             Self::NewLeaderFails => phase::fail_new_leader(environment, index, rng).await,
             Self::SwitchoverInterrupted => {

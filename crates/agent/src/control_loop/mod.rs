@@ -104,6 +104,7 @@ impl ControlLoop {
         let config = Config {
             me: context.node.me.clone(),
             node_id: context.node.log.status().node_id,
+            control_address: context.node.config.raft.self_addr.clone(),
             timings: context.node.timings(),
             members_expected: context.node.config.raft.partner_addrs.len() + 1,
         };

@@ -1,11 +1,14 @@
 //! `howdah failover`: replaces a leader that has failed, or that cannot hand over.
 
+use howdah_core::operation::Precondition;
+use howdah_core::text::plain;
 use howdah_rpc::control::FailoverRequest;
 
 use super::act::{Confirm, confirm, follow, show_cluster};
-use crate::args::Global;
-use crate::client;
+use crate::args::{Format, Global};
+use crate::client::{self, Reached};
 use crate::failure::{DONE, Failure};
+use crate::output;
 
 #[derive(Debug, clap::Args)]
 pub struct FailoverArgs {
@@ -30,35 +33,61 @@ pub(super) async fn run(global: &Global, args: &FailoverArgs) -> Result<u8, Fail
     let endpoints = client::endpoints(global)?;
     let mut reached = client::reach(&endpoints).await?;
     show_cluster(global.output, &reached)?;
-    if !args.dry_run {
-        let scope = reached.status.scope.clone();
-        if args.allow_data_loss {
-            let question = format!(
-                "Failover of cluster {scope} without waiting for the synchronous standbys: \
-                 acknowledged writes may be lost permanently."
-            );
-            confirm(&question, &Confirm::Type(&scope), args.yes)?;
-        } else if args.holder_is_stopped {
-            let question = format!(
-                "Failover of cluster {scope} in maintenance mode: if PostgreSQL is still running on \
-                 the unreachable leader, there will be two primaries."
-            );
-            confirm(&question, &Confirm::Type(&scope), args.yes)?;
-        } else {
-            let question = format!("Are you sure you want to fail over cluster {scope}?");
-            confirm(&question, &Confirm::Yes, args.yes)?;
-        }
-    }
     let request = FailoverRequest {
         candidate: args.candidate.clone(),
         dry_run: args.dry_run,
         allow_data_loss: args.allow_data_loss,
         holder_is_stopped: args.holder_is_stopped,
     };
+    if !args.dry_run {
+        if args.allow_data_loss {
+            announce_loss(global.output, &mut reached, request.clone()).await?;
+        }
+        ask(args, &reached.status.scope)?;
+    }
     let stream = reached.client.failover(request).await?.into_inner();
     let code = follow(global.output, args.dry_run, stream).await?;
     if code == DONE && !args.dry_run {
         show_cluster(global.output, &client::reach(&endpoints).await?)?;
     }
     Ok(code)
+}
+
+/// Prints what a dry run says about the loss, unless the output is JSON or YAML.
+async fn announce_loss(
+    format: Format,
+    reached: &mut Reached,
+    request: FailoverRequest,
+) -> Result<(), Failure> {
+    if format != Format::Table {
+        return Ok(());
+    }
+    let dry_run = FailoverRequest { dry_run: true, ..request };
+    let mut stream = reached.client.failover(dry_run).await?.into_inner();
+    let name = Precondition::PossibleLoss.to_string();
+    while let Some(step) = stream.message().await? {
+        if let Some(loss) = step.checks.iter().find(|check| check.name == name) {
+            output::print(&format!("Possible loss: {}.\n", plain(&loss.detail)))?;
+        }
+    }
+    Ok(())
+}
+
+fn ask(args: &FailoverArgs, scope: &str) -> Result<(), Failure> {
+    let (question, how) = if args.allow_data_loss {
+        let question = format!(
+            "Failover of cluster {scope} without waiting for the synchronous standbys: \
+             acknowledged writes may be lost permanently."
+        );
+        (question, Confirm::Type(scope))
+    } else if args.holder_is_stopped {
+        let question = format!(
+            "Failover of cluster {scope} in maintenance mode: if PostgreSQL is still running on \
+             the unreachable leader, there will be two primaries."
+        );
+        (question, Confirm::Type(scope))
+    } else {
+        (format!("Are you sure you want to fail over cluster {scope}?"), Confirm::Yes)
+    };
+    confirm(&question, &how, args.yes)
 }

@@ -43,8 +43,8 @@ const TAIL: &str = "  # Lets psql find the local socket.
     - hostssl all all all scram-sha-256
 bootstrap:
   dcs:
-    # With `on` or `quorum`, a failover loses no acknowledged write, unless commits did not wait
-    # because no standby was connected. `synchronous_mode_strict: true` excludes this case, too.
+    # With `on` or `quorum`, a failover loses no acknowledged write. While no standby is connected,
+    # only the leader has new writes; with `synchronous_mode_strict: true`, they wait instead.
     # Use the same values in every member's file. `howdah edit-config` changes them later.
     synchronous_mode: off
 ";

@@ -192,5 +192,6 @@ pub fn renewal(number: u64) -> Command {
         wal_lsn: Lsn(number),
         paused: false,
         seen: 0,
+        acknowledged: None,
     })
 }

@@ -9,6 +9,7 @@
 use crate::command::{Command, Counter, Outcome, Rejection};
 use crate::event::{ChangeReason, EventDetail};
 use crate::ids::{DataId, Epoch, Incarnation, MemberName, Nonce, Timeline, WallTime};
+use crate::protection::Protection;
 use crate::record::{Change, ChangeKind, LeaderRecord, LeaseState};
 use crate::state::{ClusterState, SyncState};
 use crate::sync::Standby;
@@ -142,6 +143,6 @@ pub(super) fn change_of(
         timeline: None,
         former_wal_lsn: state.leader.as_ref().map(|record| record.wal_lsn).unwrap_or_default(),
         allow_data_loss: false,
-        synchronous: state.sync.record().is_some(),
+        synchronous: state.protection() != Protection::None,
     }
 }

@@ -43,6 +43,8 @@ pub enum Ineligible {
     /// The leader has not passed the visibility barrier yet.
     BarrierPending,
     NotSynchronous,
+    /// See `Ballot::unknown_origin`.
+    UnknownOrigin,
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -54,6 +56,7 @@ levels!(enum Ineligible {
         UnrelatedData, UnknownTimeline, Diverged, Behind, Unreachable, NotReady, Stopping,
         NotStreaming, BarrierPending, NotSynchronous,
     ],
+    V0_3_0: [UnknownOrigin],
 });
 
 /// One condition that a candidate must meet.
@@ -67,6 +70,7 @@ pub enum Requirement {
     DidNotFailInLastLease,
     HasRelatedData,
     HasKnownTimeline,
+    HasKnownOrigin,
     HasNotDiverged,
     IsReachable,
     IsReady,
@@ -108,6 +112,7 @@ impl<'a> Evidence<'a> {
                 R::DidNotFailInLastLease,
                 R::HasRelatedData,
                 R::HasKnownTimeline,
+                R::HasKnownOrigin,
                 R::HasNotDiverged,
                 R::HasRecentWal,
             ],
@@ -225,6 +230,7 @@ impl Requirement {
             | Self::DidNotFailInLastLease
             | Self::HasRelatedData
             | Self::HasKnownTimeline
+            | Self::HasKnownOrigin
             | Self::HasNotDiverged => self.unmet_by_ballot(state, evidence.ballot()?),
         }
     }
@@ -244,6 +250,7 @@ impl Requirement {
                 let known = state.timelines.is_known(end.timeline);
                 (!known).then_some(Ineligible::UnknownTimeline(end.timeline))
             }
+            Self::HasKnownOrigin => ballot.unknown_origin.then_some(Ineligible::UnknownOrigin),
             Self::HasNotDiverged => {
                 let fork = state.timelines.diverges_at(end, history);
                 fork.map(|fork| Ineligible::Diverged { fork })

@@ -28,6 +28,10 @@ pub struct Timelines {
     /// The numbers that grants have reserved, and those of promotions by hand that an operator has accepted. No grant
     /// reserves one of them again, whether or not the timeline was recorded.
     pub reserved: BTreeMap<Timeline, Epoch>,
+    /// An election has chosen data that had left the chain on this timeline. Until the next timeline is recorded, the
+    /// chain ends with this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub continued: Option<Timeline>,
 }
 
 /// A position that can be compared between members: by the epoch of its timeline first, then by the
@@ -106,9 +110,32 @@ impl Timelines {
         self.recorded.contains_key(&timeline) || self.reserved.contains_key(&timeline)
     }
 
-    /// The recorded timeline with the highest epoch.
+    /// The last timeline of the chain.
     pub fn newest(&self) -> Option<Timeline> {
+        self.continued.or_else(|| self.last_recorded())
+    }
+
+    /// The recorded timeline with the highest epoch.
+    fn last_recorded(&self) -> Option<Timeline> {
         self.recorded.iter().max_by_key(|(number, t)| (t.epoch, **number)).map(|(n, _)| *n)
+    }
+
+    /// Makes the history of the data that has won an election the chain, if the data has diverged.
+    pub(crate) fn continue_from(&mut self, position: Position, history: &[HistoryEntry]) {
+        if self.diverges_at(position, history).is_some() {
+            let mut own = history.iter().map(|entry| entry.timeline).chain([position.timeline]);
+            self.continued = own.rfind(|timeline| self.recorded.contains_key(timeline));
+        }
+    }
+
+    /// The lowest position at which a timeline of a later epoch leaves the WAL of `epoch`.
+    pub(crate) fn first_fork_after(&self, epoch: Epoch) -> Option<LogPosition> {
+        let later = self.recorded.values().filter(|record| record.epoch > epoch);
+        let forks = later.filter_map(|record| {
+            let HistoryEntry { timeline, end } = record.parent?;
+            self.reach(Position { timeline, lsn: end }, &[])
+        });
+        forks.filter(|fork| fork.epoch == epoch).min()
     }
 
     /// The first timeline that the holder of `epoch` has recorded. If its data was promoted by hand before, this is the
@@ -210,11 +237,12 @@ impl Timelines {
         if self.recorded.contains_key(&timeline) {
             return false;
         }
-        let begins_on_newest = history.iter().any(|entry| entry.timeline == newest);
+        let begins_on = history.iter().rfind(|entry| self.recorded.contains_key(&entry.timeline));
+        let begins_on_newest = begins_on.is_some_and(|entry| entry.timeline == newest);
         let granted = self.reserved.get(&timeline).copied();
-        let granted_later = granted > self.recorded.get(&newest).map(|record| record.epoch);
-        let is_related = history.iter().any(|entry| self.recorded.contains_key(&entry.timeline));
-        let begins_on_chain = is_related && self.abandoned(history).is_none();
+        let last = self.last_recorded().and_then(|last| self.recorded.get(&last));
+        let granted_later = granted > last.map(|record| record.epoch);
+        let begins_on_chain = begins_on.is_some() && self.abandoned(history).is_none();
         begins_on_newest || (granted_later && begins_on_chain)
     }
 
@@ -283,6 +311,7 @@ impl Timelines {
             added.push((timeline, TimelineRecord { epoch, parent: None }));
         }
         self.recorded.extend(added);
+        self.continued = None;
         Ok(())
     }
 
@@ -460,6 +489,18 @@ mod tests {
             };
             assert_eq!(record(&new), record(&complete), "{position}");
         }
+    }
+
+    #[test]
+    fn a_timeline_that_an_election_has_given_up_is_diverged_with_its_descendants() {
+        let mut timelines = abandoned_branch();
+        timelines.continue_from(at(1, 120), &[]);
+        assert_eq!(timelines.diverges_at(at(1, 120), &[]), None);
+        assert_eq!(timelines.diverges_at(at(3, 90), &[entry(1, 80)]), Some(at(1, 80)));
+        let failed_promotion = [entry(1, 80), entry(3, 90)];
+        assert_eq!(timelines.diverges_at(at(4, 95), &failed_promotion), Some(at(1, 80)));
+        timelines.record(Epoch(5), Timeline(5), &[entry(1, 120)]).unwrap();
+        assert_eq!(timelines.chain(), [(Timeline(1), Some(Lsn(120))), (Timeline(5), None)]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ pub mod incident;
 pub mod level;
 pub mod lineage;
 pub mod membership;
+pub mod protection;
 pub mod record;
 pub mod schedule;
 pub mod settings;

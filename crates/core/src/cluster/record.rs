@@ -8,11 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::eligibility::Ineligible;
 use crate::event::ChangeReason;
+use crate::format1::HasTextForm;
 use crate::ids::{
     DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Nonce, Position, Timeline,
     WallTime,
 };
-use crate::level::levels;
+use crate::level::{V0_3_0, levels};
 use crate::lineage::LogPosition;
 
 /// Tags of a member, with Patroni's names.
@@ -140,9 +141,28 @@ pub struct Ballot {
     pub non_electable: bool,
     /// The member's `failover_priority`.
     pub priority: i32,
+    /// The data is not known to descend from the cluster's data, so its position proves nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unknown_origin: bool,
+    /// The member has not had all of a leader's WAL since its agent started. Its machine may have been restored from a
+    /// snapshot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub restarted: bool,
 }
 
 levels!(struct Ballot { ineligible });
+
+impl Ballot {
+    /// Removes what members of this feature level would not store.
+    pub(crate) fn convert_for(&mut self, level: u32) {
+        if let Some(why) = &mut self.ineligible {
+            why.convert_for(level);
+        }
+        if level < V0_3_0 {
+            (self.unknown_origin, self.restarted) = (false, false);
+        }
+    }
+}
 
 /// An open election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -263,7 +283,7 @@ pub struct Change {
     /// may be lost.
     pub former_wal_lsn: Lsn,
     pub allow_data_loss: bool,
-    /// Replication was synchronous, and no operator allowed data loss: no acknowledged commit is lost.
+    /// `synchronous_mode` was on, and no operator allowed data loss: no acknowledged commit is lost.
     #[serde(default)]
     pub synchronous: bool,
 }
@@ -277,6 +297,16 @@ pub enum Bootstrap {
     Granted { attempt: u64, member: MemberName, incarnation: Incarnation },
     /// The cluster has data. This state is final.
     Done { system_identifier: u64 },
+}
+
+impl Bootstrap {
+    /// The attempt that is in progress.
+    pub fn attempt(&self) -> Option<u64> {
+        match self {
+            Self::Granted { attempt, .. } => Some(*attempt),
+            Self::Pending | Self::Done { .. } => None,
+        }
+    }
 }
 
 /// Passwords that all members share. They are stored in the log and never shown.

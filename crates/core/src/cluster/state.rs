@@ -16,7 +16,7 @@ use crate::backup::Backups;
 use crate::event::{Event, EventDetail};
 use crate::format1::{self, TYPED_FACTS};
 use crate::ids::{ClusterId, Epoch, MemberName, NodeId, WallTime};
-use crate::lineage::Timelines;
+use crate::lineage::{LogPosition, Timelines};
 use crate::record::{
     Bootstrap, Change, Election, FailoverRequest, LeaderRecord, LeaseState, Member, Secrets,
     Switchover, Transfer,
@@ -34,8 +34,7 @@ pub const CHANGES_KEPT: usize = 200;
 /// The number of events that are kept.
 pub const EVENTS_KEPT: usize = 500;
 
-/// Whether commits wait for standbys. Asynchronous replication is a state of its own, not a quorum of
-/// zero.
+/// Whether an election quorum is recorded. [`ClusterState::protection`] says what an election requires without one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncState {
     Async {
@@ -117,6 +116,14 @@ pub struct ClusterState {
     pub election: Option<Election>,
     pub timelines: Timelines,
     pub sync: SyncState,
+    /// The synchronous standbys have flushed the WAL up to here. Unlike their disks, the log does not forget this if a
+    /// machine is restored from a snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<LogPosition>,
+    /// The last epoch that began with data of unknown origin, at an operator's request. Data from before it may differ
+    /// from the cluster's at the same positions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign_data_since: Option<Epoch>,
     pub switchover: Option<Switchover>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedule: Vec<Scheduled>,

@@ -373,6 +373,7 @@ fn ineligible(reason: &Ineligible) -> String {
         I::NotStreaming => write!(text, "it does not stream from this leader"),
         I::BarrierPending => write!(text, "this leader has not passed its barrier yet"),
         I::NotSynchronous => write!(text, "commits do not wait for it"),
+        I::UnknownOrigin => write!(text, "{reason}"),
         I::Format1(stored) => write!(text, "{stored}"),
     };
     text

@@ -82,6 +82,7 @@ impl Member {
             wal_lsn: self.postgres.written(),
             paused,
             seen: state.held().map_or(0, |record| record.renewals),
+            acknowledged: self.evidence.acknowledged_in(epoch),
         });
         let mut steps = Vec::new();
         // When the renewal that ends maintenance mode is applied, other members rely on the guard's deadline.

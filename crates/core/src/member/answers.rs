@@ -204,6 +204,7 @@ impl Member {
         match (request, answer) {
             (Request::Save(_), _) => {
                 self.identity.save_ended(true);
+                self.evidence.cannot_save = false;
             }
             (Request::Arm(arming), _) if !arming.first => self.lease.armed(&arming),
             (Request::Propose { command, .. }, _) => {
@@ -302,6 +303,7 @@ impl Member {
     fn failed(&mut self, id: TaskId, request: &Request, why: Diagnostic) -> Result<(), Diagnostic> {
         match request {
             Request::Save(_) => {
+                self.evidence.cannot_save = true;
                 if let Some(change) = self.identity.save_ended(false) {
                     self.not_recorded(change, &why);
                 }

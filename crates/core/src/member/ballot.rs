@@ -31,6 +31,8 @@ impl Member {
             ineligible,
             non_electable,
             priority: tags.map(|tags| tags.failover_priority).unwrap_or_default(),
+            unknown_origin: !self.has_known_origin(),
+            restarted: !self.evidence.has_caught_up,
         }
     }
 

@@ -29,6 +29,12 @@ pub struct Identity {
     /// Version 0.1.0 does not record it, but has already let the data follow a leader.
     #[serde(default = "Origin::cluster")]
     pub origin: Origin,
+    /// The data has streamed WAL from a leader of this group, even if the WAL could not be compared.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_followed: bool,
+    /// The value of `ClusterState::foreign_data_since` that `origin` and `has_followed` take into account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign_data_since: Option<Epoch>,
     /// A position that the WAL on disk has reached. If the WAL ends before it, the disk has lost data.
     pub floor: Position,
     /// Increases with each save, so that an older copy of the record is recognized.
@@ -82,6 +88,8 @@ pub enum Change {
     /// The member belongs to this Raft group. A promise that was made in another group is dropped, because the epochs
     /// of different groups are unrelated.
     Group(ClusterId),
+    /// The cluster has continued with data of unknown origin in this epoch, so the data must be compared again.
+    ForeignData(Epoch),
 }
 
 impl Identity {
@@ -98,11 +106,13 @@ impl Identity {
             Change::Floor(position) if position.lsn > self.floor.lsn => self.floor = position,
             Change::Floor(_) => {}
             Change::NewData(data_id) => {
-                let Self { group, origin, .. } = self;
-                self = Self { group, origin, ..Self::new(data_id, self.promise) };
+                let Self { group, origin, has_followed, foreign_data_since, .. } = self;
+                let new = Self::new(data_id, self.promise);
+                self = Self { group, origin, has_followed, foreign_data_since, ..new };
             }
             Change::OtherData(data_id) => {
-                self = Self { origin: Origin::Unknown, ..self.with(Change::NewData(data_id)) };
+                let new = self.with(Change::NewData(data_id));
+                self = Self { origin: Origin::Unknown, has_followed: false, ..new };
             }
             Change::LostWal(data_id) => {
                 self = Self { lost_wal: true, ..self.with(Change::OtherData(data_id)) };
@@ -112,23 +122,37 @@ impl Identity {
                     Self { data_id, foreign: self.floor.timeline, written_by_hand: true, ..self };
             }
             Change::SameWal => self.origin = Origin::Cluster,
-            Change::OtherWal(timeline) => (self.origin, self.foreign) = (Origin::Other, timeline),
-            Change::Standby => (self.standby, self.lost_wal) = (true, false),
+            Change::OtherWal(timeline) => {
+                (self.origin, self.foreign, self.has_followed) = (Origin::Other, timeline, false);
+            }
+            Change::Standby => {
+                (self.standby, self.has_followed, self.lost_wal) = (true, true, false)
+            }
             Change::Primary => {
                 let (floor, origin) = (self.floor, Origin::Cluster);
                 self = Self { floor, origin, ..self.with(Change::NewData(self.data_id)) };
             }
             Change::Group(group) => {
                 if self.is_of_other_group(group) {
-                    self.promise = Epoch(0);
-                    if self.origin == Origin::Cluster {
-                        self.origin = Origin::Unknown;
-                    }
+                    (self.promise, self.foreign_data_since) = (Epoch(0), None);
+                    self.doubt_origin();
                 }
                 self.group = group;
             }
+            Change::ForeignData(epoch) if self.foreign_data_since < Some(epoch) => {
+                self.foreign_data_since = Some(epoch);
+                self.doubt_origin();
+            }
+            Change::ForeignData(_) => {}
         }
         self
+    }
+
+    fn doubt_origin(&mut self) {
+        self.has_followed = false;
+        if self.origin == Origin::Cluster {
+            self.origin = Origin::Unknown;
+        }
     }
 
     fn is_of_other_group(&self, group: ClusterId) -> bool {
@@ -138,6 +162,11 @@ impl Identity {
     /// Whether the data is known to descend from the data of this Raft group.
     pub fn descends_from(&self, group: ClusterId) -> bool {
         !self.is_of_other_group(group) && self.origin == Origin::Cluster
+    }
+
+    /// Whether the data descends from the data of this Raft group, or has at least continued with its WAL.
+    pub(super) fn has_known_origin(&self, group: ClusterId) -> bool {
+        self.descends_from(group) || self.has_followed && !self.is_of_other_group(group)
     }
 
     /// Whether a disk whose WAL ends here has lost WAL that it once had.

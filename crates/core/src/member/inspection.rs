@@ -16,21 +16,31 @@ use crate::view::{ClusterData, DataView};
 const INSPECTION_PAUSE: Duration = Duration::from_secs(5);
 /// While no server is running, an operator can replace the data. No action relies on an older inspection than this.
 const INSPECTION_VALID: Duration = Duration::from_secs(1);
+/// Pause between inspections until the cluster has its first data. Another program may start a server at any time.
+const TAKE_OVER_PAUSE: Duration = Duration::from_millis(250);
 
 impl Member {
     pub(super) fn inspect_if_due(&mut self) {
         if self.job().is_some() || self.runs(Purpose::Restore) {
             return;
         }
+        let is_watched = self.awaits_first_data();
         let repeat = self.postgres.inspect_again.is_some_and(|at| at <= self.now);
+        let attempt = self.state.bootstrap.attempt();
+        let repeat =
+            repeat || attempt.is_some() && attempt != self.postgres.inspecting_in && is_watched;
         if !self.postgres.inspect && (!repeat || self.runs(Purpose::Inspection)) {
             return;
         }
         // An inspection that began before the server ended or the data was replaced would give an outdated result.
         self.abort(Purpose::Inspection);
-        self.postgres.inspect = false;
+        (self.postgres.inspect, self.postgres.inspecting_in) = (false, attempt);
         let running = self.postgres.pid().is_some();
         self.begin(Purpose::Inspection, [Step::Ask(Request::Inspect { running })]);
+    }
+
+    fn awaits_first_data(&self) -> bool {
+        self.state.system_identifier().is_none() && safety_rules().inspected_after_grant
     }
 
     /// Begins an inspection if the last one is too old for this action. Returns whether the action must wait for it.
@@ -80,8 +90,12 @@ impl Member {
             return;
         }
         self.postgres.inspected_at = self.now;
+        self.postgres.inspected_in = self.postgres.inspecting_in;
         self.postgres.inspect_again = match found {
             Ok(Some(DataView::InUse)) => Some(self.now + crate::decide::IN_USE_PAUSE),
+            Ok(Some(DataView::Cluster(_) | DataView::Empty)) if self.awaits_first_data() => {
+                Some(self.now + TAKE_OVER_PAUSE)
+            }
             Ok(_) => None,
             Err(_) => Some(self.now + INSPECTION_PAUSE),
         };

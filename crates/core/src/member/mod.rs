@@ -11,6 +11,7 @@ mod ballot;
 pub mod cascade;
 mod copies;
 pub mod decide;
+mod evidence;
 pub mod host;
 mod identity;
 mod inspection;
@@ -37,6 +38,7 @@ use crate::safety_rules::safety_rules;
 use crate::state::ClusterState;
 use crate::timings::{Timings, holder_limit};
 use crate::view::{AgentView, Job, PeerView, Stopping, View};
+use evidence::Evidence;
 use host::{Adopted, DiskEvidence, Effect, End, Event, PeerReport, Request, TaskId};
 use identity::{Change, DurableIdentity};
 pub use identity::{Identity, Origin};
@@ -66,6 +68,8 @@ impl Random {
 pub struct Config {
     pub me: MemberName,
     pub node_id: NodeId,
+    /// HOST:PORT of this member's gRPC services.
+    pub control_address: String,
     /// Those of the member's configuration, until it knows the cluster's settings.
     pub timings: Timings,
     /// Including this member.
@@ -93,6 +97,7 @@ pub struct Member {
     /// The end of a WAL record, from the last probe. It becomes the floor once it is known to be on disk.
     record_end: Position,
     floor_recorded: BootInstant,
+    evidence: Evidence,
     decision: Decision,
     effects: Vec<Effect>,
 }
@@ -117,6 +122,7 @@ impl Member {
             pauses: BTreeMap::new(),
             record_end: Position::default(),
             floor_recorded: now,
+            evidence: Evidence::default(),
             decision: Decision::wait(Reason::Probing),
             effects: Vec::new(),
         };
@@ -222,6 +228,7 @@ impl Member {
                     self.begin(Purpose::Cleanup, [Step::Ask(Request::RemoveOldData)]);
                 }
                 self.record_floor();
+                self.collect_evidence();
             }
             Event::SeenOnDisk { pid, evidence } if self.postgres.pid() == Some(pid) => {
                 self.seen_on_disk(evidence);
@@ -245,12 +252,15 @@ impl Member {
         }
     }
 
-    /// Records on disk to which Raft group this member belongs, but not before the time `at`.
+    /// Records on disk to which Raft group this member belongs, and whether the group has continued with foreign data,
+    /// but not before the time `at`.
     fn record_group(&mut self, at: BootInstant) {
         let group = self.state.cluster_id;
         let is_new = group != ClusterId(0) && group != self.identity().group;
-        if is_new && !self.runs(Purpose::Group) {
-            let mut task = Task::new(Purpose::Group, [Step::Record(Change::Group(group))]);
+        let foreign = self.unrecorded_foreign_data().map(Change::ForeignData);
+        let change = is_new.then_some(Change::Group(group)).or(foreign);
+        if let Some(change) = change.filter(|_| !self.runs(Purpose::Group)) {
+            let mut task = Task::new(Purpose::Group, [Step::Record(change)]);
             task.not_before = at;
             self.begin_task(task);
         }
@@ -272,7 +282,10 @@ impl Member {
         let higher = on_disk.filter(|end| flushed && end.lsn > self.identity().floor.lsn);
         let floor = higher.filter(|_| safety_rules().floor).map(Change::Floor);
         let streams = self.postgres.streaming_epoch() != Epoch(0) && self.job().is_none();
-        let standby = (streams && !self.identity().standby).then_some(Change::Standby);
+        let is_recorded = self.identity().standby && self.identity().has_followed;
+        let is_current =
+            self.postgres.streaming_epoch() >= self.state.foreign_data_since.unwrap_or_default();
+        let standby = (streams && is_current && !is_recorded).then_some(Change::Standby);
         if let Some(change) = standby.or(floor).filter(|_| due && !self.runs(Purpose::Floor)) {
             self.floor_recorded = self.now;
             self.begin(Purpose::Floor, [Step::Record(change)]);
@@ -353,6 +366,7 @@ impl Member {
             (report.node_id == member.node_id)
                 .then(|| (name.clone(), PeerView { age, ..report.status.clone() }))
         });
+        let own = state.members.get(&self.config.me).filter(|it| it.node_id == self.config.node_id);
         View {
             state,
             me: self.config.me.clone(),
@@ -364,10 +378,8 @@ impl Member {
                 stopping: self.stopping,
                 stopping_since: self.stopping_since,
                 members_expected: self.config.members_expected,
-                registered: state
-                    .members
-                    .get(&self.config.me)
-                    .is_some_and(|member| member.node_id == self.config.node_id),
+                registered: own.is_some(),
+                has_moved: own.is_some_and(|it| it.control_address != self.config.control_address),
             },
             lease: self.lease.view(),
             local: self.local(),

@@ -6,14 +6,27 @@ use super::answers::Next;
 use super::host::{Request, TaskId};
 use super::identity::Change;
 use super::task::{Found, Purpose, Step};
-use crate::ids::{DataId, MemberName, Position};
+use crate::ids::{DataId, Epoch, MemberName, Position};
 use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
 use crate::view::DataView;
 
 impl Member {
     pub(super) fn has_data_of_cluster(&self) -> bool {
-        self.identity().descends_from(self.state.cluster_id) || !safety_rules().origin
+        let descends = self.identity().descends_from(self.state.cluster_id);
+        descends && self.unrecorded_foreign_data().is_none() || !safety_rules().origin
+    }
+
+    /// Whether the position of the data means anything in an election.
+    pub(super) fn has_known_origin(&self) -> bool {
+        let is_known = self.identity().has_known_origin(self.state.cluster_id);
+        is_known && self.unrecorded_foreign_data().is_none() || !safety_rules().known_origin
+    }
+
+    /// The epoch in which the cluster has continued with foreign data, unless the identity takes this into account.
+    pub(super) fn unrecorded_foreign_data(&self) -> Option<Epoch> {
+        let recorded = self.identity().foreign_data_since;
+        self.state.foreign_data_since.filter(|epoch| Some(*epoch) > recorded)
     }
 
     pub(super) fn check_origin(&self, source: MemberName, fork: Option<Position>) -> Next {

@@ -69,8 +69,11 @@ pub(super) struct Postgres {
     pub inspect: bool,
     /// When the last inspection ended.
     pub inspected_at: BootInstant,
-    /// The data directory could not be read, and is inspected again at this time.
+    /// The data directory is inspected again at this time.
     pub inspect_again: Option<BootInstant>,
+    /// The attempt of the bootstrap that was known when the last inspection began.
+    pub inspecting_in: Option<u64>,
+    pub inspected_in: Option<u64>,
     pub sync_settled: Option<u64>,
     /// The guard did not answer when the server had to be killed, and has not answered since.
     pub guard_hangs: bool,
@@ -104,6 +107,8 @@ impl Postgres {
             inspect: true,
             inspected_at: now,
             inspect_again: None,
+            inspecting_in: None,
+            inspected_in: None,
             sync_settled: None,
             guard_hangs: false,
         }
@@ -179,7 +184,7 @@ impl Postgres {
         }
         self.server = Server { pid: Some(pid), primary_epoch, following, ..Server::default() };
         (self.stopped, self.since) = (None, now);
-        self.promise_proven = None;
+        (self.promise_proven, self.inspect_again) = (None, None);
         self.restart = false;
         Ok(())
     }
@@ -339,8 +344,10 @@ impl Postgres {
             lost_wal: identity.lost_wal,
             promise: identity.promise,
             promise_proven: self.promise_proven,
-            // `Member::local` sets this, because it depends on the replicated state.
+            // `Member::local` sets these two, because they depend on the replicated state.
             promoted_by_hand: None,
+            has_known_origin: false,
+            inspected_in: self.inspected_in,
             pg: self.pg(now, probe_timeout),
             may_write: self.may_write(),
             pg_since: self.since,

@@ -65,6 +65,10 @@ pub enum Reason {
     BootstrapAwaitsReport(MemberName),
     /// See `DataView::InUse`.
     AwaitsOtherServer,
+    /// See `AgentView::has_moved`.
+    AwaitsNewAddress,
+    /// This standby has the most WAL, and the tag `nofailover`.
+    BootstrapNoFailover(MemberName),
     /// Members have data of different clusters, or data that has diverged.
     BootstrapConflict,
     BootstrapRequested,

@@ -42,7 +42,8 @@ impl Member {
         let by_hand = |(timeline, history): (Timeline, &Vec<HistoryEntry>)| {
             self.was_promoted_by_hand(timeline, history).then_some(timeline)
         };
-        LocalView { promoted_by_hand: present.and_then(by_hand), ..view }
+        let has_known_origin = self.has_known_origin();
+        LocalView { promoted_by_hand: present.and_then(by_hand), has_known_origin, ..view }
     }
 
     /// Whether the data is on a timeline that a promotion by hand began.
@@ -111,6 +112,8 @@ impl Member {
                 None => Vec::new(),
             },
             was_writable: is_new && self.postgres.cluster().is_some_and(|data| data.was_writable),
+            inspected_in: local.inspected_in.filter(|_| is_new),
+            candidacy: self.candidacy(&local),
         }
     }
 

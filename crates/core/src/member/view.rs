@@ -58,6 +58,8 @@ pub struct AgentView {
     pub members_expected: usize,
     /// The replicated state names this member's present node.
     pub registered: bool,
+    /// The replicated state names this node with another address.
+    pub has_moved: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -88,6 +90,10 @@ pub struct LeaseView {
 pub struct LocalView {
     pub data: DataView,
     pub data_id: DataId,
+    /// The opposite of `Ballot::unknown_origin`.
+    pub has_known_origin: bool,
+    /// See `PeerView::inspected_in`.
+    pub inspected_in: Option<u64>,
     /// The disk has lost WAL that other members may have.
     pub lost_wal: bool,
     /// The lowest epoch that this member follows. It never decreases within a Raft group.
@@ -353,6 +359,11 @@ pub struct PeerView {
     pub history: Vec<HistoryEntry>,
     /// Until the cluster has its first data: the last server that used the data was not in recovery.
     pub was_writable: bool,
+    /// Until the cluster has its first data: the inspection of the data began after this attempt was granted.
+    pub inspected_in: Option<u64>,
+    /// Set if the member expects to cast a ballot with which it can win: the newest epoch that it knows, including that
+    /// of an open election.
+    pub candidacy: Option<Epoch>,
 }
 
 impl PeerView {

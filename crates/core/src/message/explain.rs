@@ -2,6 +2,7 @@
 
 use super::list;
 use crate::event::Event;
+use crate::protection::Protection;
 use crate::sync::Standby;
 use crate::sync::choose::Mode;
 use crate::{Change, ChangeKind, ClusterState, Epoch, EventKind, LeaseState, MemberName, WallTime};
@@ -124,9 +125,7 @@ fn names<'a>(standbys: impl IntoIterator<Item = &'a Standby>) -> String {
 fn synchronous(state: &ClusterState) -> Option<String> {
     let mode = state.settings.synchronous_mode;
     let Some(sync) = state.sync.record() else {
-        let wanted = mode != Mode::Off;
-        return wanted
-            .then(|| format!("Replication is asynchronous, although synchronous_mode is {mode}."));
+        return (mode != Mode::Off).then(|| without_standbys(state));
     };
     let (quorum, complete) = (&sync.elections, names(&sync.complete));
     let one_of = if sync.complete.len() > 1 { "one of " } else { "" };
@@ -140,6 +139,22 @@ fn synchronous(state: &ClusterState) -> Option<String> {
     } else {
         format!("Commits wait for {}; {failover}.", quorum.commit_quorum())
     })
+}
+
+/// `synchronous_mode` is on, but no standby is synchronous.
+fn without_standbys(state: &ClusterState) -> String {
+    let commits = if state.settings.synchronous_mode_strict {
+        "Commits wait until a standby is synchronous".to_owned()
+    } else {
+        let mode = state.settings.synchronous_mode;
+        format!("Replication is asynchronous, although synchronous_mode is {mode}")
+    };
+    let leaders = state.last_leaders();
+    if state.protection() != Protection::LeaderOnly || leaders.is_empty() {
+        return format!("{commits}.");
+    }
+    let one_of = if leaders.len() > 1 { "one of " } else { "" };
+    format!("{commits}; the next election needs a vote from {one_of}{}.", list(&leaders))
 }
 
 fn describe_present(state: &ClusterState) -> Vec<String> {

@@ -310,6 +310,7 @@ impl Display for Precondition {
                 Requirement::DidNotFailInLastLease
                 | Requirement::HasRelatedData
                 | Requirement::HasKnownTimeline
+                | Requirement::HasKnownOrigin
                 | Requirement::HasNotDiverged => "the candidate's data is valid",
             },
         })
@@ -342,6 +343,14 @@ impl Display for PossibleLoss {
             Self::Nothing => f.write_str("none of the commits that waited for a synchronous standby"),
             Self::AcknowledgedCommits => f.write_str(
                 "acknowledged commits, because the election may close without the synchronous standbys",
+            ),
+            Self::Known { candidate, bytes } => write!(
+                f,
+                "{bytes} bytes of WAL that {candidate} lacks, and WAL written after the last lease renewal, including \
+                 acknowledged commits"
+            ),
+            Self::NothingWithLeader => f.write_str(
+                "none, because no standby is synchronous, and the election waits for the leader's ballot",
             ),
             Self::AllMissingWal => f.write_str("all WAL that the new leader has not received"),
             Self::Asynchronous { allowed_bytes } => write!(

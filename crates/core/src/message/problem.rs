@@ -46,8 +46,8 @@ impl Display for Problem {
             ),
             Self::NoSynchronousStandby => f.write_str(
                 "commits do not wait for a standby, because none can be synchronous: start the standbys, or check \
-                 their tags and lag; until then, new writes are lost if this member fails (with synchronous_mode_strict, writes would wait \
-                 instead)",
+                 their tags and lag; until then, only this member has the new writes, and no other can replace it \
+                 without their loss (with synchronous_mode_strict, writes would wait instead)",
             ),
             Self::VirtualAddress(cause) => write!(
                 f,

@@ -40,6 +40,7 @@ impl Display for Reason {
             | Self::Stopped
             | Self::UnusableData(_)
             | Self::AwaitsOtherServer
+            | Self::AwaitsNewAddress
             | Self::OtherSystem { .. }
             | Self::Paused
             | Self::LeavesPause
@@ -50,6 +51,7 @@ impl Display for Reason {
             Self::BootstrapAwaitsMembers { .. }
             | Self::BootstrapAwaitsReport(_)
             | Self::BootstrapConflict
+            | Self::BootstrapNoFailover(_)
             | Self::BootstrapRequested
             | Self::BootstrapByOther(_)
             | Self::BootstrapRunsInitdb
@@ -127,6 +129,9 @@ fn local(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::AwaitsOtherServer => {
             f.write_str("waiting to take over the data: stop the PostgreSQL server that uses it, with `pg_ctl stop`")
         }
+        Reason::AwaitsNewAddress => {
+            f.write_str("waiting until the cluster has accepted this member's new address")
+        }
         Reason::UnusableData(cause) => write!(f, "the data directory cannot be used: {cause}"),
         Reason::OtherSystem { found, expected } => write!(
             f,
@@ -158,6 +163,10 @@ fn bootstrap(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         }
         Reason::BootstrapConflict => f.write_str(
             "members have data of different clusters, or data that may have diverged: move away all data directories but one",
+        ),
+        Reason::BootstrapNoFailover(member) => write!(
+            f,
+            "the standby {member} has the newest data, but also the tag nofailover: remove the tag, or move away its data directory"
         ),
         Reason::BootstrapByOther(member) => {
             write!(f, "waiting for {member} to provide the cluster's first data")

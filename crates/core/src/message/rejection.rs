@@ -6,6 +6,8 @@ use crate::command::{BootstrapConflict, Candidates, Counter, InvalidQuorum, Reje
 use crate::eligibility::Ineligible;
 use crate::record::LeaseState;
 
+const ACCEPT_LOSS: &str = "accept the loss with `howdah failover --allow-data-loss`";
+
 impl Display for Rejection {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
@@ -61,6 +63,8 @@ impl Display for Rejection {
             | Self::NoneEligible(_)
             | Self::PositionNotReached { .. }
             | Self::VotesMissing { .. }
+            | Self::LeaderMissing(_)
+            | Self::AcknowledgedMissing(_)
             | Self::OtherGeneration(_)
             | Self::BarrierPending(_)
             | Self::NoBarrier
@@ -111,6 +115,17 @@ fn election(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
                 list(complete)
             )
         }
+        Rejection::LeaderMissing(leaders) => write!(
+            f,
+            "no standby was synchronous, so only the previous leader ({}) is known to have all acknowledged \
+             commits; start it, or {ACCEPT_LOSS}",
+            list(leaders)
+        ),
+        Rejection::AcknowledgedMissing(position) => write!(
+            f,
+            "commits were acknowledged up to {position}, but no member that has voted has them, so a disk has \
+             lost WAL; start the other members, or {ACCEPT_LOSS}"
+        ),
         Rejection::OtherGeneration(generation) => write!(
             f,
             "the synchronous standbys were changed at the same time (change {generation})"
@@ -154,10 +169,14 @@ impl Display for Candidates {
                 let each: Vec<String> =
                     members.iter().map(|(member, why)| format!("{member}: {why}")).collect();
                 write!(f, "no member is eligible ({})", each.join("; "))?;
-                let by_hand = |(_, why): &_| matches!(why, Ineligible::UnknownTimeline(_));
-                if members.iter().any(by_hand) {
+                let any = |is: fn(&Ineligible) -> bool| members.iter().any(|(_, why)| is(why));
+                if any(|why| matches!(why, Ineligible::UnknownTimeline(_))) {
                     f.write_str(
                         "; `howdah failover --candidate MEMBER --allow-data-loss` allows a member that was promoted outside Howdah to lead",
+                    )?;
+                } else if any(|why| *why == Ineligible::UnknownOrigin) {
+                    f.write_str(
+                        "; `howdah failover --candidate MEMBER --allow-data-loss` allows a member with data of unknown origin to lead",
                     )?;
                 }
                 Ok(())
@@ -220,6 +239,9 @@ impl Display for Ineligible {
                 f.write_str("the standbys do not have all WAL from before the last promotion yet")
             }
             Self::NotSynchronous => f.write_str("not a synchronous standby"),
+            Self::UnknownOrigin => {
+                f.write_str("the origin of the data is unknown: it has not followed a leader yet")
+            }
             Self::Format1(text) => text.fmt(f),
         }
     }

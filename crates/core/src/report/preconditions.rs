@@ -4,6 +4,7 @@ use super::ClusterView;
 use crate::MemberName;
 use crate::eligibility::{Evidence, Ineligible, Requirement, preferred_candidate};
 use crate::operation::{Check, Found, OperationError, PossibleLoss, Precondition};
+use crate::protection::Protection;
 
 fn check(precondition: Precondition, found: Found, unmet: Option<OperationError>) -> Check {
     Check { precondition, unmet, found }
@@ -75,18 +76,18 @@ impl ClusterView<'_> {
         allow_data_loss: bool,
     ) -> Vec<Check> {
         let mut checks = vec![self.has_majority()];
-        if let Some(name) = candidate {
-            checks.extend(self.failover_candidate(name, allow_data_loss));
-            return checks;
-        }
         let others = self.state.members.keys().filter(|name| Some(*name) != self.leader());
         let candidates: Vec<MemberName> = others
             .filter(|name| all_met(&self.failover_candidate(name, allow_data_loss)))
             .cloned()
             .collect();
-        let unmet = candidates.is_empty().then_some(OperationError::NoCandidate);
-        checks.push(check(Precondition::HasCandidate, Found::Members(candidates), unmet));
-        let loss = Found::Loss(self.possible_loss(allow_data_loss));
+        let loss = Found::Loss(self.possible_loss(&candidates, allow_data_loss));
+        if let Some(name) = candidate {
+            checks.extend(self.failover_candidate(name, allow_data_loss));
+        } else {
+            let unmet = candidates.is_empty().then_some(OperationError::NoCandidate);
+            checks.push(check(Precondition::HasCandidate, Found::Members(candidates), unmet));
+        }
         checks.push(check(Precondition::PossibleLoss, loss, None));
         checks
     }
@@ -152,14 +153,36 @@ impl ClusterView<'_> {
             .then(|| check(Precondition::LogicalSlots, Found::SlotsLeftBehind(slots), None))
     }
 
-    fn possible_loss(&self, allow_data_loss: bool) -> PossibleLoss {
+    fn possible_loss(&self, candidates: &[MemberName], allow_data_loss: bool) -> PossibleLoss {
         let allowed_bytes = self.state.settings.maximum_lag_on_failover_bytes;
-        match self.state.sync.record() {
-            Some(_) if allow_data_loss => PossibleLoss::AcknowledgedCommits,
-            Some(_) => PossibleLoss::Nothing,
-            None if allow_data_loss => PossibleLoss::AllMissingWal,
-            None => PossibleLoss::Asynchronous { allowed_bytes },
+        let known = |otherwise| self.known_loss(candidates).unwrap_or(otherwise);
+        match self.state.protection() {
+            Protection::None if allow_data_loss => known(PossibleLoss::AllMissingWal),
+            Protection::None => PossibleLoss::Asynchronous { allowed_bytes },
+            _ if allow_data_loss => known(PossibleLoss::AcknowledgedCommits),
+            Protection::LeaderOnly => PossibleLoss::NothingWithLeader,
+            Protection::Quorum(_) => PossibleLoss::Nothing,
         }
+    }
+
+    /// How much of the known WAL the best candidate lacks. WAL that is not part of the cluster's history does not count.
+    fn known_loss(&self, candidates: &[MemberName]) -> Option<PossibleLoss> {
+        let (state, timelines) = (self.state, &self.state.timelines);
+        let shared = |name: &MemberName| {
+            let ballot = state.election.as_ref().and_then(|open| open.ballots.get(name));
+            let (end, history) = match ballot {
+                Some(ballot) if ballot.unknown_origin => return None,
+                Some(ballot) => (ballot.position, &ballot.history[..]),
+                None => (self.recent_peer(name)?.position, &[][..]),
+            };
+            timelines.reach(timelines.diverges_at(end, history).unwrap_or(end), history)
+        };
+        let positions = candidates.iter().rev().filter_map(|name| Some((name, shared(name)?)));
+        let (candidate, reached) = positions.max_by_key(|(_, position)| *position)?;
+        let of_members = state.members.keys().filter_map(shared).map(|position| position.lsn);
+        let written = of_members.chain(state.leader.as_ref().map(|record| record.wal_lsn)).max()?;
+        let (candidate, bytes) = (candidate.clone(), written.bytes_since(reached.lsn));
+        Some(PossibleLoss::Known { candidate, bytes })
     }
 }
 

@@ -44,6 +44,8 @@ pub struct MemberStatus {
     pub position: Position,
     pub history: Vec<HistoryEntry>,
     pub was_writable: bool,
+    pub inspected_in: Option<u64>,
+    pub candidacy: Option<Epoch>,
     /// Set while a copy or a rewind is running.
     pub progress: Option<CopyProgress>,
 
@@ -163,6 +165,8 @@ impl MemberStatus {
             oldest_wal: view.oldest_wal,
             history: view.history,
             was_writable: view.was_writable,
+            inspected_in: view.inspected_in,
+            candidacy: view.candidacy,
             ..Self::default()
         }
     }
@@ -185,6 +189,8 @@ impl MemberStatus {
             oldest_wal: self.oldest_wal,
             history: self.history.clone(),
             was_writable: self.was_writable,
+            inspected_in: self.inspected_in,
+            candidacy: self.candidacy,
         }
     }
 

@@ -138,6 +138,7 @@ mod tests {
             origin: howdah_core::member::Origin::Other,
             floor: Position { timeline: Timeline(3), lsn: Lsn(0x0300_0148) },
             saves: 6,
+            ..Identity::default()
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use howdah_core::report::problem::WaitingCommits;
 use howdah_core::report::{BackupFacts, MemberStatus, Readiness, Reported};
-use howdah_core::{Incarnation, Lsn, MemberName, Problem, Reason};
+use howdah_core::{Epoch, Incarnation, Lsn, MemberName, Problem, Reason};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -24,6 +24,10 @@ struct Sent<'a> {
     receives: Option<&'a BTreeMap<MemberName, Incarnation>>,
     readiness: Option<Readiness>,
     uses_member_certificate: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    inspected_in: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    candidacy: Option<Epoch>,
 }
 
 pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
@@ -38,6 +42,8 @@ pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
         receives: status.receives.as_ref(),
         readiness: status.readiness,
         uses_member_certificate: status.uses_member_certificate,
+        inspected_in: status.inspected_in,
+        candidacy: status.candidacy,
     };
     serde_json::to_vec(&facts).unwrap_or_default()
 }
@@ -56,6 +62,8 @@ pub(super) struct Received {
     pub receives: Option<BTreeMap<MemberName, Incarnation>>,
     pub readiness: Value,
     pub uses_member_certificate: bool,
+    pub inspected_in: Option<u64>,
+    pub candidacy: Option<Epoch>,
 }
 
 /// `None` for `null`. If this version does not know the fact, the text contains only its name.

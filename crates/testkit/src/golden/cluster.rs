@@ -154,6 +154,10 @@ fn command(
         "alter-system" => sim.clear_commit_quorum(&member),
         "roll-back" => sim.roll_back(&member, bytes(args)?),
         "write-by-hand" => sim.write_by_hand(&member, bytes(args)?),
+        "snapshot" => sim.take_snapshot(&member),
+        "restore-snapshot" => sim.restore_snapshot(&member),
+        "change-address" => sim.change_address(&member),
+        "accept-address" => sim.accept_address(&member),
         "damage" => sim.damage(&member),
         "long-recovery" => {
             sim.set_recovery(&member, span(args.word().ok_or("a time is missing")?)?)
@@ -213,9 +217,12 @@ fn contents(args: &mut Args<'_>) -> Result<Contents, Box<dyn Error>> {
     })
 }
 
-/// `nofailover`, `nosync`, `clonefrom`, `nostream` or `replicatefrom=MEMBER`.
+/// `delayed`, `nofailover`, `nosync`, `clonefrom`, `nostream` or `replicatefrom=MEMBER`.
 fn tags(args: &mut Args<'_>) -> Tags {
     let (upstream, word) = (args.text("replicatefrom").map(str::to_owned), args.word());
+    if word == Some("delayed") {
+        return Tags::default().delayed();
+    }
     let nostream = (word == Some("nostream")).then(|| ("nostream".into(), "true".into()));
     let upstream = upstream.map(|name| ("replicatefrom".into(), name));
     Tags {

@@ -276,7 +276,7 @@ impl World {
             history: Vec::new(),
             at,
         }))?;
-        self.commit_renewal(&member, Epoch(1), end.lsn, false, None)
+        self.commit_renewal(&member, Epoch(1), end.lsn, false, None, None)
     }
 
     fn renew(&mut self, epoch: Epoch, args: &mut Args<'_>) -> Output {
@@ -284,7 +284,7 @@ impl World {
         let lsn = args.lsn("lsn")?.unwrap_or_default();
         let paused = args.word() == Some("paused");
         let seen = args.number("seen")?;
-        self.commit_renewal(&name, epoch, lsn, paused, seen)
+        self.commit_renewal(&name, epoch, lsn, paused, seen, args.lsn("acknowledged")?)
     }
 
     fn commit_renewal(
@@ -294,6 +294,7 @@ impl World {
         wal_lsn: Lsn,
         paused: bool,
         seen: Option<u64>,
+        acknowledged: Option<Lsn>,
     ) -> Output {
         let renewals = self.state.leader.as_ref().map_or(0, |record| record.renewals);
         self.commit(Command::from(Renew {
@@ -304,6 +305,7 @@ impl World {
             wal_lsn,
             paused,
             seen: seen.unwrap_or(renewals),
+            acknowledged,
         }))
     }
 
@@ -319,10 +321,12 @@ impl World {
             ineligible: args.text("ineligible").map(|_| Ineligible::CannotStart),
             non_electable: args.text("electable") == Some("no"),
             priority,
+            unknown_origin: args.text("origin") == Some("unknown"),
+            restarted: false,
         })
     }
 
-    /// `vote n2 at=1@0/3000000 [fork=1@0/2000000] [ineligible=yes] [electable=no]`
+    /// `vote n2 at=1@0/3000000 [fork=1@0/2000000] [ineligible=yes] [electable=no] [origin=unknown]`
     fn vote(&mut self, args: &mut Args<'_>) -> Output {
         let member = args.member()?;
         let ballot = self.ballot(&member, args)?;

@@ -1,5 +1,7 @@
 //! What must be true after each step, and when the cluster has recovered.
 
+use howdah_core::{Action, Decision, MemberName, Reason};
+
 use super::{RECOVERY_LIMIT, Sim};
 
 impl Sim {
@@ -32,6 +34,37 @@ impl Sim {
                 format!("{name} voted in epoch {}, but its promise is not on disk", open.epoch);
             self.fail(what);
         }
+    }
+
+    /// In maintenance mode, a member starts, stops, promotes or replaces nothing unless an operator has requested it.
+    pub(super) fn check_maintenance_mode(
+        &mut self,
+        name: &MemberName,
+        decision: &Decision,
+    ) -> Option<()> {
+        let state = self.applied_by(name).filter(|state| state.paused())?;
+        let agent = self.machines[name].agent.as_ref()?;
+        let action = decision.actions.iter().find(|action| {
+            !matches!(
+                action,
+                Action::Renew { .. }
+                    | Action::Propose(_)
+                    | Action::Follow { .. }
+                    | Action::AdmitClients { .. }
+                    | Action::SetSynchronousStandbys { .. }
+            )
+        })?;
+        let local = agent.member.local();
+        let is_requested = agent.is_stopping
+            || local.restart
+            || local.reinit
+            || state.fenced.contains(name)
+            || state.election.is_some()
+            || state.held().is_some_and(|record| record.evicted && record.holder == *name);
+        if !is_requested && decision.reason != Reason::KillsWithoutLease {
+            self.fail(format!("{name} decides in maintenance mode: {action}"));
+        }
+        Some(())
     }
 
     /// Every set of ballots that can close an election must overlap with every set of standbys that can acknowledge a

@@ -9,10 +9,10 @@ use howdah_core::{ClusterState, Epoch, Lsn, MemberName, Timeline};
 
 use super::Sim;
 use super::requests::standby;
-use crate::wal::{Sender, acknowledged};
+use crate::wal::{Sender, Wal, acknowledged};
 
 /// The commits that must never be lost: on each timeline, the last one that was acknowledged or seen by a
-/// client while replication was synchronous according to the log.
+/// client while `synchronous_mode` was on.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DurableCommits {
     last: BTreeMap<Timeline, Lsn>,
@@ -26,16 +26,24 @@ impl Sim {
         if self.state.sync.generation() != before.sync.generation() {
             self.report.sync_changes += 1;
         }
-        if self.state.sync.record().is_none() {
+        if !self.state.may_be_synchronous() {
             self.durable.last.clear();
         }
         if self.state.epoch() != before.epoch() {
-            self.durable.ended.insert(before.epoch(), before.sync.record().is_some());
+            self.durable.ended.insert(before.epoch(), before.may_be_synchronous());
         }
     }
 
-    /// Called after a restore, which discards commits on purpose, including those of a primary that is resumed later.
+    /// Gives up the commits that this WAL lacks.
+    pub(super) fn forget_commits_beyond(&mut self, wal: &Wal) {
+        self.durable.last.retain(|timeline, lsn| {
+            wal.end_on(*timeline).inspect(|end| *lsn = (*lsn).min(*end)).is_some()
+        });
+    }
+
+    /// Called after an operator has discarded commits on purpose, including those of a primary that is resumed later.
     pub(super) fn forget_commits(&mut self) {
+        self.evidence.acknowledged.clear();
         self.durable.last.clear();
         self.durable.ended.values_mut().for_each(|are_durable| *are_durable = false);
     }
@@ -46,7 +54,7 @@ impl Sim {
     fn commits_are_durable(&self, name: &MemberName) -> bool {
         let server = self.machines.get(name).and_then(|member| member.server.as_ref());
         let ended = server.and_then(|server| self.durable.ended.get(&server.primary_epoch?));
-        ended.copied().unwrap_or_else(|| self.state.sync.record().is_some())
+        ended.copied().unwrap_or_else(|| self.state.may_be_synchronous())
     }
 
     /// Updates the WAL senders, and acknowledges commits.
@@ -97,6 +105,9 @@ impl Sim {
         let (done, left): (Vec<Lsn>, Vec<Lsn>) =
             server.waiting.iter().copied().partition(is_acknowledged);
         server.waiting = left;
+        if let Some(last) = done.iter().max() {
+            self.evidence.acknowledged.insert(timeline, *last);
+        }
         if durable && let Some(last) = done.iter().max() {
             self.report.durable += done.len();
             let known = self.durable.last.entry(timeline).or_default();

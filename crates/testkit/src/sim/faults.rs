@@ -7,7 +7,7 @@ use howdah_core::member::host::Event;
 use howdah_core::safety_rules::safety_rules;
 use howdah_core::{Command, DataId, Incarnation, MemberName, WallTime};
 
-use super::host::Disk;
+use super::host::{Disk, Machine};
 use super::{STEP, Sim};
 
 /// The number of faults and operators' requests, some of which occur more often than others.
@@ -52,6 +52,7 @@ impl Sim {
         self.change_settings();
         self.change_tags();
         self.request_restores();
+        self.let_outsiders_act();
         if !self.chance.once_in(30) {
             return;
         }
@@ -208,28 +209,40 @@ impl Sim {
         }
     }
 
-    /// Replaces a member's machine by one without data, if the other members have data.
+    /// Replaces a member's machine by one without data, if the cluster can do without it.
     fn wipe(&mut self, name: &MemberName) {
-        let leads = self.state.leader.as_ref().is_some_and(|record| record.holder == *name);
-        let others = self.machines.iter().filter(|(other, _)| *other != name);
-        let has_data = others.clone().all(|(_, m)| m.disk.system.is_some() && !m.disk.incomplete);
-        if leads
-            || !has_data
-            || self.state.election.is_some()
-            || self.needs(name)
-            || self.is_near_restore()
-        {
-            return;
-        }
-        let back = self.now + STEP * 10;
-        if let Some(machine) = self.machines.get_mut(name) {
-            machine.crash(back);
-            let data_id = machine.disk.identity.data_id;
-            machine.disk = Disk::default();
-            if !safety_rules().data_id {
-                machine.disk.identity.data_id = data_id;
-            }
+        if self.may_lose(name) {
+            self.replace_machine(name, STEP * 10);
             self.record(format!("{name}: its machine was replaced by an empty one"));
+        }
+    }
+
+    pub(super) fn may_lose(&self, name: &MemberName) -> bool {
+        let leads = self.state.leader.as_ref().is_some_and(|record| record.holder == *name);
+        !leads
+            && self.others_have_data(name)
+            && self.state.election.is_none()
+            && !self.needs(name)
+            && !self.is_near_restore()
+    }
+
+    /// Whether all other members have data of the cluster, and know this.
+    pub(super) fn others_have_data(&self, name: &MemberName) -> bool {
+        let mut others = self.machines.iter().filter(|(other, _)| *other != name);
+        others.all(|(_, Machine { disk, .. })| {
+            let is_known = disk.identity.descends_from(self.state.cluster_id);
+            disk.system.is_some() && !disk.incomplete && is_known
+        })
+    }
+
+    /// The new machine has no data, and starts after this time.
+    pub(super) fn replace_machine(&mut self, name: &MemberName, after: Duration) {
+        let Some(machine) = self.machines.get_mut(name) else { return };
+        machine.crash(self.now + after);
+        let data_id = machine.disk.identity.data_id;
+        (machine.disk, machine.image) = (Disk::default(), None);
+        if !safety_rules().data_id {
+            machine.disk.identity.data_id = data_id;
         }
     }
 
@@ -256,7 +269,9 @@ impl Sim {
     /// Whether no election could be completed without this member's data. Only an operator could then continue,
     /// and writes might be lost.
     pub(super) fn needs(&self, name: &MemberName) -> bool {
-        let Some(sync) = self.state.sync.record() else { return false };
+        let Some(sync) = self.state.sync.record() else {
+            return self.state.last_leaders().contains(name);
+        };
         let intact = |one: &&howdah_core::sync::Standby| {
             one.member != *name
                 && self.machines.get(&one.member).is_some_and(|member| {

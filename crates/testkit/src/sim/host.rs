@@ -136,6 +136,7 @@ pub(super) struct Agent {
     /// The reason for the last decision. The trace contains a reason only when it changes.
     pub reason: Option<Reason>,
     pub runner: Option<Runner>,
+    pub is_stopping: bool,
 }
 
 impl Agent {
@@ -144,6 +145,7 @@ impl Agent {
         let mut due = Vec::new();
         for (at, event) in std::mem::take(&mut self.inbox) {
             if at <= now {
+                self.is_stopping |= matches!(event, Event::Terminate { .. });
                 due.push(event);
             } else {
                 self.inbox.push((at, event));
@@ -183,6 +185,10 @@ pub(super) struct Machine {
     pub earlier: [(BootInstant, Wal); 2],
     /// An older state of the disk, to which `Sim::lose_wal` returns.
     pub snapshot: Option<Disk>,
+    /// An older state of the disk, with the identity, to which `Sim::restore_snapshot` returns.
+    pub image: Option<Disk>,
+    /// The control address in its configuration.
+    pub address: String,
     /// The number of log entries that the member has applied.
     pub applied: usize,
     pub servers_started: i32,
@@ -286,6 +292,7 @@ impl Machine {
             known: None,
             reason: None,
             runner: None,
+            is_stopping: false,
         });
     }
 

@@ -48,6 +48,9 @@ impl Sim {
         task: Option<(TaskId, Duration)>,
         command: Command,
     ) {
+        if let Command::CloseElection(close) = &command {
+            self.note_witnesses(from, close.epoch);
+        }
         let mut proposal = Proposal {
             command,
             from: from.clone(),
@@ -135,8 +138,10 @@ impl Sim {
                 if let Some(change) = self.state.changes.back().filter(|c| c.epoch > before.epoch())
                 {
                     *self.report.changes.entry(change.kind.to_string()).or_default() += 1;
-                    if change.kind == ChangeKind::Restore {
-                        self.check_restore(&before);
+                    match change.kind {
+                        ChangeKind::Restore => self.check_restore(&before),
+                        ChangeKind::Election => _ = self.check_election(&before),
+                        ChangeKind::Bootstrap | ChangeKind::Switchover | ChangeKind::Reclaim => {}
                     }
                 }
                 let last = self.state.events.back().map(|event| event.text());

@@ -5,20 +5,23 @@
 //! still take effect, partially or later. The disk, the guard and the applied log survive a crash of the agent; its
 //! memory does not.
 //!
-//! `check` and `durability` contain what must be true after each step.
+//! `check`, `durability` and `evidence` contain what must be true after each step.
 
 mod chance;
 mod check;
 mod durability;
+mod evidence;
 pub mod explore;
 pub(crate) mod faults;
 mod host;
 mod log;
+mod outsiders;
 mod postgres;
 mod requests;
 mod restore;
 pub(crate) mod script;
 mod settings;
+mod take_over;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -62,6 +65,8 @@ pub struct Report {
     pub durable: usize,
     /// Number of changes of the synchronous standbys.
     pub sync_changes: usize,
+    /// Number of times that each situation of `outsiders` and `take_over` occurred.
+    pub situations: BTreeMap<&'static str, usize>,
     /// Time from the last fault to the recovery.
     pub recovered_after: Duration,
 }
@@ -92,6 +97,8 @@ pub struct Sim {
     first_settings: Option<Settings>,
     changes_tags: bool,
     restores: restore::Restores,
+    evidence: evidence::Evidence,
+    outsiders: outsiders::Outsiders,
 }
 
 impl Sim {
@@ -119,6 +126,8 @@ impl Sim {
             first_settings: None,
             changes_tags: false,
             restores: restore::Restores::default(),
+            evidence: evidence::Evidence::default(),
+            outsiders: outsiders::Outsiders::for_seed(seed),
         };
         sim.commit(Command::from(FoundGroup {
             cluster_id: ClusterId(1),
@@ -142,6 +151,7 @@ impl Sim {
 
     /// Runs the simulation. The error contains the last events before the failure.
     pub fn run(mut self) -> Result<Report, String> {
+        self.take_over();
         let begin = self.now;
         let faults =
             (begin + Duration::from_secs(20), begin + Duration::from_secs(20) + FAULTS_LAST);
@@ -150,6 +160,7 @@ impl Sim {
             self.faults_active = self.now >= faults.0 && self.now < faults.1;
             if self.now >= faults.1 {
                 self.end_operator_requests();
+                self.help_blocked_election();
             }
             self.step();
             if let Some(failure) = &self.failure {
@@ -185,6 +196,16 @@ impl Sim {
         }
     }
 
+    fn note_situation(&mut self, name: &MemberName, situation: &'static str) {
+        *self.report.situations.entry(situation).or_default() += 1;
+        self.record(format!("{name}: {situation}"));
+    }
+
+    /// The state that this member has applied.
+    fn applied_by(&self, name: &MemberName) -> Option<&Arc<ClusterState>> {
+        self.states.get(self.machines[name].applied.wrapping_sub(self.first_state))
+    }
+
     fn fail(&mut self, what: String) {
         self.failure.get_or_insert(what);
     }
@@ -216,6 +237,7 @@ impl Sim {
             }
         }
         self.exchange_status();
+        self.observe_candidates();
         self.forget_states();
         self.check();
     }
@@ -261,6 +283,7 @@ impl Sim {
                     self.record(format!("{name}: {}", decision.reason));
                 }
             }
+            self.check_maintenance_mode(name, &decision);
             if self.chance.is_script() {
                 self.script.observe(&decision);
             }
@@ -376,6 +399,7 @@ impl Sim {
         Config {
             me: name.clone(),
             node_id: self.state.members.get(name).map(|member| member.node_id).unwrap_or_default(),
+            control_address: self.machines[name].address.clone(),
             timings: Timings { switchover: self.timings.switchover, ..timings },
             members_expected: self.script.expected.max(self.machines.len()),
         }

@@ -16,7 +16,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Restores {
-    are_random: bool,
+    pub are_random: bool,
     /// States of the WAL that leaders have archived, including those of abandoned timelines.
     archive: Vec<Wal>,
     /// The target of each restore, in the order of the task ids.
@@ -138,7 +138,7 @@ impl Sim {
     /// Does what the runner's agent does: it recovers the target, offers the data, and proposes to finish.
     pub(super) fn run_restore(&mut self, name: &MemberName) -> Option<()> {
         let (now, machine) = (self.now, &self.machines[name]);
-        let state = self.states.get(machine.applied.wrapping_sub(self.first_state))?;
+        let state = self.applied_by(name)?;
         let id = state.backups.running.as_ref().filter(|run| run.runner == *name)?.id;
         let agent = machine.agent.as_ref().filter(|_| self.quorum(name))?;
         let runner = agent.runner.filter(|runner| runner.id == id);

@@ -264,6 +264,20 @@ impl Sim {
         }
     }
 
+    /// The member's configuration gets a new address, as on a clone of its machine.
+    pub(crate) fn change_address(&mut self, name: &MemberName) {
+        if let Some(machine) = self.machines.get_mut(name) {
+            machine.address = format!("{name}-new:7432");
+        }
+    }
+
+    /// The Raft group has accepted the member's new address.
+    pub(crate) fn accept_address(&mut self, name: &MemberName) {
+        let Some(mut member) = self.state.members.get(name).cloned() else { return };
+        member.control_address.clone_from(&self.machines[name].address);
+        self.commit(Command::from(UpsertMember { name: name.clone(), member, at: WallTime(0) }));
+    }
+
     /// The tags of a member are changed in its configuration.
     pub(crate) fn tag(&mut self, name: &MemberName, change: impl FnOnce(&mut howdah_core::Tags)) {
         let Some(mut member) = self.state.members.get(name).cloned() else { return };

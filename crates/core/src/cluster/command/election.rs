@@ -7,9 +7,8 @@ use crate::cluster::apply::{Entry, change_of, grant, mark_complete};
 use crate::election::{Count, before_promotion_by_hand, count};
 use crate::eligibility::{Evidence, Ineligible, why_ineligible};
 use crate::event::{ChangeReason, Choice, ChosenBy, EventDetail};
-use crate::format1::HasTextForm;
 use crate::ids::{Epoch, MemberName, WallTime};
-use crate::level::{V0_1_0, Versioned};
+use crate::level::{V0_1_0, V0_3_0, Versioned};
 use crate::record::{
     Ballot, ChangeKind, Election, FailoverRequest, LeaseState, OpenReason, Verdict,
 };
@@ -102,10 +101,11 @@ impl Apply for CastBallot {
     const KIND: ProposalKind = ProposalKind::Ballot;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
-        let Self { epoch, member, ballot, at } = self;
+        let Self { epoch, member, mut ballot, at } = self;
         if !state.members.contains_key(&member) {
             return Err(Rejection::UnknownMember(member));
         }
+        ballot.unknown_origin &= !log_shows_origin(state, &member, &ballot);
         let election = state.election.as_mut().filter(|election| election.epoch == epoch);
         let election = election.ok_or(Rejection::NoElection(epoch))?;
         let position = ballot.position;
@@ -120,9 +120,7 @@ impl Apply for CastBallot {
     }
 
     fn convert_for(&mut self, level: u32) {
-        if let Some(why) = &mut self.ballot.ineligible {
-            why.convert_for(level);
-        }
+        self.ballot.convert_for(level);
     }
 
     fn stamp(&mut self, now: WallTime) {
@@ -132,6 +130,24 @@ impl Apply for CastBallot {
     fn brief(&self) -> String {
         format!("ballot epoch={} of {}", self.epoch, self.member)
     }
+}
+
+/// Whether the data is the cluster's, although the member has not recorded this yet, or has nothing to compare it with.
+fn log_shows_origin(state: &ClusterState, member: &MemberName, ballot: &Ballot) -> bool {
+    let standby = Standby { member: member.clone(), data_id: ballot.data_id };
+    let is_recorded = state.sync.record().is_some_and(|sync| {
+        sync.elections.voters.contains(&standby) || sync.complete.contains(&standby)
+    });
+    let last_start = state.changes.iter().rev().find_map(|change| Some((change, change.timeline?)));
+    let has_provided = last_start.is_some_and(|(change, (timeline, lsn))| {
+        let is_same = match change.kind {
+            ChangeKind::Bootstrap => ballot.position.lsn == lsn,
+            ChangeKind::Restore => ballot.position.lsn >= lsn,
+            ChangeKind::Election | ChangeKind::Switchover | ChangeKind::Reclaim => false,
+        };
+        change.to == *member && ballot.position.timeline == timeline && is_same
+    });
+    is_recorded || has_provided || state.members.len() == 1
 }
 
 /// Determines the winner of an election.
@@ -168,9 +184,7 @@ impl Apply for CloseElection {
         change.synchronous &= !election.allow_data_loss;
         let ballot = &election.ballots[&winner];
         let (incarnation, data_id) = (ballot.incarnation, ballot.data_id);
-        if let Some((_, timeline)) = before_promotion_by_hand(state, ballot) {
-            state.timelines.reserve_up_to(timeline, epoch);
-        }
+        adopt_history(state, &election, ballot);
         let missing_standbys = missing_votes(state, &election);
         let epoch = grant(state, winner.clone(), incarnation);
         if let Some(missing) = missing_standbys {
@@ -192,6 +206,28 @@ impl Apply for CloseElection {
     fn brief(&self) -> String {
         let names: Vec<&str> = self.missing.iter().map(MemberName::as_str).collect();
         format!("close-election epoch={} waited={}ms missing={names:?}", self.epoch, self.waited_ms)
+    }
+}
+
+/// Makes the winner's history that of the cluster.
+fn adopt_history(state: &mut ClusterState, election: &Election, winner: &Ballot) {
+    let by_hand = before_promotion_by_hand(state, winner);
+    let Ballot { position, history, .. } = by_hand.as_ref().map_or(winner, |(before, _)| before);
+    let reach = state.timelines.reach(*position, history);
+    if election.allow_data_loss || reach < state.acknowledged {
+        state.acknowledged = None;
+    }
+    // If the winner fails before its promotion, the accepted loss must not count as lag in the next election.
+    let has_accepted_loss = election.allow_data_loss && state.feature_level >= V0_3_0;
+    if let Some((record, reach)) = state.leader.as_mut().zip(reach).filter(|_| has_accepted_loss) {
+        record.wal_lsn = record.wal_lsn.min(reach.lsn);
+    }
+    if winner.unknown_origin {
+        state.foreign_data_since = Some(election.epoch);
+    }
+    state.timelines.continue_from(*position, history);
+    if let Some((_, timeline)) = by_hand {
+        state.timelines.reserve_up_to(timeline, election.epoch);
     }
 }
 

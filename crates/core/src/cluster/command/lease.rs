@@ -7,7 +7,8 @@ use crate::cluster::apply::{Entry, held_record};
 use crate::event::{EventDetail, ReleaseReason};
 use crate::format1::HasTextForm;
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Nonce, Timeline, WallTime};
-use crate::level::{V0_1_0, V0_2_0, Versioned};
+use crate::level::{V0_1_0, V0_2_0, V0_3_0, Versioned};
+use crate::lineage::LogPosition;
 use crate::record::LeaseState;
 use crate::state::ClusterState;
 
@@ -27,6 +28,9 @@ pub struct Renew {
     /// correct, because a delayed copy would otherwise contradict the guard's deadline.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub seen: u64,
+    /// The end of a WAL record that the commit quorum has flushed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<Lsn>,
 }
 
 impl Apply for Renew {
@@ -34,7 +38,7 @@ impl Apply for Renew {
     const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
-        let Self { epoch, incarnation, nonce, ttl_ms, wal_lsn, paused, seen } = self;
+        let Self { epoch, incarnation, nonce, ttl_ms, wal_lsn, paused, seen, acknowledged } = self;
         let guards_ttl = state.feature_level >= V0_2_0;
         let record = held_record(state, epoch)?;
         if record.incarnation != incarnation {
@@ -54,10 +58,18 @@ impl Apply for Renew {
         record.paused = paused;
         // The target of a switchover leads now: the source can no longer reclaim the lease.
         state.transfer = None;
+        if state.sync.record().is_some_and(|sync| sync.epoch == epoch) {
+            let reported = acknowledged.map(|lsn| LogPosition { epoch, lsn });
+            state.acknowledged = state.acknowledged.max(reported);
+        }
         Ok(())
     }
 
     fn contents(&self) -> impl Versioned {}
+
+    fn convert_for(&mut self, level: u32) {
+        self.acknowledged.take_if(|_| level < V0_3_0);
+    }
 
     fn stamp(&mut self, _: WallTime) {}
 

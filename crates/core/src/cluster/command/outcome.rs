@@ -79,6 +79,10 @@ pub enum Rejection {
         /// The ballot of one of these members would be sufficient, too.
         complete: Vec<MemberName>,
     },
+    /// No standby was synchronous, and none of these members, which have all acknowledged commits, has voted.
+    LeaderMissing(Vec<MemberName>),
+    /// Commits were acknowledged up to this position, which no ballot reaches.
+    AcknowledgedMissing(LogPosition),
     /// Another change of the synchronous standbys came first.
     OtherGeneration(u64),
     BarrierPending(Epoch),
@@ -123,7 +127,7 @@ levels!(enum Rejection {
         OtherSettings, InvalidTimings, Backup(conflict), AlreadyScheduled, NotScheduled, TooOld,
         PositionNotReached { why }, VotesMissing,
     ],
-    V0_3_0: [],
+    V0_3_0: [LeaderMissing, AcknowledgedMissing],
 });
 
 impl std::error::Error for Rejection {}

@@ -164,9 +164,7 @@ impl Apply for TransferLease {
     }
 
     fn convert_for(&mut self, level: u32) {
-        if let Some(why) = &mut self.ballot.ineligible {
-            why.convert_for(level);
-        }
+        self.ballot.convert_for(level);
     }
 
     fn stamp(&mut self, now: WallTime) {

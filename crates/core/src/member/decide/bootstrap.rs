@@ -2,16 +2,20 @@
 //!
 //! initdb runs only after every expected member has reported that its data directory is empty. The result
 //! becomes the cluster's data only by a committed command, so a cluster cannot be bootstrapped twice.
+//!
+//! Until then, other programs can start and stop servers with the members' data. A choice therefore counts only if
+//! inspections that began after its grant confirm it.
 
 use std::cmp::Reverse;
 
 use crate::action::{Action, Decision};
 use crate::command::{Command, FinishBootstrap, GrantBootstrap};
-use crate::ids::{HistoryEntry, MemberName, Position, WallTime};
+use crate::ids::{Epoch, HistoryEntry, MemberName, Position, WallTime};
+use crate::level::V0_3_0;
 use crate::reason::Reason;
 use crate::record::Bootstrap;
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Job, PeerData, PgView, View};
+use crate::view::{DataView, Job, PeerData, PeerView, PgView, View};
 
 pub(super) fn decide(view: &View<'_>) -> Decision {
     match &view.state.bootstrap {
@@ -23,59 +27,103 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
                 peer.age < view.timings.status_valid && peer.incarnation == *incarnation
             });
             let wait_until = view.lease.record_seen + view.timings.bootstrap_grant;
-            if *member != view.me && (alive || view.now < wait_until) {
+            let has_become_best = matches!(view.local.data, DataView::Cluster(_))
+                && confirmed_choice(view).is_ok_and(|name| name == view.me);
+            if *member != view.me && (alive || view.now < wait_until) && !has_become_best {
                 return Decision::wait(Reason::BootstrapByOther(member.clone()))
                     .until(wait_until.max(view.now + view.timings.window));
             }
-            choose(view, *attempt)
+            request(view, *attempt)
         }
-        Bootstrap::Pending => choose(view, 0),
+        Bootstrap::Pending => request(view, 0),
         Bootstrap::Done { .. } => Decision::wait(Reason::Probing),
     }
 }
 
-fn choose(view: &View<'_>, attempt: u64) -> Decision {
-    let (known, expected) = (view.state.members.len(), view.agent.members_expected);
-    if known < expected {
-        return Decision::wait(Reason::BootstrapAwaitsMembers { known, expected });
-    }
-    let mut clusters: Vec<(&MemberName, Existing<'_>)> = Vec::new();
-    let mut empty: Vec<MemberName> = Vec::new();
-    for name in view.state.members.keys() {
-        match report(view, name) {
-            Some(Report::Empty) => empty.push(name.clone()),
-            Some(Report::Cluster(data)) => clusters.push((name, data)),
-            Some(Report::Unusable) | None => {
-                return Decision::wait(Reason::BootstrapAwaitsReport(name.clone()))
-                    .until(view.now + view.timings.window);
-            }
-        }
-    }
-    // The data with the highest position, and the first name among equals. Without any data, the first name, if
-    // possible of a member that may lead.
-    let best = clusters.iter().max_by_key(|(name, data)| (data.end, Reverse(*name)));
-    let is_mine = best.is_some_and(|(name, _)| **name == view.me);
-    if clusters.iter().any(|(_, data)| data.system_identifier != clusters[0].1.system_identifier)
-        || is_mine && clusters.iter().any(|(_, data)| !contains(&view.local.data, data))
-    {
-        return Decision::wait(Reason::BootstrapConflict);
-    }
-    let may_not_lead = |name: &MemberName| view.state.members[name].tags.nofailover;
-    let first = empty.into_iter().min_by_key(|name| (may_not_lead(name), name.clone()));
-    let chosen = best.map(|(name, _)| (*name).clone()).or(first);
-    match chosen {
-        Some(name) if name == view.me => {
+/// The first leader does not start PostgreSQL while another member reports that its data cannot be used: a server that
+/// is not Howdah's may run there.
+pub(super) fn await_other_servers(view: &View<'_>) -> Option<Decision> {
+    let is_first_start = view.state.epoch() == Epoch(1) && !view.local.has_known_origin;
+    let is_unusable = |peer: &PeerView| peer.data == Some(PeerData::Unusable);
+    let mut members = view.state.members.keys().filter(|_| is_first_start);
+    let name = members.find(|name| view.recent_peer(name).is_some_and(is_unusable))?;
+    Some(wait(view, Reason::BootstrapAwaitsReport(name.clone())))
+}
+
+fn wait(view: &View<'_>, reason: Reason) -> Decision {
+    Decision::wait(reason).until(view.now + view.timings.window)
+}
+
+/// Requests the attempt after `last`, if this member is chosen.
+fn request(view: &View<'_>, last: u64) -> Decision {
+    match choice(view) {
+        Ok(member) if member == view.me => {
             let command = Command::from(GrantBootstrap {
-                attempt: attempt + 1,
-                member: name,
+                attempt: last + 1,
+                member,
                 incarnation: view.agent.incarnation,
                 at: WallTime::default(),
             });
             Decision::act(Action::Propose(Box::new(command)), Reason::BootstrapRequested)
         }
-        Some(name) => Decision::wait(Reason::BootstrapByOther(name)),
-        None => Decision::wait(Reason::BootstrapAwaitsMembers { known, expected }),
+        Ok(member) => Decision::wait(Reason::BootstrapByOther(member)),
+        Err(reason) => wait(view, reason),
     }
+}
+
+/// Like `choice`, but only from inspections that began after the present attempt was granted. Members of older versions
+/// do not report this.
+fn confirmed_choice(view: &View<'_>) -> Result<MemberName, Reason> {
+    let inspected_in = |name: &MemberName| match view.peers.get(name) {
+        _ if *name == view.me => view.local.inspected_in,
+        peer => peer?.inspected_in,
+    };
+    let outdated = view.state.members.iter().find(|(name, member)| {
+        member.feature_level >= V0_3_0 && inspected_in(name) != view.state.bootstrap.attempt()
+    });
+    match outdated {
+        Some((name, _)) => Err(Reason::BootstrapAwaitsReport(name.clone())),
+        None => choice(view),
+    }
+}
+
+/// The member with the most WAL. Among equals, the former primary is chosen, then a member that may lead, then the first
+/// name. The error says why none can be chosen now.
+fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
+    let members = &view.state.members;
+    let (known, expected) = (members.len(), view.agent.members_expected);
+    let too_few = Reason::BootstrapAwaitsMembers { known, expected };
+    if known < expected {
+        return Err(too_few);
+    }
+    let mut clusters: Vec<(&MemberName, Existing<'_>)> = Vec::new();
+    for name in members.keys() {
+        match report(view, name) {
+            Some(Report::Empty) => {}
+            Some(Report::Cluster(data)) => clusters.push((name, data)),
+            Some(Report::Unusable) | None => {
+                return Err(Reason::BootstrapAwaitsReport(name.clone()));
+            }
+        }
+    }
+    let may_lead = |name: &MemberName| !members[name].tags.nofailover;
+    let best = clusters
+        .iter()
+        .max_by_key(|(name, data)| (data.end, data.was_writable, may_lead(name), Reverse(*name)));
+    let Some((name, best)) = best else {
+        return members.keys().min_by_key(|name| !may_lead(name)).cloned().ok_or(too_few);
+    };
+    let is_lacking = |other| **name == view.me && !contains(&view.local.data, other);
+    if clusters
+        .iter()
+        .any(|(_, it)| it.system_identifier != best.system_identifier || is_lacking(it))
+    {
+        return Err(Reason::BootstrapConflict);
+    }
+    if !best.was_writable && !may_lead(name) && members.keys().any(may_lead) {
+        return Err(Reason::BootstrapNoFailover((*name).clone()));
+    }
+    Ok((*name).clone())
 }
 
 /// Whether this data contains everything that another member has. If not, a rewind would remove WAL that may have been
@@ -155,8 +203,9 @@ fn granted_to_me(view: &View<'_>, attempt: u64) -> Decision {
         DataView::Cluster(_) if view.local.pg != PgView::Stopped => {
             Decision::act(Action::Stop, Reason::BootstrapFinishes)
         }
-        DataView::Cluster(data) => match data.disk_end {
-            Some(position) => {
+        DataView::Cluster(data) => match (data.disk_end, objection(view)) {
+            (_, Some(reason)) => wait(view, reason),
+            (Some(position), None) => {
                 let command = Command::from(FinishBootstrap {
                     attempt,
                     member: view.me.clone(),
@@ -168,10 +217,19 @@ fn granted_to_me(view: &View<'_>, attempt: u64) -> Decision {
                 });
                 Decision::act(Action::Propose(Box::new(command)), Reason::BootstrapFinishes)
             }
-            None => Decision::wait(Reason::Probing),
+            (None, None) => Decision::wait(Reason::Probing),
         },
         DataView::Unusable(_) | DataView::InUse | DataView::Unknown => {
             Decision::wait(Reason::Probing)
         }
+    }
+}
+
+/// Why this member's data may not become the first data now, although the attempt is its own.
+fn objection(view: &View<'_>) -> Option<Reason> {
+    match confirmed_choice(view) {
+        _ if !safety_rules().inspected_after_grant => None,
+        Ok(member) => (member != view.me).then_some(Reason::BootstrapByOther(member)),
+        Err(reason) => Some(reason),
     }
 }

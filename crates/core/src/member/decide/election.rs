@@ -1,21 +1,17 @@
-//! Opening an election, promising, voting, and closing the election.
+//! Opening an election, promising, and voting.
 //!
 //! While PostgreSQL is running, a member votes only after its agent has proven the promise, by checking that no WAL
 //! receiver is running. After a restart of the agent or of PostgreSQL, the promise must be proven again.
-//!
-//! Before a member closes an election, it waits for the ballots of reachable members for a limited time. Only `apply`
-//! decides whether an election may close.
 
-use super::{authority, sync};
+use super::{authority, closing, sync};
 use crate::action::{Action, Decision};
-use crate::command::{CloseElection, Command, OpenElection};
-use crate::election::count;
+use crate::command::{Command, OpenElection};
 use crate::eligibility::Ineligible;
-use crate::ids::{BootInstant, MemberName, WallTime};
+use crate::ids::{BootInstant, WallTime};
 use crate::reason::Reason;
 use crate::record::{Election, LeaseState, OpenReason};
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Job, PeerData, PgView, View};
+use crate::view::{DataView, Job, PgView, View};
 
 /// After this number of failed starts, a member states in its ballot that it cannot lead.
 const STARTS_BEFORE_INELIGIBLE: u32 = 3;
@@ -73,7 +69,7 @@ pub(super) fn decide(view: &View<'_>, open: &Election) -> Decision {
     if let Some(decision) = vote(view, open) {
         return decision;
     }
-    let decision = close(view, open);
+    let decision = closing::close(view, open);
     match view.recent_failure(Job::Start) {
         // Decide again when the next attempt to start PostgreSQL is due.
         Some((_, again)) if view.local.pg == PgView::Stopped => decision.until(again),
@@ -153,71 +149,4 @@ fn all_voted(view: &View<'_>, open: &Election) -> bool {
         .keys()
         .filter(|name| **name != view.me)
         .all(|name| open.ballots.contains_key(name))
-}
-
-/// Closes the election when all reachable members except the former leader have voted, or after one window. An agent
-/// that has started recently waits for all members, for up to `ttl`, because it may not have received their status yet.
-/// This is not necessary if the election quorum defines how many ballots are required (rule S7 in docs/protocol.md).
-fn close(view: &View<'_>, open: &Election) -> Decision {
-    let quorum_required = view.state.sync.record().is_some() && !open.allow_data_loss;
-    let wait_for_all =
-        !quorum_required && view.now.since(view.agent.started) < view.timings.new_agent;
-    let opened = view.lease.election_seen;
-    let awaited = awaited(view, open, wait_for_all);
-    // An operator's candidate gets more time, because it cannot win without a ballot.
-    let awaits_candidate = open.preferred.as_ref().is_some_and(|name| awaited.contains(name));
-    let longer = wait_for_all || awaits_candidate;
-    let wait_until = opened + if longer { view.timings.long_window } else { view.timings.window };
-    if let Some(first) = awaited.first()
-        && view.now < wait_until
-    {
-        return Decision::wait(Reason::ElectionAwaits(first.clone())).until(wait_until);
-    }
-    let count = count(view.state, open);
-    let winner = match count.winner {
-        Ok(winner) => winner,
-        Err(why) => return Decision::wait(Reason::ElectionBlocked(why)),
-    };
-    // A member whose PostgreSQL failed while it last held the lease wins only if no other member can win within `ttl`.
-    let earliest_win = opened + view.timings.non_electable_delay;
-    if open.ballots.get(&winner).is_some_and(|ballot| ballot.non_electable)
-        && view.now < earliest_win
-    {
-        return Decision::wait(Reason::ElectionAwaits(winner)).until(earliest_win);
-    }
-    let waited = view.now.since(opened).as_millis();
-    let command = Command::from(CloseElection {
-        epoch: open.epoch,
-        waited_ms: u64::try_from(waited).unwrap_or(u64::MAX),
-        missing: without_ballot(view, open),
-        at: WallTime::default(),
-    });
-    Decision::act(Action::Propose(Box::new(command)), Reason::ClosesElection(winner))
-}
-
-/// All members that have not voted, for display only.
-fn without_ballot(view: &View<'_>, open: &Election) -> Vec<MemberName> {
-    let voted = |name: &&MemberName| open.ballots.contains_key(*name);
-    view.state.members.keys().filter(|name| !voted(name)).cloned().collect()
-}
-
-/// The members whose ballots are awaited: those that have reported recently and may have data, except the former
-/// leader. With `wait_for_all`, also the former leader and the members that have not reported recently.
-fn awaited(view: &View<'_>, open: &Election, wait_for_all: bool) -> Vec<MemberName> {
-    view.state
-        .members
-        .keys()
-        .filter(|name| !open.ballots.contains_key(name))
-        .filter(|name| wait_for_all || open.former.as_ref() != Some(name))
-        .filter(|name| {
-            if **name == view.me {
-                return matches!(view.local.data, DataView::Cluster(_));
-            }
-            match view.recent_peer(name) {
-                Some(peer) => matches!(peer.data, Some(PeerData::Cluster(_)) | None),
-                None => wait_for_all,
-            }
-        })
-        .cloned()
-        .collect()
 }

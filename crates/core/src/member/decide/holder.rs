@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::authority::{disk_lsn, promised};
-use super::{min_duration_of, sync};
+use super::{bootstrap, min_duration_of, sync};
 use crate::action::{Action, Decision};
 use crate::command::{CancelSwitchover, Command, Release};
 use crate::eligibility::{Evidence, preferred_candidate, why_ineligible};
@@ -116,6 +116,9 @@ fn restart(view: &View<'_>, record: &LeaderRecord) -> Decision {
         let promotion_began = data.disk_end.is_some_and(|end| end.timeline == record.reserved);
         return start_for_promotion(view, record, promotion_began);
     }
+    if let Some(decision) = bootstrap::await_other_servers(view) {
+        return decision;
+    }
     // A restart would write other WAL at positions that the standbys already have.
     if view.local.lost_wal && safety_rules().complete_wal {
         return give_up(view, record, ReleaseReason::WalLost);
@@ -123,7 +126,7 @@ fn restart(view: &View<'_>, record: &LeaderRecord) -> Decision {
     // Another member takes over at once only if this data can be rewound afterwards. Otherwise, all data would have to
     // be copied, which costs more than a slightly shorter outage gains.
     let crashed = data.shutdown_end.is_none();
-    if crashed && data.can_rewind && has_failover_quorum(view) && !view.state.pause_wanted {
+    if crashed && data.can_rewind && may_fail_over_at_once(view) {
         return give_up(view, record, ReleaseReason::CrashedWithFailoverQuorum);
     }
     let limit = Duration::from_millis(view.state.settings.primary_start_timeout_ms);
@@ -294,10 +297,13 @@ pub(super) fn may_be_replaced(view: &View<'_>, record: &LeaderRecord) -> bool {
 
 /// Whether an election would close at once without this member and lose no acknowledged commit: enough
 /// synchronous standbys are ready. The duration of a failover then does not depend on the amount of WAL that
-/// this member would have to replay (docs/protocol.md, "Crashes of PostgreSQL").
-pub(super) fn has_failover_quorum(view: &View<'_>) -> bool {
+/// this member would have to replay (docs/protocol.md, "Crashes of PostgreSQL"). In maintenance mode, no election
+/// would follow a release.
+pub(super) fn may_fail_over_at_once(view: &View<'_>) -> bool {
     let ready = |member: &MemberName| can_replace(view, member, None);
-    !view.state.barrier_pending() && sync::has_election_quorum_without_me(view, ready)
+    !view.state.pause_wanted
+        && !view.state.barrier_pending()
+        && sync::has_election_quorum_without_me(view, ready)
 }
 
 fn can_replace(view: &View<'_>, member: &MemberName, written: Option<Lsn>) -> bool {

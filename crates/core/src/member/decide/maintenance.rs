@@ -1,7 +1,7 @@
 //! Maintenance mode, fencing, and restarts that an operator requests.
 //!
-//! In maintenance mode, nothing is started, stopped, promoted or copied unless an operator has requested it; the
-//! exceptions are in `authority::kill_if_unsafe`. If a request concerns the leader, the leader first leaves maintenance
+//! In maintenance mode, nothing is started, stopped, promoted or copied unless an operator has requested it; see
+//! [`filter`]. If a request concerns the leader, the leader first leaves maintenance
 //! mode by a renewal, so that the usual rules and deadlines apply. A fenced member cannot win an election, and does not
 //! start PostgreSQL.
 
@@ -15,7 +15,8 @@ use crate::event::ReleaseReason;
 use crate::ids::WallTime;
 use crate::reason::Reason;
 use crate::record::LeaderRecord;
-use crate::view::{DataView, Job, PgView, View};
+use crate::safety_rules::safety_rules;
+use crate::view::{DataView, Job, PgView, Stopping, View};
 
 /// Whether the cluster is in maintenance mode after the holder's next renewal. It begins only when the leader accepts
 /// clients, and no request is pending that needs a deadline. If PostgreSQL is stopped in maintenance mode, the mode
@@ -50,28 +51,50 @@ pub(super) fn paused_holder(view: &View<'_>, record: &LeaderRecord) -> Decision 
     acts.unwrap_or_else(|| Decision::wait(Reason::Paused))
 }
 
-/// In maintenance mode, a member that does not lead takes no intrusive action unless an operator requests it.
-pub(super) fn without_automatic_actions(view: &View<'_>, decision: Decision) -> Decision {
-    if !view.state.paused() || view.local.reinit || view.local.restart {
-        return decision;
+/// Every decision passes through this filter. In maintenance mode, it permits only the actions that leave PostgreSQL
+/// running or stopped as it is, unless an operator has requested more, or a primary has no lease.
+pub(super) fn filter(view: &View<'_>, decision: Decision) -> Decision {
+    let is_permitted = !view.state.paused()
+        || is_requested(view)
+        || decision.reason == Reason::KillsWithoutLease
+        || decision.actions.iter().all(is_harmless)
+        || !safety_rules().maintenance;
+    if is_permitted { decision } else { Decision::wait(Reason::Paused) }
+}
+
+/// Whether the member carries out a request of an operator. In maintenance mode, only an operator opens an election.
+fn is_requested(view: &View<'_>) -> bool {
+    view.local.reinit
+        || view.local.restart
+        || view.agent.stopping != Stopping::No
+        || view.state.fenced.contains(&view.me)
+        || view.state.election.is_some()
+        || view.own_lease().is_some_and(|record| record.evicted)
+}
+
+fn is_harmless(action: &Action) -> bool {
+    match action {
+        Action::Renew { .. }
+        | Action::Propose(_)
+        | Action::Vote { .. }
+        | Action::Promise { .. }
+        | Action::Follow { .. }
+        | Action::RecordTimeline { .. }
+        | Action::PreparePrimary { .. }
+        | Action::SetSynchronousStandbys { .. }
+        | Action::AdmitClients { .. } => true,
+        Action::Kill
+        | Action::Stop
+        | Action::StopToRestart
+        | Action::StartIsolated
+        | Action::StartInPlace { .. }
+        | Action::Initdb { .. }
+        | Action::Promote { .. }
+        | Action::Rewind { .. }
+        | Action::Clone { .. }
+        | Action::SwitchOver { .. }
+        | Action::End => false,
     }
-    let intrusive = decision.actions.iter().any(|action| {
-        matches!(
-            action,
-            Action::Kill
-                | Action::Stop
-                | Action::StopToRestart
-                | Action::StartIsolated
-                | Action::StartInPlace { .. }
-                | Action::Initdb { .. }
-                | Action::Promote { .. }
-                | Action::Rewind { .. }
-                | Action::Clone { .. }
-                | Action::SwitchOver { .. }
-                | Action::End
-        )
-    });
-    if intrusive { Decision::wait(Reason::Paused) } else { decision }
 }
 
 /// Stops PostgreSQL for a requested restart. The usual rules start it again.

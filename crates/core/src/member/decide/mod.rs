@@ -7,6 +7,7 @@
 
 mod authority;
 mod bootstrap;
+mod closing;
 mod election;
 mod follower;
 mod holder;
@@ -29,10 +30,11 @@ use crate::event::ReleaseReason;
 use crate::ids::{BootInstant, MemberName};
 use crate::reason::Reason;
 use crate::record::LeaderRecord;
+use crate::safety_rules::safety_rules;
 use crate::view::{DataView, Failure, Job, PeerView, PgView, Replay, Stopping, View};
 
 pub fn decide(view: &View<'_>) -> Decision {
-    let mut decision = decide_without_renewal(view);
+    let mut decision = maintenance::filter(view, decide_without_renewal(view));
     // A renewal can accompany any other action, so that the lease does not expire during a job that takes
     // minutes. The exceptions are the end of the agent, and a release: it contains the number of renewals,
     // so a further renewal would invalidate it.
@@ -72,6 +74,10 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
     if view.local.data == DataView::InUse {
         return Decision::wait(Reason::AwaitsOtherServer).until(view.now + IN_USE_PAUSE);
     }
+    // A clone of a machine would release the lease of the original, or vote in its name.
+    if view.agent.has_moved && view.own_lease().is_none() && safety_rules().known_address {
+        return Decision::wait(Reason::AwaitsNewAddress);
+    }
     if view.state.system_identifier().is_none() {
         return bootstrap::decide(view);
     }
@@ -108,8 +114,7 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
 
 /// The decision of a member that does not lead.
 fn without_lease(view: &View<'_>) -> Decision {
-    let decision = maintenance::restart(view).unwrap_or_else(|| follower::decide(view));
-    maintenance::without_automatic_actions(view, decision)
+    maintenance::restart(view).unwrap_or_else(|| follower::decide(view))
 }
 
 /// The decision if the data directory must not be changed. A member that holds the lease releases it then:

@@ -110,7 +110,8 @@ pub(super) fn reconnected_at(view: &View<'_>, pg: &RunningPg) -> BootInstant {
 }
 
 /// Leaves asynchronous replication: first, commits wait for the standbys. An election quorum is recorded only
-/// when the standbys have flushed everything that was acknowledged before.
+/// when the standbys have flushed everything that was acknowledged before. Until then, an election needs the leader's
+/// ballot.
 fn leave_asynchronous(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Option<Decision> {
     let Some(wanted) = wanted(view, pg) else {
         let reconnected = reconnected_at(view, pg);
@@ -248,7 +249,7 @@ fn pass_barrier(
 fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     let strict = view.state.settings.synchronous_mode_strict;
     let since = pg.sync.alone_since.map_or(view.now, |since| since.max(view.local.pg_since));
-    if pg.standbys.is_empty() && holder::has_failover_quorum(view) {
+    if pg.standbys.is_empty() && holder::may_fail_over_at_once(view) {
         let end = since + view.timings.standbys_cannot_connect;
         if view.now >= end {
             return holder::give_up(view, record, ReleaseReason::StandbysCannotConnect);

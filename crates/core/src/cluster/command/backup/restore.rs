@@ -82,6 +82,7 @@ pub(super) fn finish(
         (record.reserved, record.wal_lsn) = (timeline, wal_end);
     }
     state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };
+    (state.acknowledged, state.timelines.continued) = (None, None);
     state.record_change(change);
     end(state, entry, Ok(Done::Restored { position }), at);
     state.fenced.remove(&runner);

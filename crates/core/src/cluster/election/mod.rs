@@ -1,0 +1,238 @@
+//! The result of an election. `apply` calculates it to close the election, and `decide` to predict the winner.
+//!
+//! The winner is eligible and has reached the required position, and no eligible member has more WAL
+//! (docs/protocol.md, "Elections", and rule S7).
+
+mod required;
+
+use std::cmp::Reverse;
+
+use crate::command::{Candidates, Rejection};
+use crate::eligibility::{Evidence, Ineligible, why_ineligible};
+use crate::ids::{Lsn, MemberName, Position, Timeline};
+use crate::level::{V0_2_0, V0_3_0};
+use crate::lineage::LogPosition;
+use crate::protection::Protection;
+use crate::record::{Ballot, Election, OpenReason, Verdict};
+use crate::safety_rules::safety_rules;
+use crate::state::ClusterState;
+
+/// The result of an election if it were closed now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Count {
+    /// One for each ballot, ordered by member name.
+    pub verdicts: Vec<Verdict>,
+    pub required_position: Option<LogPosition>,
+    /// An error if the election cannot be closed now.
+    pub winner: Result<MemberName, Rejection>,
+}
+
+/// Evaluates a ballot: its position in terms of the recorded timelines, and whether the member may lead.
+/// The former leader has written WAL up to `written`; `None` means that the lag is not limited.
+pub fn judge(
+    state: &ClusterState,
+    member: &MemberName,
+    ballot: &Ballot,
+    written: Option<Lsn>,
+) -> Verdict {
+    let reach = state.timelines.reach(ballot.position, &ballot.history);
+    Verdict {
+        member: member.clone(),
+        position: ballot.position,
+        reach,
+        ineligible: why_ineligible(state, member, &Evidence::Ballot { ballot, written }),
+        priority: ballot.priority,
+        chosen: false,
+    }
+}
+
+/// Counts the ballots of an open election.
+pub fn count(state: &ClusterState, election: &Election) -> Count {
+    let protection = if election.allow_data_loss { Protection::None } else { state.protection() };
+    let mut tally = Tally { state, election, protection, verdicts: Vec::new() };
+    let ballots = election.ballots.iter();
+    tally.verdicts = ballots.map(|(member, ballot)| tally.judge(member, ballot)).collect();
+    let mut result = tally.result();
+    if matches!(result.1, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. })) {
+        tally.reconsider(|_, ballot| {
+            ballot.non_electable.then(|| Ballot { non_electable: false, ..ballot.clone() })
+        });
+        result = tally.result();
+    }
+    if matches!(result.1, Err(Rejection::PositionNotReached { .. })) {
+        result = tally.result_without_diverged().unwrap_or(result);
+    }
+    if election.allow_data_loss && state.feature_level >= V0_2_0 {
+        tally.reconsider(|member, ballot| accepted_by_operator(state, election, member, ballot));
+        result = tally.result();
+    }
+    let (mut verdicts, (required_position, winner)) = (tally.verdicts, result);
+    for verdict in &mut verdicts {
+        verdict.chosen = winner.as_ref().ok() == Some(&verdict.member);
+    }
+    Count { verdicts, required_position, winner }
+}
+
+/// The required position, and the winner, or an error if the election cannot be closed.
+type Standing = (Option<LogPosition>, Result<MemberName, Rejection>);
+
+/// The ballots of an election while they are counted.
+#[derive(Clone)]
+struct Tally<'a> {
+    state: &'a ClusterState,
+    election: &'a Election,
+    protection: Protection<'a>,
+    verdicts: Vec<Verdict>,
+}
+
+impl Tally<'_> {
+    fn judge(&self, member: &MemberName, ballot: &Ballot) -> Verdict {
+        // With an election quorum, the lag needs no limit: the required position covers all acknowledged commits.
+        let limits_lag =
+            !self.election.allow_data_loss && !matches!(self.protection, Protection::Quorum(_));
+        let written = limits_lag.then_some(self.election.wal_lsn);
+        let mut verdict = judge(self.state, member, ballot, written);
+        let may_continue = self.may_win_if_diverged(verdict.reach);
+        verdict
+            .ineligible
+            .take_if(|why| may_continue && matches!(why, Ineligible::Diverged { .. }));
+        verdict
+    }
+
+    /// No client was admitted after the epoch of the election quorum, so the timelines since then can be given up.
+    fn may_win_if_diverged(&self, reach: Option<LogPosition>) -> bool {
+        let loses_nothing = matches!(
+            (self.protection, reach),
+            (Protection::Quorum(sync), Some(reach)) if reach.epoch >= sync.epoch
+        );
+        self.gives_up_timelines() && (loses_nothing || self.election.allow_data_loss)
+    }
+
+    fn gives_up_timelines(&self) -> bool {
+        self.state.feature_level >= V0_3_0 && safety_rules().lost_timeline
+    }
+
+    /// Evaluates the ballots again for which `change` returns a replacement.
+    fn reconsider(&mut self, change: impl Fn(&MemberName, &Ballot) -> Option<Ballot>) {
+        for (nth, (member, ballot)) in self.election.ballots.iter().enumerate() {
+            if let Some(ballot) = change(member, ballot) {
+                self.verdicts[nth] = self.judge(member, &ballot);
+            }
+        }
+    }
+
+    fn eligible(&self) -> impl Iterator<Item = &Verdict> {
+        self.verdicts.iter().filter(|verdict| verdict.ineligible.is_none())
+    }
+
+    fn result(&self) -> Standing {
+        let (required, has_ballots) = self.required();
+        (required, has_ballots.and_then(|()| self.winner(required)))
+    }
+
+    /// The rule of feature level 2, at which diverged data never wins. Diverged WAL was never acknowledged, so if the
+    /// other ballots are sufficient, the result is the same as if the diverged members had not voted.
+    fn result_without_diverged(&self) -> Option<Standing> {
+        let applies = self.state.feature_level >= V0_2_0 && !self.gives_up_timelines();
+        let mut others = applies.then(|| self.clone())?;
+        others.verdicts.retain(|one| !matches!(one.ineligible, Some(Ineligible::Diverged { .. })));
+        Some(others.result()).filter(|(_, winner)| winner.is_ok())
+    }
+
+    /// How much of the cluster's history the member has. For diverged data, this is the fork point.
+    fn shared(&self, verdict: &Verdict) -> Option<LogPosition> {
+        let (timelines, ballot) = (&self.state.timelines, &self.election.ballots[&verdict.member]);
+        let fork = timelines.diverges_at(verdict.position, &ballot.history);
+        let fork = fork.filter(|_| self.gives_up_timelines());
+        fork.map_or(verdict.reach, |fork| timelines.reach(fork, &[]))
+    }
+
+    /// The eligible member with the most WAL. Among equals, the operator's choice wins, then a member other than a
+    /// leader that has failed or that the operator has deposed, then the highest priority, then the first name.
+    fn winner(&self, required: Option<LogPosition>) -> Result<MemberName, Rejection> {
+        let Election { preferred, former, reason, .. } = self.election;
+        let best = self.eligible().max_by_key(|verdict| {
+            let is = |name: &Option<MemberName>| name.as_ref() == Some(&verdict.member);
+            let has_failed = self.election.ballots[&verdict.member].non_electable;
+            let comes_last = is(former) && (has_failed || *reason == OpenReason::Operator);
+            let choice = (is(preferred), !comes_last || self.state.feature_level < V0_3_0);
+            (
+                self.shared(verdict),
+                verdict.reach,
+                choice,
+                verdict.priority,
+                Reverse(&verdict.member),
+            )
+        });
+        let Some(best) = best else { return Err(none_eligible(&self.verdicts)) };
+        if best.reach >= required {
+            return Ok(best.member.clone());
+        }
+        let has_it = |one: &&Verdict| {
+            one.reach >= required && !self.election.ballots[&one.member].unknown_origin
+        };
+        let is_exact = |one: &&Verdict| one.reach == required;
+        let mut holders = self.verdicts.iter().filter(has_it);
+        let required = required.unwrap_or_default();
+        Err(match holders.clone().find(is_exact).or_else(|| holders.next()) {
+            Some(Verdict { member, ineligible, .. }) => {
+                let (member, why) = (member.clone(), ineligible.clone());
+                Rejection::PositionNotReached { member, required, why }
+            }
+            None => Rejection::AcknowledgedMissing(required),
+        })
+    }
+}
+
+fn none_eligible(verdicts: &[Verdict]) -> Rejection {
+    let why =
+        |verdict: &Verdict| verdict.ineligible.clone().map(|why| (verdict.member.clone(), why));
+    let members: Vec<(MemberName, Ineligible)> = verdicts.iter().filter_map(why).collect();
+    Rejection::NoneEligible(Candidates::Ineligible(members))
+}
+
+/// The ballot without the objections that an operator overrules by allowing data loss; `None` if it stays as it is.
+fn accepted_by_operator(
+    state: &ClusterState,
+    election: &Election,
+    member: &MemberName,
+    ballot: &Ballot,
+) -> Option<Ballot> {
+    let is_named = election.preferred.as_ref() == Some(member);
+    // A member that was not promoted by hand may be eligible, or become so. Therefore, the operator must name the
+    // candidate, unless all members that have voted were promoted by hand.
+    let by_hand = |ballot: &Ballot| before_promotion_by_hand(state, ballot).map(|(it, _)| it);
+    let all_by_hand = || election.ballots.values().all(|ballot| by_hand(ballot).is_some());
+    let before_promotion = by_hand(ballot).filter(|_| is_named || all_by_hand());
+    if state.feature_level < V0_3_0 {
+        return before_promotion;
+    }
+    let ballot = before_promotion.unwrap_or_else(|| ballot.clone());
+    let unknown_origin = ballot.unknown_origin && !is_named;
+    Some(Ballot { non_electable: false, unknown_origin, ..ballot })
+}
+
+/// If PostgreSQL was promoted by hand: the ballot for the WAL before this promotion, and the timeline of the data. An
+/// operator who allows data loss can accept such data; see `count`.
+pub(crate) fn before_promotion_by_hand(
+    state: &ClusterState,
+    ballot: &Ballot,
+) -> Option<(Ballot, Timeline)> {
+    let (mut position, mut history) = (ballot.position, ballot.history.clone());
+    let promoted_to = match ballot.ineligible {
+        Some(Ineligible::UnknownTimeline(timeline)) => timeline,
+        None if !state.timelines.is_known(position.timeline) => position.timeline,
+        _ => return None,
+    };
+    while !state.timelines.is_known(position.timeline) {
+        let fork = history.pop()?;
+        position = Position { timeline: fork.timeline, lsn: fork.end };
+    }
+    // Another member's timeline with this number can be part of the cluster's history.
+    let is_recorded = state.timelines.recorded.contains_key(&promoted_to);
+    // The next promotion needs a higher number, and so does the one after it.
+    if is_recorded || promoted_to.0 >= u32::MAX - 1 {
+        return None;
+    }
+    Some((Ballot { position, history, ineligible: None, ..ballot.clone() }, promoted_to))
+}

@@ -1,0 +1,131 @@
+//! When a member proposes to close an election.
+//!
+//! Only `apply` decides whether an election may close, but it knows nothing of members that have not voted. Before a
+//! member proposes this, it therefore waits for those whose ballots could save commits.
+
+use std::time::Duration;
+
+use crate::action::{Action, Decision};
+use crate::command::{CloseElection, Command, Rejection};
+use crate::election::{Count, count};
+use crate::eligibility::{Evidence, why_ineligible};
+use crate::ids::{BootInstant, MemberName, WallTime};
+use crate::protection::Protection;
+use crate::reason::Reason;
+use crate::record::{Election, OpenReason};
+use crate::safety_rules::safety_rules;
+use crate::view::{DataView, PeerData, PeerView, View};
+
+pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
+    let awaits = |(member, until): (&MemberName, BootInstant)| {
+        Decision::wait(Reason::ElectionAwaits(member.clone())).until(until)
+    };
+    if let Some(awaited) = awaited_briefly(view, open) {
+        return awaits(awaited);
+    }
+    let count = count(view.state, open);
+    let winner = match &count.winner {
+        Ok(winner) => winner.clone(),
+        Err(why) => return Decision::wait(why_open(view, open, why)),
+    };
+    if let Some(awaited) = awaited_for_its_wal(view, open, &count) {
+        return awaits(awaited);
+    }
+    // A member whose PostgreSQL failed while it last held the lease wins only if no other member can win within `ttl`.
+    let opened = view.lease.election_seen;
+    let earliest_win = opened + view.timings.non_electable_delay;
+    let has_failed = open.ballots.get(&winner).is_some_and(|ballot| ballot.non_electable);
+    if has_failed && view.now < earliest_win {
+        return awaits((&winner, earliest_win));
+    }
+    let waited = view.now.since(opened).as_millis();
+    let command = Command::from(CloseElection {
+        epoch: open.epoch,
+        waited_ms: u64::try_from(waited).unwrap_or(u64::MAX),
+        missing: without_ballot(view, open).cloned().collect(),
+        at: WallTime::default(),
+    });
+    Decision::act(Action::Propose(Box::new(command)), Reason::ClosesElection(winner))
+}
+
+/// An operator is not advised to accept a loss while a member that may prevent it is about to vote.
+fn why_open(view: &View<'_>, open: &Election, why: &Rejection) -> Reason {
+    let may_help = |name: &&MemberName| match why {
+        Rejection::LeaderMissing(leaders) => leaders.contains(name),
+        other => matches!(other, Rejection::AcknowledgedMissing(_)),
+    };
+    let will_vote =
+        |name: &&MemberName| view.recent_peer(name).is_some_and(|it| it.candidacy.is_some());
+    match without_ballot(view, open).filter(may_help).find(will_vote) {
+        Some(name) => Reason::ElectionAwaits(name.clone()),
+        None => Reason::ElectionBlocked(why.clone()),
+    }
+}
+
+/// Whether ballots that can close the election prove that no acknowledged commit is lost (rule S7). Those of a machine
+/// that may have been restored from a snapshot do not.
+fn is_conclusive(view: &View<'_>, open: &Election) -> bool {
+    let may_be_outdated =
+        open.ballots.values().any(|ballot| ballot.restarted) && safety_rules().best_data;
+    view.state.protection() != Protection::None && !open.allow_data_loss && !may_be_outdated
+}
+
+fn without_ballot<'a>(view: &View<'a>, open: &'a Election) -> impl Iterator<Item = &'a MemberName> {
+    view.state.members.keys().filter(|name| !open.ballots.contains_key(*name))
+}
+
+/// The members that have reported recently and may have data are awaited for one window, except the former leader.
+/// Unless the ballots are conclusive, an agent that has started recently waits for all members, for up to `ttl`, because
+/// it may not have received their status yet.
+fn awaited_briefly<'a>(
+    view: &View<'a>,
+    open: &'a Election,
+) -> Option<(&'a MemberName, BootInstant)> {
+    let is_new = view.now.since(view.agent.started) < view.timings.new_agent;
+    let waits_for_all = is_new && !is_conclusive(view, open);
+    let may_vote = |name: &MemberName| match view.recent_peer(name) {
+        _ if *name == view.me => matches!(view.local.data, DataView::Cluster(_)),
+        Some(peer) => matches!(peer.data, Some(PeerData::Cluster(_)) | None),
+        None => waits_for_all,
+    };
+    let awaited: Vec<&MemberName> = without_ballot(view, open)
+        .filter(|name| (waits_for_all || open.former.as_ref() != Some(name)) && may_vote(name))
+        .collect();
+    // An operator's candidate gets more time, because it cannot win without a ballot.
+    let awaits_candidate = open.preferred.as_ref().is_some_and(|name| awaited.contains(&name));
+    let is_long = waits_for_all || awaits_candidate;
+    let until = view.lease.election_seen
+        + if is_long { view.timings.long_window } else { view.timings.window };
+    awaited.first().filter(|_| view.now < until).map(|first| (*first, until))
+}
+
+/// A reachable member that may lead and has more WAL than the winner is awaited for as long as a leader may take to
+/// restart PostgreSQL. If its status does not show yet whether it has more, it is awaited until a status that is
+/// received after the first window does not show it either.
+fn awaited_for_its_wal<'a>(
+    view: &View<'a>,
+    open: &'a Election,
+    count: &Count,
+) -> Option<(&'a MemberName, BootInstant)> {
+    if is_conclusive(view, open) || !safety_rules().best_data {
+        return None;
+    }
+    let (state, window) = (view.state, view.timings.window);
+    let best = count.verdicts.iter().find(|verdict| verdict.chosen)?.reach;
+    let patience = |peer: &PeerView| {
+        if peer.candidacy? < open.epoch || peer.data.is_none() {
+            return Some(window + peer.age);
+        }
+        let has_more = state.timelines.reach(peer.position, &[]).is_none_or(|it| Some(it) > best);
+        has_more.then(|| Duration::from_millis(state.settings.primary_start_timeout_ms).max(window))
+    };
+    without_ballot(view, open).find_map(|name| {
+        let is_deposed = open.reason == OpenReason::Operator && open.former.as_ref() == Some(name);
+        let peer = view.recent_peer(name).filter(|_| !is_deposed)?;
+        let evidence = Evidence::Failover { status: Some(peer), written: None };
+        let until = view.lease.election_seen + patience(peer)?;
+        let is_awaited = why_ineligible(state, name, &evidence).is_none() && view.now < until;
+        // The status can become outdated before the time limit.
+        is_awaited.then(|| (name, until.min(view.now + window)))
+    })
+}

@@ -1,0 +1,86 @@
+//! What a member knows of its WAL and tells the others, so that an election does not depend on one disk alone.
+
+use super::Member;
+use crate::ids::{Epoch, Lsn};
+use crate::view::{DataView, Job, LocalView, PgView, Stopping};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Evidence {
+    /// See `Ballot::restarted`.
+    pub has_caught_up: bool,
+    /// The last attempt to save the identity has failed, so the member cannot make a promise.
+    pub cannot_save: bool,
+    /// The epoch of the two positions.
+    epoch: Epoch,
+    /// The end of a record that the commit quorum has not flushed yet.
+    awaited: Option<Lsn>,
+    /// The end of a record that it has flushed.
+    acknowledged: Option<Lsn>,
+}
+
+impl Evidence {
+    /// The position for a renewal in this epoch.
+    pub fn acknowledged_in(&self, epoch: Epoch) -> Option<Lsn> {
+        self.acknowledged.filter(|_| self.epoch == epoch)
+    }
+}
+
+impl Member {
+    /// Called after each probe.
+    pub(super) fn collect_evidence(&mut self) {
+        self.evidence.has_caught_up |= self.has_all_wal_of_leader();
+        self.note_acknowledged();
+    }
+
+    fn has_all_wal_of_leader(&self) -> bool {
+        let Some((status, record)) = self.server().zip(self.state.followable()) else {
+            return false;
+        };
+        if record.holder == self.config.me {
+            return !status.in_recovery;
+        }
+        let leader = self.peers.get(&record.holder).map(|report| &report.status);
+        self.postgres.streaming_epoch() == record.epoch
+            && leader.is_some_and(|it| !it.in_recovery && it.position.lsn <= status.received)
+    }
+
+    /// A standby can have flushed a part of a record, which its ballot does not include. Therefore, the leader notes
+    /// the end of a record, and waits until the standbys have passed it.
+    fn note_acknowledged(&mut self) -> Option<()> {
+        let sync = self.state.sync.record()?;
+        let status = self.postgres.status().filter(|status| !status.in_recovery)?;
+        self.state.held().filter(|it| it.holder == self.config.me && it.epoch == sync.epoch)?;
+        let commits = status.commit_quorum.as_ref()?;
+        if !commits.is_meaningful() || !sync.elections.covers(commits) {
+            return None;
+        }
+        let evidence = &mut self.evidence;
+        if evidence.epoch != sync.epoch {
+            (evidence.epoch, evidence.awaited, evidence.acknowledged) = (sync.epoch, None, None);
+        }
+        let flushed = || status.standbys.iter().map(|(standby, lsn)| (standby, *lsn));
+        let is_flushed = |end: &Lsn| commits.is_flushed(*end, flushed());
+        let passed = evidence.awaited.take_if(|end| is_flushed(end));
+        let newest = Some(status.replayed).filter(is_flushed);
+        evidence.acknowledged = evidence.acknowledged.max(passed).max(newest);
+        evidence.awaited.get_or_insert(status.replayed);
+        Some(())
+    }
+
+    /// See `PeerView::candidacy`. Fences and tags are omitted, because the receiver may know newer ones.
+    pub(super) fn candidacy(&self, local: &LocalView) -> Option<Epoch> {
+        let has_given_up = local.gives_up.as_ref().is_some_and(|(it, _)| *it == self.state.epoch());
+        let cannot_vote = self.stopping != Stopping::No
+            || self.evidence.cannot_save
+            || local.guard_hangs
+            || local.failed.as_ref().is_some_and(|it| matches!(it.job, Job::Start | Job::Promise))
+            || local.pg == PgView::Hung
+            || matches!(&local.pg, PgView::Running(pg) if pg.stalled);
+        let has_valid_data = matches!(local.data, DataView::Cluster(_) | DataView::Unknown)
+            && local.has_known_origin
+            && local.promoted_by_hand.is_none()
+            && !self.has_diverged();
+        let known = self.state.election.as_ref().map_or(self.state.epoch(), |open| open.epoch);
+        (has_valid_data && !has_given_up && !cannot_vote).then_some(known)
+    }
+}
