@@ -1,28 +1,39 @@
-//! Measures backup and restore beside `pg_basebackup`, the rate of archiving, and what the archive costs a switchover.
+//! Measures archiving and restores beside pgBackRest by hand, a backup beside `pg_basebackup`, a very long archive, and
+//! what the archive costs a switchover.
 //!
-//! `SCALE` (135, about 2 GB) is that of pgbench, and `RUNS` (10) the number of switchovers of each kind. The exit code is 1
-//! if a hanging archive delays a switchover by more than 0.5 s.
+//! `SCALE` (135, about 2 GB) is that of pgbench, `SEGMENTS` (5000000) the length of the long archive, and `RUNS` (10) the
+//! number of switchovers of each kind; 0 omits a part. The exit code is 1 if a limit is missed.
+
+mod by_hand;
+mod long_archive;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use howdah_benches::number_from_env;
+use howdah_rpc::control::BackupsRequest;
 use howdah_tests::backups::{self, Hold, backed_up};
 use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
 use howdah_tests::cluster::printed;
 use howdah_tests::writer::longest_gap;
-use howdah_tests::{Cluster, Options, Writer, wait_for};
+use howdah_tests::{Cluster, Options, Writer};
 
 const LIMIT: Duration = Duration::from_secs(600);
 const MAX_DELAY: Duration = Duration::from_millis(500);
 
-fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
+/// Of the rate of archiving, and of the time of a restore, compared with pgBackRest by hand.
+const MIN_RATE: f64 = 0.8;
+const MAX_TIME: f64 = 1.25;
+
+/// Returns the seconds.
+fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<f64> {
     printed(&mut std::process::Command::new("sync"))?;
     let began = Instant::now();
-    let result = work()?;
-    println!("{what:<44}{:>7.1} s", began.elapsed().as_secs_f64());
-    Ok(result)
+    work()?;
+    let seconds = began.elapsed().as_secs_f64();
+    println!("{what:<50}{seconds:>7.1} s");
+    Ok(seconds)
 }
 
 async fn start(members: u16, archives: bool) -> Result<Cluster> {
@@ -39,63 +50,68 @@ async fn start(members: u16, archives: bool) -> Result<Cluster> {
     Ok(cluster)
 }
 
-fn waiting_segments(cluster: &Cluster) -> Result<u64> {
-    Ok(backups::list(cluster)?["waiting_segments"].as_u64().unwrap_or(0))
+async fn waiting_segments(cluster: &Cluster) -> Result<u64> {
+    let answer = cluster.client(0)?.backups(BackupsRequest { tasks_only: true }).await?;
+    Ok(answer.into_inner().waiting_segments)
 }
 
-async fn data(scale: u64) -> Result<()> {
+/// Returns whether the limit holds.
+async fn archive(cluster: &Cluster, hold: Hold) -> Result<bool> {
+    let segments = waiting_segments(cluster).await?;
+    let backlog = by_hand::Backlog::copy(cluster, segments)?;
+    let by_hand = timed(&format!("pgBackRest archives {segments} segments"), || backlog.push())?;
+    backlog.remove()?;
+    printed(&mut std::process::Command::new("sync"))?;
+    let began = Instant::now();
+    drop(hold);
+    while waiting_segments(cluster).await? > 0 {
+        ensure!(began.elapsed() < LIMIT, "the archive does not catch up");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let seconds = began.elapsed().as_secs_f64();
+    println!("{:<50}{seconds:>7.1} s; rate {:.2}", "Howdah archives them", by_hand / seconds);
+    Ok(by_hand / seconds >= MIN_RATE)
+}
+
+/// Restores the newest backup and all WAL after it. Returns whether the limit holds.
+async fn restore(cluster: &Cluster, what: &str) -> Result<bool> {
+    let plan = cluster.howdah(&["restore", "--latest", "--dry-run"])?;
+    plan.lines().filter(|it| it.starts_with(['D', 'O'])).for_each(|line| println!("  {line}"));
+    let by_hand = timed(&format!("pgBackRest restores {what}"), || by_hand::restore(cluster))?;
+    by_hand::remove_restored(cluster)?;
+    let seconds = timed("howdah restore, until the cluster is writable", || {
+        cluster.howdah(&["restore", "--yes", "--latest"])
+    })?;
+    println!("  ratio {:.2}", seconds / by_hand);
+    backed_up(cluster).await?;
+    cluster.howdah(&["restore", "--discard", "--yes"])?;
+    Ok(seconds / by_hand <= MAX_TIME)
+}
+
+async fn data(scale: u64) -> Result<bool> {
     let cluster = start(1, true).await?;
     let (member, env) = (&cluster.members[0], &cluster.test_env);
     let client = |program: &str| {
         let mut command = env.postgres_command(program);
-        command.arg("-h").arg(member.data.with_extension("sock")).args([
-            "-U",
-            "postgres",
-            "-p",
-            &member.pg_port.to_string(),
-        ]);
+        command.arg("-h").arg(member.data.with_extension("sock"));
+        command.args(["-U", "postgres", "-p", &member.pg_port.to_string()]);
         command
     };
     let hold = Hold::new(&cluster, "archive-push")?;
     printed(client("pgbench").args(["-i", "-q", "-s", &scale.to_string(), "postgres"]))?;
     member.psql("CHECKPOINT")?;
-    let (segments, began) = (waiting_segments(&cluster)?, Instant::now());
-    drop(hold);
-    wait_for("the archive", LIMIT, || async {
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        ensure!(waiting_segments(&cluster)? == 0);
-        Ok(())
-    })
-    .await?;
-    println!(
-        "archiving: {:.1} segments/s ({segments} segments)",
-        segments as f64 / began.elapsed().as_secs_f64()
-    );
     println!("data: {}", member.psql("SELECT pg_size_pretty(pg_database_size('postgres'))")?);
+    let mut holds = archive(&cluster, hold).await?;
+    holds &= restore(&cluster, "the data from WAL").await?;
 
-    let (plain, copy) = (env.dir.join("plain"), env.dir.join("copy"));
+    let plain = env.dir.join("plain");
     timed("pg_basebackup", || {
         printed(client("pg_basebackup").args(["-c", "fast", "-D"]).arg(&plain))
     })?;
-    timed("copy of its files, as for a restore", || {
-        printed(
-            std::process::Command::new("sh")
-                .args(["-c", "cp -a \"$0\" \"$1\" && sync"])
-                .args([&plain, &copy]),
-        )
-    })?;
-    [plain, copy].iter().try_for_each(std::fs::remove_dir_all)?;
-    println!(
-        "  {}",
-        timed("howdah backup run --full", || cluster.howdah(&["backup", "run", "--full"]))?
-            .lines()
-            .last()
-            .unwrap_or_default()
-    );
-    timed("howdah restore --latest, until it is writable", || {
-        cluster.howdah(&["restore", "--yes", "--latest"])
-    })?;
-    cluster.check_logs()
+    std::fs::remove_dir_all(plain)?;
+    timed("howdah backup run --full", || cluster.howdah(&["backup", "run", "--full"]))?;
+    holds &= restore(&cluster, "the data from a backup").await?;
+    cluster.check_logs().map(|()| holds)
 }
 
 /// Returns the median.
@@ -120,14 +136,23 @@ async fn switchovers(what: &str, cluster: &Cluster, runs: u64) -> Result<Duratio
     cluster.check_logs().map(|()| median)
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<ExitCode> {
-    data(number_from_env("SCALE", 135)?).await?;
-    let runs = number_from_env("RUNS", 10)?;
+/// Returns whether a hanging archive delays a switchover by no more than [`MAX_DELAY`].
+async fn hanging_archive(runs: u64) -> Result<bool> {
     let without = switchovers("no archive", &start(3, false).await?, runs).await?;
     let cluster = start(3, true).await?;
     switchovers("archive works", &cluster, runs).await?;
     let _hold = Hold::new(&cluster, "archive-push")?;
-    let hanging = switchovers("archive hangs", &cluster, runs).await?;
-    Ok(if hanging <= without + MAX_DELAY { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(switchovers("archive hangs", &cluster, runs).await? <= without + MAX_DELAY)
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<ExitCode> {
+    let (scale, runs) = (number_from_env("SCALE", 135)?, number_from_env("RUNS", 10)?);
+    let segments = number_from_env("SEGMENTS", 5_000_000)?;
+    let holds = [
+        scale == 0 || Box::pin(data(scale)).await?,
+        segments == 0 || long_archive::run(&start(1, true).await?, segments)?,
+        runs == 0 || hanging_archive(runs).await?,
+    ];
+    Ok(if holds.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

@@ -272,6 +272,7 @@ mod tests {
 
     fn certificate(from_day: u32, to_day: u32) -> CertificateInfo {
         CertificateInfo {
+            common_name: None,
             identity: Identity::new("demo", Role::Member, "n1"),
             hosts: Vec::new(),
             subject: "CN=ca".into(),

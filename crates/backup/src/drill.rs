@@ -3,39 +3,19 @@
 use std::path::Path;
 use std::time::Duration;
 
-use howdah_core::Timeline;
-use howdah_postgres::files;
-use howdah_postgres::tool::Tool;
+use howdah_core::backup::progress::Phase;
+use howdah_postgres::session;
+use howdah_postgres::tool::{Tool, ToolError};
 use jiff::Timestamp;
 use tokio::time::Instant;
 
+use crate::forecast::Forecast;
 use crate::plan::Plan;
-use crate::recovery::{Site, Until, with_space};
-use crate::{BackupError, Engine, Result, remove_dir, work_dir};
+use crate::recovery::Site;
+use crate::{BackupError, Engine, Result, create_dir, private, remove_dir, work_dir};
 
-/// The member's own server needs the memory.
-const SMALL: [&str; 3] =
-    ["--shared_buffers=128MB", "--huge_pages=off", "--recovery_init_sync_method=fsync"];
-/// The private server must not reach other systems through subscriptions, jobs of extensions or the archive.
-const PRIVATE: [&str; 17] = [
-    "--lc_messages=C",
-    "--listen_addresses=",
-    "--port=5432",
-    "--ssl=off",
-    "--archive_mode=off",
-    "--autovacuum=off",
-    "--max_worker_processes=0",
-    "--max_logical_replication_workers=0",
-    "--max_wal_senders=0",
-    "--synchronous_standby_names=",
-    "--logging_collector=off",
-    "--log_destination=stderr",
-    "--external_pid_file=/dev/null",
-    "--fsync=off",
-    "--restart_after_crash=off",
-    "--unix_socket_permissions=0700",
-    "--cluster_name=drill",
-];
+/// The path of a socket must be short, so the programs use their working directory.
+const SOCKETS: &str = "/proc/self/cwd";
 const START_LIMIT: Duration = Duration::from_secs(120);
 
 pub struct Drilled {
@@ -48,78 +28,51 @@ pub async fn clean(data_dir: &Path) -> Result<()> {
     remove_dir(&work_dir(data_dir).join("drill")).await
 }
 
-pub async fn run(site: &Site<'_, impl Engine>, plan: &Plan, superuser: &str) -> Result<Drilled> {
+pub async fn run(
+    site: &Site<'_, impl Engine>,
+    (plan, forecast): (&Plan, &Forecast),
+    superuser: &str,
+) -> Result<Drilled> {
     let root = work_dir(site.data_dir).join("drill");
-    let (dir, label) = (root.join("restored"), &plan.backup.label);
-    let mut tablespaces = site.engine.tablespaces(label).await?;
-    site.check_tablespaces(label, &tablespaces)?;
-    tablespaces.iter_mut().for_each(|it| it.location = root.join(it.oid.to_string()));
     clean(site.data_dir).await?;
+    site.check(&plan.backup).await?;
+    private::check_space(&root, forecast)?;
+    create_dir(&root)?;
     let drill = async {
         let began = Instant::now();
-        site.write_files(label, &dir, &tablespaces).await?;
-        let until = Until::Target(&plan.target, Timeline(plan.path.timeline.0.saturating_add(1)));
-        let last_commit = site.recover(&dir, &plan.path, until, &SMALL).await?;
+        let last_commit = private::restore(site, plan, (&root, Path::new(SOCKETS))).await?;
         let recovery = began.elapsed();
-        check(site, &dir, superuser).await?;
+        check(site, &private::data_dir(&root), superuser).await?;
         Ok(Drilled { last_commit, recovery })
     };
-    let result = with_space(vec![root.clone()], drill).await;
+    let result = drill.await;
     clean(site.data_dir).await?;
     result
 }
 
 async fn check(site: &Site<'_, impl Engine>, dir: &Path, superuser: &str) -> Result<()> {
-    // The path of a socket must be short, so the programs use their working directory.
-    let (hba, sockets) = (dir.join("drill_hba.conf"), "/proc/self/cwd");
-    files::overwrite(&hba, b"local all all trust\n", 0o600)?;
-    let server =
-        Tool::new(site.install, "postgres").arg("-D").arg(dir).path_arg("--data_directory", dir);
-    let server = server
-        .path_arg("--hba_file", &hba)
-        .arg("--ident_file=/dev/null")
-        .arg(format!("--unix_socket_directories={sockets}"));
-    let server = PRIVATE.iter().chain(&SMALL).fold(server, Tool::arg);
+    let server = Tool::new(site.install, "postgres").arg("-D").arg(dir).arg("--fsync=off");
     let client = |name: &str| {
-        let tool = Tool::new(site.install, name)
-            .in_dir(dir)
-            .env("PGHOST", sockets)
-            .env("PGUSER", superuser);
-        tool.env(
-            "PGOPTIONS",
-            "-c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=0",
-        )
+        let tool = Tool::new(site.install, name).in_dir(dir).env("PGHOST", SOCKETS);
+        let options = session::options_for_program(site.install.major);
+        tool.env("PGPORT", private::PORT.to_string())
+            .env("PGUSER", superuser)
+            .env("PGOPTIONS", options)
     };
     let checks = async {
         let deadline = Instant::now() + START_LIMIT;
+        site.meter.set(Phase::CheckingData, 0.0);
         while let Err(why) = client("pg_isready").arg("--dbname=template1").run(|_| ()).await {
             if Instant::now() >= deadline {
                 return Err(why.into());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        let amcheck = client("pg_amcheck")
-            .arg("--all")
-            .arg("--install-missing")
-            .run_unchecked(|_| ())
-            .await?;
-        // Some distributions have the extension in a separate package. Reading all rows also checks their checksums.
-        if amcheck.message.contains("extension \"amcheck\" is not available") {
-            let dump = client("pg_dumpall").arg("--file=/dev/null").arg("--no-sync");
-            return Ok(dump.run(|_| ()).await.map(drop)?);
+        if !amcheck(site, client("pg_amcheck")).await? {
+            // Reading all rows also checks their checksums.
+            client("pg_dumpall").arg("--file=/dev/null").arg("--no-sync").run(|_| ()).await?;
         }
-        let findings = amcheck
-            .stdout
-            .lines()
-            .take(2)
-            .chain([amcheck.message.as_str()])
-            .collect::<Vec<_>>()
-            .join(" ");
-        if amcheck.status.success() {
-            Ok(())
-        } else {
-            Err(BackupError(format!("pg_amcheck has failed: {findings}")))
-        }
+        Ok(())
     };
     // When its postmaster is killed, the server's other processes end, too.
     tokio::select! {
@@ -128,4 +81,32 @@ async fn check(site: &Site<'_, impl Engine>, dir: &Path, superuser: &str) -> Res
             Err(BackupError(format!("the restored server has ended: {}", ended?.message)))
         }
     }
+}
+
+/// Returns `false` without the program or its extension, which some distributions have in a separate package.
+async fn amcheck(site: &Site<'_, impl Engine>, tool: Tool) -> Result<bool> {
+    let mut errors = Vec::new();
+    // A line ends with the pages: `10/20 relations (50%), 30/400 pages (7%)`.
+    let on_line = |line: &str| {
+        let percent =
+            line.rsplit_once("pages (").and_then(|(_, it)| it.split_once('%')?.0.parse().ok());
+        match percent {
+            Some(percent) => site.meter.set(Phase::CheckingData, percent),
+            None if errors.len() < 4 => errors.push(line.to_owned()),
+            None => {}
+        }
+    };
+    let tool = tool.arg("--all").arg("--install-missing").arg("--progress");
+    let ended = match tool.run_unchecked(on_line).await {
+        Err(ToolError::Spawn { .. }) => return Ok(false),
+        ended => ended?,
+    };
+    let lacks_extension = |line: &String| {
+        line.contains("extension \"amcheck\" is not available") || line.contains("amcheck.control")
+    };
+    if ended.status.success() || errors.iter().any(lacks_extension) {
+        return Ok(ended.status.success());
+    }
+    let findings = ended.stdout.lines().take(2).chain(errors.iter().map(String::as_str));
+    Err(BackupError(format!("pg_amcheck has failed: {}", findings.collect::<Vec<_>>().join(" "))))
 }

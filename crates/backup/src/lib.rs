@@ -2,8 +2,11 @@
 
 pub mod branches;
 pub mod drill;
+pub mod forecast;
 pub mod pgbackrest;
 pub mod plan;
+pub mod private;
+pub mod progress;
 pub mod recovery;
 pub mod scripts;
 pub mod wal;
@@ -13,7 +16,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use howdah_config::HostPort;
-use howdah_core::backup::catalog::Catalog;
+use howdah_core::backup::catalog::{Backup, Catalog};
 use howdah_core::{Position, Timeline};
 use howdah_postgres::local::RequestError;
 
@@ -35,12 +38,19 @@ macro_rules! from_request_error {
 from_request_error!(
     RequestError,
     howdah_postgres::clone::CloneError,
+    howdah_postgres::control::ControlError,
     howdah_postgres::files::FileError,
     howdah_postgres::history::HistoryError,
     howdah_postgres::session::SessionError,
     howdah_postgres::tool::ToolError,
     tokio::task::JoinError
 );
+
+impl From<howdah_postgres::walscan::WalScanError> for BackupError {
+    fn from(error: howdah_postgres::walscan::WalScanError) -> Self {
+        Self(error.to_string())
+    }
+}
 
 impl From<BackupError> for RequestError {
     fn from(error: BackupError) -> Self {
@@ -53,6 +63,7 @@ pub type Result<T> = std::result::Result<T, BackupError>;
 /// What an archive contains.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
+    /// It has no segments unless [`Engine::contents`] has returned it.
     pub catalog: Catalog,
     pub history_files: BTreeSet<Timeline>,
     pub segment_size: u64,
@@ -72,29 +83,52 @@ pub struct Remote {
     pub postgres_port: u16,
 }
 
+/// What an engine needs to know for a backup.
+#[derive(Clone, Debug)]
+pub struct BackupOrder<'a> {
+    pub full: bool,
+    /// Set if the local server is a standby.
+    pub primary: Option<Remote>,
+    /// One that accepts connections.
+    pub database: &'a str,
+    /// The label of the newest backup.
+    pub previous: Option<&'a str>,
+}
+
+/// Receives the percentage of the files that are done.
+pub type OnPercent<'a> = &'a (dyn Fn(f64) + Sync);
+
 /// A program that stores the backups and the WAL of one cluster. Dropping a future ends its work.
 pub trait Engine: Sync {
     /// Creates the archive unless it exists. The local server must be the primary.
-    fn create(&self) -> impl Future<Output = Result<()>> + Send;
-    /// Fails unless the archive exists and can be read.
-    fn probe(&self) -> impl Future<Output = Result<()>> + Send;
+    fn create(&self, database: &str) -> impl Future<Output = Result<()>> + Send;
     /// The names of all archives in the store.
     fn archives(&self) -> impl Future<Output = Result<Vec<String>>> + Send;
+    /// Oldest first. Fails unless the archive exists and can be read.
+    fn backups(&self) -> impl Future<Output = Result<Vec<Backup>>> + Send;
+    /// The backups and the history files. Unlike the list of the segments, this is always short.
+    fn outline(&self) -> impl Future<Output = Result<Contents>> + Send;
     fn contents(&self) -> impl Future<Output = Result<Contents>> + Send;
     /// Stores a segment or a history file. A segment that exists with other contents is an error.
     fn push(&self, file: &Path) -> impl Future<Output = Result<()>> + Send;
+    /// Writes a segment or a history file to `to`, and returns whether the archive has it. `data_dir` is any data of
+    /// the cluster.
+    fn fetch(
+        &self,
+        data_dir: &Path,
+        name: &str,
+        to: &Path,
+    ) -> impl Future<Output = Result<bool>> + Send;
     fn history_file(&self, timeline: Timeline) -> impl Future<Output = Result<String>> + Send;
-    /// A command that fetches a WAL file. It gets the data directory, the file's name and its destination, and exits
-    /// with 1 if the archive does not have the file.
-    fn fetch_command(&self) -> Vec<String>;
-    /// Backs up the local server. If it is a standby, `primary` must be set.
+    /// Backs up the local server, and returns the files with damaged pages.
     fn backup(
         &self,
-        full: bool,
-        primary: Option<&Remote>,
-    ) -> impl Future<Output = Result<()>> + Send;
-    /// Reads all backups and all WAL, and compares their checksums.
-    fn verify(&self) -> impl Future<Output = Result<()>> + Send;
+        order: BackupOrder<'_>,
+        on_percent: OnPercent<'_>,
+    ) -> impl Future<Output = Result<Vec<String>>> + Send;
+    /// Reads one backup or all of them, with their WAL, and compares the checksums. The store remembers which backups
+    /// have failed.
+    fn verify(&self, only: Option<&str>) -> impl Future<Output = Result<()>> + Send;
     /// Removes all but the newest full backups, and what depends on the removed ones.
     fn expire(&self, keep_full: usize) -> impl Future<Output = Result<()>> + Send;
     fn tablespaces(&self, label: &str) -> impl Future<Output = Result<Vec<Tablespace>>> + Send;
@@ -102,11 +136,12 @@ pub trait Engine: Sync {
     fn restore(
         &self,
         label: &str,
-        to: &Path,
-        tablespaces: &[Tablespace],
+        to: (&Path, &[Tablespace]),
+        on_percent: OnPercent<'_>,
     ) -> impl Future<Output = Result<()>> + Send;
-    /// Lets these members use the local server and the local store. Returns only if this fails.
-    fn serve(&self, members: &[String]) -> impl Future<Output = BackupError> + Send;
+    /// Lets clients whose certificates have these common names use the local server and the local store. Returns only
+    /// if this fails.
+    fn serve(&self, clients: &BTreeSet<String>) -> impl Future<Output = BackupError> + Send;
 }
 
 /// The directory for the engine's configuration, the scripts and temporary files.
@@ -139,6 +174,12 @@ pub fn create_dir(path: &Path) -> Result<()> {
 pub async fn remove_dir(path: &Path) -> Result<()> {
     let path = path.to_owned();
     Ok(tokio::task::spawn_blocking(move || howdah_postgres::files::remove_tree(&path)).await??)
+}
+
+/// The space that this user has on the volume of `dir`, which does not have to exist.
+pub fn free_bytes(dir: &Path) -> u64 {
+    let volume = dir.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok());
+    volume.map_or(0, |it| it.blocks_available().saturating_mul(it.fragment_size()))
 }
 
 /// A time in microseconds since 1970.

@@ -2,45 +2,50 @@
 
 mod config;
 mod info;
+pub mod messages;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use config::Local;
 use howdah_core::Timeline;
-use howdah_postgres::history;
-use howdah_postgres::tool::Tool;
+use howdah_core::backup::catalog::{Backup, Flaw};
+use howdah_postgres::tool::{Tool, ToolError};
+use howdah_postgres::{files, history, session};
+use messages::Messages;
 
-use crate::{BackupError, Contents, Engine, Remote, Result, Tablespace, work_dir};
+use crate::{BackupError, BackupOrder, Contents, Engine, OnPercent, Result, Tablespace, work_dir};
 
-/// Time limit for the commands that transfer at most one segment, or a list of files.
-const SHORT: Duration = Duration::from_secs(90);
-/// Time limit for reading the list of backups, for which an operator may be waiting.
+/// How long a command that transfers single files or lists may make no progress. Those that take hours have several
+/// processes, which pgBackRest watches itself.
+const STALL: Duration = Duration::from_secs(90);
+/// The same for the list of backups, for which an operator may be waiting.
 const ANSWER: Duration = Duration::from_secs(10);
 /// The exit code if the archive has a segment with the same name and other contents.
 const DUPLICATE: i32 = 45;
+/// The exit code if the archive lacks a file.
+const NOT_FOUND: i32 = 1;
 
 pub struct PgBackRest {
     program: PathBuf,
     config: PathBuf,
     /// The name of the archive.
     stanza: String,
-    local: Local,
+    /// `None` if another process has written the configuration file. The archive can then only be read.
+    local: Option<Local>,
 }
 
 fn config_file(data_dir: &Path) -> PathBuf {
     work_dir(data_dir).join("pgbackrest.conf")
 }
 
-/// The command for the cluster's own archive, which the configuration file names. See [`Engine::fetch_command`].
+/// A command that fetches a WAL file from the cluster's own archive. It gets the data directory, the file's name and its
+/// destination, and exits with 1 if the archive does not have the file.
 pub fn own_fetch_command(program: &Path, data_dir: &Path) -> Vec<String> {
-    fetch_command(program, &config_file(data_dir))
-}
-
-fn fetch_command(program: &Path, config: &Path) -> Vec<String> {
     // The name of the archive is known only when the cluster exists. It is in the first line of the file.
     let script = r#"read -r _ stanza < "$1" || exit 2; exec "$0" --config="$1" --stanza="$stanza" --pg1-path="$2" archive-get "$3" "$4""#;
-    ["sh", "-c", script, &program.to_string_lossy(), &config.to_string_lossy()]
+    ["sh", "-c", script, &program.to_string_lossy(), &config_file(data_dir).to_string_lossy()]
         .map(str::to_owned)
         .into()
 }
@@ -52,14 +57,32 @@ impl PgBackRest {
         Self::with_file(stanza, local, config)
     }
 
+    /// The cluster's own archive, as the agent of the member with this data directory has configured it.
+    pub fn of_member(program: &Path, data_dir: &Path) -> Result<Self> {
+        let config = config_file(data_dir);
+        let text = String::from_utf8(files::read_if_there(&config)?.unwrap_or_default());
+        let stanza =
+            text.ok().and_then(|it| Some(it.lines().next()?.strip_prefix("# ")?.to_owned()));
+        let stanza = stanza.ok_or_else(|| {
+            let config = config.display();
+            BackupError(format!("{config} does not exist; start Howdah on this member once"))
+        })?;
+        Ok(Self { program: program.to_owned(), config, stanza, local: None })
+    }
+
     /// The same store, with the archive of another cluster.
     pub fn other_archive(&self, stanza: &str) -> Result<Self> {
-        Self::with_file(stanza, self.local.clone(), self.config.with_extension("source.conf"))
+        Self::with_file(stanza, self.local()?.clone(), self.config.with_extension("source.conf"))
     }
 
     fn with_file(stanza: &str, local: Local, config: PathBuf) -> Result<Self> {
-        howdah_postgres::files::write_if_changed(&config, local.render(stanza)?.as_bytes(), 0o600)?;
-        Ok(Self { program: local.backup.program.clone(), config, stanza: stanza.to_owned(), local })
+        files::write_if_changed(&config, local.render(stanza)?.as_bytes(), 0o600)?;
+        let (program, stanza) = (local.backup.program.clone(), stanza.to_owned());
+        Ok(Self { program, config, stanza, local: Some(local) })
+    }
+
+    fn local(&self) -> Result<&Local> {
+        self.local.as_ref().ok_or_else(|| BackupError("only an agent can do this".to_owned()))
     }
 
     fn tool(&self) -> Tool {
@@ -70,153 +93,199 @@ impl PgBackRest {
         self.tool().arg(format!("--stanza={}", self.stanza)).arg(name)
     }
 
-    /// Returns the output.
-    async fn run(&self, tool: Tool) -> Result<String> {
-        let program = self.program.display();
-        let ended = tool.run_unchecked(|line| tracing::debug!(line, "pgBackRest")).await;
-        let ended = ended.map_err(|why| {
-            let cause =
-                std::error::Error::source(&why).map(ToString::to_string).unwrap_or_default();
-            BackupError(format!(
-                "cannot run {program}: {cause}; install pgBackRest, or set backup.program"
-            ))
-        })?;
-        match ended.status.code() {
-            Some(0) => Ok(ended.stdout),
-            Some(DUPLICATE) => Err(BackupError(format!(
-                "another server writes to this archive: {}",
-                cause(&ended.message)
-            ))),
-            _ if ended.message.is_empty() => {
-                Err(BackupError(format!("{program} has ended with {}", ended.status)))
-            }
-            _ => Err(BackupError(cause(&ended.message))),
-        }
+    /// pgBackRest's sessions reset none of the user's time limits.
+    fn with_sessions(&self, tool: Tool) -> Result<Tool> {
+        Ok(tool.env("PGOPTIONS", session::options_for_program(self.local()?.major)))
     }
 
-    async fn run_within(&self, limit: Duration, tool: Tool) -> Result<String> {
-        let late =
-            |_| BackupError(format!("the store has not answered within {} s", limit.as_secs()));
-        tokio::time::timeout(limit, self.run(tool)).await.map_err(late)?
+    /// Passes on each line of the output. Fails unless the exit code is 0 or `tolerated`.
+    async fn run_with(
+        &self,
+        tool: Tool,
+        tolerated: i32,
+        out: impl FnMut(&str),
+        mut log: impl FnMut(&str),
+    ) -> Result<i32> {
+        let (program, mut messages) = (self.program.display(), Messages::default());
+        let on_line = |line: &str| {
+            messages.add(line);
+            log(line);
+        };
+        let ended = tool.run_streaming(out, on_line).await.map_err(|why| match why {
+            ToolError::Spawn { source, .. } => BackupError(format!(
+                "cannot run {program}: {source}; install pgBackRest, or set backup.program"
+            )),
+            ToolError::Stalled { limit, .. } => {
+                BackupError(format!("the store has not answered within {} s", limit.as_secs()))
+            }
+            other => other.into(),
+        })?;
+        Err(BackupError(match (ended.status.code(), messages.cause()) {
+            (Some(code), _) if code == 0 || code == tolerated => return Ok(code),
+            (Some(DUPLICATE), Some(cause)) => {
+                format!("another server writes to this archive: {cause}")
+            }
+            (_, Some(cause)) => cause,
+            (_, None) => format!("{program} has ended with {}", ended.status),
+        }))
+    }
+
+    async fn run_lines(&self, tool: Tool, out: impl FnMut(&str)) -> Result<()> {
+        self.run_with(tool, 0, out, |_| ()).await.map(drop)
+    }
+
+    async fn output(&self, tool: Tool) -> Result<String> {
+        let mut text = String::new();
+        self.run_lines(tool, |line| text.extend([line, "\n"])).await?;
+        Ok(text)
+    }
+
+    /// Runs a backup or a restore, which log each file with a percentage.
+    async fn transfer(
+        &self,
+        tool: Tool,
+        on_percent: OnPercent<'_>,
+        mut log: impl FnMut(&str),
+    ) -> Result<()> {
+        let log = |line: &str| messages::percent(line).map_or_else(|| log(line), on_percent);
+        self.run_with(tool.arg("--log-level-stderr=detail"), 0, |_| (), log).await.map(drop)
     }
 
     async fn info(&self, set: Option<&str>) -> Result<info::Stanza> {
-        let tool = set.iter().fold(self.command("info").arg("--output=json"), |tool, set| {
-            tool.arg(format!("--set={set}"))
-        });
-        info::stanza(&self.run_within(ANSWER, tool).await?)
+        let tool = self.command("info").arg("--output=json");
+        info::stanza(&match set {
+            Some(set) => {
+                self.output(tool.arg(format!("--set={set}")).with_stall_limit(STALL)).await?
+            }
+            None => self.output(tool.with_stall_limit(ANSWER)).await?,
+        })
+    }
+
+    fn list(&self, dir: &str) -> Tool {
+        self.tool().arg("repo-ls").arg(dir).with_stall_limit(STALL)
     }
 
     fn archive_dir(&self, info: &info::Stanza) -> String {
         format!("archive/{}/{}", self.stanza, info.archive_id())
     }
-}
 
-/// The innermost error in pgBackRest's output. Its hints concern options that Howdah sets.
-fn cause(output: &str) -> String {
-    let error = output.rsplit_once("ERROR: ").map_or(output, |(_, error)| error);
-    let error =
-        error.split_once("]: ").filter(|(code, _)| code.len() == 4).map_or(error, |(_, text)| text);
-    let lines: Vec<&str> =
-        error.split(" | ").map(str::trim).take_while(|line| !line.starts_with("HINT:")).collect();
-    // Lines with a bracket count the retries.
-    lines.into_iter().rfind(|line| !line.starts_with('[')).unwrap_or(error).to_owned()
+    /// The list in `backup.info` does not show that a backup was deleted.
+    async fn backups_of(&self, info: &info::Stanza) -> Result<Vec<Backup>> {
+        let stored = self.output(self.list(&format!("backup/{}", self.stanza))).await?;
+        info.backups(&stored.lines().collect())
+    }
+
+    async fn read_contents(&self, with_segments: bool) -> Result<Contents> {
+        let info = self.info(None).await?;
+        let mut contents = Contents { segment_size: info.segment_size(), ..Contents::default() };
+        contents.catalog.backups = self.backups_of(&info).await?;
+        let list = self.list(&self.archive_dir(&info));
+        let list = if with_segments { list.arg("--recurse") } else { list };
+        self.run_lines(list, |path| info::add_file(&mut contents, path)).await?;
+        Ok(contents)
+    }
+
+    async fn mark_failed(&self, label: &str, has_failed: bool) {
+        let (key, value) = (info::FAILED_VERIFICATION, if has_failed { "y" } else { "" });
+        let tool = self.command("annotate").arg(format!("--set={label}"));
+        let tool = tool.arg(format!("--annotation={key}={value}")).with_stall_limit(STALL);
+        if let Err(why) = self.output(tool).await {
+            tracing::warn!(%why, label, "cannot record the result of the verification in the store");
+        }
+    }
 }
 
 impl Engine for PgBackRest {
-    async fn create(&self) -> Result<()> {
-        self.run_within(SHORT, self.command("stanza-create")).await.map(drop)
-    }
-
-    async fn probe(&self) -> Result<()> {
-        self.info(None).await.map(drop)
+    async fn create(&self, database: &str) -> Result<()> {
+        let tool = self.command("stanza-create").arg(format!("--pg1-database={database}"));
+        self.output(self.with_sessions(tool)?.with_stall_limit(STALL)).await.map(drop)
     }
 
     async fn archives(&self) -> Result<Vec<String>> {
-        Ok(self
-            .run_within(SHORT, self.tool().arg("repo-ls").arg("backup"))
-            .await?
-            .lines()
-            .map(str::to_owned)
-            .collect())
+        Ok(self.output(self.list("backup")).await?.lines().map(str::to_owned).collect())
+    }
+
+    async fn backups(&self) -> Result<Vec<Backup>> {
+        self.backups_of(&self.info(None).await?).await
+    }
+
+    async fn outline(&self) -> Result<Contents> {
+        self.read_contents(false).await
     }
 
     async fn contents(&self) -> Result<Contents> {
-        let info = self.info(None).await?;
-        let list = self
-            .command("repo-ls")
-            .arg("--recurse")
-            .arg("--output=json")
-            .arg(self.archive_dir(&info));
-        let files = self.run(list).await?;
-        // A long retention has many files.
-        tokio::task::spawn_blocking(move || info.contents(&files)).await?
+        self.read_contents(true).await
     }
 
     async fn push(&self, file: &Path) -> Result<()> {
-        self.run_within(SHORT, self.command("archive-push").arg(file)).await.map(drop)
+        self.output(self.command("archive-push").arg(file).with_stall_limit(STALL)).await.map(drop)
+    }
+
+    async fn fetch(&self, data_dir: &Path, name: &str, to: &Path) -> Result<bool> {
+        let tool = self.command("archive-get").path_arg("--pg1-path", data_dir).arg(name).arg(to);
+        Ok(self.run_with(tool.with_stall_limit(STALL), NOT_FOUND, |_| (), |_| ()).await? == 0)
     }
 
     async fn history_file(&self, timeline: Timeline) -> Result<String> {
-        let file = format!(
-            "{}/{}",
-            self.archive_dir(&self.info(None).await?),
-            history::file_name(timeline)
-        );
-        self.run_within(SHORT, self.command("repo-get").arg(file)).await
+        let dir = self.archive_dir(&self.info(None).await?);
+        let tool = self.command("repo-get").arg(format!("{dir}/{}", history::file_name(timeline)));
+        self.output(tool.with_stall_limit(STALL)).await
     }
 
-    fn fetch_command(&self) -> Vec<String> {
-        fetch_command(&self.program, &self.config)
+    async fn backup(
+        &self,
+        order: BackupOrder<'_>,
+        on_percent: OnPercent<'_>,
+    ) -> Result<Vec<String>> {
+        let options = self.local()?.backup_options(&order);
+        let add =
+            |tool: Tool, (name, value): &(String, String)| tool.arg(format!("--{name}={value}"));
+        let zone = info::zone_for_label_after(order.previous, jiff::Timestamp::now());
+        let tool = self.with_sessions(options.iter().fold(self.command("backup"), add))?;
+        let mut damaged = Vec::new();
+        let note = |line: &str| damaged.extend(messages::damaged_file(line).map(str::to_owned));
+        self.transfer(tool.env("TZ", zone), on_percent, note).await?;
+        Ok(damaged)
     }
 
-    async fn backup(&self, full: bool, primary: Option<&Remote>) -> Result<()> {
-        let tool = self.command("backup").arg(if full { "--type=full" } else { "--type=incr" });
-        let mut tool = tool.arg(format!("--annotation=member={}", self.local.name));
-        if let Some(primary) = primary {
-            let options = self.local.remote_options("pg2", primary).into_iter().chain(
-                config::server_options(
-                    "pg2",
-                    &primary.data_dir,
-                    primary.postgres_port,
-                    &self.local.superuser,
-                ),
-            );
-            tool = options.fold(tool.arg("--backup-standby=y"), |tool, (name, value)| {
-                tool.arg(format!("--{name}={value}"))
-            });
-        }
-        self.run(tool).await.map(drop)
-    }
-
-    async fn verify(&self) -> Result<()> {
+    async fn verify(&self, only: Option<&str>) -> Result<()> {
+        let mut backups = self.backups().await?;
+        backups.retain(|it| only.is_none_or(|label| label == it.label));
+        let tool = self.command("verify").arg("--output=text").arg("--verbose");
+        let tool = only.iter().fold(tool, |tool, label| tool.arg(format!("--set={label}")));
         // The exit code is 0 even if files are damaged.
-        let report = self.run(self.command("verify").arg("--output=text").arg("--verbose")).await?;
-        if report.lines().any(|line| line.trim() == "status: ok") {
+        let report = self.output(tool).await?;
+        let mut faults = messages::faults(&report);
+        for Backup { label, flaw, .. } in &backups {
+            let has_failed = !messages::is_valid(&report, label);
+            if has_failed && !faults.iter().any(|it| it.contains(&format!("{label},"))) {
+                faults.push(format!("the backup {label} has no files, or no list of them"));
+            }
+            if *flaw == (!has_failed).then_some(Flaw::FailedVerification) {
+                self.mark_failed(label, has_failed).await;
+            }
+        }
+        if faults.is_empty() {
             return Ok(());
         }
-        let is_fault = |line: &&str| {
-            line.contains("invalid: ") && line.contains(|c: char| ('1'..='9').contains(&c))
-        };
-        let lines: Vec<&str> = report.lines().map(str::trim).collect();
-        let faults = lines.windows(2).filter(|pair| is_fault(&pair[1])).map(|pair| pair.join(", "));
-        Err(BackupError(format!(
-            "the store has damaged or missing files: {}",
-            faults.collect::<Vec<_>>().join("; ")
-        )))
+        Err(BackupError(format!("the store has damaged or missing files: {}", faults.join("; "))))
     }
 
     async fn expire(&self, keep_full: usize) -> Result<()> {
-        self.run(self.command("expire").arg(format!("--repo1-retention-full={keep_full}")))
-            .await
-            .map(drop)
+        let tool = self.command("expire").arg(format!("--repo1-retention-full={keep_full}"));
+        self.output(tool).await.map(drop)
     }
 
     async fn tablespaces(&self, label: &str) -> Result<Vec<Tablespace>> {
         Ok(self.info(Some(label)).await?.tablespaces())
     }
 
-    async fn restore(&self, label: &str, to: &Path, tablespaces: &[Tablespace]) -> Result<()> {
+    async fn restore(
+        &self,
+        label: &str,
+        (to, tablespaces): (&Path, &[Tablespace]),
+        on_percent: OnPercent<'_>,
+    ) -> Result<()> {
         // Otherwise, it refuses a backup that is not in the history of the newest timeline.
         let tool = self
             .command("restore")
@@ -226,12 +295,16 @@ impl Engine for PgBackRest {
         let map = |tool: Tool, it: &Tablespace| {
             tool.path_arg(&format!("--tablespace-map={}", it.oid), &it.location)
         };
-        self.run(tablespaces.iter().fold(tool, map)).await.map(drop)
+        self.transfer(tablespaces.iter().fold(tool, map), on_percent, |_| ()).await
     }
 
-    async fn serve(&self, members: &[String]) -> BackupError {
-        let admit = |tool: Tool, member: &String| tool.arg(format!("--tls-server-auth={member}=*"));
-        let ended = self.run(members.iter().fold(self.tool().arg("server"), admit)).await;
-        ended.err().unwrap_or_else(|| BackupError("the server of pgBackRest has ended".to_owned()))
+    async fn serve(&self, clients: &BTreeSet<String>) -> BackupError {
+        let admit = |tool: Tool, name: &String| tool.arg(format!("--tls-server-auth={name}=*"));
+        let serve = async {
+            self.output(self.with_sessions(clients.iter().fold(self.tool().arg("server"), admit))?)
+                .await
+        };
+        let ended = || BackupError("the server of pgBackRest has ended".to_owned());
+        serve.await.err().unwrap_or_else(ended)
     }
 }

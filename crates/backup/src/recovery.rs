@@ -1,209 +1,226 @@
 //! Restores a backup beside the member's data, and recovers it in single-user mode, in which no client can connect.
+//!
+//! Restores of the cluster, new members, drills and private servers differ only in their [`Room`] and their target.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+mod feed;
+mod notes;
+mod room;
+mod settings;
 
+use std::path::Path;
+
+use howdah_core::backup::catalog::Backup;
+use howdah_core::backup::progress::Phase;
 use howdah_core::backup::wal::WalPath;
 use howdah_core::backup::{RestorePlan, Target};
-use howdah_core::{HistoryEntry, Timeline};
+use howdah_core::{HistoryEntry, Lsn, Timeline};
 use howdah_postgres::actions::copy::until_nearly_full;
 use howdah_postgres::clone::Destination;
 use howdah_postgres::install::Install;
-use howdah_postgres::layout::{Place, Stage, tablespace_links};
-use howdah_postgres::restored::{self, Recovery};
+use howdah_postgres::restored::{self, OfData, Recovery};
 use howdah_postgres::{files, history};
 use jiff::Timestamp;
 
 use crate::branches::Restored;
-use crate::scripts::{self, OnError};
-use crate::{BackupError, Engine, Result, Tablespace, create_dir, parse_time, timestamp, work_dir};
-
-/// The log must have a known form, and the user's settings must neither delay the recovery nor run commands in it.
-const ARGS: [&str; 10] = [
-    // The first segment of the new timeline is not archived yet.
-    "--wal_keep_size=64MB",
-    "--lc_messages=C",
-    "--log_timezone=UTC",
-    "--log_min_messages=warning",
-    "--log_destination=stderr",
-    "--archive_mode=off",
-    "--recovery_min_apply_delay=0",
-    "--archive_cleanup_command=",
-    "--recovery_end_command=",
-    "--synchronous_standby_names=",
-];
+use crate::progress::Meter;
+use crate::{BackupError, Engine, Result, create_dir, parse_time};
+use feed::Feed;
+pub(crate) use feed::working_segments;
+pub(crate) use notes::stops_before;
+pub(crate) use room::Room;
+pub(crate) use settings::{Settings, wal_sizes};
 
 /// The member on which data is restored.
 pub struct Site<'a, E> {
     pub engine: &'a E,
     pub install: &'a Install,
+    /// The member's own data, which may be missing.
     pub data_dir: &'a Path,
+    /// How many segments are fetched at a time.
+    pub jobs: u32,
+    pub meter: &'a Meter<'a>,
+}
+
+/// What a recovery replays.
+#[derive(Clone, Copy)]
+pub struct Route<'a> {
+    pub backup: &'a Backup,
+    pub path: &'a WalPath,
+    /// The end of the archive, as far as it is known.
+    pub archived_until: Lsn,
 }
 
 /// Where a recovery ends.
 #[derive(Clone, Copy)]
-pub enum Until<'a> {
+pub(crate) enum Until<'a> {
     /// It stays a standby, which continues from the end of the backup.
     Consistent,
     /// It begins this timeline at the target.
-    Target(&'a Target, Timeline),
+    Target(&'a RestorePlan, Timeline),
+}
+
+pub(crate) struct Recovered {
+    /// The last one that PostgreSQL has replayed.
+    pub last_commit: Option<Timestamp>,
+    pub settings: Settings,
 }
 
 impl<E: Engine> Site<'_, E> {
     /// Restores the backup to the stage for new data, and recovers it up to the target. There, it begins `timeline`.
-    /// Returns its parent.
     pub async fn restore(
         &self,
         plan: &RestorePlan,
-        path: &WalPath,
+        route: Route<'_>,
         (timeline, mark): (Timeline, Option<Restored>),
-    ) -> Result<HistoryEntry> {
-        self.staged(&plan.backup, true, |dir| async move {
-            let dir = &dir;
-            self.recover(dir, path, Until::Target(&plan.target, timeline), &[]).await?;
-            let parent = history::read_history(dir, timeline)?.pop();
-            let parent = parent.ok_or_else(|| BackupError(format!("the recovery has not begun timeline {timeline}")))?;
-            if parent.end < plan.must_reach {
-                let text = format!("the recovery has ended at {}, but the archive has WAL up to {}; run `howdah backup verify`", parent.end, plan.must_reach);
-                return Err(BackupError(text));
-            }
-            if let Some(mark) = mark {
-                let file = dir.join("pg_wal").join(history::file_name(timeline));
-                let text = files::read_if_there(&file)?.unwrap_or_default();
-                files::write_atomic(&file, &[text, mark.comment().into_bytes()].concat(), 0o600)?;
-            }
-            Ok(parent)
+    ) -> Result<()> {
+        self.staged(route, Until::Target(plan, timeline), |dir| {
+            let Some(mark) = mark else { return Ok(()) };
+            let file = dir.join("pg_wal").join(history::file_name(timeline));
+            let text = files::read_if_there(&file)?.unwrap_or_default();
+            Ok(files::write_atomic(&file, &[text, mark.comment().into_bytes()].concat(), 0o600)?)
         })
         .await
     }
 
     /// Restores the backup to the stage for new data, as a standby.
-    pub async fn restore_standby(&self, label: &str, path: &WalPath) -> Result<()> {
-        self.staged(label, false, |dir| async move {
-            self.recover(&dir, path, Until::Consistent, &[]).await.map(drop)
-        })
-        .await
+    pub async fn restore_standby(&self, route: Route<'_>) -> Result<()> {
+        self.staged(route, Until::Consistent, |_| Ok(())).await
     }
 
-    async fn staged<T, F: Future<Output = Result<T>>>(
+    /// Fails if the backup's list of files cannot be read, or if it cannot replace this member's data.
+    pub async fn check(&self, backup: &Backup) -> Result<()> {
+        let tablespaces = self.engine.tablespaces(&backup.label).await?;
+        let locations = tablespaces.into_iter().map(|it| it.location).collect();
+        Ok(Destination::new(self.data_dir, self.install.major, locations).map(drop)?)
+    }
+
+    async fn staged(
         &self,
-        label: &str,
-        replays: bool,
-        recover: impl FnOnce(PathBuf) -> F,
-    ) -> Result<T> {
-        let mut tablespaces = self.engine.tablespaces(label).await?;
-        if replays {
-            self.check_tablespaces(label, &tablespaces)?;
-        }
-        let locations = tablespaces.iter().map(|it| it.location.clone()).collect();
-        let to = Destination::new(self.data_dir, self.install.major, locations)?;
-        for tablespace in &mut tablespaces {
-            tablespace.location =
-                Place::of_tablespace(tablespace.location.clone()).stage(Stage::New);
-        }
+        route: Route<'_>,
+        until: Until<'_>,
+        finish: impl FnOnce(&Path) -> Result<()>,
+    ) -> Result<()> {
+        let mut room =
+            Room::Stage(Destination::new(self.data_dir, self.install.major, Vec::new())?);
         let fill = async {
-            let dir = to.new_data();
-            to.prepare().await?;
-            self.write_files(label, &dir, &tablespaces).await?;
-            to.link_new_wal()?;
-            let result = recover(dir.clone()).await?;
+            self.fill(&mut room, route, until).await?;
+            let dir = room.data_dir();
+            finish(&dir)?;
+            restored::keep_configuration(self.data_dir, &dir)?;
             restored::complete(self.install, &dir).await?;
-            to.end()?;
-            Ok(result)
+            room.end()
         };
-        let result = with_space(to.dirs().collect(), fill).await;
-        if result.is_err()
-            && let Err(why) = to.clear().await
-        {
-            tracing::warn!(%why, "cannot remove the data of the failed restore");
+        let result = fill.await;
+        if result.is_err() {
+            room.clear_after_failure().await;
         }
         result
     }
 
-    /// The replay of `CREATE TABLESPACE` would write to the directory that this member's own data uses.
-    pub fn check_tablespaces(&self, label: &str, of_backup: &[Tablespace]) -> Result<()> {
-        let is_known = |link: &Path| of_backup.iter().any(|it| link.ends_with(it.oid.to_string()));
-        match tablespace_links(self.data_dir)?.into_iter().find(|(link, _)| !is_known(link)) {
-            Some((_, location)) => Err(BackupError(format!(
-                "the tablespace in {} is newer than the backup {label}; use a later backup, or restore to a new cluster",
-                location.display()
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    pub(crate) async fn write_files(
+    /// Writes the files, and recovers them. If the WAL needs other settings, this begins again with those.
+    pub(crate) async fn fill(
         &self,
-        label: &str,
-        dir: &Path,
-        tablespaces: &[Tablespace],
-    ) -> Result<()> {
-        for dir in tablespaces.iter().map(|it| it.location.as_path()).chain([dir]) {
-            create_dir(dir)?;
-        }
-        self.engine.restore(label, dir, tablespaces).await
-    }
-
-    /// Returns the time of the last commit that was replayed. `more` are further arguments for the server.
-    pub(crate) async fn recover(
-        &self,
-        dir: &Path,
-        path: &WalPath,
+        room: &mut Room,
+        route: Route<'_>,
         until: Until<'_>,
-        more: &[&str],
-    ) -> Result<Option<Timestamp>> {
-        let history_file = work_dir(self.data_dir)
-            .join(format!("history.{}", dir.file_name().unwrap_or_default().display()));
-        scripts::write_history(&history_file, path)?;
-        let command = scripts::restore_command(
-            self.data_dir,
-            &history_file,
-            &self.engine.fetch_command(),
-            OnError::Abort,
-        );
-        let mut parameters = parameters(until);
-        parameters.insert("restore_command".to_owned(), command);
-        // `latest` would follow any history in the archive.
-        parameters.insert("recovery_target_timeline".to_owned(), path.timeline.to_string());
-        if let Until::Target(_, timeline) = until {
-            history::put_comment_history(dir, path.timeline, timeline)?;
+    ) -> Result<Recovered> {
+        let (label, mut learned) = (&route.backup.label, None);
+        let of_backup = self.engine.tablespaces(label).await?;
+        loop {
+            room.prepare().await?;
+            let mut tablespaces = of_backup.clone();
+            for it in &mut tablespaces {
+                it.location = room.tablespace(it.oid, &it.location).await?;
+            }
+            // The member's own data may share a volume.
+            let is_full = until_nearly_full(room.dirs());
+            let attempt = async {
+                let dir = room.data_dir();
+                create_dir(&dir)?;
+                let on_percent = |percent| self.meter.set(Phase::RestoringFiles, percent);
+                on_percent(0.0);
+                self.engine.restore(label, (&dir, &tablespaces), &on_percent).await?;
+                room.link_wal()?;
+                let settings = match learned.take() {
+                    Some(settings) => settings,
+                    None => Settings::first(self.install, self.data_dir, &dir).await?,
+                };
+                Box::pin(self.recover(room, route, until, settings)).await
+            };
+            let result = tokio::select! {
+                result = attempt => result?,
+                why = is_full => return Err(why.into()),
+            };
+            match result {
+                Ok(recovered) => return Ok(recovered),
+                Err(better) => learned = Some(better),
+            }
         }
-        let (args, mut last_commit) = ([&ARGS[..], more].concat(), None);
+    }
+
+    /// The inner error has the settings for another attempt.
+    async fn recover(
+        &self,
+        room: &mut Room,
+        route: Route<'_>,
+        until: Until<'_>,
+        settings: Settings,
+    ) -> Result<std::result::Result<Recovered, Settings>> {
+        let dir = room.data_dir();
+        if let Until::Target(_, timeline) = until {
+            history::put_comment_history(&dir, route.path.timeline, timeline)?;
+        }
+        let (mut feed, mut last_commit) = (Feed::new(self, route, until, &dir)?, None);
         let on_line = |line: &str| {
             let time = line.split_once("last completed transaction was at log time ");
             last_commit = time.and_then(|(_, time)| parse_time(time)).or(last_commit);
         };
-        let how = Recovery { uses_archive: true, parameters, keeps_parameters: false, args: &args };
-        restored::recover(self.install, dir, how, on_line).await?;
-        Ok(last_commit)
-    }
-}
-
-/// Gives the work up before it fills a volume, which the member's own data may share.
-pub(crate) async fn with_space<T>(
-    dirs: Vec<PathBuf>,
-    work: impl Future<Output = Result<T>>,
-) -> Result<T> {
-    tokio::select! {
-        result = work => result,
-        why = until_nearly_full(dirs) => Err(why.into()),
-    }
-}
-
-fn parameters(until: Until<'_>) -> BTreeMap<String, String> {
-    let target = match until {
-        Until::Consistent => Some(("recovery_target", "immediate".to_owned())),
-        Until::Target(Target::Time(micros), _) => {
-            Some(("recovery_target_time", timestamp(*micros).strftime("%F %T%.6f+00").to_string()))
+        let how = Recovery {
+            uses_archive: true,
+            parameters: settings::parameters(route.path, until),
+            settings: OfData::Nothing,
+            args: &settings.args(route.path),
+        };
+        let result = tokio::select! {
+            result = restored::recover(self.install, &dir, how, on_line) => result,
+            why = feed.run(room) => return Err(why),
+        };
+        if let Err(why) = result {
+            let why = BackupError::from(why);
+            let Some(better) = settings.better(self.install, &dir, feed.limits(), &why).await
+            else {
+                return Err(feed.failure().unwrap_or(why));
+            };
+            tracing::warn!(%why, "restoring the backup again, with the parameters that its WAL needs");
+            return Ok(Err(better));
         }
-        Until::Target(Target::Lsn(lsn), _) => Some(("recovery_target_lsn", lsn.to_string())),
-        Until::Target(Target::Name(name), _) => Some(("recovery_target_name", name.clone())),
-        Until::Target(Target::Latest, _) => None,
-    };
-    let action = if matches!(until, Until::Consistent) { "shutdown" } else { "promote" };
-    let all = target.into_iter().chain([
-        ("recovery_target_action", action.to_owned()),
-        ("recovery_target_inclusive", "on".to_owned()),
-    ]);
-    all.map(|(name, value)| (name.to_owned(), value)).collect()
+        let parent = match until {
+            Until::Consistent => None,
+            Until::Target(plan, timeline) => Some(parent(&dir, plan, timeline, feed.failure())?),
+        };
+        feed.clean_up(parent.map(|it| it.end)).await?;
+        Ok(Ok(Recovered { last_commit, settings }))
+    }
+}
+
+/// Where the new timeline begins. Without a target, PostgreSQL takes any `failure` for the end of the archive.
+fn parent(
+    dir: &Path,
+    plan: &RestorePlan,
+    timeline: Timeline,
+    failure: Option<BackupError>,
+) -> Result<HistoryEntry> {
+    if let Some(why) = failure.filter(|_| plan.target == Target::Latest) {
+        return Err(why);
+    }
+    let parent = history::read_history(dir, timeline)?.pop();
+    let parent = parent
+        .ok_or_else(|| BackupError(format!("the recovery has not begun timeline {timeline}")))?;
+    if parent.end < plan.must_reach {
+        return Err(BackupError(format!(
+            "the recovery has ended at {}, but the archive has WAL up to {}; run `howdah backup verify`",
+            parent.end, plan.must_reach
+        )));
+    }
+    Ok(parent)
 }

@@ -13,15 +13,6 @@ use crate::{Result, create_dir, file_name, work_dir};
 
 const PROGRESS: &str = "archived";
 
-/// What a recovery does if the store fails.
-#[derive(Clone, Copy, Debug)]
-pub enum OnError {
-    /// For a standby, which tries again.
-    Continue = 1,
-    /// For a restore, which would otherwise end early without an error.
-    Abort = 255,
-}
-
 pub fn install(data_dir: &Path) -> Result<()> {
     let dir = work_dir(data_dir);
     create_dir(&dir)?;
@@ -77,22 +68,12 @@ pub fn write_history(file: &Path, path: &WalPath) -> Result<()> {
     Ok(())
 }
 
-/// `history` is written by [`write_history`], and `fetch` is an [`Engine::fetch_command`](crate::Engine).
-pub fn restore_command(
-    data_dir: &Path,
-    history: &Path,
-    fetch: &[String],
-    on_error: OnError,
-) -> String {
-    let (script, fetch) =
-        (work_dir(data_dir).join("fetch.sh"), fetch.iter().map(|word| quoted(word)));
-    format!(
-        "sh {} {} {} %f %p {}",
-        path(&script),
-        path(history),
-        on_error as u8,
-        fetch.collect::<Vec<_>>().join(" ")
-    )
+/// The command of a standby. `history` is written by [`write_history`], and `fetch` is an
+/// [`own_fetch_command`](crate::pgbackrest::own_fetch_command).
+pub fn restore_command(data_dir: &Path, history: &Path, fetch: &[String]) -> String {
+    let script = work_dir(data_dir).join("fetch.sh");
+    let fetch: Vec<String> = fetch.iter().map(|word| quoted(word)).collect();
+    format!("sh {} {} %f %p {}", path(&script), path(history), fetch.join(" "))
 }
 
 #[cfg(test)]
@@ -148,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn wal_past_a_fork_point_is_never_fetched_and_a_failing_store_aborts_a_restore() {
+    fn wal_past_a_fork_point_is_never_fetched_and_a_failing_store_does_not_end_a_standby() {
         let root = tempfile::tempdir().unwrap();
         let (dir, history) = (data_dir(root.path()), root.path().join("history"));
         let ancestors = vec![HistoryEntry { timeline: Timeline(1), end: Lsn(5 * SIZE + 40) }];
@@ -162,11 +143,11 @@ mod tests {
             ("00000003.history", 0, 0),
             ("00000004.history", 0, 1),
             ("000000030000000000000006", 1, 1),
-            ("000000030000000000000006", 49, 255),
+            ("000000030000000000000006", 255, 1),
         ] {
             let fetch = ["sh".to_owned(), "-c".to_owned(), format!("exit {store_exits}")];
             assert_eq!(
-                run(&dir, &restore_command(&dir, &history, &fetch, OnError::Abort), file),
+                run(&dir, &restore_command(&dir, &history, &fetch), file),
                 Some(code),
                 "{file}"
             );

@@ -1,46 +1,67 @@
-//! Fetches single segments, and reads their records.
+//! Reads single segments.
 
-use std::path::Path;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
 
 use howdah_core::backup::wal::WalPath;
 use howdah_core::{Lsn, Position};
 use howdah_postgres::files::{self, IoContext as _};
-use howdah_postgres::install::Install;
-use howdah_postgres::saved_wal::{Transaction, transaction_of};
-use howdah_postgres::tool::Tool;
+use howdah_postgres::walscan::{Meaning, Record, WalScan};
 
-use crate::{Engine, Result, file_name};
+use crate::{BackupError, Engine, Result, file_name};
 
-/// `data_dir` is any data of the cluster.
+pub(crate) fn scan(wal_dir: PathBuf, path: &WalPath) -> WalScan<'_> {
+    WalScan {
+        wal_dir,
+        segment_size: path.segment_size,
+        system_identifier: None,
+        history: &path.ancestors,
+        timeline: path.timeline,
+    }
+}
+
+/// Folds the valid records that begin in a segment in `dir`.
+pub(crate) async fn fold<T: Send + 'static>(
+    (dir, path): (&Path, &WalPath),
+    (segment, major): (Position, u32),
+    mut result: T,
+    add: impl Fn(&mut T, Record) + Send + 'static,
+) -> Result<T> {
+    let (dir, mut path) = (dir.to_owned(), path.clone());
+    // A later timeline can have its own version of the segment.
+    path.ancestors.retain(|it| it.timeline < segment.timeline);
+    path.timeline = segment.timeline;
+    let read = move || {
+        let scan = scan(dir, &path);
+        if let Some(mut cursor) = scan.first_record(segment.lsn) {
+            scan.records(&mut cursor, (path.after(segment).lsn, major), |record| {
+                add(&mut result, record);
+                ControlFlow::Continue(())
+            })?;
+        }
+        Ok(result)
+    };
+    tokio::task::spawn_blocking(read).await?
+}
+
+/// Fetches a segment that the archive must have. `data_dir` is any data of the cluster.
 pub(crate) async fn fetch(
     engine: &impl Engine,
     data_dir: &Path,
     name: &str,
     to: &Path,
 ) -> Result<()> {
-    let command = engine.fetch_command();
-    let tool = command.iter().skip(1).fold(Tool::at(command[0].clone().into()), Tool::arg);
-    tool.arg(data_dir).arg(name).arg(to).run(|_| ()).await?;
-    Ok(())
-}
-
-/// The records of one resource manager, with times in UTC.
-pub(crate) async fn records(
-    install: &Install,
-    file: &Path,
-    manager: &str,
-) -> Result<Vec<Transaction>> {
-    let dump = Tool::new(install, "pg_waldump").env("TZ", "UTC").arg(format!("--rmgr={manager}"));
-    // It fails at the end of the file.
-    let output = dump.arg(file).run_unchecked(|_| ()).await?.stdout;
-    Ok(output.lines().filter_map(transaction_of).collect())
+    let is_found = engine.fetch(data_dir, name, to).await?;
+    is_found
+        .then_some(())
+        .ok_or_else(|| BackupError(format!("the archive lacks the segment {name}")))
 }
 
 /// Fetches the segments that are missing between the last checkpoint before `fork` and `fork`. A rewind needs them, and
 /// PostgreSQL removes them early, because each segment that is ended for the archive counts in full for `wal_keep_size`.
 pub async fn fetch_for_rewind(
     engine: &impl Engine,
-    install: &Install,
+    major: u32,
     data_dir: &Path,
     (path, fork): (&WalPath, Position),
 ) -> Result<()> {
@@ -58,22 +79,15 @@ pub async fn fetch_for_rewind(
             std::fs::rename(&partial, &file).context("rename", &partial)?;
         }
         if redo.is_none() {
-            redo = records(install, &file, "XLOG")
-                .await?
-                .iter()
-                .rev()
-                .find_map(|it| redo_before(it, fork.lsn));
+            let last_redo = move |last: &mut Option<Lsn>, record: Record| match record.meaning {
+                Meaning::Checkpoint { redo } if record.start < fork.lsn => *last = Some(redo),
+                _ => {}
+            };
+            redo = fold((&dir, path), (segment, major), None, last_redo).await?;
         }
         if segment.lsn == Lsn(0) || redo.is_some_and(|redo| redo >= segment.lsn) {
             return Ok(());
         }
         segment = path.segment(Lsn(segment.lsn.0 - 1));
     }
-}
-
-/// Where the replay of a checkpoint begins, if the record is one before `end`.
-fn redo_before(record: &Transaction, end: Lsn) -> Option<Lsn> {
-    let is_checkpoint =
-        record.kind.starts_with("CHECKPOINT_") && record.lsn.parse::<Lsn>().ok()? < end;
-    record.detail.strip_prefix("redo ").filter(|_| is_checkpoint)?.split(';').next()?.parse().ok()
 }

@@ -248,6 +248,7 @@ fn action_sample(name: &str) -> Option<OperationView> {
         "howdah failover" => ("n2", vec![Step::EpochEndRequested { epoch: Epoch(1) }], changed),
         "howdah reinit" => {
             let copying = Step::MemberProgress {
+                remaining_s: Some(12),
                 member: "n3".into(),
                 state: MemberState::Copying,
                 progress: Some(CopyProgress { percent: 40, bytes: 16 << 20 }),

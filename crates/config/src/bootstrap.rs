@@ -101,6 +101,7 @@ pub(super) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
         synchronous_node_count: dcs.value("synchronous_node_count"),
         maximum_lag_on_syncnode_bytes: limits_sync_lag.then(|| dcs.size(SYNC_LAG)).flatten(),
         slots: slots::read(dcs),
+        backup: crate::backup::read_cluster_wide(dcs),
     };
     check_settings(dcs, &postgresql, &settings);
     settings

@@ -130,7 +130,11 @@ pub fn suggestion(asked: &str) -> Option<&'static str> {
 
 /// Whether the value must not be shown.
 pub fn is_secret(path: &str) -> bool {
+    let is_secret_option = |name: &str| {
+        name.rsplit(['-', '_']).next().is_some_and(|it| ["key", "secret", "token"].contains(&it))
+    };
     path.rsplit('.').next() == Some("password")
+        || path.strip_prefix("backup.options.").is_some_and(is_secret_option)
 }
 
 /// Finds a key by its last part, if only one section has it.

@@ -44,6 +44,14 @@ pub(super) fn in_file(section: &Section<'_>, key: &str) -> Option<Secret> {
     read_password_file(section, key, Path::new(&section.text(key)?)).map(Secret::new)
 }
 
+/// Reads a file that [`in_file`] has accepted. `None` if it is not usable now, for example while it is replaced.
+pub(super) fn read_again(path: &Path) -> Option<Secret> {
+    let bytes = read_limited(path).ok()?;
+    let text = howdah_pki::text::decode(&bytes).ok()?;
+    let password = Some(text.trim_end_matches(['\n', '\r'])).filter(|it| is_password(it))?;
+    Some(Secret::new(password.to_owned()))
+}
+
 fn read_password_file(section: &Section<'_>, key: &str, path: &Path) -> Option<String> {
     if path.is_relative() {
         // It can be the password itself.

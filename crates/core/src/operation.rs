@@ -121,6 +121,7 @@ pub enum Step {
         member: MemberName,
         state: MemberState,
         progress: Option<CopyProgress>,
+        remaining_s: Option<u64>,
     },
     RestartStarted {
         member: MemberName,

@@ -18,6 +18,7 @@ pub struct CertificateInfo {
     /// DNS names and IP addresses for which the certificate is valid.
     pub hosts: Vec<String>,
     pub subject: String,
+    pub common_name: Option<String>,
     pub issuer: String,
     pub not_before: SystemTime,
     pub not_after: SystemTime,
@@ -71,7 +72,9 @@ impl CertificateInfo {
             GeneralName::URI(uri) => Some(*uri),
             _ => None,
         });
+        let common_name = read.subject().iter_common_name().next().and_then(|it| it.as_str().ok());
         Ok(Self {
+            common_name: common_name.map(str::to_owned),
             identity: Identity::from_uris(uris),
             hosts: names.iter().filter_map(host).collect(),
             subject: read.subject().to_string(),
@@ -139,6 +142,7 @@ mod tests {
                 .map(str::to_owned)
                 .into(),
             subject: String::new(),
+            common_name: None,
             issuer: String::new(),
             not_before: SystemTime::UNIX_EPOCH,
             not_after: SystemTime::UNIX_EPOCH,

@@ -4,14 +4,17 @@
 //! removed from the environment: a user's settings for psql must not make a copy use another
 //! server. Messages are in English, because they are parsed.
 
+mod stall;
+
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
-use tokio::process::Command;
+use tokio::process::{ChildStdout, Command};
 
 use crate::install::Install;
 
@@ -19,6 +22,8 @@ use crate::install::Install;
 const TAIL_LINES: usize = 12;
 /// Limit of the standard output in bytes. The rest is discarded.
 const MAX_STDOUT: u64 = 64 << 20;
+/// Limit of a line of the error output in bytes.
+const MAX_MESSAGE: usize = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
@@ -26,6 +31,8 @@ pub enum ToolError {
     Spawn { program: PathBuf, source: std::io::Error },
     #[error("cannot read the output of {}: {source}", program.display())]
     Output { program: PathBuf, source: std::io::Error },
+    #[error("{} has made no progress for {} s", program.display(), limit.as_secs())]
+    Stalled { program: PathBuf, limit: Duration },
     #[error("{} failed ({status}): {message}", program.display())]
     Failed {
         program: PathBuf,
@@ -51,6 +58,7 @@ pub struct Tool {
     envs: Vec<(&'static str, OsString)>,
     dir: Option<PathBuf>,
     keeps_environment: bool,
+    stall_limit: Option<Duration>,
 }
 
 /// Kills a process group when it is dropped. pg_basebackup streams WAL in a child process, which would otherwise continue.
@@ -84,6 +92,7 @@ impl Tool {
             envs: vec![("LC_ALL", "C".into())],
             dir: None,
             keeps_environment: false,
+            stall_limit: None,
         }
     }
 
@@ -91,6 +100,11 @@ impl Tool {
     pub fn with_environment(mut self) -> Self {
         self.envs.retain(|(name, _)| *name != "LC_ALL");
         Self { keeps_environment: true, ..self }
+    }
+
+    /// Ends the program if it neither reads nor writes anything for this long.
+    pub fn with_stall_limit(self, limit: Duration) -> Self {
+        Self { stall_limit: Some(limit), ..self }
     }
 
     /// Sets the working directory.
@@ -147,7 +161,7 @@ impl Tool {
     }
 
     fn command(self) -> Command {
-        let Self { program, args, envs, dir, keeps_environment } = self;
+        let Self { program, args, envs, dir, keeps_environment, .. } = self;
         let mut command = Command::new(&program);
         for (name, _) in std::env::vars_os() {
             let is_password = |n: &str| {
@@ -168,8 +182,29 @@ impl Tool {
     }
 
     /// Like [`Tool::run`], but a failure of the program is only visible in the status.
-    pub async fn run_unchecked(self, mut line: impl FnMut(&str)) -> Result<Finished, ToolError> {
-        let (program, mut command) = (self.program.clone(), self.command());
+    pub async fn run_unchecked(self, line: impl FnMut(&str)) -> Result<Finished, ToolError> {
+        self.run_reading(read_all, line).await
+    }
+
+    /// Like [`Tool::run_unchecked`], but passes each line of the standard output to `out`, so that only a line has a limit.
+    pub async fn run_streaming(
+        self,
+        mut out: impl FnMut(&str),
+        line: impl FnMut(&str),
+    ) -> Result<Finished, ToolError> {
+        let read = |from| async move {
+            read_lines(from, MAX_STDOUT as usize, &mut out).await.map(|()| String::new())
+        };
+        self.run_reading(read, line).await
+    }
+
+    async fn run_reading<F: Future<Output = std::io::Result<String>>>(
+        self,
+        read_stdout: impl FnOnce(ChildStdout) -> F,
+        mut line: impl FnMut(&str),
+    ) -> Result<Finished, ToolError> {
+        let (program, stall_limit) = (self.program.clone(), self.stall_limit);
+        let mut command = self.command();
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command
             .spawn()
@@ -185,9 +220,16 @@ impl Tool {
             }
             tail.push(text.to_owned());
         };
-        let both = async { tokio::try_join!(read_all(stdout), read_lines(stderr, &mut on_line)) };
+        let both = async {
+            tokio::try_join!(read_stdout(stdout), read_lines(stderr, MAX_MESSAGE, &mut on_line))
+        };
         let output = |source| ToolError::Output { program: program.clone(), source };
-        let (stdout, ()) = both.await.map_err(output)?;
+        let (stdout, ()) = tokio::select! {
+            read = both => read.map_err(output)?,
+            limit = stall::until_stalled(child.id(), stall_limit) => {
+                return Err(ToolError::Stalled { program, limit });
+            }
+        };
         let status = child.wait().await.map_err(output)?;
         // The number can now be given to another process.
         group.0 = None;
@@ -206,16 +248,17 @@ async fn read_all(mut from: impl AsyncRead + Unpin) -> std::io::Result<String> {
 /// overwrites the previous one.
 async fn read_lines(
     mut from: impl AsyncRead + Unpin,
+    max_bytes: usize,
     on_line: &mut impl FnMut(&str),
 ) -> std::io::Result<()> {
     let mut buffer = [0_u8; 4096];
     let mut line = Vec::new();
     let mut flush = |line: &mut Vec<u8>| {
-        let text = String::from_utf8_lossy(line).trim_end().to_owned();
-        line.clear();
-        if !text.is_empty() {
-            on_line(&text);
+        let text = String::from_utf8_lossy(line);
+        if !text.trim_end().is_empty() {
+            on_line(text.trim_end());
         }
+        line.clear();
     };
     loop {
         let count = from.read(&mut buffer).await?;
@@ -225,7 +268,7 @@ async fn read_lines(
         }
         for &byte in &buffer[..count] {
             // The limit bounds the memory if the program never ends a line.
-            if byte == b'\n' || byte == b'\r' || line.len() >= 64 * 1024 {
+            if byte == b'\n' || byte == b'\r' || line.len() >= max_bytes {
                 flush(&mut line);
             } else {
                 line.push(byte);
@@ -250,5 +293,17 @@ mod tests {
         assert_eq!(done.stdout, "Cx\n");
         let none = Tool::at("/nonexistent/howdah".into()).run(|_| ()).await.unwrap_err();
         assert!(none.to_string().contains("bin_dir"), "{none}");
+    }
+
+    #[tokio::test]
+    async fn the_stall_limit_ends_only_a_program_without_progress() {
+        let run = |script: &str| {
+            let shell = Tool::at("/bin/sh".into()).arg("-c").arg(script);
+            shell.with_stall_limit(Duration::from_secs(2)).run(|_| ())
+        };
+        let (slow, hanging) =
+            tokio::join!(run("for _ in `seq 30`; do echo; sleep 0.1; done"), run("sleep 600"));
+        assert_eq!(slow.unwrap().stdout.len(), 30);
+        assert!(matches!(hanging, Err(ToolError::Stalled { .. })), "{hanging:?}");
     }
 }

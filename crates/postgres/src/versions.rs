@@ -59,6 +59,11 @@ pub fn compares_ip_addresses(major: u32) -> bool {
     major >= 15
 }
 
+/// The size of an entry in a commit record's list of dropped statistics.
+pub fn dropped_statistics_bytes(major: u32) -> usize {
+    if major >= 18 { 16 } else { 12 }
+}
+
 /// Major version in the output of `postgres --version` or in a `PG_VERSION` file.
 pub fn major_of(text: &str) -> Option<u32> {
     let word = text.split_whitespace().find(|w| w.starts_with(|c: char| c.is_ascii_digit()))?;

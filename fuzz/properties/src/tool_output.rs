@@ -1,6 +1,7 @@
 //! The output of PostgreSQL's programs: `pg_waldump`, `pg_basebackup`, `postgres --version` and
-//! `postgres --describe-config`.
+//! `postgres --describe-config`; and the log of pgBackRest.
 
+use howdah_backup::pgbackrest::messages;
 use howdah_core::Lsn;
 use howdah_postgres::fuzzing::{has_tls, progress, transaction};
 use howdah_postgres::versions::major_of;
@@ -11,7 +12,10 @@ use crate::text;
 pub fn tool_output(bytes: &[u8]) -> bool {
     let text = text(bytes);
     let mut accepted = false;
+    assert!(!messages::cause(&text).contains(char::is_control));
+    assert!(messages::faults(&text).iter().all(|fault| !fault.contains('\n')));
     for line in text.lines() {
+        assert!(messages::percent(line).is_none_or(|it| (0.0..=100.0).contains(&it)));
         if let Some(one) = transaction(line) {
             accepted = true;
             assert!(line.contains(&one.xid.to_string()), "{one:?}");

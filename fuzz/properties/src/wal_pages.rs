@@ -2,9 +2,10 @@
 
 use std::fs::File;
 use std::io::Write;
+use std::ops::ControlFlow;
 
 use howdah_core::{Lsn, Position, Timeline};
-use howdah_postgres::walscan::{WalScan, WalScanError};
+use howdah_postgres::walscan::{Meaning, Record, RecordCursor, WalScan, WalScanError};
 
 use crate::draw::Draw;
 
@@ -33,8 +34,11 @@ pub fn wal_pages(bytes: &[u8]) -> bool {
     for _ in 0..count {
         let long = draw.flag();
         let length = usize::from(draw.byte()) * if long { 64 } else { 1 };
-        let (rmgr, info) = (draw.byte() % 4, draw.byte());
-        ends.push(writer.record(length, rmgr, info));
+        let (rmgr, info) = (draw.byte() % 6, draw.byte());
+        // Most records that are decoded begin with the header of their main data.
+        let main = draw.flag().then_some([255, 0]).into_iter().flatten();
+        let body: Vec<u8> = main.chain(bytes.iter().copied().cycle()).take(length).collect();
+        ends.push(writer.record(&body, rmgr, info));
     }
     let damaged_at = damage(&mut draw, &mut writer.bytes);
     let Some(end) = scan(number, &writer.bytes) else {
@@ -56,6 +60,25 @@ pub fn wal_pages(bytes: &[u8]) -> bool {
         assert_eq!(end, intact);
     }
     true
+}
+
+/// Decoding ends where the scan does, also after the locations of tablespaces are removed.
+fn check_records(scan: &WalScan<'_>, from: Position, end: Lsn) {
+    for is_patched in [false, true] {
+        let (mut cursor, mut patches) = (RecordCursor::new(from.lsn), Vec::new());
+        let visit = |record: Record| {
+            if let Meaning::CreateTablespace { location, .. } = &record.meaning {
+                assert!(!is_patched || location.as_os_str().is_empty(), "{record:?}");
+            }
+            patches.extend(record.patches);
+            ControlFlow::Continue(())
+        };
+        scan.records(&mut cursor, (Lsn(u64::MAX), 18), visit).expect("readable");
+        assert_eq!(cursor.at, end);
+        for patch in patches {
+            patch.write(patch.new, (&scan.wal_dir, from.timeline), SEGMENT).expect("written");
+        }
+    }
 }
 
 /// The end of the valid WAL, relative to the beginning of the segment, if there is any.
@@ -80,6 +103,7 @@ fn scan(number: u64, bytes: &[u8]) -> Option<u64> {
         Ok(end) => {
             assert_eq!(end.position.timeline, Timeline(1));
             assert!(end.last_record < end.position.lsn && !end.why.is_empty(), "{end:?}");
+            check_records(&scan, from, end.position.lsn);
             Some(end.position.lsn.0 - base)
         }
         Err(WalScanError::BadStart { start, why }) => {
@@ -143,18 +167,17 @@ impl Writer {
     }
 
     /// Writes a record, and returns the position of the next one.
-    fn record(&mut self, length: usize, rmgr: u8, info: u8) -> u64 {
+    fn record(&mut self, body: &[u8], rmgr: u8, info: u8) -> u64 {
         if self.at.is_multiple_of(PAGE) {
             self.page(0);
         }
         let start = self.base + self.at;
-        let body = vec![rmgr; length];
         let mut record = Vec::new();
-        record.extend((24 + length as u32).to_le_bytes());
+        record.extend((24 + body.len() as u32).to_le_bytes());
         record.extend(0_u32.to_le_bytes());
         record.extend(self.prev.to_le_bytes());
         record.extend([info, rmgr, 0, 0]);
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&body), &record);
+        let crc = crc32c::crc32c_append(crc32c::crc32c(body), &record);
         record.extend(crc.to_le_bytes());
         record.extend(body);
         let mut rest = &record[..];

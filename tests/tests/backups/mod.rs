@@ -2,10 +2,12 @@
 
 mod archive;
 mod history;
+mod proofs;
 mod restore;
 mod schedules;
 mod stores;
 mod tasks;
+mod worst_day;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -74,6 +76,26 @@ async fn restore(cluster: &Cluster, target: &[&str], rows: &str) -> Result<()> {
         superuser_gets(member, ROWS, rows).await?;
     }
     Ok(())
+}
+
+/// Restores to a private server, and returns the result of a query there.
+fn query_private_server(cluster: &Cluster, target: &[&str], query: &str) -> Result<String> {
+    let (env, file) = (&cluster.test_env, cluster.members[0].dir.join("howdah.yml"));
+    let dir = env.dir.join("a b");
+    let mut command = cluster.howdah_command(&[&["restore"], target].concat());
+    printed(command.arg("--to-dir").arg(&dir).arg("-c").arg(file))?;
+    let result = printed(&mut env.psql_command(&dir, 5432, query));
+    printed(env.postgres_command("pg_ctl").args(["stop", "-D"]).arg(dir.join("data")))?;
+    std::fs::remove_dir_all(dir)?;
+    result
+}
+
+/// Creates an empty directory for a tablespace.
+fn location(cluster: &Cluster, name: &str) -> Result<PathBuf> {
+    let (dir, (uid, gid)) = (cluster.test_env.dir.join(name), cluster.test_env.user.unzip());
+    std::fs::create_dir_all(&dir)?;
+    std::os::unix::fs::chown(&dir, uid, gid)?;
+    Ok(dir)
 }
 
 /// The files below `dir` whose path matches the pattern, in order.

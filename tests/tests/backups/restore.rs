@@ -31,7 +31,12 @@ async fn a_time_is_unambiguous_after_restores_and_no_timeline_is_used_twice() ->
 async fn an_idle_cluster_is_restored_to_a_recent_time_a_name_and_a_position() -> Result<()> {
     let cluster = cluster_with("targets", 1, &["archive_timeout: 1h"]).await?;
     insert(&cluster, 1).await?;
-    let lsn = sql(&cluster, "SELECT pg_create_restore_point('it''s 100%')").await?;
+    sql(&cluster, "SELECT pg_create_restore_point('it''s 100%')").await?;
+    // The commit is the next record.
+    let lsn =
+        sql(&cluster, "INSERT INTO t VALUES (9); SELECT pg_current_wal_insert_lsn() - 1").await?;
+    let lsn = lsn.lines().last().unwrap_or_default();
+    sql(&cluster, "DELETE FROM t WHERE id = 9").await?;
     insert(&cluster, 2).await?;
     let now = sql(&cluster, "SELECT clock_timestamp()").await?;
     let plan = cluster.howdah(&["restore", "--dry-run", "--at", &now])?;
@@ -51,9 +56,9 @@ async fn an_idle_cluster_is_restored_to_a_recent_time_a_name_and_a_position() ->
     let first =
         backups::list(&cluster)?["backups"][0]["label"].as_str().unwrap_or_default().to_owned();
     restore(&cluster, &["--at", &now], "1 2").await?;
-    restore(&cluster, &["--to-name", "it's 100%", "--from", &first], "1").await?;
+    restore(&cluster, &["--to-lsn", lsn], "1").await?;
     insert(&cluster, 3).await?;
-    restore(&cluster, &["--to-lsn", &lsn], "1").await?;
+    restore(&cluster, &["--to-name", "it's 100%", "--from", &first], "1").await?;
     let kept = cluster.members[0].data.with_extension("diverged");
     ensure!(kept.join("PG_VERSION").exists());
     backed_up(&cluster).await?;

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::{LIMIT, ROWS, cluster_with, insert_in_segments, sql};
-use crate::ordinary::superuser_gets;
+use crate::ordinary::{refusal, superuser_gets, switch_over};
 
 fn tasks(cluster: &Cluster) -> Result<Vec<Value>> {
     backups::list(cluster)?["tasks"].as_array().cloned().context("no tasks")
@@ -70,5 +70,13 @@ async fn a_member_is_built_from_a_backup_and_the_archive_on_another_member() -> 
     ensure!(member.log().contains("restoring a backup instead") && member.copies() == copies);
     let drilled = cluster.howdah(&["backup", "drill", "--member", &member.name])?;
     ensure!(drilled.contains("the data is intact"), "{drilled}");
+
+    // With the store on the leader, no standby can take a backup. The settings of its role must not end one.
+    if cluster.leader().await? != 2 {
+        switch_over(&cluster, 2).await?;
+    }
+    ensure!(refusal(&cluster, &["backup", "run", "--member", "n1"])?.contains("omit --member"));
+    sql(&cluster, "ALTER ROLE postgres SET idle_session_timeout = 50").await?;
+    cluster.howdah(&["backup", "run"])?;
     cluster.check_logs()
 }

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use howdah_backup::worker::{choose_runner, store};
-use howdah_backup::{BackupError, Engine as _};
+use howdah_backup::BackupError;
+use howdah_backup::worker::{choose_runner, store, why_standby_cannot_back_up};
 use howdah_core::backup::catalog::Catalog;
 use howdah_core::backup::wal::WalPath;
 use howdah_core::backup::{self, BackupCommand, BackupConflict, Done, Task};
 use howdah_core::operation::{Operation, OperationError, Success};
+use howdah_core::report::BackupFacts;
 use howdah_core::{ClusterState, Epoch, MemberName, Rejection, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::access::Caller;
@@ -46,13 +47,18 @@ pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsR
     let (waiting_segments, facts) =
         node.with_view(|view| (view.waiting_segments(), view.backup_facts()));
     let tasks = backups.results.iter().map(BackupTask::from);
+    let running = backups.running.as_ref().map(|run| running(run, facts.get(&run.runner)));
     let with_previous_data = facts.into_iter().filter(|(_, it)| it.has_previous_data);
     let mut response = BackupsResponse {
         destination: backup.destination.clone(),
         archive: store::archive_name(&state),
         waiting_segments,
-        next_backup_ms: backup.next_backup(clock::wall()).unwrap_or_default().0,
-        tasks: tasks.chain(backups.running.iter().map(BackupTask::from)).collect(),
+        next_backup_ms: backup
+            .calendar(&state.settings)
+            .next_backup(clock::wall())
+            .unwrap_or_default()
+            .0,
+        tasks: tasks.chain(running).collect(),
         previous_data_on: with_previous_data.map(|(name, _)| name.0).collect(),
         ..BackupsResponse::default()
     };
@@ -62,7 +68,7 @@ pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsR
     if tasks_only {
         return Ok(response);
     }
-    match async { store::engine(&config, &state, &node.statuses)?.contents().await }.await {
+    match async { store::contents(node, &store::engine(node, 0)?).await }.await {
         Ok(contents) => {
             response.recoverable_since_ms =
                 contents.catalog.recoverable_since(&path).unwrap_or_default().0;
@@ -71,6 +77,15 @@ pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsR
         Err(BackupError(why)) => response.store_error = why,
     }
     Ok(response)
+}
+
+fn running(run: &backup::Run, of_runner: Option<&BackupFacts>) -> BackupTask {
+    let task = BackupTask::from(run);
+    let Some((_, it)) = of_runner.and_then(|it| it.progress).filter(|(id, _)| *id == run.id) else {
+        return task;
+    };
+    let remaining_ms = it.remaining_s.unwrap_or(0).saturating_mul(1000);
+    BackupTask { progress: it.to_string(), progress_percent: it.percent, remaining_ms, ..task }
 }
 
 fn listed(catalog: &Catalog, path: &WalPath, state: &ClusterState) -> Vec<control::Backup> {
@@ -90,6 +105,7 @@ fn listed(catalog: &Catalog, path: &WalPath, state: &ClusterState) -> Vec<contro
         bytes: it.bytes,
         stored_bytes: it.stored_bytes,
         current: usable.contains(&it.label.as_str()),
+        flaw: it.flaw.map(|it| it.to_string()).unwrap_or_default(),
         drill_ms: drill_ms(&it.label).unwrap_or(0),
     });
     all.collect()
@@ -123,8 +139,19 @@ impl BeginTask {
             None => Ok(choose_runner(view, backup, config.tls.is_some(), (&task, 1))
                 .unwrap_or_else(|| node.me.clone())),
         })?;
-        if matches!(task, Task::Backup { .. }) && state.held().is_none() {
-            return Err(refused("a backup needs a leader; see `howdah explain`"));
+        if matches!(task, Task::Backup { .. }) {
+            let record = state.held();
+            let leader = &record
+                .ok_or_else(|| refused("a backup needs a leader; see `howdah explain`"))?
+                .holder;
+            let facts =
+                node.with_view(|view| view.backup_facts().remove(&runner)).unwrap_or_default();
+            let why = why_standby_cannot_back_up(backup, (&runner, &facts));
+            if let Some(why) = why.filter(|_| runner != *leader) {
+                return Err(refused(format!(
+                    "{runner} cannot take a backup: {why}; omit --member"
+                )));
+            }
         }
         Ok(Self { task, runner, epoch: state.epoch() })
     }

@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use howdah_core::backup::progress::remaining_s;
+use howdah_core::operation::CopyProgress;
 use howdah_core::operation::{Operation, OperationError, Step, Success, WaitingFor};
 use howdah_core::reason::Diagnostic;
+use howdah_core::report::MemberState;
 use howdah_core::report::{ClusterView, MemberStatus};
 use howdah_core::view::Job;
 use howdah_core::{DataId, MemberName, Reason, level};
 use howdah_node::Seen;
+use tokio::time::Instant;
 
 use crate::runner::{Outcome, Perform, Run};
 
@@ -63,7 +67,9 @@ impl Perform for Reinit {
 #[derive(Default)]
 struct Rebuild {
     old_data: DataId,
-    last_step: Option<Step>,
+    last_seen: Option<(MemberState, Option<CopyProgress>)>,
+    /// When a percentage was first seen.
+    measured_from: Option<(Instant, u64)>,
     has_begun: bool,
     failure: Option<Diagnostic>,
 }
@@ -71,16 +77,25 @@ struct Rebuild {
 impl Rebuild {
     fn observe(&mut self, run: &Run, member: &MemberName, status: &MemberStatus) -> Seen<Outcome> {
         let (state, progress) = (status.state.clone(), status.progress);
-        let step = Step::MemberProgress { member: member.clone(), state, progress };
-        let is_new = self.last_step.replace(step.clone()).as_ref() != Some(&step);
+        let seen = (state.clone(), progress);
+        let is_new = self.last_seen.replace(seen.clone()) != Some(seen);
         if is_new {
-            run.step(step);
+            let remaining_s = self.remaining_s(progress);
+            run.step(Step::MemberProgress { member: member.clone(), state, progress, remaining_s });
         }
         match self.result(member.clone(), status) {
             Some(result) => Seen::Result(result),
             None if is_new => Seen::Progress,
             None => Seen::Nothing,
         }
+    }
+
+    fn remaining_s(&mut self, progress: Option<CopyProgress>) -> Option<u64> {
+        let percent = u64::from(progress?.percent);
+        // Another attempt or phase begins with a lower value.
+        self.measured_from.take_if(|(_, first)| *first > percent);
+        let (began, first) = *self.measured_from.get_or_insert((Instant::now(), percent));
+        remaining_s(began.elapsed(), percent - first, 100_u64.saturating_sub(first))
     }
 
     fn result(&mut self, member: MemberName, status: &MemberStatus) -> Option<Outcome> {

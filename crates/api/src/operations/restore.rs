@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use howdah_backup::plan::Request;
+use howdah_backup::worker::flush;
 use howdah_backup::worker::preview::{Preview, preview};
 use howdah_core::backup::{BackupCommand, BackupConflict, Target, Task};
 use howdah_core::operation::{Operation, OperationError, Success};
@@ -38,6 +39,10 @@ pub(super) async fn answer(
         }
         Some(Action::Latest(true)) => (Target::Latest, false),
         Some(Action::Undo(true)) => (Target::Latest, true),
+        Some(Action::ArchiveNow(true)) => {
+            let failed = || refused("the leader has not archived its WAL; see `howdah doctor`");
+            return flush(node).await.then(RestoreResponse::default).ok_or_else(failed);
+        }
         Some(Action::Cancel(true)) if !request.dry_run => {
             return backups::run(node, caller, Cancel).await.map(|_| RestoreResponse::default());
         }
@@ -54,7 +59,8 @@ pub(super) async fn answer(
         return Err(refused(BackupConflict::Busy(Box::new(run.task.clone()))));
     }
     let from = Some(request.from_backup).filter(|it| !it.is_empty());
-    let planning = preview(node, Request { target, undo, from, accept_gap: request.accept_gap });
+    let accept_gap = request.accept_gap;
+    let planning = preview(node, Request { undo, from, accept_gap, ..Request::new(target) });
     let preview = Box::pin(planning).await.map_err(refused)?;
     let plan = Some(shown(&preview));
     if request.dry_run {
@@ -71,16 +77,18 @@ pub(super) async fn answer(
 }
 
 fn shown(preview: &Preview) -> RestorePlan {
-    let plan = &preview.plan;
+    let (plan, forecast) = (&preview.plan, &preview.forecast);
     RestorePlan {
         backup: plan.backup.label.clone(),
         timeline: plan.path.timeline.0,
-        last_commit: preview.last_commit.map(|at| at.to_string()).unwrap_or_default(),
+        last_commit: forecast.last_commit.map(|at| at.to_string()).unwrap_or_default(),
         member: preview.runner.0.clone(),
         data_bytes: plan.backup.bytes,
-        wal_bytes: plan.bytes() - plan.backup.bytes,
+        wal_bytes: forecast.wal_bytes,
+        space_bytes: forecast.space_bytes,
+        backup_flaw: plan.backup.flaw.map(|it| it.to_string()).unwrap_or_default(),
         free_bytes: preview.runner_facts.free_bytes,
-        estimated_ms: preview.estimated_ms,
+        estimated_ms: u64::try_from(forecast.duration.as_millis()).unwrap_or(u64::MAX),
         keeps_present_data: !preview.runner_facts.has_previous_data,
         present_data_is_archived: preview.is_archived,
     }

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use howdah_config::Secret;
-use howdah_config::backup::{BackupConfig, Store};
+use howdah_config::backup::{BackupConfig, S3Key, Store};
 use howdah_pki::Paths;
 use howdah_postgres::SideFile;
 
 use super::config_file;
-use crate::{BackupError, Remote, Result, work_dir};
+use crate::{BackupError, BackupOrder, Remote, Result, work_dir};
 
 type Options = Vec<(String, String)>;
 
@@ -22,6 +22,10 @@ pub struct Local {
     pub data_dir: PathBuf,
     pub postgres_port: u16,
     pub superuser: String,
+    /// The version of PostgreSQL.
+    pub major: u32,
+    /// The environment names a token with which a role in AWS can be assumed.
+    pub has_web_identity: bool,
     pub listen: IpAddr,
     pub tls: Option<Paths>,
     pub key: Option<Secret>,
@@ -37,7 +41,7 @@ fn prefixed<const N: usize>(prefix: &str, options: [(&str, String); N]) -> Optio
     options.into_iter().map(|(name, value)| (format!("{prefix}-{name}"), value)).collect()
 }
 
-pub(super) fn server_options(prefix: &str, data_dir: &Path, port: u16, superuser: &str) -> Options {
+fn server_options(prefix: &str, data_dir: &Path, port: u16, superuser: &str) -> Options {
     let socket = text(&SideFile::Sockets.path(data_dir));
     prefixed(
         prefix,
@@ -52,8 +56,13 @@ pub(super) fn server_options(prefix: &str, data_dir: &Path, port: u16, superuser
 
 impl Local {
     pub(super) fn render(&self, stanza: &str) -> Result<String> {
+        let own = &self.backup.options;
+        let mut global = [self.general_options(), self.store_options()].concat();
+        // `exclude` is a list.
+        global.retain(|(name, _)| name == "exclude" || !own.contains_key(name));
+        global.extend(own.iter().map(|(name, value)| (name.clone(), value.reveal().to_owned())));
         let sections = [
-            ("global".to_owned(), [self.general_options(), self.store_options()].concat()),
+            ("global".to_owned(), global),
             ("global:server".to_owned(), self.listen_options()),
             (
                 stanza.to_owned(),
@@ -75,6 +84,23 @@ impl Local {
             }
         }
         Ok(text)
+    }
+
+    /// The options of the command `backup`.
+    pub(super) fn backup_options(&self, order: &BackupOrder<'_>) -> Options {
+        let mut options = vec![
+            ("type".to_owned(), if order.full { "full" } else { "incr" }.to_owned()),
+            ("annotation".to_owned(), format!("member={}", self.name)),
+            ("pg1-database".to_owned(), order.database.to_owned()),
+        ];
+        if let Some(primary) = &order.primary {
+            options.push(("backup-standby".to_owned(), "y".to_owned()));
+            options.push(("pg2-database".to_owned(), order.database.to_owned()));
+            options.extend(self.remote_options("pg2", primary));
+            let (data_dir, port) = (&primary.data_dir, primary.postgres_port);
+            options.extend(server_options("pg2", data_dir, port, &self.superuser));
+        }
+        options
     }
 
     fn general_options(&self) -> Options {
@@ -105,6 +131,8 @@ impl Local {
             ("neutral-umask", "n"),
             // A backup can wait long for a checkpoint.
             ("db-timeout", "7200"),
+            // It also waits for its WAL, however far the archive is behind. The agent ends it if archiving fails.
+            ("archive-timeout", "86400"),
             ("protocol-timeout", "7260"),
         ];
         options.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
@@ -115,22 +143,26 @@ impl Local {
         let mut options = prefixed("repo1", [("path", backup.path.clone())]);
         let mut add = |name: &str, value: String| options.push((format!("repo1-{name}"), value));
         let endpoint = backup.endpoint.as_ref().map(ToString::to_string);
+        let uri_style = if backup.has_path_style { "path" } else { "host" };
         match &backup.store {
-            Store::Directory { .. } => {}
-            Store::S3 { bucket, region, key } => {
+            Store::Directory { is_smb: false, .. } => {}
+            Store::Directory { is_smb: true, .. } => add("type", "cifs".to_owned()),
+            Store::S3 { bucket, region, key, kms_key_id, customer_key } => {
                 add("type", "s3".to_owned());
                 add("s3-bucket", bucket.clone());
                 add("s3-region", region.clone());
-                add("s3-uri-style", if endpoint.is_some() { "path" } else { "host" }.to_owned());
-                add(
-                    "s3-endpoint",
-                    endpoint.unwrap_or_else(|| format!("s3.{region}.amazonaws.com")),
-                );
-                add("s3-key-type", if key.is_some() { "shared" } else { "auto" }.to_owned());
-                if let Some((id, key)) = key {
-                    add("s3-key", secret(id));
-                    add("s3-key-secret", secret(key));
+                add("s3-uri-style", uri_style.to_owned());
+                let domain = if region.starts_with("cn-") { "com.cn" } else { "com" };
+                add("s3-endpoint", endpoint.unwrap_or(format!("s3.{region}.amazonaws.{domain}")));
+                let role = if self.has_web_identity { "web-id" } else { "auto" };
+                add("s3-key-type", if key.is_some() { "shared" } else { role }.to_owned());
+                let values = key.iter().flat_map(S3Key::current);
+                for (name, value) in ["s3-key", "s3-key-secret", "s3-token"].into_iter().zip(values)
+                {
+                    add(name, secret(&value));
                 }
+                kms_key_id.iter().for_each(|id| add("s3-kms-key-id", id.clone()));
+                customer_key.iter().for_each(|key| add("s3-sse-customer-key", secret(key)));
             }
             Store::Gcs { bucket, key_file } => {
                 add("type", "gcs".to_owned());
@@ -144,7 +176,7 @@ impl Local {
                 add("azure-container", container.clone());
                 add("azure-account", account.clone());
                 add("azure-key", secret(key));
-                add("azure-uri-style", if endpoint.is_some() { "path" } else { "host" }.to_owned());
+                add("azure-uri-style", uri_style.to_owned());
                 endpoint.into_iter().for_each(|it| add("azure-endpoint", it));
             }
         }
@@ -179,7 +211,7 @@ impl Local {
         [address, self.certificates("tls-server")].concat()
     }
 
-    pub(super) fn remote_options(&self, prefix: &str, remote: &Remote) -> Options {
+    fn remote_options(&self, prefix: &str, remote: &Remote) -> Options {
         let options = [
             ("host", remote.address.host.clone()),
             ("host-port", remote.address.port.to_string()),
@@ -189,3 +221,6 @@ impl Local {
         [prefixed(prefix, options), self.certificates(&format!("{prefix}-host"))].concat()
     }
 }
+
+#[cfg(test)]
+mod tests;

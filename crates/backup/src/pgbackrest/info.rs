@@ -1,12 +1,15 @@
-//! Reads the JSON output of `pgbackrest info` and `repo-ls`.
+//! Reads the output of `pgbackrest info` and `repo-ls`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use howdah_core::backup::catalog::{Backup, Catalog};
+use howdah_core::backup::catalog::{Backup, Flaw};
 use howdah_core::{Lsn, Position, Timeline, WallTime};
 use howdah_postgres::history::timeline_of;
 use howdah_postgres::saved_wal::segment_of;
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use serde::Deserialize;
 
 use crate::{BackupError, Contents, Result, Tablespace};
@@ -14,6 +17,8 @@ use crate::{BackupError, Contents, Result, Tablespace};
 /// The codes of the status if the archive is readable: it has backups, or none yet.
 const READABLE: [u32; 2] = [0, 2];
 const DEFAULT_SEGMENT_SIZE: u64 = 16 << 20;
+/// The key of an annotation.
+pub(super) const FAILED_VERIFICATION: &str = "failed-verification";
 
 #[derive(Deserialize)]
 pub(super) struct Stanza {
@@ -56,6 +61,10 @@ struct Set {
     #[serde(default)]
     annotation: BTreeMap<String, String>,
     tablespace: Option<Vec<Link>>,
+    /// The backups that have some of its files.
+    reference: Option<Vec<String>>,
+    /// It has pages with an invalid checksum.
+    error: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -75,28 +84,30 @@ struct Link {
     destination: PathBuf,
 }
 
-#[derive(Deserialize)]
-struct File {
-    #[serde(default)]
-    time: u64,
-}
-
 fn unexpected(why: impl std::fmt::Display) -> BackupError {
     BackupError(format!("unexpected output of pgBackRest: {why}"))
 }
 
 pub(super) fn stanza(json: &str) -> Result<Stanza> {
-    let stanza = serde_json::from_str::<Vec<Stanza>>(json).map_err(unexpected)?.pop();
+    // The text of an error can quote any bytes, and pgBackRest does not escape all of them.
+    let json = json.replace(char::is_control, " ");
+    let stanza = serde_json::from_str::<Vec<Stanza>>(&json).map_err(unexpected)?.pop();
     let stanza =
         stanza.ok_or_else(|| BackupError("the store does not have the archive".to_owned()))?;
     match stanza.repo.iter().find(|repo| !READABLE.contains(&repo.status.code)) {
-        Some(repo) => Err(BackupError(super::cause(&repo.status.message.replace('\n', " | ")))),
+        Some(repo) => Err(BackupError(super::messages::cause(&repo.status.message))),
         None => Ok(stanza),
     }
 }
 
 impl Set {
-    fn backup(&self) -> Option<Backup> {
+    fn backup(&self, stored: &BTreeSet<&str>) -> Option<Backup> {
+        let mut needed = self.reference.iter().flatten().chain([&self.label]);
+        let flaws = [
+            (Flaw::Missing, !needed.all(|label| stored.contains(label.as_str()))),
+            (Flaw::DamagedPages, self.error == Some(true)),
+            (Flaw::FailedVerification, self.annotation.contains_key(FAILED_VERIFICATION)),
+        ];
         let timeline = Timeline(u32::from_str_radix(self.archive.stop.get(..8)?, 16).ok()?);
         Some(Backup {
             label: self.label.clone(),
@@ -106,6 +117,12 @@ impl Set {
             stop: Position { timeline, lsn: self.lsn.stop.parse().ok()? },
             // The time is rounded down to seconds.
             ended_at: WallTime(self.timestamp.stop.saturating_add(1).saturating_mul(1000)),
+            duration_ms: self
+                .timestamp
+                .stop
+                .saturating_sub(self.timestamp.start)
+                .saturating_mul(1000),
+            flaw: flaws.into_iter().find_map(|(flaw, applies)| applies.then_some(flaw)),
             bytes: self.info.size,
             stored_bytes: self.info.repository.delta,
         })
@@ -132,32 +149,75 @@ impl Stanza {
         links.map(|link| Tablespace { oid: link.oid, location: link.destination }).collect()
     }
 
-    /// `files` is the listing of the archive's directory.
-    pub(super) fn contents(&self, files: &str) -> Result<Contents> {
-        let files: BTreeMap<String, File> = serde_json::from_str(files).map_err(unexpected)?;
+    pub(super) fn segment_size(&self) -> u64 {
         let sizes = self.backup.iter().filter_map(Set::segment_size);
-        let segment_size =
-            sizes.max_by_key(|size| *size != DEFAULT_SEGMENT_SIZE).unwrap_or(DEFAULT_SEGMENT_SIZE);
-        let segment = |(path, file): (&String, &File)| {
-            // A checksum follows the name, and `.tmp` ends that of an unfinished file.
-            let (name, _) =
-                path.rsplit('/').next().filter(|name| !name.ends_with(".tmp"))?.split_once('-')?;
-            let (timeline, number) = segment_of(name, segment_size)?;
-            Some((
-                Position { timeline, lsn: Lsn(number * segment_size) },
-                WallTime(file.time.saturating_mul(1000)),
-            ))
-        };
-        let backups =
-            self.backup.iter().map(|set| set.backup().ok_or_else(|| unexpected(&set.label)));
-        let catalog = Catalog {
-            backups: backups.collect::<Result<_>>()?,
-            segments: files.iter().filter_map(segment).collect(),
-        };
-        Ok(Contents {
-            catalog,
-            history_files: files.keys().filter_map(|name| timeline_of(name)).collect(),
-            segment_size,
-        })
+        sizes.max_by_key(|size| *size != DEFAULT_SEGMENT_SIZE).unwrap_or(DEFAULT_SEGMENT_SIZE)
+    }
+
+    /// `stored` are the names in the directory of the backups.
+    pub(super) fn backups(&self, stored: &BTreeSet<&str>) -> Result<Vec<Backup>> {
+        let backup = |set: &Set| set.backup(stored).ok_or_else(|| unexpected(&set.label));
+        self.backup.iter().map(backup).collect()
+    }
+}
+
+/// Adds a line of the listing of the archive's directory.
+pub(super) fn add_file(contents: &mut Contents, path: &str) {
+    let Some((_, file)) = path.split_once('/') else {
+        return contents.history_files.extend(timeline_of(path));
+    };
+    let size = contents.segment_size;
+    // A checksum follows the name, and `.tmp` ends that of an unfinished file.
+    let name = file.split_once('-').filter(|_| !file.ends_with(".tmp"));
+    if let Some((timeline, number)) = name.and_then(|(name, _)| segment_of(name, size)) {
+        contents.catalog.segments.insert(Position { timeline, lsn: Lsn(number * size) }, size);
+    }
+}
+
+/// The value of `TZ` for a backup. A label is a local time, and pgBackRest refuses one that is earlier than the last.
+/// The zone is therefore UTC on all members, once that has caught up with the labels from other zones.
+pub(super) fn zone_for_label_after(previous: Option<&str>, now: Timestamp) -> String {
+    let time = previous.and_then(|label| label.rsplit('_').next()?.get(..15));
+    let time = time.and_then(|time| DateTime::strptime("%Y%m%d-%H%M%S", time).ok());
+    let time = time.and_then(|time| Offset::UTC.to_timestamp(time).ok());
+    let ahead_s = time.map_or(0, |time| time.as_second() - now.as_second());
+    let minutes = u64::try_from(ahead_s).unwrap_or(0).div_ceil(60).min(24 * 60);
+    format!("UTC-{}:{:02}", minutes / 60, minutes % 60)
+}
+
+#[cfg(test)]
+mod tests {
+    use howdah_core::backup::wal::WalPath;
+
+    use super::*;
+
+    #[test]
+    fn a_label_from_another_zone_does_not_prevent_the_next_backup() {
+        let now = "2030-05-01T12:00:00Z".parse().unwrap();
+        for (previous, zone) in [
+            (None, "UTC-0:00"),
+            (Some("20300501-115959F"), "UTC-0:00"),
+            (Some("20300401-020000F_20300501-172959I"), "UTC-5:30"),
+        ] {
+            assert_eq!(zone_for_label_after(previous, now), zone);
+        }
+    }
+
+    #[test]
+    fn unfinished_and_partial_files_are_not_segments() {
+        let mut contents = Contents { segment_size: 16 << 20, ..Contents::default() };
+        for path in [
+            "00000002.history",
+            "0000000100000000",
+            "0000000100000000/000000010000000000000001-ab.zst",
+            "0000000100000000/000000010000000000000002-ab.zst.pgbackrest.tmp",
+            "0000000100000000/000000010000000000000002.partial-ab.zst",
+            "0000000100000000/000000010000000000000002.00000028.backup",
+        ] {
+            add_file(&mut contents, path);
+        }
+        let path = WalPath { ancestors: Vec::new(), timeline: Timeline(1), segment_size: 16 << 20 };
+        assert_eq!(contents.catalog.reach(&path, Lsn(16 << 20)).end, Lsn(32 << 20));
+        assert_eq!(contents.history_files, [Timeline(2)].into());
     }
 }

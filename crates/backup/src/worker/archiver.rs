@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use howdah_core::backup::wal::WalPath;
 use howdah_core::backup::{Archive, BackupCommand, BackupProblem, Key, Progress};
+use howdah_core::level::V0_3_0;
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::ClusterView;
 use howdah_core::report::ProblemKind;
-use howdah_core::{Epoch, Position};
+use howdah_core::{Epoch, Lsn, Position};
 use howdah_node::{clock, secrets};
 use tokio::time::{Instant, sleep};
 
@@ -39,8 +41,7 @@ impl Worker {
                 never = self.report_if_slow() => never,
             };
             let Err(why) = result else {
-                self.report(ProblemKind::NotArchiving, None);
-                self.publish(|facts| facts.archive_error = None);
+                self.report_success();
                 pause = TICK;
                 continue;
             };
@@ -70,12 +71,20 @@ impl Worker {
     }
 
     async fn report_if_slow(&self) -> Result<()> {
+        let next = || self.node.state().backups.archive.as_ref().map(|it| it.next);
         loop {
+            let before = next();
             sleep(SLOW).await;
-            if self.facts.lock().as_ref().is_none_or(|it| it.archive_error.is_none()) {
+            let has_error = self.facts.lock().as_ref().is_some_and(|it| it.archive_error.is_some());
+            if next() == before && !has_error {
                 self.report_failure(format!("a segment takes more than {} s", SLOW.as_secs()));
             }
         }
+    }
+
+    fn report_success(&self) {
+        self.report(ProblemKind::NotArchiving, None);
+        self.publish(|facts| facts.archive_error = None);
     }
 
     fn report_failure(&self, cause: String) {
@@ -93,13 +102,26 @@ impl Worker {
         {
             propose(&self.node, BackupCommand::SetKey(Key(secrets::password()))).await?;
         }
-        self.engine()?.create().await?;
+        let (engine, state) = (self.engine()?, self.node.state());
+        engine.create(self.database().await?).await?;
         let unknown = || BackupError("cannot read the control file".to_owned());
         let segment_size = self.postgres.segment_size().await.ok_or_else(unknown)?;
-        let path =
-            WalPath::current(&self.node.state().timelines, segment_size).ok_or_else(unknown)?;
-        let from = path.segment(self.node.statuses.own().position.lsn);
+        let path = WalPath::current(&state.timelines, segment_size).ok_or_else(unknown)?;
         let (destination, at) = (self.config.destination.clone(), clock::wall());
+        let mut from = path.segment(self.node.statuses.own().position.lsn);
+        if let Some(archive) = &state.backups.archive {
+            // The name of the archive is unique, so a store that has its backups is the same one, or a copy of it.
+            let catalog = engine.contents().await?.catalog;
+            let next = path.resume(&state.timelines, archive.next);
+            let has_last = catalog.reach(&path, Lsn(next.lsn.0.saturating_sub(1))).end >= next.lsn;
+            if catalog.good(&path).next().is_some() {
+                if has_last && state.feature_level >= V0_3_0 {
+                    return propose(&self.node, BackupCommand::Relocate { epoch, destination })
+                        .await;
+                }
+                from = next;
+            }
+        }
         propose(&self.node, BackupCommand::Open { epoch, destination, segment_size, from, at })
             .await
     }
@@ -116,13 +138,37 @@ impl Worker {
             return self.advance(epoch, seen, resumed, Progress::ByLeader).await;
         }
         self.push_histories((archive, path), seen.timeline, histories).await?;
-        let Some(file) = self.file_of(seen, path).await? else {
+        if self.file_of(seen, path).await?.is_none() {
             let result = self.delegate(epoch, seen, path).await;
             self.publish(|facts| facts.delegated = None);
             return result;
+        }
+        self.push_segments(epoch, seen, path, self.node.statuses.own().position.lsn).await
+    }
+
+    /// Stores the complete segments from `first` on in parallel, and records them in their order. It ends at the end of
+    /// their timeline, and before one that this member lacks.
+    pub(super) async fn push_segments(
+        &self,
+        epoch: Epoch,
+        first: Position,
+        path: &WalPath,
+        end: Lsn,
+    ) -> Result<()> {
+        let is_due = |it: &Position| it.timeline == first.timeline && path.after(*it).lsn <= end;
+        let push = |segment: Position| async move {
+            let Some(file) = self.file_of(segment, path).await? else { return Ok(None) };
+            self.engine()?.push(&file).await.map(|()| Some(segment))
         };
-        self.engine()?.push(&file).await?;
-        self.advance(epoch, seen, path.after(seen), Progress::ByLeader).await
+        // Each process waits for the store for a part of its time.
+        let mut pushed = futures::stream::iter(path.segments_from(first.lsn).take_while(is_due))
+            .map(push)
+            .buffered(2 * self.config.jobs as usize);
+        while let Some(segment) = pushed.next().await.transpose()?.flatten() {
+            self.advance(epoch, segment, path.after(segment), Progress::ByLeader).await?;
+            self.report_success();
+        }
+        Ok(())
     }
 
     /// Lets one standby archive a segment. Two that write the same file at the same time can damage it.

@@ -9,16 +9,15 @@ use howdah_core::report::ClusterView;
 use howdah_node::NodeHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{TICK, Worker, propose};
+use super::{QUERY_LIMIT, TICK, Worker, propose};
 use crate::Result;
 
 /// The part of `archive_timeout` that is left for storing the segment.
 const PUSH_TIME: Duration = Duration::from_secs(5);
-const QUERY_LIMIT: Duration = Duration::from_secs(10);
 const FLUSH_LIMIT: Duration = Duration::from_secs(30);
 
 /// Lets the leader archive all commits up to now. Returns whether it has done so.
-pub(super) async fn flush(node: &NodeHandle) -> bool {
+pub async fn flush(node: &NodeHandle) -> bool {
     let flushed = async {
         propose(node, BackupCommand::AskFlush).await.ok()?;
         let asked = node.state().backups.archive.as_ref()?.flushes_asked;

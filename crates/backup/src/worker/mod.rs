@@ -1,6 +1,8 @@
 //! Archives WAL, takes backups and restores them (docs/protocol.md, "Backups").
 
 mod archiver;
+mod backing_up;
+mod checks;
 mod heartbeat;
 pub mod new_data;
 pub mod preview;
@@ -18,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_config::Config;
-use howdah_config::backup::BackupConfig;
+use howdah_config::backup::{BackupConfig, Calendar};
 use howdah_core::backup::wal::WalPath;
 use howdah_core::backup::{Archive, BackupCommand, BackupProblem};
 use howdah_core::level::V0_2_0;
@@ -31,13 +33,16 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::pgbackrest::{PgBackRest, own_fetch_command};
-use crate::scripts::{self, OnError};
+use crate::progress::Meter;
+use crate::recovery::Site;
+use crate::scripts;
 use crate::{BackupError, Result};
-use heartbeat::flush;
-pub use scheduler::choose_runner;
+pub use heartbeat::flush;
+pub use scheduler::{choose_runner, why_standby_cannot_back_up};
 
 /// Conditions that depend on the time are examined at least this often.
 const TICK: Duration = Duration::from_secs(1);
+const QUERY_LIMIT: Duration = Duration::from_secs(10);
 
 /// This member's part in the backups. Without a section `backup`, it has no tasks, and new data comes from PostgreSQL.
 pub struct LocalBackups {
@@ -94,12 +99,7 @@ pub fn parameters(config: &Config) -> BTreeMap<String, String> {
 pub fn restore_command(config: &Config) -> Option<String> {
     let data_dir = &config.postgresql.data_dir;
     let fetch = own_fetch_command(&config.backup.as_ref()?.program, data_dir);
-    Some(scripts::restore_command(
-        data_dir,
-        &scripts::current_history(data_dir),
-        &fetch,
-        OnError::Continue,
-    ))
+    Some(scripts::restore_command(data_dir, &scripts::current_history(data_dir), &fetch))
 }
 
 /// Returns when this member has applied the command.
@@ -135,14 +135,30 @@ impl Worker {
                 () = self.archive(epoch) => {}
                 () = self.beat() => {}
                 () = self.schedule(epoch) => {}
+                () = self.check_recoverability() => {}
             }
+            self.report(ProblemKind::Recoverability, None);
             self.report(ProblemKind::NotArchiving, None);
             self.publish(|facts| (facts.delegated, facts.archive_error) = (None, None));
         }
     }
 
     fn engine(&self) -> Result<PgBackRest> {
-        store::engine(&self.node.config, &self.node.state(), &self.node.statuses)
+        store::engine(&self.node, self.postgres.install.major)
+    }
+
+    fn site<'a, E>(&'a self, engine: &'a E, meter: &'a Meter<'a>) -> Site<'a, E> {
+        let (install, data_dir) = (&self.postgres.install, self.node.data_dir());
+        Site { engine, install, data_dir, jobs: self.config.jobs, meter }
+    }
+
+    fn calendar(&self, state: &ClusterState) -> Calendar {
+        self.config.calendar(&state.settings)
+    }
+
+    /// A database that accepts sessions.
+    async fn database(&self) -> Result<&'static str> {
+        Ok(self.postgres.session(QUERY_LIMIT).await?.database)
     }
 
     /// The archive and the cluster's history, if this member has the same destination.

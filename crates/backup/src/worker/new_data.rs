@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use howdah_config::backup::FirstData;
-use howdah_core::backup::Target;
 use howdah_core::member::host::Answer;
 use howdah_core::{Epoch, MemberName, Position, Timeline};
 use howdah_postgres::actions::{copy, rebuild};
@@ -14,8 +13,10 @@ use howdah_postgres::local::RequestError;
 use tokio::time::Instant;
 
 use super::{LocalBackups, store};
+use crate::pgbackrest::PgBackRest;
 use crate::plan::{self, Request};
-use crate::recovery::Site;
+use crate::progress::Meter;
+use crate::recovery::{Route, Site};
 use crate::{BackupError, Engine, Result, wal};
 
 /// If data from a backup has not helped, the next attempts within this time copy the leader.
@@ -34,9 +35,30 @@ pub async fn first(local: &LocalBackups) -> std::result::Result<(), RequestError
     copy::use_copy(&local.postgres, false).await
 }
 
+impl LocalBackups {
+    fn engine(&self) -> Result<PgBackRest> {
+        store::engine(&self.node, self.postgres.install.major)
+    }
+
+    /// Each phase appears as the progress of a copy.
+    fn meter(&self) -> Meter<'_> {
+        Meter::new(|progress| self.postgres.set_progress(progress.percent, 0))
+    }
+
+    fn site<'a, E>(&'a self, engine: &'a E, meter: &'a Meter<'a>) -> Site<'a, E> {
+        let jobs = self.node.config.backup.as_ref().map_or(1, |it| it.jobs);
+        Site {
+            engine,
+            install: &self.postgres.install,
+            data_dir: self.node.data_dir(),
+            jobs,
+            meter,
+        }
+    }
+}
+
 async fn restore_other_cluster(local: &LocalBackups, source: &FirstData) -> Result<()> {
-    let (state, data_dir) = (local.postgres.state(), &local.node.config.postgresql.data_dir);
-    let own = store::engine(&local.node.config, &state, &local.node.statuses)?;
+    let own = local.engine()?;
     let names = own.archives().await?;
     let name = match (&source.archive, &names[..]) {
         (Some(name), _) if names.contains(name) => name,
@@ -53,15 +75,23 @@ async fn restore_other_cluster(local: &LocalBackups, source: &FirstData) -> Resu
     };
     let engine = own.other_archive(name)?;
     let contents = engine.contents().await?;
-    let request =
-        Request { target: source.target.clone(), undo: false, from: None, accept_gap: false };
-    let plan = plan::plan(&engine, &contents, request).await?;
+    let request = Request {
+        accept_gap: source.accept_gap,
+        replaces_nothing: true,
+        ..Request::new(source.target.clone())
+    };
+    let plan =
+        plan::plan(&engine, &contents, request, "`backup.bootstrap.accept_gap: true`").await?;
+    if let Some(flaw) = plan.backup.flaw {
+        tracing::warn!(backup = plan.backup.label, "the best backup for the first data {flaw}");
+    }
     tracing::info!(archive = name, backup = plan.backup.label, "restoring the first data");
     let timeline = Timeline(contents.history_files.last().map_or(1, |it| it.0).saturating_add(1));
     rebuild::link_wal_dir(&local.postgres)?;
-    let site = Site { engine: &engine, install: &local.postgres.install, data_dir };
-    site.restore(&plan.for_log(), &plan.path, (timeline, None)).await?;
-    Ok(files::write_atomic(&Place::of(data_dir)?.stage(Stage::New).join(NEW_DATA), b"", 0o600)?)
+    let route = Route { backup: &plan.backup, path: &plan.path, archived_until: plan.reach.end };
+    local.site(&engine, &local.meter()).restore(&plan.for_log(), route, (timeline, None)).await?;
+    let marker = Place::of(local.node.data_dir())?.stage(Stage::New).join(NEW_DATA);
+    Ok(files::write_atomic(&marker, b"", 0o600)?)
 }
 
 pub async fn rewind(
@@ -74,9 +104,14 @@ pub async fn rewind(
         local.node.config.backup.as_ref().and_then(|it| store::archive(it, &state))
     {
         let fetch = async {
-            let engine = store::engine(&local.node.config, &state, &local.node.statuses)?;
-            wal::fetch_for_rewind(&engine, &postgres.install, &postgres.data_dir(), (&path, fork))
-                .await
+            let engine = local.engine()?;
+            wal::fetch_for_rewind(
+                &engine,
+                postgres.install.major,
+                &postgres.data_dir(),
+                (&path, fork),
+            )
+            .await
         };
         if let Ok(Err(why)) = tokio::time::timeout(FETCH_LIMIT, Box::pin(fetch)).await {
             tracing::warn!(%why, "cannot fetch the WAL for the rewind from the archive");
@@ -121,17 +156,18 @@ async fn restore_standby(local: &LocalBackups, epoch: Epoch) -> Result<Option<An
     if copied_at().is_some_and(|at| at.elapsed() < COPY_PAUSE) {
         return Ok(None);
     }
-    let engine = store::engine(&local.node.config, &state, &local.node.statuses)?;
+    let engine = local.engine()?;
     let limit = if config.use_for_copies.is_some() {
         COPY_PAUSE
     } else {
         postgres.timings().backup_catalog
     };
-    let Ok(contents) = tokio::time::timeout(limit, engine.contents()).await else {
+    let Ok(contents) = tokio::time::timeout(limit, store::contents(&local.node, &engine)).await
+    else {
         return Ok(None);
     };
     let catalog = contents?.catalog;
-    let Some(backup) = catalog.backup_for(&path, &Target::Latest) else { return Ok(None) };
+    let Some(backup) = catalog.good(&path).next() else { return Ok(None) };
     let is_faster = backup.bytes >= MIN_BYTES.max(archive.next.lsn.bytes_since(backup.start));
     if catalog.reach(&path, backup.start).gap.is_some()
         || !config.use_for_copies.unwrap_or(is_faster)
@@ -145,11 +181,7 @@ async fn restore_standby(local: &LocalBackups, epoch: Epoch) -> Result<Option<An
         backup = backup.label,
         "restoring a backup instead of copying the leader's data"
     );
-    let site = Site {
-        engine: &engine,
-        install: &postgres.install,
-        data_dir: &local.node.config.postgresql.data_dir,
-    };
-    site.restore_standby(&backup.label, &path).await?;
+    let route = Route { backup, path: &path, archived_until: archive.next.lsn };
+    local.site(&engine, &local.meter()).restore_standby(route).await?;
     Ok(Some(Answer::Copied { wal_saved }))
 }

@@ -1,10 +1,10 @@
 //! The problems that follow from the results in the log. Only the leader reports them, so that each appears once.
 
-use howdah_core::MemberName;
 use howdah_core::backup::schedule::ATTEMPTS;
 use howdah_core::backup::{BACKUP, BackupProblem, Backups, Done, Task};
 use howdah_core::report::ClusterView;
 use howdah_core::report::ProblemKind;
+use howdah_core::{ClusterState, MemberName};
 use howdah_node::clock;
 
 use super::{Worker, own_epoch};
@@ -22,7 +22,7 @@ impl Worker {
             };
             of_leader(ProblemKind::Backup, &|| {
                 let gap = backups.archive.as_ref()?.gap.map(BackupProblem::Gap);
-                failed(backups, &BACKUP).or(gap).or_else(|| self.overdue(backups))
+                failed(backups, &BACKUP).or(gap).or_else(|| self.overdue(view.state))
             });
             of_leader(ProblemKind::Verification, &|| failed(backups, &Task::Verify));
             of_leader(ProblemKind::Drill, &|| {
@@ -58,12 +58,13 @@ impl Worker {
     }
 
     /// A backup may take until the next scheduled time.
-    fn overdue(&self, backups: &Backups) -> Option<BackupProblem> {
+    fn overdue(&self, state: &ClusterState) -> Option<BackupProblem> {
+        let (backups, calendar) = (&state.backups, self.calendar(state));
         let last =
             backups.last_success(&BACKUP).map_or(backups.archive.as_ref()?.opened_at, |it| it.at);
-        let mut due = self.config.next_backup(last)?;
+        let mut due = calendar.next_backup(last)?;
         if backups.running.is_some() {
-            due = self.config.next_backup(due)?;
+            due = calendar.next_backup(due)?;
         }
         let now = clock::wall().0;
         (now > due.0 + HOUR_MS).then(|| BackupProblem::Overdue { hours: (now - last.0) / HOUR_MS })

@@ -11,12 +11,13 @@ use howdah_postgres::{history, swap};
 
 use super::{TICK, Worker, propose};
 use crate::branches::{Branch, Restored};
+use crate::recovery::{Route, Site};
 use crate::{BackupError, Engine, Result};
 
 impl Worker {
     pub(super) async fn restore(
         &self,
-        engine: &impl Engine,
+        site: &Site<'_, impl Engine>,
         run: &Run,
         plan: &RestorePlan,
     ) -> Result<Done> {
@@ -34,11 +35,20 @@ impl Worker {
         // A previous agent may have got this far.
         if self.node.with_view(is_restored).is_none() {
             let previous = self.complete_archive(run).await?;
-            let branch = Branch::of(engine, &engine.contents().await?, plan.timeline).await?;
+            let contents = site.engine.outline().await?;
+            let path = &Branch::of(site.engine, &contents, plan.timeline).await?.path;
+            let backup = contents.catalog.backups.iter().find(|it| it.label == plan.backup);
+            let gone =
+                || BackupError(format!("the store no longer has the backup {}", plan.backup));
+            let archived = self.node.state().backups.archive.as_ref().map(|it| it.next.lsn);
+            let archived_until = Some(plan.must_reach).filter(|it| it.0 > 0).or(archived);
+            let route = Route {
+                backup: backup.ok_or_else(gone)?,
+                path,
+                archived_until: archived_until.unwrap_or_default(),
+            };
             link_wal_dir(&self.postgres)?;
-            self.site(engine)
-                .restore(plan, &branch.path, (timeline, Some(Restored { at: run.at, previous })))
-                .await?;
+            site.restore(plan, route, (timeline, Some(Restored { at: run.at, previous }))).await?;
         }
         // Data that is kept already may be the only one with some transactions. The present data is in the archive.
         let keep_old = swap::kept_data(self.node.data_dir())?.is_none();

@@ -4,7 +4,7 @@ use howdah_config::backup::{BackupConfig, Schedule};
 use howdah_core::backup::schedule::{self, Slots, Standby};
 use howdah_core::backup::{BackupCommand, Run, Task};
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::ClusterView;
+use howdah_core::report::{BackupFacts, ClusterView};
 use howdah_core::{Epoch, MemberName};
 use howdah_node::clock;
 use tokio::time::{Instant, sleep};
@@ -16,6 +16,18 @@ use crate::Result;
 const MAX_LAG_BYTES: u64 = 64 << 20;
 const MAX_LAG_MS: u64 = 30_000;
 
+/// `None` if the configuration lets this standby take a backup.
+pub fn why_standby_cannot_back_up(
+    config: &BackupConfig,
+    (name, facts): (&MemberName, &BackupFacts),
+) -> Option<&'static str> {
+    if facts.certificate_name.as_deref() == Some("") {
+        return Some("it needs a certificate with a common name to connect to the leader");
+    }
+    let is_remote = config.host().is_some_and(|host| host != name);
+    is_remote.then_some("pgBackRest cannot use both the leader and the store on other members")
+}
+
 /// `None` without a leader.
 pub fn choose_runner(
     view: &ClusterView<'_>,
@@ -25,7 +37,8 @@ pub fn choose_runner(
 ) -> Option<MemberName> {
     let (leader, end) = (view.leader()?, view.leader_lsn()?);
     // The runner of a backup connects to the leader with its certificate.
-    let needs_leader = matches!(task, Task::Backup { .. }) && !(config.prefers_standby && has_tls);
+    let needs_leader = !(config.prefers_standby && has_tls);
+    let is_backup = matches!(task, Task::Backup { .. });
     let standbys = view.backup_facts().into_iter().filter_map(|(name, facts)| {
         let (status, _) = view.status_of(&name)?;
         let lag_bytes = end.bytes_since(status.replay_lsn.unwrap_or_default());
@@ -35,7 +48,8 @@ pub fn choose_runner(
         let is_able = is_current
             && facts.can_use_store
             && facts.destination == config.destination
-            && !needs_leader;
+            && !(is_backup
+                && (needs_leader || why_standby_cannot_back_up(config, (&name, &facts)).is_some()));
         is_able.then(|| Standby { is_synchronous: view.is_sync_standby(&name), lag_bytes, name })
     });
     Some(schedule::runner(standbys.collect(), leader, attempt))
@@ -54,9 +68,12 @@ impl Worker {
 
     async fn schedule_once(&self, epoch: Epoch, began: Instant) -> Result<()> {
         let command = self.node.with_view(|view| {
-            self.archive_of(view.state)?;
+            let is_open = self.archive_of(view.state).is_some();
             let Some(run) = &view.state.backups.running else {
-                return self.due_run(view, epoch).map(BackupCommand::Begin);
+                return is_open
+                    .then(|| self.due_run(view, epoch))
+                    .flatten()
+                    .map(BackupCommand::Begin);
             };
             let age = view.status_of(&run.runner).map_or(began.elapsed(), |(_, age)| age);
             let is_gone = age > view.state.settings.timings().backup_runner_silence;
@@ -64,7 +81,7 @@ impl Worker {
                 "{} is unreachable, or has another destination",
                 run.runner
             )));
-            (is_gone || self.differs(view, &run.runner)).then(|| BackupCommand::End {
+            (is_gone || !is_open || self.differs(view, &run.runner)).then(|| BackupCommand::End {
                 id: run.id,
                 result,
                 recoverable_since: None,
@@ -79,11 +96,12 @@ impl Worker {
 
     fn due_run(&self, view: &ClusterView<'_>, epoch: Epoch) -> Option<Run> {
         let (config, backups, at) = (&self.config, &view.state.backups, clock::wall());
+        let calendar = self.calendar(view.state);
         let last = |schedule: &Option<Schedule>| schedule.as_ref()?.last(at);
         let slots = Slots {
-            full: config.full_schedule.last(at),
-            incremental: last(&config.incremental_schedule),
-            drill: last(&config.drill),
+            full: calendar.full.last(at),
+            incremental: last(&calendar.incremental),
+            drill: last(&calendar.drill),
         };
         let due = schedule::due(backups, slots, at).filter(|_| !view.state.paused())?;
         let runner =

@@ -54,7 +54,7 @@ impl Worker {
             return Ok(());
         }
         let engine = self.engine()?;
-        let mut stored = engine.contents().await?.history_files;
+        let mut stored = engine.outline().await?.history_files;
         let numbers = (archive.first_timeline.0.max(2)..=timeline.0).rev().map(Timeline);
         // The highest first: the last file in the archive must be that of a real timeline.
         for number in numbers.filter(|it| !stored.contains(it)).collect::<Vec<_>>() {

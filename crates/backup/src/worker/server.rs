@@ -1,7 +1,9 @@
 //! Runs the engine's server: on the leader while a standby takes a backup, and always on the member that has the store.
 
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use howdah_core::MemberName;
 use howdah_core::backup::Task;
 use howdah_core::report::ClusterView;
 use howdah_rpc::access::Access;
@@ -49,7 +51,14 @@ impl Worker {
         Some([loaded.cert.not_after, loaded.ca.not_after])
     }
 
-    fn clients(&self, view: &ClusterView<'_>) -> Vec<String> {
+    /// pgBackRest knows a client by this name. A CA is free to choose it, or to leave it out.
+    pub(super) fn certificate_name(&self) -> String {
+        let Access::Tls(store) = &self.node.access else { return String::new() };
+        store.current().cert.common_name.clone().filter(|it| !it.contains('=')).unwrap_or_default()
+    }
+
+    /// The common names of the members that need the server.
+    fn clients(&self, view: &ClusterView<'_>) -> BTreeSet<String> {
         let run = view
             .state
             .backups
@@ -63,6 +72,10 @@ impl Worker {
             .members
             .keys()
             .filter(|name| *name != view.me && (is_host || runner == Some(name)));
-        members.map(|name| name.0.clone()).collect()
+        let common_name = |name: &MemberName| {
+            let facts = view.status_of(name).and_then(|(status, _)| status.backups.clone());
+            facts.and_then(|it| it.certificate_name).unwrap_or_else(|| name.0.clone())
+        };
+        members.map(common_name).filter(|it| !it.is_empty()).collect()
     }
 }

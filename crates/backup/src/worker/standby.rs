@@ -1,20 +1,17 @@
-//! What each member does, so that it can continue the archive: it keeps the WAL that is not archived, and checks that it
-//! can use the store.
+//! What each member does, so that it can continue the archive: it keeps the WAL that is not archived, and stores a
+//! segment that the leader lacks.
 
 use std::time::Duration;
 
-use howdah_core::backup::{BackupProblem, Progress, Task};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::ProblemKind;
+use howdah_core::backup::{Progress, Task};
 use howdah_core::{Lsn, Position, Timeline};
 use howdah_postgres::swap;
 use tokio::time::sleep;
 
-use super::{TICK, Worker, own_epoch};
-use crate::{Engine, Result, scripts};
+use super::{TICK, Worker};
+use crate::{Engine, Result, free_bytes, scripts};
 
-const PROBE_INTERVAL: Duration = Duration::from_secs(60);
-const PROBE_RETRY: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The published free space changes in these steps.
 const SPACE_STEP: u64 = 64 << 20;
 const END_OF_WAL: Position = Position { timeline: Timeline(u32::MAX), lsn: Lsn(u64::MAX >> 1) };
@@ -48,31 +45,15 @@ impl Worker {
             if state.backups.running.as_ref().is_some_and(|run| run.task == Task::Discard) {
                 swap::remove_kept_data(&data_dir)?;
             }
-            let volume = data_dir.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok());
-            let free =
-                volume.map_or(0, |it| it.blocks_available().saturating_mul(it.fragment_size()));
+            let free = free_bytes(&data_dir);
             Ok((swap::kept_data(&data_dir)?.is_some(), free - free % SPACE_STEP))
         };
         let found = tokio::task::spawn_blocking(update).await??;
-        self.publish(|facts| (facts.has_previous_data, facts.free_bytes) = found);
+        self.publish(|facts| {
+            (facts.has_previous_data, facts.free_bytes) = found;
+            facts.certificate_name = Some(self.certificate_name());
+        });
         Ok(())
-    }
-
-    pub(super) async fn probe_store(&self) {
-        let mut has_failed = false;
-        loop {
-            self.node.until(|view| self.archive_of(view.state).map(drop)).await;
-            let failure = async { self.engine()?.probe().await }.await.err();
-            self.publish(|facts| facts.can_use_store = failure.is_none());
-            // The leader reports that it cannot archive.
-            let is_reported = has_failed && self.node.with_view(own_epoch).is_none();
-            has_failed = failure.is_some();
-            let problem = failure
-                .filter(|_| is_reported)
-                .map(|why| BackupProblem::StoreUnusable(Diagnostic(why.0)));
-            self.report(ProblemKind::BackupStore, problem);
-            sleep(if has_failed { PROBE_RETRY } else { PROBE_INTERVAL }).await;
-        }
     }
 
     pub(super) async fn help_leader(&self) {
@@ -80,7 +61,7 @@ impl Worker {
         loop {
             if let Err(why) = self.offer_segment().await {
                 tracing::warn!(%why, "cannot archive a segment that the leader lacks");
-                sleep(PROBE_RETRY).await;
+                sleep(RETRY_PAUSE).await;
             }
             changes.next().await;
         }

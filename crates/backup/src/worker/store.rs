@@ -5,11 +5,11 @@ use howdah_config::{Config, HostPort, Secret};
 use howdah_core::backup::Archive;
 use howdah_core::backup::wal::WalPath;
 use howdah_core::{ClusterState, MemberName};
-use howdah_node::StatusStore;
+use howdah_node::{NodeHandle, StatusStore};
 use howdah_postgres::modes::with_private_key;
 
 use crate::pgbackrest::{Local, PgBackRest};
-use crate::{BackupError, Remote, Result};
+use crate::{BackupError, Contents, Engine, Remote, Result};
 
 /// It contains a part of the cluster's id, so that a new cluster with the same name does not write to the same archive.
 pub fn archive_name(state: &ClusterState) -> String {
@@ -40,7 +40,9 @@ pub fn key(config: &BackupConfig, state: &ClusterState) -> Result<Option<Secret>
     config.is_encrypted.then(|| key.ok_or_else(missing)).transpose()
 }
 
-pub fn engine(config: &Config, state: &ClusterState, statuses: &StatusStore) -> Result<PgBackRest> {
+/// `major` is the version of PostgreSQL. It matters only for the commands that connect to it.
+pub fn engine(node: &NodeHandle, major: u32) -> Result<PgBackRest> {
+    let (config, state, statuses) = (&node.config, &*node.state(), &node.statuses);
     let backup = configured(config)?;
     let host = backup.host().filter(|host| **host != config.name);
     let local = Local {
@@ -49,12 +51,22 @@ pub fn engine(config: &Config, state: &ClusterState, statuses: &StatusStore) -> 
         data_dir: config.postgresql.data_dir.clone(),
         postgres_port: config.postgresql.port,
         superuser: config.postgresql.authentication.superuser.username.clone(),
+        major,
+        has_web_identity: std::env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE").is_some(),
         listen: config.raft.bind_addr.ip(),
         tls: config.tls.as_ref().map(|it| with_private_key(it, &config.postgresql.data_dir)),
         key: key(backup, state)?,
         host: host.map(|host| remote(state, statuses, host)).transpose()?,
     };
     PgBackRest::new(&archive_name(state), local)
+}
+
+/// Lists the cluster's own archive, of which the log knows how far it must be complete.
+pub async fn contents(node: &NodeHandle, engine: &impl Engine) -> Result<Contents> {
+    let archived_until = node.state().backups.archive.as_ref().map(|it| it.next);
+    let mut contents = engine.contents().await?;
+    contents.catalog.archived_until = archived_until;
+    Ok(contents)
 }
 
 pub(super) fn remote(

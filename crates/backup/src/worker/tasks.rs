@@ -1,36 +1,24 @@
 //! Carries out the task that the log assigns to this member. A new agent begins it again.
 
-use std::time::Duration;
-
 use howdah_core::WallTime;
-use howdah_core::backup::catalog::Catalog;
+use howdah_core::backup::catalog::{Catalog, Flaw};
 use howdah_core::backup::wal::WalPath;
 use howdah_core::backup::{BackupCommand, Done, Run, Target, Task};
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::ClusterView;
 use howdah_node::clock;
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{TICK, Worker, flush, propose, store};
 use crate::branches::Branch;
+use crate::forecast::forecast;
 use crate::plan::{self, Request};
+use crate::progress::Meter;
 use crate::recovery::Site;
 use crate::{BackupError, Engine, Result, drill, file_name};
 
 /// A drill restores the state of this long ago.
 const DRILL_AGE_MS: u64 = 600_000;
-/// Time limit for the start of the leader's server.
-const SERVER_LIMIT: Duration = Duration::from_secs(10);
-
-/// The engine would notice this only after a minute.
-fn why_futile(view: &ClusterView<'_>, run: &Run) -> Option<String> {
-    let Some(record) = view.state.held().filter(|it| it.epoch == run.epoch) else {
-        return Some("the leader has changed".to_owned());
-    };
-    let cause = view.backup_facts().remove(&record.holder)?.archive_error?;
-    Some(format!("WAL cannot be archived: {cause}"))
-}
 
 impl Worker {
     pub(super) async fn run_tasks(&self) {
@@ -57,6 +45,7 @@ impl Worker {
                 () = self.node.until(is_withdrawn) => {}
                 () = Box::pin(self.complete(&run)) => {}
             }
+            self.publish(|facts| facts.progress = None);
             if matches!(run.task, Task::Restore(_)) {
                 self.remove_unused_restore().await;
             }
@@ -78,33 +67,24 @@ impl Worker {
         }
     }
 
-    /// Sets `since` to the earliest time that can be restored, if the task has read the catalog.
+    /// Sets `since` to the earliest time that can be restored, if the task has read the catalog; to 0 if there is none.
     async fn carry_out(&self, run: &Run, since: &mut Option<WallTime>) -> Result<Done> {
-        let engine = self.engine()?;
+        let engine = &self.engine()?;
+        let meter =
+            Meter::new(|progress| self.publish(|facts| facts.progress = Some((run.id, progress))));
+        let site = &self.site(engine, &meter);
         match &run.task {
             Task::Backup { full } => {
-                tokio::select! {
-                    result = self.back_up(&engine, *full) => result?,
-                    why = self.node.until(|view| why_futile(view, run)) => return Err(BackupError(why)),
-                }
-                let catalog = engine.contents().await?.catalog;
-                let newest = catalog
-                    .backups
-                    .last()
-                    .ok_or_else(|| BackupError("the store does not list the backup".to_owned()))?;
-                let done = Done::BackedUp {
-                    label: newest.label.clone(),
-                    stored_bytes: newest.stored_bytes,
-                };
-                if let Err(why) = self.expire(&engine, catalog, since).await {
+                let done = Box::pin(self.back_up(engine, (run, *full), &meter)).await?;
+                if let Err(why) = self.expire(engine, since).await {
                     tracing::warn!(%why, "cannot remove expired backups");
                 }
                 Ok(done)
             }
-            Task::Expire => self.expire(&engine, engine.contents().await?.catalog, since).await,
-            Task::Verify => self.verify(&engine, since).await,
-            Task::Drill => Box::pin(self.drill(&engine)).await,
-            Task::Restore(plan) => Box::pin(self.restore(&engine, run, plan)).await,
+            Task::Expire => self.expire(engine, since).await,
+            Task::Verify => self.verify(engine, since).await,
+            Task::Drill => Box::pin(self.drill(site)).await,
+            Task::Restore(plan) => Box::pin(self.restore(site, run, plan)).await,
             Task::Discard => {
                 self.node
                     .until(|view| {
@@ -123,54 +103,45 @@ impl Worker {
             .ok_or_else(|| BackupError("the destination has changed".to_owned()))
     }
 
-    async fn back_up(&self, engine: &impl Engine, full: bool) -> Result<()> {
-        let state = self.node.state();
-        let Some(leader) = state.held().map(|it| &it.holder).filter(|it| **it != self.node.me)
-        else {
-            return engine.backup(full, None).await;
-        };
-        let primary = store::remote(&state, &self.node.statuses, leader)?;
-        let listens = async {
-            while TcpStream::connect(primary.address.to_string()).await.is_err() {
-                sleep(TICK / 10).await;
-            }
-        };
-        let closed = |_| {
-            BackupError(format!(
-                "cannot connect to {} on {leader}; open backup.port between the members",
-                primary.address
-            ))
-        };
-        timeout(SERVER_LIMIT, listens).await.map_err(closed)?;
-        engine.backup(full, Some(&primary)).await
+    async fn catalog(&self, engine: &impl Engine, since: &mut Option<WallTime>) -> Result<Catalog> {
+        let catalog = store::contents(&self.node, engine).await?.catalog;
+        *since = Some(catalog.recoverable_since(&self.path()?).unwrap_or_default());
+        Ok(catalog)
     }
 
-    async fn expire(
-        &self,
-        engine: &impl Engine,
-        mut catalog: Catalog,
-        since: &mut Option<WallTime>,
-    ) -> Result<Done> {
-        let (path, retention_ms) = (self.path()?, self.config.retention.as_secs() * 1000);
+    async fn expire(&self, engine: &impl Engine, since: &mut Option<WallTime>) -> Result<Done> {
+        let (mut catalog, path) = (self.catalog(engine, since).await?, self.path()?);
+        let retention_ms = self.calendar(&self.node.state()).retention.as_secs() * 1000;
         let backups =
             catalog.expired(&path, WallTime(clock::wall().0.saturating_sub(retention_ms))).len();
-        *since = catalog.recoverable_since(&path);
-        if backups > 0 {
-            catalog.backups.drain(..backups);
-            engine.expire(catalog.backups.iter().filter(|it| it.is_full).count()).await?;
-            *since = catalog.recoverable_since(&path);
+        if backups == 0 {
+            return Ok(Done::Expired { backups });
         }
+        catalog.backups.drain(..backups);
+        let good: Vec<_> = catalog.good(&path).filter(|it| it.is_full).collect();
+        // Only reading it proves that the last one is good.
+        if let [last] = good[..] {
+            engine.verify(Some(&last.label)).await?;
+        }
+        // The engine does not count a backup whose files are gone.
+        let kept = catalog.backups.iter().filter(|it| it.is_full && it.flaw != Some(Flaw::Missing));
+        engine.expire(kept.count()).await?;
+        *since = Some(catalog.recoverable_since(&path).unwrap_or_default());
         Ok(Done::Expired { backups })
     }
 
     async fn verify(&self, engine: &impl Engine, since: &mut Option<WallTime>) -> Result<Done> {
-        let (path, catalog) = (self.path()?, engine.contents().await?.catalog);
-        *since = catalog.recoverable_since(&path);
-        engine.verify().await?;
-        let oldest = catalog
-            .usable(&path)
-            .last()
-            .ok_or_else(|| BackupError("no backup has complete WAL".to_owned()))?;
+        let verified = engine.verify(None).await;
+        let (catalog, path) = (self.catalog(engine, since).await?, self.path()?);
+        verified?;
+        if let Some(it) = catalog.backups.iter().rfind(|it| it.flaw == Some(Flaw::DamagedPages)) {
+            return Err(BackupError(format!(
+                "{} contains damaged pages of {}",
+                it.label, it.member
+            )));
+        }
+        let none = || BackupError("the present history has no backup".to_owned());
+        let oldest = catalog.of_history(&path).last().ok_or_else(none)?;
         match catalog.reach(&path, oldest.start).gap {
             Some(gap) => Err(BackupError(format!(
                 "the archive lacks the segment {}",
@@ -180,9 +151,10 @@ impl Worker {
         }
     }
 
-    async fn drill(&self, engine: &impl Engine) -> Result<Done> {
+    async fn drill(&self, site: &Site<'_, impl Engine>) -> Result<Done> {
+        let engine = site.engine;
         flush(&self.node).await;
-        let mut contents = engine.contents().await?;
+        let mut contents = store::contents(&self.node, engine).await?;
         let (branch, mut at) = (
             Branch::newest(engine, &contents).await?,
             clock::wall().0.saturating_sub(DRILL_AGE_MS),
@@ -195,21 +167,16 @@ impl Worker {
             flush(&self.node).await;
             at = clock::wall().0 + 1;
             flush(&self.node).await;
-            contents = engine.contents().await?;
+            contents = store::contents(&self.node, engine).await?;
         }
-        let request =
-            Request { target: Target::Time(at * 1000), undo: false, from: None, accept_gap: false };
-        let (plan, site) = (plan::plan(engine, &contents, request).await?, self.site(engine));
-        let expected = plan.last_commit(engine, site.install, site.data_dir).await?;
-        let drilled = drill::run(
-            &site,
-            &plan,
-            &self.node.config.postgresql.authentication.superuser.username,
-        )
-        .await?;
+        let plan = plan::plan(engine, &contents, Request::new(Target::Time(at * 1000)), "").await?;
+        let forecast = forecast(site, &plan, &contents.catalog).await?;
+        let superuser = &self.node.config.postgresql.authentication.superuser.username;
+        let drilled = Box::pin(drill::run(site, (&plan, &forecast), superuser)).await?;
         // Earlier commits are in the files of the backup.
-        let expected =
-            expected.filter(|it| it.as_millisecond().unsigned_abs() > plan.backup.ended_at.0);
+        let expected = forecast
+            .last_commit
+            .filter(|it| it.as_millisecond().unsigned_abs() > plan.backup.ended_at.0);
         if let Some(commit) = expected.filter(|_| drilled.last_commit < expected) {
             return Err(BackupError(format!("the restored data lacks the commit at {commit}")));
         }
@@ -218,12 +185,8 @@ impl Worker {
             last_commit: drilled
                 .last_commit
                 .map_or_else(|| clock::rfc3339(plan.backup.ended_at), |it| it.to_string()),
-            bytes: plan.bytes(),
+            bytes: plan.backup.bytes + forecast.wal_bytes,
             recovery_ms: u64::try_from(drilled.recovery.as_millis()).unwrap_or(u64::MAX),
         })
-    }
-
-    pub(super) fn site<'a, E>(&'a self, engine: &'a E) -> Site<'a, E> {
-        Site { engine, install: &self.postgres.install, data_dir: self.node.data_dir() }
     }
 }

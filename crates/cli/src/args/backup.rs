@@ -70,6 +70,10 @@ pub struct RestoreArgs {
     /// With --latest or --undo: end before a gap in the archive
     #[arg(long)]
     pub accept_gap: bool,
+    /// Leave the cluster as it is, and start a private server with the restored data in this new directory; run it on
+    /// a member, as root or as PostgreSQL's user
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["cancel", "discard"])]
+    pub to_dir: Option<std::path::PathBuf>,
     /// Only show what the restore would do
     #[arg(long)]
     pub dry_run: bool,

@@ -1,7 +1,9 @@
 //! `howdah backup`.
 
-use std::time::Duration;
+use std::io::Write as _;
+use std::time::{Duration, Instant};
 
+use howdah_core::text::plain;
 use howdah_rpc::control::{BackupKeyRequest, BackupTask, BackupsRequest, StartBackupTaskRequest};
 
 use crate::args::{BackupCommand, Format, Global};
@@ -11,6 +13,31 @@ use crate::output::backups::{BackupsView, KeyView, TaskView};
 use crate::output::{self, render};
 
 const POLL: Duration = Duration::from_millis(200);
+
+/// Shows progress on stderr. A task of hours must not fill a log, so the lines become rarer.
+pub(super) struct ProgressLines {
+    last: String,
+    due: Instant,
+    began: Instant,
+}
+
+impl Default for ProgressLines {
+    fn default() -> Self {
+        Self { last: String::new(), due: Instant::now() + POLL * 5, began: Instant::now() }
+    }
+}
+
+impl ProgressLines {
+    pub fn add(&mut self, line: String) {
+        if line.is_empty() || line == self.last || Instant::now() < self.due {
+            return;
+        }
+        // If stderr is closed, the line is lost.
+        let _ = writeln!(std::io::stderr(), "{}", plain(&line));
+        let pause = (self.began.elapsed() / 10).clamp(POLL * 10, Duration::from_secs(60));
+        (self.last, self.due) = (line, Instant::now() + pause);
+    }
+}
 
 pub(super) async fn run(global: &Global, command: BackupCommand) -> Result<u8, Failure> {
     let mut client = client::reach(&client::endpoints(global)?).await?.client;
@@ -47,6 +74,7 @@ pub(super) async fn until_ended(global: &Global, task: BackupTask) -> Result<Bac
     let lost = |why| {
         Failure::Error(format!("{why}; the {} may continue: see `howdah backup list`", task.what))
     };
+    let mut shown = ProgressLines::default();
     loop {
         let mut client = client::reach(&endpoints).await.map_err(lost)?.client;
         while let Ok(Ok(answer)) =
@@ -54,8 +82,10 @@ pub(super) async fn until_ended(global: &Global, task: BackupTask) -> Result<Bac
                 .await
         {
             let mut tasks = answer.into_inner().tasks.into_iter();
-            if let Some(ended) = tasks.find(|it| it.id == task.id && it.ended_ms > 0) {
-                return Ok(ended);
+            match tasks.find(|it| it.id == task.id) {
+                Some(ended) if ended.ended_ms > 0 => return Ok(ended),
+                Some(running) if global.output == Format::Table => shown.add(running.progress),
+                _ => {}
             }
             tokio::time::sleep(POLL).await;
         }

@@ -27,6 +27,7 @@ mod reinit;
 pub(crate) mod reload;
 mod restart;
 mod restore;
+mod restore_to_dir;
 mod run;
 mod schedule;
 mod shell;
@@ -148,9 +149,9 @@ pub enum Command {
     /// Take, list, verify and test backups
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Restore the whole cluster from its backups
+    /// Restore the whole cluster from its backups, or start a private server with an earlier state
     #[command(
-        after_long_help = "Examples:\n  howdah restore --at '2030-05-01 14:30:00+02' --dry-run\n  howdah restore --to-name before_upgrade\n  howdah restore --undo"
+        after_long_help = "Examples:\n  howdah restore --at '2030-05-01 14:30:00+02' --dry-run\n  howdah restore --to-name before_upgrade\n  howdah restore --undo\n  howdah restore --at '2030-05-01 14:30:00+02' --to-dir /var/tmp/before"
     )]
     Restore(RestoreArgs),
     /// Show the cluster-wide configuration
@@ -243,7 +244,10 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Fence(args) => block_on(fence::run(&global, &args, true)),
         Command::Unfence(args) => block_on(fence::run(&global, &args, false)),
         Command::Backup(command) => block_on(backup::run(&global, command)),
-        Command::Restore(args) => block_on(restore::run(&global, &args)),
+        Command::Restore(args) => match &args.to_dir {
+            Some(dir) => restore_to_dir::run(&global, &args, dir),
+            None => block_on(restore::run(&global, &args)),
+        },
         Command::ShowConfig => block_on(show_config::run(&global)),
         Command::Dsn(args) => block_on(dsn::run(&global, &args)),
         Command::Psql(args) => block_on(psql::run(&global, &args)),
@@ -286,7 +290,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
 
 /// Runs a future on this thread. A client needs no other thread. The demo must start its members on the main thread,
 /// because the kernel tells them to stop when the thread that started them ends.
-fn block_on(future: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Failure> {
+fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

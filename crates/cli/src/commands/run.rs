@@ -108,7 +108,7 @@ fn agent_args(file: OsString, log_format: Option<LogFormat>) -> Vec<OsString> {
 }
 
 /// Returns the user in the configuration if this process runs as root, because PostgreSQL refuses to run as root.
-fn drop_to(config: &Config) -> Result<Option<(u32, u32, String)>, Failure> {
+pub(super) fn drop_to(config: &Config) -> Result<Option<(u32, u32, String)>, Failure> {
     if !Uid::effective().is_root() {
         return Ok(None);
     }

@@ -5,6 +5,8 @@ use serde::Serialize;
 
 use super::{bytes, lsn, push_line, table, time};
 
+const UNKNOWN_COMMIT: &str = "unknown, or before the backup";
+
 fn given(text: String) -> Option<String> {
     Some(text).filter(|it| !it.is_empty())
 }
@@ -47,6 +49,7 @@ struct BackupView {
     /// Whether it belongs to the present history.
     current: bool,
     drill_ms: Option<u64>,
+    flaw: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -59,6 +62,9 @@ pub struct TaskView {
     ended: Option<String>,
     done: bool,
     text: String,
+    progress: Option<String>,
+    progress_percent: Option<u32>,
+    remaining_ms: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -69,6 +75,8 @@ pub struct PlanView {
     member: String,
     data_bytes: u64,
     wal_bytes: u64,
+    space_bytes: u64,
+    backup_flaw: Option<String>,
     free_bytes: u64,
     estimated_ms: Option<u64>,
     keeps_present_data: bool,
@@ -108,6 +116,7 @@ impl From<Backup> for BackupView {
             stored_bytes,
             current,
             drill_ms,
+            flaw: given(it.flaw),
         }
     }
 }
@@ -117,7 +126,22 @@ impl From<BackupTask> for TaskView {
         let BackupTask { id, what, member, done, text, .. } = it;
         let (scheduled, began, ended) =
             (second(it.scheduled_ms), time(it.began_ms), given(time(it.ended_ms)));
-        Self { id, what, member, scheduled, began, ended, done, text }
+        let (progress, remaining_ms) =
+            (given(it.progress), Some(it.remaining_ms).filter(|ms| *ms > 0));
+        let progress_percent = progress.as_ref().map(|_| it.progress_percent);
+        Self {
+            id,
+            what,
+            member,
+            scheduled,
+            began,
+            ended,
+            done,
+            text,
+            progress,
+            progress_percent,
+            remaining_ms,
+        }
     }
 }
 
@@ -130,11 +154,44 @@ impl From<RestorePlan> for PlanView {
             member: it.member,
             data_bytes: it.data_bytes,
             wal_bytes: it.wal_bytes,
+            // An earlier release sends only the size of the backup.
+            space_bytes: it.space_bytes.max(it.data_bytes),
+            backup_flaw: given(it.backup_flaw),
             free_bytes: it.free_bytes,
             estimated_ms: Some(it.estimated_ms).filter(|ms| *ms > 0),
             keeps_present_data: it.keeps_present_data,
             present_data_is_archived: it.present_data_is_archived,
         }
+    }
+}
+
+/// The result of `howdah restore --to-dir`.
+#[derive(Debug, Serialize)]
+pub struct PrivateServerView {
+    pub backup: String,
+    pub backup_flaw: Option<String>,
+    pub last_commit: Option<String>,
+    pub space_bytes: u64,
+    pub free_bytes: u64,
+    pub estimated_ms: u64,
+    /// The commands that connect to the server, and that stop it; `None` after a dry run.
+    pub connect: Option<String>,
+    pub stop: Option<String>,
+}
+
+impl PrivateServerView {
+    pub fn text(&self) -> String {
+        let planned = |text: String| self.connect.is_none().then_some(text);
+        let space = format!("{} needed, {} free", bytes(self.space_bytes), bytes(self.free_bytes));
+        fields([
+            ("Backup", Some(self.backup.clone())),
+            ("Warning", self.backup_flaw.as_ref().map(|flaw| format!("this backup {flaw}"))),
+            ("Last commit", Some(self.last_commit.as_deref().unwrap_or(UNKNOWN_COMMIT).to_owned())),
+            ("Disk space", planned(space)),
+            ("Duration", planned(format!("about {} s", self.estimated_ms.div_ceil(1000)))),
+            ("Connect", self.connect.clone()),
+            ("Stop", self.stop.clone()),
+        ])
     }
 }
 
@@ -180,7 +237,9 @@ impl BackupsView {
             ]);
         let row = |it: &BackupView| {
             let drill = it.drill_ms.map(|ms| format!("drill: {} s", ms.div_ceil(1000)));
-            let remark = if it.current {
+            let remark = if let Some(flaw) = &it.flaw {
+                flaw.clone()
+            } else if it.current {
                 drill.unwrap_or_default()
             } else {
                 "other history, or WAL is missing".to_owned()
@@ -214,7 +273,10 @@ impl TaskView {
     fn sentence(&self) -> String {
         let Self { what, member, text, .. } = self;
         match (&self.ended, self.done) {
-            (None, _) => format!("the {what} is running on {member}"),
+            (None, _) => {
+                let progress = self.progress.as_ref().map(|it| format!(", {it}"));
+                format!("the {what} is running on {member}{}", progress.unwrap_or_default())
+            }
             (Some(_), true) => format!("the {what} on {member} is complete: {text}"),
             (Some(_), false) => format!("the {what} on {member} has failed: {text}"),
         }
@@ -229,8 +291,7 @@ impl TaskView {
 
 impl PlanView {
     pub fn text(&self) -> String {
-        let last =
-            self.last_commit.clone().unwrap_or_else(|| "unknown, or before the backup".to_owned());
+        let last = self.last_commit.clone().unwrap_or_else(|| UNKNOWN_COMMIT.to_owned());
         let archive = if self.present_data_is_archived {
             "`howdah restore --undo` brings them back"
         } else {
@@ -254,6 +315,7 @@ impl PlanView {
                     self.timeline
                 )),
             ),
+            ("Warning", self.backup_flaw.as_ref().map(|flaw| format!("this backup {flaw}"))),
             ("Last commit", Some(last)),
             ("Later commits", Some(format!("removed; {archive}"))),
             ("Present data", Some(kept)),
@@ -261,7 +323,7 @@ impl PlanView {
                 "Disk space",
                 Some(format!(
                     "{} needed on {}, {} free",
-                    bytes(self.data_bytes),
+                    bytes(self.space_bytes),
                     self.member,
                     bytes(self.free_bytes)
                 )),

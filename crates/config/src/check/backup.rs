@@ -10,6 +10,7 @@ use crate::backup::Store;
 
 /// Earlier versions can neither verify IP addresses in certificates nor use a directory on another member.
 const MIN_VERSION: (u32, u32) = (2, 55);
+const DOTS_VERSION: (u32, u32) = (2, 58);
 
 impl Checker<'_> {
     pub(super) fn backup(&mut self, user: Option<&User>) {
@@ -23,7 +24,15 @@ impl Checker<'_> {
             .trim_start_matches("pgBackRest ")
             .split('.')
             .map(|it| it.parse().unwrap_or(0));
-        if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < MIN_VERSION {
+        let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+        let has_dots = matches!(&backup.store, Store::S3 { bucket, .. } if bucket.contains('.'));
+        if has_dots && !(backup.has_path_style && version >= DOTS_VERSION) {
+            let what =
+                "pgBackRest cannot verify the certificate for a bucket with dots in its name";
+            let remedy = "use another bucket, or pgBackRest 2.58 or later with `uri_style: path`";
+            self.add("backup.destination_path", what.to_owned(), remedy.to_owned());
+        }
+        if version < MIN_VERSION {
             let what =
                 format!("pgBackRest {}.{} or later is not installed", MIN_VERSION.0, MIN_VERSION.1);
             let remedy =

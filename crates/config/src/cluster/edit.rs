@@ -82,6 +82,10 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
             "remove it",
         );
     }
+    if !settings.backup.is_empty() && config.is_some_and(|it| it.backup.is_none()) {
+        let (key, what) = (format!("{PREFIX}backup"), "has no effect without a store");
+        report.warn(&Place::Whole, &key, what, "add the section `backup` to each member's file");
+    }
     let (errors, warnings) = report.into_findings();
     let mut findings = [errors, warnings].concat();
     if let Some(config) = config

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::level::levels;
+use crate::level::{V0_1_0, V0_3_0, Versioned, levels};
 use crate::sync::choose::{Mode, SyncPolicy};
 use crate::timings::{Profile, Timings};
 
@@ -46,9 +46,27 @@ pub struct Settings {
     /// Replication slots for other programs, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub slots: BTreeMap<String, PermanentSlot>,
+    #[serde(skip_serializing_if = "BackupSettings::is_empty")]
+    pub backup: BackupSettings,
 }
 
-levels!(struct Settings { profile, synchronous_mode, slots });
+levels!(struct Settings { profile, synchronous_mode, slots, backup });
+
+/// Schedules and retention, by their keys in the section `backup`. They override the members' files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSettings(pub BTreeMap<String, String>);
+
+impl BackupSettings {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Versioned for BackupSettings {
+    fn level(&self) -> u32 {
+        if self.is_empty() { V0_1_0 } else { V0_3_0 }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermanentSlot {
@@ -79,6 +97,7 @@ impl Default for Settings {
             synchronous_node_count: 1,
             maximum_lag_on_syncnode_bytes: None,
             slots: BTreeMap::new(),
+            backup: BackupSettings::default(),
         }
     }
 }

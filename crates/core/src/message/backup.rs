@@ -1,5 +1,7 @@
 use std::fmt::{Display, Formatter, Result};
 
+use crate::backup::catalog::Flaw;
+use crate::backup::progress::{Phase, TaskProgress};
 use crate::backup::{BackupConflict, BackupProblem, Done, Task};
 
 impl Display for Task {
@@ -38,6 +40,37 @@ impl Display for Done {
             }
             Self::Discarded => f.write_str("the data was deleted"),
         }
+    }
+}
+
+impl Display for Flaw {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        f.write_str(match self {
+            Self::FailedVerification => "has failed a verification",
+            Self::DamagedPages => "contains damaged pages",
+            Self::Missing => "lacks its files",
+        })
+    }
+}
+
+impl Display for TaskProgress {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let phase = match self.phase {
+            Phase::StoringFiles => "storing the files",
+            Phase::RestoringFiles => "restoring the files",
+            Phase::ReplayingWal => "replaying the WAL",
+            Phase::CheckingData => "checking the data",
+        };
+        write!(f, "{phase}: {} %", self.percent)?;
+        self.remaining_s.map_or(Ok(()), |seconds| write_remaining(f, seconds))
+    }
+}
+
+pub(super) fn write_remaining(f: &mut Formatter<'_>, seconds: u64) -> Result {
+    match seconds {
+        0 => Ok(()),
+        1..120 => write!(f, ", about {seconds} s left"),
+        _ => write!(f, ", about {} min left", seconds.div_ceil(60)),
     }
 }
 
@@ -111,6 +144,25 @@ impl Display for BackupProblem {
                 f,
                 "{member} is restoring the cluster, so PostgreSQL is stopped: wait, or end this with \
                  `howdah restore --cancel`"
+            ),
+            Self::BackupMissing(label) => write!(
+                f,
+                "the files of the backup {label} are not in the store: find out what has removed them, and run \
+                 `howdah backup run --full`"
+            ),
+            Self::SegmentMissing(name) => write!(
+                f,
+                "the store has lost the segment {name}, so later commits cannot be restored: find out what has \
+                 removed it, and run `howdah backup run --full`"
+            ),
+            Self::NoGoodBackup => f.write_str(
+                "the store has no good backup of this cluster: see `howdah backup list`, and run \
+                 `howdah backup run --full`",
+            ),
+            Self::DamagedPages { member, label } => write!(
+                f,
+                "the backup {label} has found pages with an invalid checksum on {member}: check its disk, replace \
+                 its data with `howdah reinit {member}`, and run `howdah backup run --full --member {member}`"
             ),
         }
     }

@@ -51,10 +51,13 @@ impl Display for Step {
             Self::RebuildStarted { member } => {
                 write!(f, "{member} replaces its data with a new copy")
             }
-            Self::MemberProgress { member, state, progress: Some(progress) } => {
-                write!(f, "{member} {state}: {} % ({} bytes)", progress.percent, progress.bytes)
+            Self::MemberProgress { member, state, progress: Some(progress), remaining_s } => {
+                write!(f, "{member} {state}: {} % ({} bytes)", progress.percent, progress.bytes)?;
+                super::backup::write_remaining(f, remaining_s.unwrap_or(0))
             }
-            Self::MemberProgress { member, state, progress: None } => write!(f, "{member} {state}"),
+            Self::MemberProgress { member, state, progress: None, .. } => {
+                write!(f, "{member} {state}")
+            }
             Self::RestartStarted { member } => write!(f, "{member} restarts its PostgreSQL"),
             Self::PauseRequested => f.write_str("waiting for the leader's next lease renewal"),
             Self::FenceRequested { member, fenced: true } => {

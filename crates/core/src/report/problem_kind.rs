@@ -83,6 +83,9 @@ pub enum ProblemKind {
     BackupDestination,
     /// The last backup has failed or is overdue, or the archive has a gap.
     Backup,
+    /// The present state could not be restored from the store.
+    Recoverability,
+    DamagedPages,
     Verification,
     Drill,
     BackupKey,

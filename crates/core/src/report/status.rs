@@ -145,6 +145,10 @@ pub struct BackupFacts {
     pub has_segment: Option<(Position, bool)>,
     /// The standby that is to archive this segment, which the leader lacks.
     pub delegated: Option<(MemberName, Position)>,
+    /// The common name in this member's certificate, by which pgBackRest admits it; empty if there is none.
+    pub certificate_name: Option<String>,
+    /// The id of the task that this member runs, and how far it has got.
+    pub progress: Option<(u64, crate::backup::progress::TaskProgress)>,
 }
 
 impl MemberStatus {

@@ -98,6 +98,7 @@ pub enum CloneError {
 #[derive(Clone, Debug)]
 pub struct Destination {
     data_dir: PathBuf,
+    major: u32,
     layout: Layout,
     tablespaces: Vec<Place>,
 }
@@ -105,23 +106,38 @@ pub struct Destination {
 impl Destination {
     /// `locations` are those of the source's tablespaces, as far as they are known. Fails if the copy would replace
     /// something that does not belong to the data.
-    pub fn new(
-        data_dir: &Path,
-        major: u32,
-        mut locations: Vec<PathBuf>,
-    ) -> Result<Self, CloneError> {
+    pub fn new(data_dir: &Path, major: u32, locations: Vec<PathBuf>) -> Result<Self, CloneError> {
         let layout = Layout::of(data_dir)?;
         swap::check_possible(&layout)?;
-        let own: Vec<PathBuf> =
-            tablespace_links(data_dir)?.into_iter().map(|(_, dir)| dir).collect();
-        locations.retain(|location| !own.contains(location));
-        for location in &locations {
-            if let Some(foreign) = version_dirs(location, major)?.pop() {
-                return Err(CloneError::ForeignTablespace(foreign));
-            }
+        let own = tablespace_links(data_dir)?.into_iter().map(|(_, dir)| Place::of_tablespace(dir));
+        let mut to =
+            Self { data_dir: data_dir.to_owned(), major, layout, tablespaces: own.collect() };
+        locations.into_iter().try_for_each(|location| to.add_tablespace(location).map(drop))?;
+        Ok(to)
+    }
+
+    /// Returns whether the location is new to this destination.
+    pub fn add_tablespace(&mut self, location: PathBuf) -> Result<bool, CloneError> {
+        let place = Place::of_tablespace(location);
+        if self.tablespaces.contains(&place) {
+            return Ok(false);
         }
-        let tablespaces = own.into_iter().chain(locations).map(Place::of_tablespace).collect();
-        Ok(Self { data_dir: data_dir.to_owned(), layout, tablespaces })
+        if let Some(foreign) = version_dirs(&place.dir, self.major)?.pop() {
+            return Err(CloneError::ForeignTablespace(foreign));
+        }
+        self.tablespaces.push(place);
+        Ok(true)
+    }
+
+    /// Removes the stages of the tablespaces that the new data does not have, because its recovery has dropped them.
+    pub fn remove_unused_tablespaces(&self) -> Result<(), CloneError> {
+        let used = tablespace_links(&self.new_data())?;
+        let is_used = |it: &Place| used.iter().any(|(_, dir)| *dir == it.stage(Stage::New));
+        Ok(self
+            .tablespaces
+            .iter()
+            .filter(|it| !is_used(it))
+            .try_for_each(|it| it.remove(Stage::New))?)
     }
 
     /// The directories that are written to.
@@ -131,7 +147,10 @@ impl Destination {
 
     /// Removes an earlier or a failed copy, which can be large.
     pub async fn clear(&self) -> Result<(), CloneError> {
-        let dirs: Vec<PathBuf> = self.dirs().collect();
+        // The earlier copy can have other tablespaces.
+        let linked = tablespace_links(&self.new_data())?.into_iter().map(|(_, dir)| dir);
+        let linked = linked.filter(|dir| Place::of_new_tablespace(dir).is_some());
+        let dirs: Vec<PathBuf> = linked.chain(self.dirs()).collect();
         let remove = move || dirs.iter().try_for_each(|dir| crate::data::layout::remove_stage(dir));
         Ok(tokio::task::spawn_blocking(remove).await??)
     }

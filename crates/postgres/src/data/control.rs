@@ -158,6 +158,17 @@ impl ControlData {
         })
     }
 
+    /// The values of `STANDBY_LIMITS`, in that order.
+    pub fn limits(&self) -> [u32; 5] {
+        [
+            self.max_connections,
+            self.max_worker_processes,
+            self.max_wal_senders,
+            self.max_prepared_transactions,
+            self.max_locks_per_transaction,
+        ]
+    }
+
     /// Where a scan of the WAL on disk starts: at the latest checkpoint record, which is valid.
     pub fn scan_start(&self) -> Position {
         Position { timeline: self.timeline, lsn: self.checkpoint }

@@ -168,7 +168,7 @@ pub(crate) fn is_volume(path: &Path) -> Result<bool, FileError> {
 }
 
 /// The paths in a directory, sorted; none if it does not exist.
-pub(crate) fn entries(dir: &Path) -> Result<Vec<PathBuf>, FileError> {
+pub fn entries(dir: &Path) -> Result<Vec<PathBuf>, FileError> {
     let listed = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         listed => listed.context("list", dir)?,

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::conf::prepare::{bytes_of, read_text};
 use crate::conf::settings::{RECOVERY_TARGETS, clean_auto_conf, quote};
-use crate::data::control::ControlData;
+use crate::data::control::{ClusterControlState, ControlData};
 use crate::data::datadir::{self, DataDir, Marker};
 use crate::data::layout::{Layout, Stage, WORK_DIR, entries, is_volume};
 use crate::data::signals;
@@ -22,6 +22,9 @@ use crate::tool::Tool;
 
 /// The exit code of a server that has stopped at its recovery target.
 const TARGET_REACHED: i32 = 3;
+/// The server opens its database after the recovery, and shuts down cleanly if there is none. A real one could be
+/// dropped, or have settings, triggers or a locale that fail.
+const NO_DATABASE: &str = "howdah_opens_no_database";
 
 pub fn is_empty(data_dir: &Path) -> Result<bool, FileError> {
     Ok(matches!(datadir::inspect(data_dir)?, DataDir::Missing | DataDir::Empty))
@@ -71,8 +74,8 @@ pub async fn recover_for_new_cluster(
         is_requested || !method.recovery.is_empty() || signals::has_backup_label(data_dir)?;
     let mut parameters = method.recovery.clone();
     parameters.insert("recovery_target_action".to_owned(), "promote".to_owned());
-    let how =
-        Recovery { uses_archive, parameters, keeps_parameters: method.keeps_recovery, args: &[] };
+    let settings = if method.keeps_recovery { OfData::All } else { OfData::NotOfRecovery };
+    let how = Recovery { uses_archive, parameters, settings, args: &[] };
     recover(install, data_dir, how, |_| ()).await
 }
 
@@ -93,39 +96,84 @@ pub async fn make_consistent(
     recover(
         install,
         data_dir,
-        Recovery { uses_archive: true, parameters, keeps_parameters: true, args: &[] },
+        Recovery { uses_archive: true, parameters, settings: OfData::All, args: &[] },
         |_| (),
     )
     .await
 }
 
-pub struct Recovery<'a> {
-    pub uses_archive: bool,
-    /// They are removed from `postgresql.auto.conf` afterwards.
-    pub parameters: BTreeMap<String, String>,
-    /// The parameters of the recovery that this file contains already apply, too.
-    pub keeps_parameters: bool,
-    /// Further arguments for the server.
-    pub args: &'a [&'a str],
+/// Which of the parameters in the data's own files apply during its recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OfData {
+    All,
+    /// All but the targets and the commands of a recovery.
+    NotOfRecovery,
+    Nothing,
 }
 
-/// Runs the recovery in single-user mode, in which neither clients nor other servers can connect.
+pub struct Recovery<'a> {
+    pub uses_archive: bool,
+    /// They are in `postgresql.auto.conf` during the recovery.
+    pub parameters: BTreeMap<String, String>,
+    pub settings: OfData,
+    /// Further arguments for the server.
+    pub args: &'a [String],
+}
+
+/// Runs the recovery in single-user mode, in which no client connects, and no job or subscription runs.
 pub async fn recover(
     install: &Install,
     data_dir: &Path,
-    Recovery { uses_archive, parameters, keeps_parameters, args }: Recovery<'_>,
+    how: Recovery<'_>,
     mut on_line: impl FnMut(&str),
 ) -> Result<(), RequestError> {
+    let auto = data_dir.join("postgresql.auto.conf");
+    let before = read_text(&auto)?;
+    prepare_recovery(data_dir, &how)?;
+    let prepared = ControlData::read(install, data_dir).await?.max_prepared_transactions;
+    let server = Tool::new(install, "postgres").with_environment().arg("--single").arg("-D");
+    let server = server.arg(data_dir).path_arg("--data_directory", data_dir);
+    let server = server.arg(format!("--max_prepared_transactions={prepared}"));
+    let no_file = (how.settings == OfData::Nothing).then(|| "--config_file=/dev/null".to_owned());
+    let server = how.args.iter().chain(&no_file).fold(server, Tool::arg);
+    let (mut fatal, mut is_recovered) = (None, false);
+    let log = |line: &str| {
+        if line.contains(NO_DATABASE) {
+            is_recovered = true;
+            return;
+        }
+        let error = line.split_once("FATAL: ").or(line.split_once("PANIC: "));
+        fatal = error.map(|(_, text)| text.trim().to_owned()).or(fatal.take());
+        tracing::info!(line, "recovery");
+        on_line(line);
+    };
+    let ended = server.arg("--hot_standby=off").arg(NO_DATABASE).run_unchecked(log).await?;
+    files::write_atomic(&auto, &bytes_of(&before), 0o600)?;
+    without_recovery_parameters(&auto, how.parameters.keys().map(String::as_str))?;
+    let is_done = match how.parameters.get("recovery_target_action") {
+        Some(action) if action == "shutdown" => ended.status.code() == Some(TARGET_REACHED),
+        _ if !is_recovered => false,
+        _ => ControlData::read(install, data_dir).await?.state == ClusterControlState::ShutDown,
+    };
+    if is_done {
+        return Ok(());
+    }
+    let cause = fatal.unwrap_or(ended.message);
+    Err(RequestError::Failed(format!("the recovery failed ({}): {cause}", ended.status)))
+}
+
+fn prepare_recovery(data_dir: &Path, how: &Recovery<'_>) -> Result<(), RequestError> {
     // In a backup of a member, this file sets empty targets, which conflict with any other.
     without_recovery_parameters(&data_dir.join("howdah.conf"), [])?;
     let auto = data_dir.join("postgresql.auto.conf");
-    if !keeps_parameters {
+    if how.settings == OfData::NotOfRecovery {
         without_recovery_parameters(&auto, [])?;
     }
+    let kept = if how.settings == OfData::Nothing { String::new() } else { read_text(&auto)? };
     // Not on the command line, because `restore_command` can contain secrets. Without an archive, the WAL in the backup
     // must suffice.
-    let mut text = format!("restore_command = 'false'\n{}\n", read_text(&auto)?);
-    for (name, value) in &parameters {
+    let mut text = format!("restore_command = 'false'\n{kept}\n");
+    for (name, value) in &how.parameters {
         let line = format!("{name} = {}", quote(name, value)?);
         let _ = writeln!(text, "{}", line.bytes().map(char::from).collect::<String>());
     }
@@ -133,31 +181,32 @@ pub async fn recover(
     for name in ["standby.signal", "recovery.signal", "postmaster.pid"] {
         files::remove_if_there(&data_dir.join(name))?;
     }
-    if uses_archive {
+    if how.uses_archive {
         files::write_atomic(&data_dir.join("recovery.signal"), b"", 0o600)?;
     }
-    let prepared = ControlData::read(install, data_dir).await?.max_prepared_transactions;
-    let server = Tool::new(install, "postgres").with_environment().arg("--single").arg("-D");
-    let server = server.arg(data_dir).path_arg("--data_directory", data_dir);
-    let server = server.arg(format!("--max_prepared_transactions={prepared}"));
-    let server = args.iter().fold(server, Tool::arg).arg("--hot_standby=off").arg("template1");
-    let mut fatal = None;
-    let log = |line: &str| {
-        let error = line.split_once("FATAL: ").or(line.split_once("PANIC: "));
-        fatal = error.map(|(_, text)| text.trim().to_owned()).or(fatal.take());
-        tracing::info!(line, "recovery");
-        on_line(line);
-    };
-    let ended = server.run_unchecked(log).await?;
-    without_recovery_parameters(&auto, parameters.keys().map(String::as_str))?;
-    let may_stop = parameters.get("recovery_target_action").is_some_and(|it| it == "shutdown");
-    if ended.status.success() && !may_stop
-        || may_stop && ended.status.code() == Some(TARGET_REACHED)
-    {
+    Ok(())
+}
+
+/// Gives restored data the configuration files of the present data, if there is any. Files are not in the WAL, so those
+/// of a backup can name libraries and paths that no longer exist.
+pub fn keep_configuration(present: &Path, restored: &Path) -> Result<(), FileError> {
+    if !files::exists(&present.join("postgresql.conf"))? {
         return Ok(());
     }
-    let cause = fatal.unwrap_or(ended.message);
-    Err(RequestError::Failed(format!("the recovery failed ({}): {cause}", ended.status)))
+    let is_conf =
+        |file: &PathBuf| file.extension().is_some_and(|it| it == "conf") && file.is_file();
+    for dir in ["", "conf.d"].into_iter().filter(|dir| present.join(dir).is_dir()) {
+        let to = restored.join(dir);
+        fs::create_dir_all(&to).context("create", &to)?;
+        for file in entries(&to)?.iter().filter(|file| is_conf(file)) {
+            files::remove_if_there(file)?;
+        }
+        for file in entries(&present.join(dir))?.iter().filter(|file| is_conf(file)) {
+            let text = fs::read(file).context("read", file)?;
+            files::overwrite(&to.join(file.file_name().unwrap_or_default()), &text, 0o600)?;
+        }
+    }
+    Ok(())
 }
 
 fn without_recovery_parameters<'a>(

@@ -13,9 +13,11 @@ use crate::data::SideFile;
 use crate::data::datadir::{self, DataDir, Marker};
 use crate::data::layout::{
     Layout, Place, Stage, WORK_DIR, entries, is_volume, remove_stage, tablespace_links,
+    version_dirs,
 };
 use crate::data::signals;
 use crate::files::{self, FileError, IoContext as _};
+use crate::install;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SwapError {
@@ -101,8 +103,10 @@ fn write_plan(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
         steps.extend(renames(wal, stage, entries(&wal.dir)?)?);
         links.push(Step::Link { path: old.join("pg_wal"), target: wal.stage(stage) });
     }
+    let mut replaced = Vec::new();
     for (link, target) in tablespace_links(&new)? {
         let Some(place) = Place::of_new_tablespace(&target) else { continue };
+        replaced.push(place.clone());
         place.remove(stage)?;
         let same_name = |dir: PathBuf| moved(&dir, &place.dir);
         steps.extend(renames(
@@ -118,6 +122,21 @@ fn write_plan(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
             path: moved(&link, &old.join("pg_tblspc")),
             target: place.stage(stage),
         });
+    }
+    // A tablespace that only the old data has would stay behind, and block its location.
+    for (link, location) in tablespace_links(&layout.data.dir)? {
+        let place = Place::of_tablespace(location);
+        let own = version_dirs(&place.dir, install::data_major(data_dir).unwrap_or(0))?;
+        if own.is_empty() {
+            continue;
+        }
+        if !replaced.contains(&place) {
+            place.remove(stage)?;
+            place.remove(Stage::New)?;
+            steps.extend(renames(&place, stage, own)?);
+        }
+        let path = moved(&link, &old.join("pg_tblspc"));
+        links.push(Step::Link { path, target: place.stage(stage) });
     }
     steps.extend(renames(&layout.data, stage, entries(&layout.data.dir)?)?);
     steps.extend(links);

@@ -16,68 +16,117 @@ pub struct Backup {
     pub stop: Position,
     /// Not before the time at which `stop` was written.
     pub ended_at: WallTime,
+    pub duration_ms: u64,
     pub bytes: u64,
     pub stored_bytes: u64,
+    pub flaw: Option<Flaw>,
+}
+
+/// Why a backup is not good, beginning with the mildest reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Flaw {
+    /// A restore compares the checksums itself, so it can be tried without harm.
+    FailedVerification,
+    /// The member had pages with an invalid checksum. A restore succeeds, and brings them back.
+    DamagedPages,
+    /// Its files are not in the store, or those of a backup that it depends on.
+    Missing,
+}
+
+/// The archived segments. Memory grows with the number of gaps and timelines, not with that of the segments.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Segments {
+    /// The start and the end of each run of consecutive segments.
+    runs: BTreeMap<Position, Lsn>,
+}
+
+impl Segments {
+    pub fn insert(&mut self, segment: Position, segment_size: u64) {
+        let (start, end) =
+            self.last_run_from(segment).filter(|(_, end)| *end >= segment.lsn).unzip();
+        let next = Lsn(segment.lsn.0.saturating_add(segment_size)).max(end.unwrap_or_default());
+        let end = self.runs.remove(&Position { lsn: next, ..segment }).unwrap_or(next);
+        self.runs.insert(start.unwrap_or(segment), end);
+    }
+
+    /// The last run on this timeline that begins at the position or before it.
+    fn last_run_from(&self, at: Position) -> Option<(Position, Lsn)> {
+        let (start, end) = self.runs.range(..=at).next_back()?;
+        (start.timeline == at.timeline).then_some((*start, *end))
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
     /// Oldest first.
     pub backups: Vec<Backup>,
-    /// The starts of the archived segments, and when they were archived.
-    pub segments: BTreeMap<Position, WallTime>,
+    pub segments: Segments,
+    /// `Archive::next` from before the listing. Later segments are stored in parallel, and may appear in any order.
+    pub archived_until: Option<Position>,
 }
 
 /// The WAL that can be replayed after a backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reach {
-    /// Consecutive segments, from the start of the backup on.
-    pub segments: Vec<Position>,
-    /// The first missing segment, if a later one exists.
+    /// The start of the first missing segment.
+    pub end: Lsn,
+    /// That segment, if the archive should have it.
     pub gap: Option<Position>,
 }
 
 impl Catalog {
     pub fn reach(&self, path: &WalPath, from: Lsn) -> Reach {
-        let has = |segment: &Position| self.segments.contains_key(segment);
-        let segments: Vec<Position> = path.segments_from(from).take_while(has).collect();
-        let missing = segments.last().map_or(path.segment(from), |last| path.after(*last));
-        let is_later = |it: &Position| it.lsn > missing.lsn && path.segment(it.lsn) == *it;
-        Reach { segments, gap: self.segments.keys().any(is_later).then_some(missing) }
+        let mut missing = path.segment(from);
+        while let Some((_, end)) =
+            self.segments.last_run_from(missing).filter(|(_, end)| *end > missing.lsn)
+        {
+            missing = path.segment(end.min(path.segments_of(missing.timeline).end));
+        }
+        let is_later = |(start, end): (&Position, &Lsn)| {
+            let own = path.segments_of(start.timeline);
+            start.lsn.max(own.start).max(missing.lsn) < own.end.min(*end)
+        };
+        let is_gap = match self.archived_until.filter(|it| path.segment(it.lsn) == *it) {
+            Some(until) => missing.lsn < until.lsn,
+            None => self.segments.runs.iter().any(is_later),
+        };
+        Reach { end: missing.lsn, gap: is_gap.then_some(missing) }
     }
 
-    /// The backups of this history whose own WAL is archived, newest first.
+    /// The backups of this history, newest first.
+    pub fn of_history<'a>(&'a self, path: &'a WalPath) -> impl Iterator<Item = &'a Backup> {
+        self.backups.iter().rev().filter(|backup| path.contains(backup.stop))
+    }
+
+    /// The backups of this history whose files and whose own WAL are in the store, newest first.
     pub fn usable<'a>(&'a self, path: &'a WalPath) -> impl Iterator<Item = &'a Backup> {
-        self.backups.iter().rev().filter(move |backup| {
-            let mut own =
-                path.segments_from(backup.start).take_while(|it| it.lsn < backup.stop.lsn);
-            path.contains(backup.stop) && own.all(|segment| self.segments.contains_key(&segment))
+        self.of_history(path).filter(|backup| {
+            backup.flaw != Some(Flaw::Missing)
+                && self.reach(path, backup.start).end >= backup.stop.lsn
         })
     }
 
-    /// The newest backup that ends before the target. The position of a restore point is unknown.
+    /// The usable backups without a flaw, newest first.
+    pub fn good<'a>(&'a self, path: &'a WalPath) -> impl Iterator<Item = &'a Backup> {
+        self.usable(path).filter(|backup| backup.flaw.is_none())
+    }
+
+    /// The newest backup that ends before the target, among those with the mildest flaw. The position of a restore
+    /// point is unknown.
     pub fn backup_for<'a>(&'a self, path: &'a WalPath, target: &Target) -> Option<&'a Backup> {
-        self.usable(path).find(|backup| backup.precedes(target))
+        self.usable(path).filter(|backup| backup.precedes(target)).min_by_key(|backup| backup.flaw)
     }
 
     /// The earliest time from which every later one can be restored.
     pub fn recoverable_since(&self, path: &WalPath) -> Option<WallTime> {
-        let mut usable = self.usable(path);
-        let mut oldest = usable.next().filter(|it| self.reach(path, it.start).gap.is_none())?;
-        for backup in usable {
-            let mut between =
-                path.segments_from(backup.start).take_while(|it| it.lsn < oldest.start);
-            if !between.all(|segment| self.segments.contains_key(&segment)) {
-                break;
-            }
-            oldest = backup;
-        }
-        Some(oldest.ended_at)
+        let has_all_wal = |backup: &&Backup| self.reach(path, backup.start).gap.is_none();
+        self.good(path).take_while(has_all_wal).last().map(|oldest| oldest.ended_at)
     }
 
-    /// The backups that are not needed to restore any time from `since` on. They are the oldest ones.
+    /// The backups that are not needed to restore any time from `since` on. They are the oldest ones, and a good full
+    /// backup follows them.
     pub fn expired(&self, path: &WalPath, since: WallTime) -> &[Backup] {
-        let base = self.usable(path).find(|it| it.is_full && it.ended_at <= since);
+        let base = self.good(path).find(|it| it.is_full && it.ended_at <= since);
         let count = self.backups.iter().position(|backup| Some(backup) == base);
         &self.backups[..count.unwrap_or(0)]
     }
@@ -99,7 +148,7 @@ mod tests {
     use super::*;
 
     /// Each backup ends at the time of its position. `lost` was taken after the fork point of timeline 1.
-    fn catalog() -> Catalog {
+    fn catalog_without(lost: &[Position]) -> Catalog {
         let backup = |(label, is_full, stop): (&str, bool, Position)| Backup {
             label: label.to_owned(),
             is_full,
@@ -115,13 +164,14 @@ mod tests {
             ("c", true, at(5, 620)),
         ];
         let abandoned = [at(1, 200), at(1, 300), at(1, 900)];
-        let segments = path()
-            .segments_from(Lsn(100))
-            .take(7)
-            .chain(abandoned)
-            .map(|it| (it, WallTime(0)))
-            .collect();
-        Catalog { backups: backups.map(backup).into(), segments }
+        let mut segments = Segments::default();
+        let all = path().segments_from(Lsn(100)).take(7).chain(abandoned).collect::<Vec<_>>();
+        all.into_iter().filter(|it| !lost.contains(it)).for_each(|it| segments.insert(it, 100));
+        Catalog { backups: backups.map(backup).into(), segments, archived_until: None }
+    }
+
+    fn catalog() -> Catalog {
+        catalog_without(&[])
     }
 
     #[test]
@@ -140,15 +190,46 @@ mod tests {
 
     #[test]
     fn a_missing_segment_is_a_gap_only_before_the_end_of_the_archive() {
-        let (mut catalog, path) = (catalog(), path());
-        assert_eq!(catalog.reach(&path, Lsn(110)).gap, None);
-        assert_eq!(catalog.recoverable_since(&path), Some(WallTime(120)));
-        catalog.segments.remove(&at(4, 300));
-        let reach = Reach { segments: vec![at(1, 100), at(4, 200)], gap: Some(at(4, 300)) };
-        assert_eq!(catalog.reach(&path, Lsn(110)), reach);
+        let path = path();
+        assert_eq!(catalog().reach(&path, Lsn(110)), Reach { end: Lsn(800), gap: None });
+        assert_eq!(catalog().recoverable_since(&path), Some(WallTime(120)));
+        let catalog = catalog_without(&[at(4, 300)]);
+        assert_eq!(catalog.reach(&path, Lsn(110)), Reach { end: Lsn(300), gap: Some(at(4, 300)) });
         assert_eq!(catalog.recoverable_since(&path), Some(WallTime(420)));
-        catalog.segments.remove(&at(5, 600));
-        assert_eq!(catalog.recoverable_since(&path), None);
+        assert_eq!(catalog_without(&[at(4, 300), at(5, 600)]).recoverable_since(&path), None);
+    }
+
+    #[test]
+    fn the_log_decides_whether_one_of_the_last_segments_is_lost_or_not_stored_yet() {
+        for (lost, until, is_gap) in [(700, 800, true), (700, 700, false), (600, 600, false)] {
+            let catalog =
+                Catalog { archived_until: Some(at(5, until)), ..catalog_without(&[at(5, lost)]) };
+            assert_eq!(catalog.reach(&path(), Lsn(110)).gap.is_some(), is_gap, "{lost} {until}");
+        }
+    }
+
+    #[test]
+    fn consecutive_segments_are_one_run_in_any_order() {
+        let mut segments = Segments::default();
+        for number in [3, 1, 1, 5, 2, 4, 3, 0, 5] {
+            segments.insert(at(2, number * 100), 100);
+        }
+        segments.insert(at(3, 600), 100);
+        assert_eq!(segments.runs, [(at(2, 0), Lsn(600)), (at(3, 600), Lsn(700))].into());
+    }
+
+    #[test]
+    fn a_backup_with_a_flaw_is_the_last_choice_and_expires_no_good_one() {
+        for flaw in [Flaw::FailedVerification, Flaw::DamagedPages, Flaw::Missing] {
+            let (mut catalog, path) = (catalog(), path());
+            catalog.backups[3].flaw = Some(flaw);
+            let chosen = |it: &Catalog| Some(it.backup_for(&path, &Target::Latest)?.label.clone());
+            assert_eq!(chosen(&catalog).as_deref(), Some("b"));
+            assert_eq!(catalog.expired(&path, WallTime(900)), []);
+            catalog.backups.drain(..3);
+            assert_eq!(catalog.recoverable_since(&path), None);
+            assert_eq!(chosen(&catalog).is_some(), flaw != Flaw::Missing);
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! that they are known while the store is unavailable.
 
 pub mod catalog;
+pub mod progress;
 pub mod schedule;
 pub mod wal;
 
@@ -218,6 +219,11 @@ pub enum BackupCommand {
         from: Position,
         at: WallTime,
     },
+    /// The same store has another address.
+    Relocate {
+        epoch: Epoch,
+        destination: String,
+    },
     /// Moves `Archive::next` from `seen` to `next`.
     Archived {
         epoch: Epoch,
@@ -262,6 +268,7 @@ levels!(enum BackupCommand {
         SetKey, KeyExported, Open, Archived { how }, AskFlush, Flushed, Begin(run), End { result },
         CancelRestore, DecideRestore, FinishRestore,
     ],
+    V0_3_0: [Relocate],
 });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -317,4 +324,14 @@ pub enum BackupProblem {
     },
     KeyNotExported,
     Restoring(MemberName),
+    /// The files of this backup are not in the store.
+    BackupMissing(String),
+    /// The store has lost this segment, which follows the newest good backup.
+    SegmentMissing(String),
+    NoGoodBackup,
+    /// The last backup of this member's data has found pages with an invalid checksum.
+    DamagedPages {
+        member: MemberName,
+        label: String,
+    },
 }

@@ -3,6 +3,8 @@
 //! The segment in which a timeline ends belongs to the next timeline, which begins with a copy of it. The former leader
 //! may have archived its own version and further segments. They are never read.
 
+use std::ops::Range;
+
 use crate::ids::{HistoryEntry, Lsn, Position, Timeline};
 use crate::lineage::Timelines;
 
@@ -46,6 +48,14 @@ impl WalPath {
     /// The segments from the one that contains `lsn` on, without an end.
     pub fn segments_from(&self, lsn: Lsn) -> impl Iterator<Item = Position> + '_ {
         std::iter::successors(Some(self.segment(lsn)), |segment| Some(self.after(*segment)))
+    }
+
+    /// The positions whose segments belong to this timeline; none if it is not a part of the history.
+    pub fn segments_of(&self, timeline: Timeline) -> Range<Lsn> {
+        let parent = self.ancestors.iter().rfind(|it| it.timeline < timeline);
+        let [start, end] = [parent.map(|it| it.end), self.end_of(timeline)]
+            .map(|lsn| self.segment_start(lsn.unwrap_or_default()));
+        start..end
     }
 
     /// Where a timeline of this history ends: `Lsn(u64::MAX)` for the last one.

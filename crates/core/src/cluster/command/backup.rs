@@ -37,6 +37,10 @@ impl Apply for BackupCommand {
                 state.backups.results.clear();
                 state.backups.archive = Some(opened(destination, segment_size, from, at));
             }
+            BackupCommand::Relocate { epoch, destination } => {
+                held_record(state, epoch)?;
+                archive(state)?.destination = destination;
+            }
             BackupCommand::Archived { epoch, seen, next, how, at } => {
                 // After its release, the last leader completes the archive for a restore.
                 let is_current = epoch == state.epoch();

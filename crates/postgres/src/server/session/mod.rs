@@ -64,6 +64,14 @@ impl Account<'_> {
     }
 }
 
+/// `PGOPTIONS` for a program that connects as the superuser. Its statements may take any time.
+pub fn options_for_program(major: u32) -> String {
+    let own = Account { user: "", database: DATABASES[0], is_superuser: true, major }.settings();
+    format!(
+        "{PINNED} {own} -c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0"
+    )
+}
+
 /// How long a closed session may take to disconnect from the server.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 

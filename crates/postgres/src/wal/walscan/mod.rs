@@ -11,8 +11,10 @@
 //! high. The scan only reads, and whatever the files contain, it ends without a panic. If the first
 //! record is not valid, the result is an error, not an end.
 
+mod decode;
 mod page;
 mod record;
+mod records;
 #[cfg(test)]
 mod tests;
 
@@ -21,8 +23,10 @@ use std::path::{Path, PathBuf};
 use howdah_core::{HistoryEntry, Lsn, Position, Timeline};
 
 use crate::data::control::ControlData;
+pub use decode::Meaning;
 use page::{Reader, Stop};
 use record::Next;
+pub use records::{Halt, Patch, Record, RecordCursor};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskEnd {
@@ -104,18 +108,11 @@ impl<'a> WalScan<'a> {
         let mut last = None;
         let why = loop {
             let prev = last.map(|(start, _)| start);
-            let mut next = reader.record(at, prev, |_| ());
-            // The record at `at` was aborted, and the WAL continues on a later page. That page is
-            // part of the valid WAL only if it contains a record.
-            if let Ok(Next::Overwritten { resume }) = next {
-                next = reader.record(resume, prev, |_| ());
-            }
-            match next {
-                Ok(Next::Record { start, end }) => {
+            match reader.next_record(at, prev, &mut Vec::new(), |_| 0) {
+                Ok((start, end, _)) => {
                     last = Some((start, reader.timeline_at(end)));
                     at = end;
                 }
-                Ok(Next::Overwritten { .. }) => break "two aborted records in a row".to_owned(),
                 Err(Stop::End(why)) => break why,
                 Err(Stop::Failed(error)) => return Err(error),
             }
@@ -159,7 +156,7 @@ impl<'a> WalScan<'a> {
     /// The data of the record that starts at `at`; `None` if it is not valid, or cannot be read.
     pub(crate) fn record_data(&self, at: Lsn) -> Option<Vec<u8>> {
         let mut data = Vec::new();
-        let read = Reader::new(self).record(at.0, None, |part| data.extend_from_slice(part));
+        let read = Reader::new(self).record(at.0, None, |_, part| data.extend_from_slice(part));
         matches!(read, Ok(Next::Record { .. })).then_some(data)
     }
 
@@ -169,7 +166,7 @@ impl<'a> WalScan<'a> {
         let mut reader = Reader::new(self);
         let start = reader.record_start(at.0).ok()?;
         reader.load_containing(start | (self.segment_size - 1)).ok()?;
-        let read = Reader::new(self).record(at.0, None, |_| ());
+        let read = Reader::new(self).record(at.0, None, |_, _| ());
         matches!(read, Err(Stop::End(_))).then_some(Lsn(start))
     }
 

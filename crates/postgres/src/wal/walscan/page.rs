@@ -16,8 +16,8 @@ const LONG_HEADER: u16 = 2;
 /// The record that reached the previous page's end was aborted and will never be completed.
 pub(super) const FIRST_IS_OVERWRITE_CONTRECORD: u16 = 8;
 const ALL_FLAGS: u16 = 15;
-const SHORT_LEN: usize = 24;
-const LONG_LEN: usize = 40;
+pub(super) const SHORT_LEN: usize = 24;
+pub(super) const LONG_LEN: usize = 40;
 
 pub(super) enum Stop {
     /// The end of the valid WAL, with the reason.
@@ -66,6 +66,8 @@ pub(super) struct Reader<'a> {
     newest: Timeline,
     /// Number of segment files that were opened.
     opened: u32,
+    /// The reading has ended because a segment has no file.
+    pub(super) lacks_segment: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -80,6 +82,7 @@ impl<'a> Reader<'a> {
             magic: None,
             newest: Timeline(0),
             opened: 0,
+            lacks_segment: false,
         }
     }
 
@@ -174,6 +177,7 @@ impl<'a> Reader<'a> {
                 Err(source) => return Err(Stop::Failed(WalScanError::Read { path, source })),
             }
         }
+        self.lacks_segment = true;
         end(format!("no segment file for {}", Lsn(number * self.scan.segment_size)))
     }
 

@@ -8,7 +8,7 @@ use super::page::{
 
 pub(super) const HEADER: usize = 24;
 /// Offset of the checksum in the header. The checksum covers the header only up to here.
-const CRC_AT: usize = 20;
+pub(super) const CRC_AT: usize = 20;
 /// Maximum length of a record in PostgreSQL.
 const MAX_LENGTH: usize = 1020 << 20;
 /// Resource manager and type of the record after which the rest of a segment is unused.
@@ -21,6 +21,7 @@ pub(super) enum Next {
         start: u64,
         /// Where the next record may start.
         end: u64,
+        header: [u8; HEADER],
     },
     /// An aborted record. The WAL continues at the page `resume`.
     Overwritten { resume: u64 },
@@ -79,18 +80,21 @@ impl Reader<'_> {
         Ok(Cursor { page, offset, left: total })
     }
 
-    /// Reads the record at `at`, and passes its data to `sink`, in pieces. `prev` is the start of the
-    /// previous record, if it was read.
+    /// Reads the record at `at`, and passes its header and the pieces of its data to `sink`. `prev`
+    /// is the start of the previous record, if it was read.
     pub(super) fn record(
         &mut self,
         at: u64,
         prev: Option<u64>,
-        mut sink: impl FnMut(&[u8]),
+        mut sink: impl FnMut(&[u8; HEADER], &[u8]),
     ) -> Result<Next, Stop> {
         let mut cursor = self.begin(at)?;
         let (start, total) = (cursor.page + cursor.offset as u64, cursor.left);
-        let mut header = Vec::with_capacity(HEADER);
-        let aborted = self.take(&mut cursor, HEADER, |part| header.extend_from_slice(part))?;
+        let (mut header, mut filled) = ([0; HEADER], 0);
+        let aborted = self.take(&mut cursor, HEADER, |part| {
+            header[filled..filled + part.len()].copy_from_slice(part);
+            filled += part.len();
+        })?;
         if let Some(Aborted { resume }) = aborted {
             return Ok(Next::Overwritten { resume });
         }
@@ -102,7 +106,7 @@ impl Reader<'_> {
         let body = total - HEADER;
         let aborted = self.take(&mut cursor, body, |part| {
             crc = crc32c::crc32c_append(crc, part);
-            sink(part);
+            sink(&header, part);
         })?;
         if let Some(Aborted { resume }) = aborted {
             return Ok(Next::Overwritten { resume });
@@ -116,9 +120,33 @@ impl Reader<'_> {
             next = next.and_then(|next| next.checked_next_multiple_of(self.segment_size()));
         }
         match next {
-            Some(end) => Ok(Next::Record { start, end }),
+            Some(end) => Ok(Next::Record { start, end, header }),
             None => end(format!("no address is left after the record at {}", Lsn(start))),
         }
+    }
+
+    /// Like [`Self::record`], but continues after an aborted record. The later page on which the WAL
+    /// continues is part of the valid WAL only if it contains a record.
+    pub(super) fn next_record(
+        &mut self,
+        at: u64,
+        prev: Option<u64>,
+        data: &mut Vec<u8>,
+        wanted_bytes: impl Fn(&[u8; HEADER]) -> usize,
+    ) -> Result<(u64, u64, [u8; HEADER]), Stop> {
+        let mut at = at;
+        for _ in 0..2 {
+            data.clear();
+            let keep = |header: &[u8; HEADER], part: &[u8]| {
+                let room = wanted_bytes(header).saturating_sub(data.len());
+                data.extend_from_slice(&part[..room.min(part.len())]);
+            };
+            match self.record(at, prev, keep)? {
+                Next::Record { start, end, header } => return Ok((start, end, header)),
+                Next::Overwritten { resume } => at = resume,
+            }
+        }
+        end("two aborted records in a row")
     }
 
     /// Passes the next `count` bytes of a record to `sink`, in pieces.

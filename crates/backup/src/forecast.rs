@@ -1,0 +1,208 @@
+//! Where a restore will end, and how much space and time it will need. The answers come from samples of the WAL.
+
+mod sample;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use howdah_core::Lsn;
+use howdah_core::backup::Target;
+use howdah_core::backup::catalog::Catalog;
+use howdah_postgres::control::ControlData;
+use howdah_postgres::files::IoContext as _;
+use howdah_postgres::layout::entries;
+use jiff::Timestamp;
+use sample::{Sample, Sampler};
+
+use crate::plan::Plan;
+use crate::recovery::{Site, working_segments};
+use crate::{BackupError, Engine, Result, timestamp, work_dir};
+
+/// At most this many consecutive segments are read to find a commit.
+const SEARCHED: u64 = 16;
+/// The number of segments that stand for all that are replayed.
+const SAMPLES: u64 = 8;
+/// The start and the end of a recovery, and the stop and the start of the server.
+const OVERHEAD: Duration = Duration::from_millis(1500);
+/// What PostgreSQL needs to replay a record, and to read and write a megabyte of it.
+const PER_RECORD: Duration = Duration::from_nanos(1000);
+const PER_MEGABYTE: Duration = Duration::from_micros(1500);
+const PAGE_BYTES: u64 = 8192;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Forecast {
+    /// The last commit that the restore will contain; `None` if it was not found.
+    pub last_commit: Option<Timestamp>,
+    pub wal_bytes: u64,
+    /// For the data at the target, and for the segments that are being replayed.
+    pub space_bytes: u64,
+    /// The restore cannot succeed with less.
+    pub min_space_bytes: u64,
+    pub duration: Duration,
+}
+
+/// Where the recovery will end.
+#[derive(Clone, Copy)]
+struct End {
+    /// The number of the last segment that it needs.
+    segment: u64,
+    last_commit: Option<u64>,
+}
+
+/// # Errors
+/// Fails also if the archive ends before the target, because the recovery would then fail.
+pub async fn forecast(
+    site: &Site<'_, impl Engine>,
+    plan: &Plan,
+    catalog: &Catalog,
+) -> Result<Forecast> {
+    let size = plan.path.segment_size;
+    let first = plan.backup.start.0 / size;
+    let last = (plan.reach.end.0 / size).saturating_sub(1).max(first);
+    let (mut end, mut samples) = (End { segment: last, last_commit: None }, Vec::new());
+    // The engine needs a control file to fetch a segment. A restore does not depend on the answers.
+    if ControlData::read(site.install, site.data_dir).await.is_ok() {
+        let dir = work_dir(site.data_dir);
+        let scratch = tempfile::tempdir_in(&dir).context("create a directory in", &dir)?;
+        let mut sampler = Sampler::new(site, plan, scratch.path());
+        end = find_end(&mut sampler, plan, (first, last)).await?;
+        let count = SAMPLES.min(end.segment - first + 1);
+        for nth in 0..count {
+            let number = first + (end.segment - first + 1) * (2 * nth + 1) / (2 * count);
+            samples.push(sampler.get(number).await.clone());
+        }
+    }
+    let segments = end.segment - first + 1;
+    let grown = data_bytes_at(site.data_dir, plan, catalog, Lsn((end.segment + 1) * size)).await?;
+    let data_bytes = grown.max(plan.backup.bytes + growth_bytes(&samples));
+    Ok(Forecast {
+        last_commit: end.last_commit.map(timestamp),
+        wal_bytes: segments * size,
+        space_bytes: data_bytes + working_segments(site.jobs).min(segments + 1) * size,
+        min_space_bytes: plan.backup.bytes + 2 * size,
+        duration: OVERHEAD + files_time(plan, catalog) + wal_time(&samples, segments, site.jobs),
+    })
+}
+
+async fn find_end(
+    sampler: &mut Sampler<'_, impl Engine>,
+    plan: &Plan,
+    (first, last): (u64, u64),
+) -> Result<End> {
+    let segment = match plan.target {
+        Target::Name(_) => return Ok(End { segment: last, last_commit: None }),
+        Target::Latest => last,
+        Target::Lsn(lsn) => (lsn.0 / plan.path.segment_size).clamp(first, last),
+        Target::Time(_) => bisect(sampler, first, last).await,
+    };
+    let mut last_commit = None;
+    for number in (first..=segment).rev().take(SEARCHED as usize) {
+        let sample = sampler.get(number).await;
+        last_commit = sample.last_commit;
+        if last_commit.is_some() || sample.is_unknown {
+            break;
+        }
+    }
+    let is_beyond = match plan.target {
+        Target::Lsn(lsn) => lsn >= plan.reach.end,
+        Target::Time(_) => {
+            let sample = sampler.get(segment).await;
+            segment == last && last_commit.is_some() && !sample.passes_target && !sample.is_unknown
+        }
+        Target::Name(_) | Target::Latest => false,
+    };
+    if !is_beyond {
+        return Ok(End { segment, last_commit });
+    }
+    let end = if plan.reach.gap.is_some() { "has a gap" } else { "ends" };
+    let last = last_commit.map(|at| format!(", after a commit at {}", timestamp(at)));
+    Err(BackupError(format!(
+        "the archive {end} before this target{}; choose an earlier one, or --latest",
+        last.unwrap_or_default()
+    )))
+}
+
+/// The first segment with a transaction that ends after the target; `high` if there is none.
+async fn bisect(sampler: &mut Sampler<'_, impl Engine>, mut low: u64, mut high: u64) -> u64 {
+    let mut found = high;
+    while low <= high {
+        let middle = low.midpoint(high);
+        // A long transaction can fill many segments.
+        let mut number = middle;
+        while number < high.min(middle + SEARCHED) && !sampler.get(number).await.has_times {
+            number += 1;
+        }
+        let sample = sampler.get(number).await;
+        if sample.passes_target {
+            found = number;
+        }
+        match middle.checked_sub(1) {
+            _ if sample.has_times && !sample.passes_target => low = number + 1,
+            Some(before) if sample.passes_target || number == high => high = before,
+            _ => low = number + 1,
+        }
+    }
+    found
+}
+
+/// Interpolates between the size of the backup, and that of the next one or of the present data.
+async fn data_bytes_at(data_dir: &Path, plan: &Plan, catalog: &Catalog, at: Lsn) -> Result<u64> {
+    let from = &plan.backup;
+    let next = catalog.of_history(&plan.path).filter(|it| it.start > from.start).last();
+    let (end, bytes) = match next.filter(|it| it.start >= at) {
+        Some(next) => (next.start, next.bytes),
+        None => {
+            let dirs = ["base", "pg_tblspc"].map(|name| data_dir.join(name));
+            let measure = move || dirs.iter().map(|dir| tree_bytes(dir, 4)).sum();
+            (plan.reach.end, tokio::task::spawn_blocking(measure).await?)
+        }
+    };
+    let share =
+        at.min(end).bytes_since(from.start) as f64 / end.bytes_since(from.start).max(1) as f64;
+    Ok(from.bytes + (bytes.saturating_sub(from.bytes) as f64 * share) as u64)
+}
+
+/// Files can disappear meanwhile.
+fn tree_bytes(path: &Path, depth: u32) -> u64 {
+    match path.metadata() {
+        Ok(found) if found.is_file() => found.len(),
+        Ok(_) if depth > 0 => {
+            entries(path).unwrap_or_default().iter().map(|it| tree_bytes(it, depth - 1)).sum()
+        }
+        _ => 0,
+    }
+}
+
+/// The pages between the first and the last new one of each relation. This also finds a table that was dropped later.
+fn growth_bytes(samples: &[Sample]) -> u64 {
+    let mut spans = BTreeMap::new();
+    for (relation, (low, high)) in samples.iter().flat_map(|it| &it.new_pages) {
+        let (first, last) = spans.entry(relation).or_insert((*low, *high));
+        (*first, *last) = (*low.min(first), *high.max(last));
+    }
+    spans.values().map(|(first, last)| u64::from(last - first + 1) * PAGE_BYTES).sum()
+}
+
+/// A restore writes the files about as fast as a full backup has read them.
+fn files_time(plan: &Plan, catalog: &Catalog) -> Duration {
+    let full = catalog
+        .backups
+        .iter()
+        .filter(|it| it.is_full)
+        .min_by_key(|it| it.duration_ms / it.bytes.div_ceil(1 << 20).max(1));
+    // Its duration includes a checkpoint, and pauses of up to a second.
+    let (ms, bytes) =
+        full.map_or((0, 1), |it| (it.duration_ms.saturating_sub(1000), it.bytes.max(1)));
+    Duration::from_millis((ms as f64 * plan.backup.bytes as f64 / bytes as f64) as u64)
+}
+
+/// Segments are fetched in parallel, while earlier ones are replayed.
+fn wal_time(samples: &[Sample], segments: u64, jobs: u32) -> Duration {
+    let time = |it: &Sample| {
+        let replay = PER_RECORD * it.records + PER_MEGABYTE * (it.used_bytes >> 20) as u32;
+        replay + it.fetch_time / jobs.max(1)
+    };
+    let sum: Duration = samples.iter().map(time).sum();
+    sum.mul_f64(segments as f64 / samples.len().max(1) as f64)
+}

@@ -1,0 +1,160 @@
+//! Reads pgBackRest's log, and the report of its command `verify`.
+
+use std::collections::VecDeque;
+
+/// An error with an HTTP request and its answer has about 30 lines.
+const KEPT_LINES: usize = 200;
+const WRONG_KEY: &str = "cannot decrypt the archive: check backup.encryption and backup.encryption_key_file, which \
+    must be those with which the archive was created";
+
+/// The last warnings and errors.
+#[derive(Default)]
+pub struct Messages(VecDeque<String>);
+
+impl Messages {
+    pub fn add(&mut self, line: &str) {
+        let level = line.split_whitespace().nth(1);
+        if line.starts_with('P') && matches!(level, Some("DETAIL:" | "INFO:")) {
+            return;
+        }
+        tracing::debug!(line, "pgBackRest");
+        if self.0.len() == KEPT_LINES {
+            self.0.pop_front();
+        }
+        self.0.push_back(line.to_owned());
+    }
+
+    pub fn cause(&mut self) -> Option<String> {
+        (!self.0.is_empty()).then(|| cause(&self.0.make_contiguous().join("\n")))
+    }
+}
+
+/// The innermost error in pgBackRest's output, in one line.
+pub fn cause(output: &str) -> String {
+    let (before, error) = output.rsplit_once("ERROR: ").unwrap_or(("", output));
+    // `archive-get` logs the cause as a warning.
+    let is_summary = error.trim_end().ends_with("unable to find a valid repository");
+    let error = before.rsplit_once("WARN: ").filter(|_| is_summary).map_or(error, |(_, it)| it);
+    let text = match error.split_once("HTTP request failed with ") {
+        Some((_, http)) => http_error(http),
+        None if is_wrong_key(error) => WRONG_KEY.to_owned(),
+        None => innermost(error),
+    };
+    text.replace(char::is_control, " ")
+}
+
+fn innermost(error: &str) -> String {
+    let error =
+        error.split_once("]: ").filter(|(code, _)| code.len() == 4).map_or(error, |(_, text)| text);
+    // Most hints concern options that Howdah sets.
+    let lines = error.lines().map(str::trim).take_while(|line| !line.starts_with("HINT:"));
+    // Lines with a bracket count the retries.
+    let last = lines.filter(|line| !line.starts_with('[') && *line != "P00").last();
+    let hint =
+        if error.contains("forbids dots") { "; use a bucket without dots in its name" } else { "" };
+    format!("{}{hint}", last.unwrap_or(error))
+}
+
+/// With a wrong key, a file is decrypted to random bytes, which fail in one of several ways.
+fn is_wrong_key(error: &str) -> bool {
+    let is_unreadable = error.contains("unable to load info file") && error.contains("FormatError");
+    is_unreadable || error.contains("CryptoError")
+}
+
+/// The status is in the first line. The request, the headers and the body of the answer follow.
+fn http_error(text: &str) -> String {
+    let status = text.lines().next().unwrap_or_default().trim_end_matches(':');
+    let body = text.split_once("*** Response Content ***:").map_or("", |(_, body)| body);
+    let between = |open: &str, close: &str| Some(body.split_once(open)?.1.split_once(close)?.0);
+    // XML from S3 and Azure, JSON from Google.
+    let details = [
+        between("<Code>", "<"),
+        between("<Message>", "<").or_else(|| between("\"message\": \"", "\"")),
+    ];
+    let details = details.into_iter().flatten().filter_map(|it| it.lines().next());
+    let details: String = details.flat_map(|it| [": ", it.trim_end_matches('.')]).collect();
+    let hint = match status.get(..3) {
+        Some("401" | "403") => "; check the credentials and their permissions",
+        Some("404") => "; check backup.destination_path, and create the bucket",
+        Some("301" | "307" | "400") => "; check backup.region, endpoint_url and uri_style",
+        _ => "",
+    };
+    format!("the store has answered {status}{details}{hint}")
+}
+
+/// The progress in a line such as `P01 DETAIL: backup file /data/base/1/2 (8KB, 12.34%) checksum …`.
+pub fn percent(line: &str) -> Option<f64> {
+    let number = line.split_once("DETAIL: ")?.1.rsplit_once("%)")?.0.rsplit(' ').next()?;
+    number.parse().ok().filter(|it| (0.0..=100.0).contains(it))
+}
+
+/// The file and the pages in a warning about their checksums.
+pub fn damaged_file(line: &str) -> Option<&str> {
+    Some(line.split_once("WARN: invalid page checksum")?.1.split_once(" found in file ")?.1)
+}
+
+pub fn is_valid(report: &str, label: &str) -> bool {
+    report.contains(&format!("backup: {label}, status: valid,"))
+}
+
+/// What `verify` has found. It does not miss a backup whose directory is gone.
+pub fn faults(report: &str) -> Vec<String> {
+    let lines: Vec<&str> = report.lines().map(str::trim).collect();
+    if lines.contains(&"status: ok") {
+        return Vec::new();
+    }
+    let is_fault = |line: &str| {
+        line.contains("invalid: ") && line.contains(|c: char| ('1'..='9').contains(&c))
+    };
+    let faults = lines.windows(2).filter(|pair| is_fault(pair[1])).map(|pair| pair.join(", "));
+    let faults: Vec<String> = faults.collect();
+    if faults.is_empty() {
+        vec![lines.into_iter().take(4).collect::<Vec<_>>().join(", ")]
+    } else {
+        faults
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_is_found_among_requests_retries_and_hints() {
+        let http = |status: &str, body: &str| {
+            format!(
+                "P00  ERROR: [039]: HTTP request failed with {status}:\n*** Path/Query ***:\nGET /b/?x=1\n\
+                 *** Response Headers ***:\ndate: Sun, 27 Dec 2026\n{body}"
+            )
+        };
+        let xml = "*** Response Content ***:\n<Error>\n<Code>NoSuchBucket</Code>\n<Message>No bucket.</Message>\n</Error>";
+        for (output, expected) in [
+            (http("403 (Forbidden)", ""), "the store has answered 403 (Forbidden); check the credentials"),
+            (http("404 (Not Found)", xml), "the store has answered 404 (Not Found): NoSuchBucket: No bucket; check"),
+            (
+                "unable to load info file 'a' or 'b':\nFormatError: key/value found outside of section: \u{1}".to_owned(),
+                "cannot decrypt the archive",
+            ),
+            (
+                "P00   WARN: repo1: [FileOpenError] unable to load info file 'a':\nFileOpenError: Permission denied\n\
+                 HINT: has a stanza-create been performed?\nP00  ERROR: [103]: unable to find a valid repository"
+                    .to_owned(),
+                "FileOpenError: Permission denied",
+            ),
+            (
+                "P00  ERROR: [064]: No space left\n[RETRY DETAIL OMITTED]".to_owned(),
+                "No space left",
+            ),
+        ] {
+            assert!(cause(&output).starts_with(expected), "{}", cause(&output));
+        }
+    }
+
+    #[test]
+    fn only_the_lines_about_files_have_a_percentage() {
+        let line =
+            "P01 DETAIL: backup file /it's 5%)/base/1/2 (bundle 1/0, 8KB, 12.50%) checksum 9f";
+        assert_eq!(percent(line), Some(12.5));
+        assert_eq!(percent("P00   WARN: file (1, 12.50%) is bad"), None);
+    }
+}

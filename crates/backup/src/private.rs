@@ -1,0 +1,196 @@
+//! A private server with restored data. It has only a socket in its directory, and reaches no other system.
+
+use std::fmt::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use howdah_config::Config;
+use howdah_core::Timeline;
+use howdah_core::settings::STANDBY_LIMITS;
+use howdah_postgres::files::{self, IoContext as _};
+use howdah_postgres::install::Install;
+use howdah_postgres::layout::entries;
+use howdah_postgres::settings::quote;
+use howdah_postgres::tool::Tool;
+use jiff::Timestamp;
+
+use crate::forecast::{Forecast, forecast};
+use crate::pgbackrest::PgBackRest;
+use crate::plan::{self, Plan, Request};
+use crate::progress::Meter;
+use crate::recovery::{Room, Route, Site, Until, wal_sizes};
+use crate::worker::store;
+use crate::{BackupError, Engine, Result, create_dir, free_bytes};
+
+pub const PORT: u16 = 5432;
+/// The path of a socket has at most 107 bytes.
+const MAX_DIR_BYTES: usize = 107 - "/.s.PGSQL.5432".len();
+/// Subscriptions and the jobs of extensions need worker processes.
+const PARAMETERS: &str = "\
+listen_addresses = ''
+port = 5432
+unix_socket_permissions = 0700
+lc_messages = C
+autovacuum = off
+huge_pages = off
+max_worker_processes = 0
+max_logical_replication_workers = 0
+max_wal_senders = 0
+wal_level = logical
+track_commit_timestamp = on
+restart_after_crash = off
+cluster_name = restored
+";
+
+/// Fails if `dir` has too little space for a restore.
+pub fn check_space(dir: &Path, forecast: &Forecast) -> Result<()> {
+    let (free, needed) = (free_bytes(dir), forecast.min_space_bytes);
+    if free >= needed {
+        return Ok(());
+    }
+    let [free, needed] = [free, forecast.space_bytes].map(|bytes| bytes.div_ceil(1 << 20));
+    Err(BackupError(format!(
+        "{} has {free} MB free, but about {needed} MB are needed",
+        dir.display()
+    )))
+}
+
+/// Writes the data to `root`, and returns the time of the last commit that was replayed. The server's socket will be in
+/// `sockets`.
+pub async fn restore(
+    site: &Site<'_, impl Engine>,
+    plan: &Plan,
+    (root, sockets): (&Path, &Path),
+) -> Result<Option<Timestamp>> {
+    let mut room = Room::Private(root.to_owned());
+    let route = Route { backup: &plan.backup, path: &plan.path, archived_until: plan.reach.end };
+    let (for_log, timeline) = (plan.for_log(), Timeline(plan.path.timeline.0.saturating_add(1)));
+    let recovered = site.fill(&mut room, route, Until::Target(&for_log, timeline)).await;
+    if recovered.is_err() {
+        room.clear_after_failure().await;
+    }
+    let (recovered, dir) = (recovered?, room.data_dir());
+    let mut text = "# Written by Howdah for a private server.\n".to_owned();
+    for (name, value) in STANDBY_LIMITS.iter().zip(recovered.settings.limits) {
+        let _ = writeln!(text, "{name} = {value}");
+    }
+    let sockets = format!("\"{}\"", sockets.to_string_lossy().replace('"', "\"\""));
+    for (name, value) in [
+        ("unix_socket_directories", &sockets),
+        ("shared_preload_libraries", &recovered.settings.libraries),
+    ] {
+        let _ = writeln!(
+            text,
+            "{name} = {}",
+            quote(name, value).map_err(|why| BackupError(why.to_string()))?
+        );
+    }
+    for arg in wal_sizes(plan.path.segment_size) {
+        let _ = writeln!(text, "{}", arg.trim_start_matches('-'));
+    }
+    for (name, text) in [
+        ("postgresql.conf", text + PARAMETERS),
+        ("postgresql.auto.conf", String::new()),
+        ("pg_hba.conf", "local all all trust\n".to_owned()),
+        ("pg_ident.conf", String::new()),
+    ] {
+        files::overwrite(&dir.join(name), text.as_bytes(), 0o600)?;
+    }
+    files::remove_if_there(&dir.join("recovery.signal"))?;
+    Ok(recovered.last_commit)
+}
+
+/// Fails unless a user's `root` can take a private server.
+pub fn check_dir(root: &Path) -> Result<()> {
+    let shown = root.display();
+    if root.as_os_str().len() > MAX_DIR_BYTES
+        || root.to_str().is_none_or(|it| it.contains([',', '\n']))
+    {
+        return Err(BackupError(format!(
+            "{shown} cannot contain a socket; choose a path of at most {MAX_DIR_BYTES} bytes, without commas"
+        )));
+    }
+    if entries(root)?.iter().any(|it| !it.ends_with("lost+found")) {
+        return Err(BackupError(format!("{shown} is not empty; choose a new directory")));
+    }
+    Ok(())
+}
+
+pub fn data_dir(root: &Path) -> PathBuf {
+    Room::Private(root.to_owned()).data_dir()
+}
+
+/// A restore that a user runs beside a member, without its agent.
+pub struct PrivateRestore<'a> {
+    config: &'a Config,
+    engine: PgBackRest,
+    install: Install,
+    pub plan: Plan,
+    pub forecast: Forecast,
+}
+
+fn site<'a>(
+    (config, engine, install): (&'a Config, &'a PgBackRest, &'a Install),
+    meter: &'a Meter<'a>,
+) -> Site<'a, PgBackRest> {
+    let jobs = config.backup.as_ref().map_or(1, |it| it.jobs);
+    Site { engine, install, data_dir: &config.postgresql.data_dir, jobs, meter }
+}
+
+impl<'a> PrivateRestore<'a> {
+    pub async fn plan(config: &'a Config, request: Request) -> Result<Self> {
+        let install = Install::find(Some(&config.postgresql.bin_dir), None);
+        let install = install.map_err(|why| BackupError(why.to_string()))?;
+        let program = &store::configured(config)?.program;
+        let engine = PgBackRest::of_member(program, &config.postgresql.data_dir)?;
+        let contents = engine.contents().await?;
+        let plan = plan::plan(&engine, &contents, request, "--accept-gap").await?;
+        let meter = Meter::new(|_| ());
+        let forecast =
+            forecast(&site((config, &engine, &install), &meter), &plan, &contents.catalog).await?;
+        Ok(Self { config, engine, install, plan, forecast })
+    }
+
+    /// Restores the data, and starts the server, which outlives this process. Returns the last commit that was replayed.
+    pub async fn start(&self, root: &Path, meter: &Meter<'_>) -> Result<Option<Timestamp>> {
+        check_space(root, &self.forecast)?;
+        let make_private = || {
+            create_dir(root)?;
+            // The server trusts each client.
+            let mode = std::fs::Permissions::from_mode(0o700);
+            Ok(std::fs::set_permissions(root, mode).context("change the mode of", root)?)
+        };
+        make_private().map_err(|why: BackupError| {
+            BackupError(format!("{why}; choose a new directory, or one of PostgreSQL's user"))
+        })?;
+        let site = site((self.config, &self.engine, &self.install), meter);
+        let last_commit = restore(&site, &self.plan, (root, root)).await?;
+        let (dir, log) = (data_dir(root), root.join("postgresql.log"));
+        Tool::new(&self.install, "initdb").arg("--sync-only").arg(&dir).run(|_| ()).await?;
+        // pg_ctl passes its paths to a shell, so they are relative.
+        let start = Tool::new(&self.install, "pg_ctl").in_dir(root).arg("start").arg("--silent");
+        let start = start.arg("--timeout=600").env("PGDATA", "data").arg("--log=postgresql.log");
+        if start.status().await.is_ok_and(|status| status.success()) {
+            return Ok(last_commit);
+        }
+        Err(BackupError(format!("the restored server has not started; see {}", log.display())))
+    }
+
+    /// The shell commands that connect to the server, and that stop it. PostgreSQL's user can run them.
+    pub fn commands(&self, root: &Path) -> [String; 2] {
+        let word =
+            |text: &str| match text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
+                true => text.to_owned(),
+                false => format!("'{}'", text.replace('\'', "'\\''")),
+            };
+        let path = |path: &Path| word(&path.to_string_lossy());
+        let (user, pg_ctl) = (
+            word(&self.config.postgresql.authentication.superuser.username),
+            self.install.bin_dir.join("pg_ctl"),
+        );
+        [
+            format!("psql -h {} -p {PORT} -U {user} postgres", path(root)),
+            format!("{} stop -D {}", path(&pg_ctl), path(&data_dir(root))),
+        ]
+    }
+}

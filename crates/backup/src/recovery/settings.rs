@@ -1,0 +1,134 @@
+//! The parameters of a recovery. None comes from the files in the backup: they can ask for libraries, paths and memory
+//! that this machine does not have.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use howdah_core::Lsn;
+use howdah_core::backup::Target;
+use howdah_core::backup::wal::WalPath;
+use howdah_core::settings::STANDBY_LIMITS;
+use howdah_postgres::control::ControlData;
+use howdah_postgres::install::Install;
+use howdah_postgres::tool::Tool;
+
+use super::Until;
+use super::feed::RESTORE_COMMAND;
+use crate::{BackupError, Result, timestamp};
+
+const FIXED: [&str; 8] = [
+    // The log must have a known form.
+    "--lc_messages=C",
+    "--log_timezone=UTC",
+    "--huge_pages=off",
+    // The data is synced once, when it is complete.
+    "--fsync=off",
+    "--wal_recycle=off",
+    // The end of the recovery would otherwise delete the times of commits, and prevent a rewind.
+    "--track_commit_timestamp=on",
+    "--wal_log_hints=on",
+    "--archive_mode=off",
+];
+
+/// The end of a recovery writes these values to the WAL, and standbys must match them. They are therefore not higher
+/// than necessary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Settings {
+    /// The values of [`STANDBY_LIMITS`].
+    pub limits: [u32; 5],
+    wal_level: String,
+    /// `shared_preload_libraries`. An extension can have its own kinds of WAL records.
+    pub libraries: String,
+}
+
+impl Settings {
+    /// Prefers what is known to work with the member's present data.
+    pub async fn first(install: &Install, present: &Path, restored: &Path) -> Result<Self> {
+        let of_backup = ControlData::read(install, restored).await?;
+        let now = ControlData::read(install, present).await.unwrap_or_else(|_| of_backup.clone());
+        Ok(Self {
+            limits: highest(now.limits(), of_backup.limits()),
+            wal_level: now.wal_level,
+            libraries: libraries(install, present).await,
+        })
+    }
+
+    /// Settings that may avoid this failure. `needed` are the highest limits in the WAL so far.
+    pub async fn better(
+        &self,
+        install: &Install,
+        restored: &Path,
+        needed: [u32; 5],
+        failure: &BackupError,
+    ) -> Option<Self> {
+        let mut better = self.clone();
+        if ["prepared transactions", "out of shared memory"].iter().any(|it| failure.0.contains(it))
+        {
+            better.limits = highest(self.limits, needed);
+        } else if failure.0.contains("resource manager with ID") {
+            better.libraries = libraries(install, restored).await;
+        }
+        (better != *self).then_some(better)
+    }
+
+    pub fn args(&self, path: &WalPath) -> Vec<String> {
+        let limits = STANDBY_LIMITS.iter().zip(self.limits);
+        let own = [
+            format!("--wal_level={}", self.wal_level),
+            format!("--shared_preload_libraries={}", self.libraries),
+            // The first segment of the new timeline is not archived yet.
+            format!("--wal_keep_size={}MB", (2 * path.segment_size) >> 20),
+        ];
+        let limits = limits.map(|(name, value)| format!("--{name}={value}"));
+        limits
+            .chain(own)
+            .chain(FIXED.map(str::to_owned))
+            .chain(wal_sizes(path.segment_size))
+            .collect()
+    }
+}
+
+/// The defaults are too low for large segments.
+pub(crate) fn wal_sizes(segment_size: u64) -> [String; 2] {
+    let megabytes = (2 * segment_size) >> 20;
+    [format!("--min_wal_size={megabytes}MB"), format!("--max_wal_size={}MB", megabytes.max(1024))]
+}
+
+pub(super) fn highest(one: [u32; 5], other: [u32; 5]) -> [u32; 5] {
+    std::array::from_fn(|nth| one[nth].max(other[nth]))
+}
+
+/// Empty if the files of this data cannot be read.
+async fn libraries(install: &Install, data_dir: &Path) -> String {
+    let tool = Tool::new(install, "postgres").arg("-C").arg("shared_preload_libraries");
+    let shown = tool.arg("-D").arg(data_dir).run(|_| ()).await;
+    shown.map(|it| it.stdout.trim().to_owned()).unwrap_or_default()
+}
+
+pub(super) fn parameters(path: &WalPath, until: Until<'_>) -> BTreeMap<String, String> {
+    let (action, target) = match until {
+        Until::Consistent => ("shutdown", None),
+        Until::Target(plan, _) => ("promote", Some(&plan.target)),
+    };
+    let inclusive = if matches!(target, Some(Target::Lsn(_))) { "off" } else { "on" };
+    let target = match target {
+        None => Some(("recovery_target", "immediate".to_owned())),
+        Some(Target::Time(micros)) => {
+            Some(("recovery_target_time", timestamp(*micros).strftime("%F %T%.6f+00").to_string()))
+        }
+        // If the target were inclusive, the first record that begins after it would be replayed, too.
+        Some(Target::Lsn(lsn)) => {
+            Some(("recovery_target_lsn", Lsn(lsn.0.saturating_add(1)).to_string()))
+        }
+        Some(Target::Name(name)) => Some(("recovery_target_name", name.clone())),
+        Some(Target::Latest) => None,
+    };
+    let all = target.into_iter().chain([
+        ("restore_command", RESTORE_COMMAND.to_owned()),
+        ("recovery_target_action", action.to_owned()),
+        ("recovery_target_inclusive", inclusive.to_owned()),
+        // `latest` would follow any history in the archive.
+        ("recovery_target_timeline", path.timeline.to_string()),
+    ]);
+    all.map(|(name, value)| (name.to_owned(), value)).collect()
+}

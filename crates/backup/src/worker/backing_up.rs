@@ -1,0 +1,112 @@
+//! Takes a backup, and ends it when it can no longer succeed. The engine would wait for a day.
+
+use std::time::Duration;
+
+use howdah_core::Lsn;
+use howdah_core::backup::catalog::Flaw;
+use howdah_core::backup::progress::Phase;
+use howdah_core::backup::{Done, Run};
+use howdah_core::report::ClusterView;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::{TICK, Worker, store};
+use crate::progress::Meter;
+use crate::{BackupError, BackupOrder, Engine, Remote, Result};
+
+/// Time limit for the start of the leader's server.
+const SERVER_LIMIT: Duration = Duration::from_secs(10);
+/// A standby must replay the start of the backup. It may replay nothing for this long.
+const REPLAY_LIMIT: Duration = Duration::from_secs(60);
+
+/// `gap` is the one that the archive had when the backup began.
+fn why_futile(view: &ClusterView<'_>, run: &Run, gap: Option<Lsn>) -> Option<String> {
+    let Some(record) = view.state.held().filter(|it| it.epoch == run.epoch) else {
+        return Some("the leader has changed".to_owned());
+    };
+    if view.state.backups.archive.as_ref()?.gap != gap {
+        return Some("the archive has got a gap meanwhile".to_owned());
+    }
+    let cause = view.backup_facts().remove(&record.holder)?.archive_error?;
+    Some(format!("WAL cannot be archived: {cause}"))
+}
+
+impl Worker {
+    pub(super) async fn back_up(
+        &self,
+        engine: &impl Engine,
+        (run, full): (&Run, bool),
+        meter: &Meter<'_>,
+    ) -> Result<Done> {
+        let gap = self.node.state().backups.archive.as_ref().and_then(|it| it.gap);
+        let damaged = tokio::select! {
+            result = self.copy_files(engine, full, meter) => result?,
+            why = self.node.until(|view| why_futile(view, run, gap)) => return Err(BackupError(why)),
+            why = self.until_replay_stalls(meter) => return Err(why),
+        };
+        let unlisted = || BackupError("the store does not list the backup".to_owned());
+        let newest = engine.backups().await?.pop().ok_or_else(unlisted)?;
+        if newest.flaw == Some(Flaw::DamagedPages) {
+            return Err(BackupError(format!(
+                "{} contains damaged pages: {} has invalid checksums in {}",
+                newest.label,
+                self.node.me,
+                damaged.first().map_or("its data", String::as_str)
+            )));
+        }
+        Ok(Done::BackedUp { label: newest.label, stored_bytes: newest.stored_bytes })
+    }
+
+    async fn copy_files(
+        &self,
+        engine: &impl Engine,
+        full: bool,
+        meter: &Meter<'_>,
+    ) -> Result<Vec<String>> {
+        let previous = engine.backups().await?.pop();
+        let order = BackupOrder {
+            // An incremental backup would inherit the flaw.
+            full: full || previous.as_ref().is_some_and(|it| it.flaw.is_some()),
+            primary: self.remote_primary().await?,
+            database: self.database().await?,
+            previous: previous.as_ref().map(|it| it.label.as_str()),
+        };
+        engine.backup(order, &|percent| meter.set(Phase::StoringFiles, percent)).await
+    }
+
+    /// `None` on the leader.
+    async fn remote_primary(&self) -> Result<Option<Remote>> {
+        let state = self.node.state();
+        let Some(leader) = state.held().map(|it| &it.holder).filter(|it| **it != self.node.me)
+        else {
+            return Ok(None);
+        };
+        let primary = store::remote(&state, &self.node.statuses, leader)?;
+        let listens = async {
+            while TcpStream::connect(primary.address.to_string()).await.is_err() {
+                sleep(TICK / 10).await;
+            }
+        };
+        let closed = |_| {
+            BackupError(format!(
+                "cannot connect to {} on {leader}; open backup.port between the members",
+                primary.address
+            ))
+        };
+        timeout(SERVER_LIMIT, listens).await.map_err(closed)?;
+        Ok(Some(primary))
+    }
+
+    async fn until_replay_stalls(&self, meter: &Meter<'_>) -> BackupError {
+        let behind = |view: &ClusterView<'_>| {
+            view.own.replay_lsn.filter(|it| view.own.in_recovery && Some(*it) < view.leader_lsn())
+        };
+        loop {
+            let before = self.node.with_view(behind);
+            sleep(REPLAY_LIMIT).await;
+            if before.is_some() && self.node.with_view(behind) == before && !meter.has_begun() {
+                return BackupError(format!("{} does not replay the leader's WAL", self.node.me));
+            }
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! `howdah restore --to-dir`. It reads the store itself, so it also works while the cluster is down.
+
+use std::ffi::CString;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use howdah_backup::plan::Request;
+use howdah_backup::private::{self, PrivateRestore};
+use howdah_backup::progress::Meter;
+use howdah_config::Config;
+use howdah_core::backup::Target;
+use howdah_rpc::control::RestoreRequest;
+use howdah_rpc::control::restore_request::Action;
+use nix::unistd::{Gid, Uid, initgroups, setgid, setuid};
+
+use super::agent::config_file;
+use super::backup::ProgressLines;
+use super::block_on;
+use super::run::drop_to;
+use crate::args::{Format, Global, RestoreArgs};
+use crate::client;
+use crate::failure::{DONE, Failure};
+use crate::output::backups::PrivateServerView;
+use crate::output::{self, render};
+
+fn refused(why: impl std::fmt::Display) -> Failure {
+    Failure::Refused(why.to_string())
+}
+
+pub(super) fn run(global: &Global, args: &RestoreArgs, dir: &Path) -> Result<u8, Failure> {
+    let (config, _) = Config::load(&config_file(global)).map_err(|why| {
+        Failure::Usage(format!("{why}\n--to-dir needs the configuration of a member; run it there"))
+    })?;
+    let root = std::path::absolute(dir).map_err(Failure::io(dir.display()))?;
+    private::check_dir(&root).map_err(refused)?;
+    // Without the cluster, the commits that are archived already can still be restored.
+    let _ = block_on(archive_now(global));
+    if let Some(user) = drop_to(&config)? {
+        if !args.dry_run {
+            give_to(&root, &user).map_err(Failure::io(root.display()))?;
+        }
+        become_user(&user).map_err(Failure::io(format!("cannot become the user {}", user.2)))?;
+    }
+    let view = block_on(restore(global, args, (&config, &root)))?;
+    output::print(&render(global.output, &view, || view.text())?)?;
+    Ok(DONE)
+}
+
+async fn archive_now(global: &Global) -> Result<(), Failure> {
+    let mut client = client::reach(&client::endpoints(global)?).await?.client;
+    let action = Some(Action::ArchiveNow(true));
+    client.restore(RestoreRequest { action, ..RestoreRequest::default() }).await?;
+    Ok(())
+}
+
+/// Creates the directory for this user, who may not be permitted to. An existing one keeps its owner.
+fn give_to(dir: &Path, (uid, gid, _): &(u32, u32, String)) -> std::io::Result<()> {
+    if dir.symlink_metadata().is_ok() {
+        return Ok(());
+    }
+    std::fs::DirBuilder::new().mode(0o700).create(dir)?;
+    std::os::unix::fs::lchown(dir, Some(*uid), Some(*gid))
+}
+
+fn become_user((uid, gid, name): &(u32, u32, String)) -> std::io::Result<()> {
+    initgroups(&CString::new(name.as_str())?, Gid::from_raw(*gid))?;
+    setgid(Gid::from_raw(*gid))?;
+    setuid(Uid::from_raw(*uid))?;
+    // PostgreSQL's programs fail in a directory that they cannot enter.
+    std::env::set_current_dir("/")
+}
+
+async fn restore(
+    global: &Global,
+    args: &RestoreArgs,
+    (config, root): (&Config, &Path),
+) -> Result<PrivateServerView, Failure> {
+    let time = args.at.map(|at| Target::Time(at.as_microsecond().unsigned_abs()));
+    let target = time.or(args.to_lsn.map(Target::Lsn)).or(args.to_name.clone().map(Target::Name));
+    let request = Request {
+        target: target.unwrap_or(Target::Latest),
+        undo: args.undo,
+        from: args.from.clone(),
+        accept_gap: args.accept_gap,
+        replaces_nothing: true,
+    };
+    let restore = Box::pin(PrivateRestore::plan(config, request)).await.map_err(refused)?;
+    let (backup, forecast) = (&restore.plan.backup, &restore.forecast);
+    let mut view = PrivateServerView {
+        backup: backup.label.clone(),
+        backup_flaw: backup.flaw.map(|it| it.to_string()),
+        last_commit: forecast.last_commit.map(|at| at.to_string()),
+        space_bytes: forecast.space_bytes,
+        free_bytes: howdah_backup::free_bytes(root),
+        estimated_ms: u64::try_from(forecast.duration.as_millis()).unwrap_or(u64::MAX),
+        connect: None,
+        stop: None,
+    };
+    if args.dry_run {
+        return Ok(view);
+    }
+    let shown = std::sync::Mutex::new(ProgressLines::default());
+    let meter = Meter::new(|progress| {
+        if let (Format::Table, Ok(mut shown)) = (global.output, shown.lock()) {
+            shown.add(progress.to_string());
+        }
+    });
+    let started = Box::pin(restore.start(root, &meter));
+    // The programs have process groups of their own, which the terminal does not signal.
+    let replayed = tokio::select! {
+        started = started => started.map_err(refused)?,
+        _ = tokio::signal::ctrl_c() => {
+            return Err(refused(format!("interrupted; delete {} before you try again", root.display())));
+        }
+    };
+    view.last_commit = view.last_commit.or(replayed.map(|at| at.to_string()));
+    let [connect, stop] = restore.commands(root);
+    Ok(PrivateServerView { connect: Some(connect), stop: Some(stop), ..view })
+}

@@ -1,0 +1,128 @@
+//! When backups and drills run, and how long backups are kept.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use croner::Cron;
+use howdah_core::WallTime;
+use howdah_core::settings::BackupSettings;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use crate::reader::Section;
+
+const KEYS: [&str; 5] = ["schedule", "full_schedule", "drill", "time_zone", "retention_policy"];
+/// Instead of an optional schedule. It lets the cluster-wide settings override one in the files.
+const NEVER: &str = "never";
+
+type Texts = BTreeMap<String, String>;
+
+#[derive(Clone, Debug)]
+pub struct Calendar {
+    pub full: Schedule,
+    pub incremental: Option<Schedule>,
+    pub drill: Option<Schedule>,
+    pub retention: Duration,
+    texts: Texts,
+}
+
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    cron: Cron,
+    zone: TimeZone,
+}
+
+impl Calendar {
+    fn parse(texts: Texts) -> Option<Self> {
+        // The member that has accepted a cluster-wide zone may know more zones than this one.
+        let zone = TimeZone::get(texts.get("time_zone")?).unwrap_or(TimeZone::UTC);
+        let [usual, full, drill] = ["schedule", "full_schedule", "drill"]
+            .map(|key| Schedule::parse(texts.get(key)?, &zone));
+        Some(Self {
+            incremental: usual.clone().filter(|_| full.is_some()),
+            full: full.or(usual)?,
+            drill,
+            retention: retention(texts.get("retention_policy")?)?,
+            texts,
+        })
+    }
+
+    pub(super) fn overridden_by(&self, settings: &BackupSettings) -> Self {
+        let merged = || self.texts.clone().into_iter().chain(settings.0.clone()).collect();
+        let overridden = if settings.is_empty() { None } else { Self::parse(merged()) };
+        overridden.unwrap_or_else(|| self.clone())
+    }
+
+    pub fn next_backup(&self, after: WallTime) -> Option<WallTime> {
+        let schedules = self.incremental.iter().chain([&self.full]);
+        schedules.filter_map(|schedule| schedule.next(after)).min()
+    }
+}
+
+impl Schedule {
+    fn parse(text: &str, zone: &TimeZone) -> Option<Self> {
+        let schedule = Self { cron: text.parse().ok()?, zone: zone.clone() };
+        // A schedule such as February 30 never applies.
+        schedule.next(WallTime(0)).map(|_| schedule)
+    }
+
+    /// The last scheduled time that is not after `now`.
+    pub fn last(&self, now: WallTime) -> Option<WallTime> {
+        wall(&self.cron.find_previous_occurrence(&self.zoned(now)?, true).ok()?)
+    }
+
+    pub fn next(&self, after: WallTime) -> Option<WallTime> {
+        wall(&self.cron.find_next_occurrence(&self.zoned(after)?, false).ok()?)
+    }
+
+    fn zoned(&self, at: WallTime) -> Option<jiff::Zoned> {
+        Some(Timestamp::from_second((at.0 / 1000).cast_signed()).ok()?.to_zoned(self.zone.clone()))
+    }
+}
+
+fn wall(at: &jiff::Zoned) -> Option<WallTime> {
+    at.timestamp().as_millisecond().try_into().ok().map(WallTime)
+}
+
+fn retention(text: &str) -> Option<Duration> {
+    let in_days = |(unit, days): (char, u64)| {
+        Some(u64::from(text.strip_suffix(unit)?.parse::<u16>().ok()?) * days)
+    };
+    let days = [('d', 1), ('w', 7), ('m', 31)].into_iter().find_map(in_days)?;
+    (days > 0).then(|| Duration::from_secs(days * 86_400))
+}
+
+pub(super) fn read(backup: &Section<'_>) -> Option<Calendar> {
+    Calendar::parse(texts(backup))
+}
+
+pub(crate) fn read_cluster_wide(dcs: &Section<'_>) -> BackupSettings {
+    BackupSettings(texts(&dcs.section("backup")))
+}
+
+/// Reads the keys, and reports invalid values.
+fn texts(section: &Section<'_>) -> Texts {
+    let read = |key: &str| Some((key.to_owned(), section.text(key)?));
+    let texts: Texts = KEYS.into_iter().filter_map(read).collect();
+    for (key, text) in texts.iter().filter(|(key, _)| section.has(key)) {
+        let (what, remedy) = match key.as_str() {
+            "time_zone" if TimeZone::get(text).is_ok() => continue,
+            "time_zone" => (
+                "this machine does not know the time zone".to_owned(),
+                "correct it, or install tzdata",
+            ),
+            "retention_policy" if retention(text).is_some() => continue,
+            "retention_policy" => {
+                (format!("invalid period `{text}`"), "write days, weeks or months, for example 30d")
+            }
+            "full_schedule" | "drill" if text == NEVER => continue,
+            _ if Schedule::parse(text, &TimeZone::UTC).is_some() => continue,
+            _ => (
+                format!("invalid schedule `{text}`"),
+                "write MINUTE HOUR DAY MONTH WEEKDAY in quotes, for example '0 2 * * *'",
+            ),
+        };
+        section.error(key, what, remedy);
+    }
+    texts
+}

@@ -1,0 +1,163 @@
+//! Decodes the few kinds of records that matter for a restore. Their layouts are those of PostgreSQL's `xact.h`,
+//! `pg_control.h`, `tablespace.h` and `xlogrecord.h`.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+
+use howdah_core::Lsn;
+
+use super::page::u32_at;
+use super::record::HEADER;
+
+const XLOG: u8 = 0;
+const TRANSACTION: u8 = 1;
+const TABLESPACE: u8 = 5;
+/// From 1970 to 2000, where PostgreSQL's times begin.
+const EPOCH_MICROS: i64 = 946_684_800_000_000;
+/// The header of a block reference without an image: id, flags, length, relation and block.
+const BLOCK_REFERENCE: usize = 20;
+/// A commit can list any number of subtransactions and files.
+const MAX_DATA: usize = 16 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Meaning {
+    /// A commit or a rollback.
+    TransactionEnd {
+        /// Since 1970.
+        at_micros: u64,
+        is_commit: bool,
+        /// The id of the transaction, if it was prepared.
+        prepared: Option<u32>,
+    },
+    Prepare {
+        xid: u32,
+    },
+    Checkpoint {
+        redo: Lsn,
+    },
+    RestorePoint {
+        name: Vec<u8>,
+    },
+    /// The values of `STANDBY_LIMITS`, in that order.
+    Limits([u32; 5]),
+    CreateTablespace {
+        oid: u32,
+        /// Empty for a tablespace in the data directory.
+        location: PathBuf,
+        /// Of the location, in the record's data.
+        offset: usize,
+    },
+    /// A page is initialized, usually because its relation grows.
+    NewPage {
+        /// Tablespace, database and file.
+        relation: [u32; 3],
+        block: u32,
+    },
+    Other,
+}
+
+/// How much of a record's data [`decode`] needs.
+pub(super) fn wanted_bytes(header: &[u8; HEADER]) -> usize {
+    match header[17] {
+        TRANSACTION | TABLESPACE => MAX_DATA,
+        XLOG => 128,
+        _ => BLOCK_REFERENCE,
+    }
+}
+
+pub(super) fn decode(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<Meaning> {
+    let (info, mut rest) = (header[16] & 0xF0, Bytes(data));
+    if ![XLOG, TRANSACTION, TABLESPACE].contains(&header[17]) {
+        return new_page(rest);
+    }
+    rest.skip_to_main_data()?;
+    Some(match (header[17], info) {
+        (XLOG, 0x00 | 0x10) => Meaning::Checkpoint { redo: Lsn(rest.u64()?) },
+        (XLOG, 0x60) => {
+            Meaning::Limits([rest.u32()?, rest.u32()?, rest.u32()?, rest.u32()?, rest.u32()?])
+        }
+        (XLOG, 0x70) => Meaning::RestorePoint { name: rest.skip(8)?.text().to_vec() },
+        (TRANSACTION, 0x10 | 0x90) => Meaning::Prepare { xid: u32_at(header, 4) },
+        (TRANSACTION, _) if [0x00, 0x20, 0x30, 0x40].contains(&(info & 0x70)) => {
+            let at = rest.u64()?.cast_signed().saturating_add(EPOCH_MICROS);
+            Meaning::TransactionEnd {
+                at_micros: u64::try_from(at).unwrap_or(0),
+                is_commit: matches!(info & 0x70, 0x00 | 0x30),
+                prepared: (info & 0x80 != 0).then(|| prepared_xid(rest, major)).flatten(),
+            }
+        }
+        (TABLESPACE, 0x00) => Meaning::CreateTablespace {
+            oid: rest.u32()?,
+            location: OsStr::from_bytes(rest.text()).into(),
+            offset: data.len() - rest.0.len(),
+        },
+        _ => return None,
+    })
+}
+
+fn new_page(mut rest: Bytes<'_>) -> Option<Meaning> {
+    const WILL_INIT: u8 = 0x40;
+    const HAS_DATA: u8 = 0x20;
+    // The first block, in the main fork.
+    let [0, flags, _, _] = rest.take()? else { return None };
+    let (relation, block) = ([rest.u32()?, rest.u32()?, rest.u32()?], rest.u32()?);
+    (flags & !HAS_DATA == WILL_INIT).then_some(Meaning::NewPage { relation, block })
+}
+
+/// The id follows several optional lists.
+fn prepared_xid(mut rest: Bytes<'_>, major: u32) -> Option<u32> {
+    let flags = rest.u32()?;
+    let has = |bit: u32| flags & (1 << bit) != 0;
+    if !has(4) {
+        return None;
+    }
+    rest.skip(if has(0) { 8 } else { 0 })?;
+    // Subtransactions, files, statistics and invalidations.
+    let statistics = crate::versions::dropped_statistics_bytes(major);
+    for (bit, item_bytes) in [(1, 4), (2, 12), (8, statistics), (3, 16)] {
+        let count = if has(bit) { rest.u32()? } else { 0 };
+        rest.skip((count as usize).checked_mul(item_bytes)?)?;
+    }
+    rest.u32()
+}
+
+struct Bytes<'a>(&'a [u8]);
+
+impl<'a> Bytes<'a> {
+    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (taken, rest) = self.0.split_first_chunk()?;
+        self.0 = rest;
+        Some(*taken)
+    }
+
+    fn skip(&mut self, count: usize) -> Option<&mut Self> {
+        self.0 = self.0.get(count..)?;
+        Some(self)
+    }
+
+    fn u32(&mut self) -> Option<u32> {
+        self.take().map(u32::from_le_bytes)
+    }
+
+    fn u64(&mut self) -> Option<u64> {
+        self.take().map(u64::from_le_bytes)
+    }
+
+    fn text(&self) -> &'a [u8] {
+        self.0.split(|byte| *byte == 0).next().unwrap_or_default()
+    }
+
+    /// Passes the headers of a record without blocks: an origin, a transaction, and a short or a long length.
+    fn skip_to_main_data(&mut self) -> Option<&mut Self> {
+        loop {
+            match self.take()? {
+                [253] => self.skip(2)?,
+                [252] => self.skip(4)?,
+                [255] => return self.skip(1),
+                [254] => return self.skip(4),
+                _ => return None,
+            };
+        }
+    }
+}
