@@ -36,7 +36,7 @@ pub async fn run(
     let root = work_dir(site.data_dir).join("drill");
     clean(site.data_dir).await?;
     site.check(&plan.backup).await?;
-    private::check_space(&root, forecast)?;
+    private::check_space(&root, plan, forecast)?;
     create_dir(&root)?;
     let drill = async {
         let began = Instant::now();

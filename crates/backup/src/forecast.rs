@@ -37,8 +37,6 @@ pub struct Forecast {
     pub wal_bytes: u64,
     /// For the data at the target, and for the segments that are being replayed.
     pub space_bytes: u64,
-    /// The restore cannot succeed with less.
-    pub min_space_bytes: u64,
     pub duration: Duration,
 }
 
@@ -80,7 +78,6 @@ pub async fn forecast(
         last_commit: end.last_commit.map(timestamp),
         wal_bytes: segments * size,
         space_bytes: data_bytes + working_segments(site.jobs).min(segments + 1) * size,
-        min_space_bytes: plan.backup.bytes + 2 * size,
         duration: OVERHEAD + files_time(plan, catalog) + wal_time(&samples, segments, site.jobs),
     })
 }

@@ -12,7 +12,7 @@ pub mod scripts;
 pub mod wal;
 pub mod worker;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use howdah_config::HostPort;
@@ -176,10 +176,13 @@ pub async fn remove_dir(path: &Path) -> Result<()> {
     Ok(tokio::task::spawn_blocking(move || howdah_postgres::files::remove_tree(&path)).await??)
 }
 
-/// The space that this user has on the volume of `dir`, which does not have to exist.
-pub fn free_bytes(dir: &Path) -> u64 {
-    let volume = dir.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok());
-    volume.map_or(0, |it| it.blocks_available().saturating_mul(it.fragment_size()))
+/// The space that this user has on the volumes of these directories, which do not have to exist.
+pub fn free_bytes<'a>(dirs: impl IntoIterator<Item = &'a Path>) -> u64 {
+    let volume = |dir: &Path| {
+        let stat = dir.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok())?;
+        Some((stat.filesystem_id(), stat.blocks_available().saturating_mul(stat.fragment_size())))
+    };
+    dirs.into_iter().filter_map(volume).collect::<BTreeMap<_, _>>().values().sum()
 }
 
 /// A time in microseconds since 1970.

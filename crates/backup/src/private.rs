@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use howdah_config::Config;
-use howdah_core::Timeline;
 use howdah_core::settings::STANDBY_LIMITS;
+use howdah_core::{Lsn, Timeline};
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::install::Install;
 use howdah_postgres::layout::entries;
@@ -14,6 +14,7 @@ use howdah_postgres::settings::quote;
 use howdah_postgres::tool::Tool;
 use jiff::Timestamp;
 
+use crate::branches::Branch;
 use crate::forecast::{Forecast, forecast};
 use crate::pgbackrest::PgBackRest;
 use crate::plan::{self, Plan, Request};
@@ -42,10 +43,10 @@ restart_after_crash = off
 cluster_name = restored
 ";
 
-/// Fails if `dir` has too little space for a restore.
-pub fn check_space(dir: &Path, forecast: &Forecast) -> Result<()> {
-    let (free, needed) = (free_bytes(dir), forecast.min_space_bytes);
-    if free >= needed {
+/// Fails if `dir` has no room even for the backup. The estimate is too uncertain for a refusal.
+pub fn check_space(dir: &Path, plan: &Plan, forecast: &Forecast) -> Result<()> {
+    let free = free_bytes([dir]);
+    if free >= plan.backup.bytes {
         return Ok(());
     }
     let [free, needed] = [free, forecast.space_bytes].map(|bytes| bytes.div_ceil(1 << 20));
@@ -138,12 +139,19 @@ fn site<'a>(
 }
 
 impl<'a> PrivateRestore<'a> {
-    pub async fn plan(config: &'a Config, request: Request) -> Result<Self> {
+    /// `archived_until` is the position in the cluster's log, if a member has answered.
+    pub async fn plan(
+        config: &'a Config,
+        request: Request,
+        archived_until: Option<Lsn>,
+    ) -> Result<Self> {
         let install = Install::find(Some(&config.postgresql.bin_dir), None);
         let install = install.map_err(|why| BackupError(why.to_string()))?;
         let program = &store::configured(config)?.program;
         let engine = PgBackRest::of_member(program, &config.postgresql.data_dir)?;
-        let contents = engine.contents().await?;
+        let mut contents = engine.contents().await?;
+        let newest = Branch::newest(&engine, &contents).await?.path;
+        contents.catalog.archived_until = archived_until.map(|lsn| newest.segment(lsn));
         let plan = plan::plan(&engine, &contents, request, "--accept-gap").await?;
         let meter = Meter::new(|_| ());
         let forecast =
@@ -153,7 +161,7 @@ impl<'a> PrivateRestore<'a> {
 
     /// Restores the data, and starts the server, which outlives this process. Returns the last commit that was replayed.
     pub async fn start(&self, root: &Path, meter: &Meter<'_>) -> Result<Option<Timestamp>> {
-        check_space(root, &self.forecast)?;
+        check_space(root, &self.plan, &self.forecast)?;
         let make_private = || {
             create_dir(root)?;
             // The server trusts each client.

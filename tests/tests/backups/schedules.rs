@@ -8,6 +8,7 @@ use howdah_tests::cluster::printed;
 use howdah_tests::{Cluster, wait_for};
 
 use super::{LIMIT, files, insert, options, restore, sql, start};
+use crate::ordinary::refusal;
 
 /// The lines of the example that follows this heading, without those that name the store.
 fn example(heading: &str) -> Result<Vec<&'static str>> {
@@ -61,6 +62,11 @@ impl Calendar {
         backups::private_file(&self.cluster, "clock", &format!("+{offset}"), 0o600).map(drop)
     }
 
+    fn month_of(&self, day: i64) -> Result<String> {
+        let at = format!("--date=@{}", self.sunday + day * 86_400);
+        printed(std::process::Command::new("date").args([&at, "+%-m"]))
+    }
+
     /// Goes to 02:00 on this day after the Sunday, and returns the kinds of the backups after the scheduled one.
     async fn night(&self, day: i64) -> Result<String> {
         let before = backups::list(&self.cluster)?["tasks"].as_array().map_or(0, Vec::len);
@@ -102,6 +108,25 @@ fn real_time() -> Result<i64> {
     Ok(printed(std::process::Command::new("date").arg("+%s"))?.parse()?)
 }
 
+/// Damages the newest backup, and lets all of them become older than the retention.
+async fn check_last_good_backup_stays(calendar: &Calendar, today: i64) -> Result<()> {
+    let cluster = &calendar.cluster;
+    backups::backed_up(cluster).await?;
+    cluster.howdah(&[
+        "edit-config",
+        "--yes",
+        "-s",
+        &format!("backup.schedule=0 0 * {} *", calendar.month_of(today + 180)?),
+    ])?;
+    let bundles = || files(&backups::directory(cluster), "*F/bundle/1");
+    let before = bundles()?;
+    std::fs::write(before.last().context("no backup")?, "damaged")?;
+    calendar.set_clock(today + 31, 12)?;
+    ensure!(refusal(cluster, &["backup", "expire"])?.contains("damaged or missing files"));
+    ensure!(bundles()? == before);
+    Ok(())
+}
+
 #[tokio::test]
 async fn daily_backups_are_kept_for_30_days() -> Result<()> {
     let calendar = Calendar::start("### Daily backups to S3").await?;
@@ -111,6 +136,7 @@ async fn daily_backups_are_kept_for_30_days() -> Result<()> {
     // The backup of day 1 is needed for the rest of that day. Missed nights cause one backup.
     calendar.check_nights(&[(29, "ffff"), (32, "fff")]).await?;
     restore(&calendar.cluster, &["--at", &time], "1").await?;
+    check_last_good_backup_stays(&calendar, 32).await?;
     calendar.cluster.check_logs()
 }
 

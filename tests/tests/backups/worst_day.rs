@@ -16,7 +16,8 @@ async fn set_parameter(cluster: &Cluster, assignment: &str) -> Result<()> {
     cluster.howdah(&["edit-config", "--yes", "-p", assignment])?;
     let (name, value) = assignment.split_once('=').unwrap_or_default();
     wait_for("the new value", LIMIT, || async {
-        cluster.howdah(&["restart", "--pending", "--yes"])?;
+        // It is refused until the change is pending.
+        let _ = cluster.howdah(&["restart", "--pending", "--yes"]);
         ensure!(sql(cluster, &format!("SHOW {name}")).await? == value);
         Ok(())
     })
@@ -118,7 +119,7 @@ async fn change_at_random(cluster: &Cluster, rng: &mut SeededRng) -> Result<()> 
     match rng.below(6) {
         0 => {
             let names =
-                ["max_prepared_transactions", "max_locks_per_transaction", "max_connections"];
+                ["max_prepared_transactions", "max_locks_per_transaction", "max_worker_processes"];
             let assignment = format!("{}={}", names[rng.below(3)], 40 + rng.below(80));
             set_parameter(cluster, &assignment).await
         }

@@ -148,7 +148,7 @@ impl Worker {
 
     /// Stores the complete segments from `first` on in parallel, and records them in their order. It ends at the end of
     /// their timeline, and before one that this member lacks.
-    pub(super) async fn push_segments(
+    async fn push_segments(
         &self,
         epoch: Epoch,
         first: Position,

@@ -1,9 +1,9 @@
 //! The runner's part of a restore of the whole cluster. If it fails, the members continue with their present data.
 
+use howdah_core::Position;
 use howdah_core::backup::{BackupCommand, Done, Progress, RestorePlan, Run};
 use howdah_core::member::host::Event;
 use howdah_core::report::{ClusterView, MemberState};
-use howdah_core::{Position, Timeline};
 use howdah_node::clock;
 use howdah_postgres::actions::rebuild::link_wal_dir;
 use howdah_postgres::clone::Destination;
@@ -32,9 +32,18 @@ impl Worker {
             (view.own.position.timeline == timeline)
                 .then_some((view.own.incarnation, view.own.position.lsn))
         };
+        // Data that is kept already may be the only one with some transactions. The present data is in the archive.
+        let keep_old = swap::kept_data(self.node.data_dir())?.is_none();
         // A previous agent may have got this far.
         if self.node.with_view(is_restored).is_none() {
-            let previous = self.complete_archive(run).await?;
+            let previous = self.path()?.timeline;
+            match self.complete_archive(run).await {
+                // A store that is full or read-only can still be restored from.
+                Err(why) if keep_old => {
+                    tracing::warn!(%why, "the last commits remain only in the data that is kept");
+                }
+                result => result?,
+            }
             let contents = site.engine.outline().await?;
             let path = &Branch::of(site.engine, &contents, plan.timeline).await?.path;
             let backup = contents.catalog.backups.iter().find(|it| it.label == plan.backup);
@@ -50,8 +59,6 @@ impl Worker {
             link_wal_dir(&self.postgres)?;
             site.restore(plan, route, (timeline, Some(Restored { at: run.at, previous }))).await?;
         }
-        // Data that is kept already may be the only one with some transactions. The present data is in the archive.
-        let keep_old = swap::kept_data(self.node.data_dir())?.is_none();
         self.insist(BackupCommand::DecideRestore { id: run.id }).await;
         let (incarnation, end) = loop {
             if let Some(found) = self.node.with_view(is_restored) {
@@ -76,8 +83,8 @@ impl Worker {
         }
     }
 
-    /// Archives the last WAL, so that the restore can be undone. Returns its timeline.
-    async fn complete_archive(&self, run: &Run) -> Result<Timeline> {
+    /// Archives the last WAL, so that the restore can be undone.
+    async fn complete_archive(&self, run: &Run) -> Result<()> {
         let end = self.node.statuses.own().position;
         let mut histories = None;
         loop {
@@ -88,7 +95,7 @@ impl Worker {
             let segment = path.resume(&state.timelines, archive.next);
             let is_complete = path.contains(end) && path.after(segment).lsn <= end.lsn;
             let Some(file) = self.file_of(segment, &path).await?.filter(|_| is_complete) else {
-                return Ok(path.timeline);
+                return Ok(());
             };
             self.engine()?.push(&file).await?;
             self.advance(run.epoch, archive.next, path.after(segment), Progress::ByLeader).await?;

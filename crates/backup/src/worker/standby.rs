@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use howdah_core::backup::{Progress, Task};
 use howdah_core::{Lsn, Position, Timeline};
+use howdah_postgres::layout::tablespace_links;
 use howdah_postgres::swap;
 use tokio::time::sleep;
 
@@ -45,7 +46,8 @@ impl Worker {
             if state.backups.running.as_ref().is_some_and(|run| run.task == Task::Discard) {
                 swap::remove_kept_data(&data_dir)?;
             }
-            let free = free_bytes(&data_dir);
+            let tablespaces = tablespace_links(&data_dir)?;
+            let free = free_bytes(tablespaces.iter().map(|(_, dir)| &**dir).chain([&*data_dir]));
             Ok((swap::kept_data(&data_dir)?.is_some(), free - free % SPACE_STEP))
         };
         let found = tokio::task::spawn_blocking(update).await??;

@@ -96,7 +96,7 @@ impl Worker {
         }
     }
 
-    fn path(&self) -> Result<WalPath> {
+    pub(super) fn path(&self) -> Result<WalPath> {
         let archive = self.archive_of(&self.node.state());
         archive
             .map(|(_, path)| path)
@@ -134,12 +134,16 @@ impl Worker {
         let verified = engine.verify(None).await;
         let (catalog, path) = (self.catalog(engine, since).await?, self.path()?);
         verified?;
-        if let Some(it) = catalog.backups.iter().rfind(|it| it.flaw == Some(Flaw::DamagedPages)) {
+        // The checksums of the store say nothing about pages that were damaged before.
+        if let Some(it) =
+            catalog.usable(&path).next().filter(|it| it.flaw == Some(Flaw::DamagedPages))
+        {
             return Err(BackupError(format!(
                 "{} contains damaged pages of {}",
                 it.label, it.member
             )));
         }
+        let backups = catalog.backups.iter().filter(|it| it.flaw.is_none()).count();
         let none = || BackupError("the present history has no backup".to_owned());
         let oldest = catalog.of_history(&path).last().ok_or_else(none)?;
         match catalog.reach(&path, oldest.start).gap {
@@ -147,7 +151,7 @@ impl Worker {
                 "the archive lacks the segment {}",
                 file_name(gap, path.segment_size)
             ))),
-            None => Ok(Done::Verified { backups: catalog.backups.len() }),
+            None => Ok(Done::Verified { backups }),
         }
     }
 

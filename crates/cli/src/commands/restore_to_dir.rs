@@ -8,9 +8,10 @@ use howdah_backup::plan::Request;
 use howdah_backup::private::{self, PrivateRestore};
 use howdah_backup::progress::Meter;
 use howdah_config::Config;
+use howdah_core::Lsn;
 use howdah_core::backup::Target;
-use howdah_rpc::control::RestoreRequest;
 use howdah_rpc::control::restore_request::Action;
+use howdah_rpc::control::{BackupsRequest, RestoreRequest};
 use nix::unistd::{Gid, Uid, initgroups, setgid, setuid};
 
 use super::agent::config_file;
@@ -34,23 +35,25 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, dir: &Path) -> Result<u8,
     let root = std::path::absolute(dir).map_err(Failure::io(dir.display()))?;
     private::check_dir(&root).map_err(refused)?;
     // Without the cluster, the commits that are archived already can still be restored.
-    let _ = block_on(archive_now(global));
+    let archived_until = block_on(archive_now(global)).ok();
     if let Some(user) = drop_to(&config)? {
         if !args.dry_run {
             give_to(&root, &user).map_err(Failure::io(root.display()))?;
         }
         become_user(&user).map_err(Failure::io(format!("cannot become the user {}", user.2)))?;
     }
-    let view = block_on(restore(global, args, (&config, &root)))?;
+    let view = block_on(restore(global, args, (&config, &root), archived_until))?;
     output::print(&render(global.output, &view, || view.text())?)?;
     Ok(DONE)
 }
 
-async fn archive_now(global: &Global) -> Result<(), Failure> {
+/// Returns the position up to which the archive is complete.
+async fn archive_now(global: &Global) -> Result<Lsn, Failure> {
     let mut client = client::reach(&client::endpoints(global)?).await?.client;
     let action = Some(Action::ArchiveNow(true));
-    client.restore(RestoreRequest { action, ..RestoreRequest::default() }).await?;
-    Ok(())
+    // It fails without a leader, and for a member of an earlier release.
+    let _ = client.restore(RestoreRequest { action, ..RestoreRequest::default() }).await;
+    Ok(Lsn(client.backups(BackupsRequest { tasks_only: true }).await?.into_inner().archived_lsn))
 }
 
 /// Creates the directory for this user, who may not be permitted to. An existing one keeps its owner.
@@ -74,6 +77,7 @@ async fn restore(
     global: &Global,
     args: &RestoreArgs,
     (config, root): (&Config, &Path),
+    archived_until: Option<Lsn>,
 ) -> Result<PrivateServerView, Failure> {
     let time = args.at.map(|at| Target::Time(at.as_microsecond().unsigned_abs()));
     let target = time.or(args.to_lsn.map(Target::Lsn)).or(args.to_name.clone().map(Target::Name));
@@ -84,14 +88,15 @@ async fn restore(
         accept_gap: args.accept_gap,
         replaces_nothing: true,
     };
-    let restore = Box::pin(PrivateRestore::plan(config, request)).await.map_err(refused)?;
+    let restore =
+        Box::pin(PrivateRestore::plan(config, request, archived_until)).await.map_err(refused)?;
     let (backup, forecast) = (&restore.plan.backup, &restore.forecast);
     let mut view = PrivateServerView {
         backup: backup.label.clone(),
         backup_flaw: backup.flaw.map(|it| it.to_string()),
         last_commit: forecast.last_commit.map(|at| at.to_string()),
         space_bytes: forecast.space_bytes,
-        free_bytes: howdah_backup::free_bytes(root),
+        free_bytes: howdah_backup::free_bytes([root]),
         estimated_ms: u64::try_from(forecast.duration.as_millis()).unwrap_or(u64::MAX),
         connect: None,
         stop: None,
