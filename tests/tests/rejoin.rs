@@ -1,10 +1,13 @@
 //! Rejoining members: rewound, copied or rejected. Also operations with which an operator replaces data or the
 //! leader.
 
+use std::io::Write as _;
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::{FailoverRequest, LostRequest};
+use howdah_tests::process::KillOnDrop;
 use howdah_tests::{Cluster, Member, Options, wait_for};
 use nix::sys::signal::Signal;
 
@@ -39,8 +42,16 @@ async fn check_lost_commit(cluster: &Cluster, old: usize) -> Result<()> {
 async fn diverged_leader_is_rewound_and_its_diverged_wal_is_saved() -> Result<()> {
     let mut cluster = Cluster::healthy("rewind", Options::default()).await?;
     let (old, new) = diverge(&mut cluster).await?;
+    let copies = cluster.copies();
+    // The control file that a rewind copies last then has a checkpoint that is not in the copied WAL.
+    let mut psql = cluster.members[new].psql_command("SELECT");
+    let mut checkpoints =
+        KillOnDrop(psql.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?);
+    checkpoints.0.stdin.take().context("no pipe")?.write_all(b"CHECKPOINT \\watch 0.02\n")?;
     cluster.start(old)?;
     ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
+    drop(checkpoints);
+    ensure!(cluster.copies() == copies, "the rewound data was replaced by a copy");
     let rows = cluster.members[old].psql("SELECT count(*) FROM t WHERE id >= 900000")?;
     ensure!(rows == "0", "{rows} rows of the old timeline are visible");
     let log = cluster.members[old].log();

@@ -7,7 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
-use howdah_core::Lsn;
+use howdah_core::{Position, Timeline};
 
 use crate::files::{self, FileError};
 
@@ -36,12 +36,15 @@ pub fn has_backup_label(data_dir: &Path) -> Result<bool, FileError> {
 }
 
 /// Where recovery starts after a base backup or a rewind. `None`: at the latest checkpoint.
-pub fn backup_start(data_dir: &Path) -> Result<Option<Lsn>, FileError> {
+pub fn backup_start(data_dir: &Path) -> Result<Option<Position>, FileError> {
     let label = files::read_if_there(&data_dir.join("backup_label"))?.unwrap_or_default();
-    let text = String::from_utf8_lossy(&label);
     // START WAL LOCATION: 0/27000028 (file 000000030000000000000027)
-    let line = text.lines().find_map(|line| line.strip_prefix("START WAL LOCATION: "));
-    Ok(line.and_then(|line| line.split(' ').next()?.parse().ok()))
+    let start = |line: &str| {
+        let (lsn, file) = line.strip_prefix("START WAL LOCATION: ")?.split_once(" (file ")?;
+        let timeline = Timeline(u32::from_str_radix(file.get(..8)?, 16).ok()?);
+        Some(Position { timeline, lsn: lsn.parse().ok()? })
+    };
+    Ok(String::from_utf8_lossy(&label).lines().find_map(start))
 }
 
 #[cfg(test)]
@@ -56,7 +59,10 @@ mod tests {
         let text = "START WAL LOCATION: 0/27000028 (file 000000030000000000000027)\n\
                     CHECKPOINT LOCATION: 0/27000060\n";
         std::fs::write(&label, text).unwrap();
-        assert_eq!(backup_start(dir.path()).unwrap(), Some(Lsn(0x2700_0028)));
+        assert_eq!(
+            backup_start(dir.path()).unwrap(),
+            Some(Position { timeline: Timeline(3), lsn: howdah_core::Lsn(0x2700_0028) })
+        );
         std::fs::write(&label, "START WAL LOCATION: x (file y)\n").unwrap();
         assert_eq!(backup_start(dir.path()).unwrap(), None);
     }

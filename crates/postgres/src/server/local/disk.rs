@@ -12,7 +12,7 @@ use super::{LocalPostgres, RequestError};
 use crate::data::control::{ClusterControlState, ControlData, ControlError};
 use crate::data::datadir::{self, DataDir, Marker};
 use crate::data::identity::{self, Loaded};
-use crate::data::swap;
+use crate::data::{signals, swap};
 use crate::wal::history;
 use crate::wal::walscan::{DiskEnd, WalScan};
 
@@ -304,7 +304,23 @@ impl LocalPostgres {
         self.scan(control, from, None).await
     }
 
+    /// A rewind copies the source's control file last, so its checkpoint can be later than the WAL that was copied.
     async fn scan(
+        &self,
+        control: &ControlData,
+        from: Position,
+        replayed: Option<Lsn>,
+    ) -> Result<(DiskEnd, Vec<HistoryEntry>), RequestError> {
+        let found = self.scan_from(control, from, replayed).await;
+        if found.is_err()
+            && let Some(start) = signals::backup_start(&self.data_dir())?
+        {
+            return self.scan_from(control, start, replayed).await;
+        }
+        found
+    }
+
+    async fn scan_from(
         &self,
         control: &ControlData,
         from: Position,
