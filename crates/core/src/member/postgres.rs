@@ -184,7 +184,9 @@ impl Postgres {
         }
         self.server = Server { pid: Some(pid), primary_epoch, following, ..Server::default() };
         (self.stopped, self.since) = (None, now);
-        (self.promise_proven, self.inspect_again) = (None, None);
+        self.promise_proven = None;
+        // An inspection can fail while the server starts. Only the next one ends that state.
+        self.inspect_again.take_if(|_| !matches!(self.data, DataView::Unusable(_)));
         self.restart = false;
         Ok(())
     }

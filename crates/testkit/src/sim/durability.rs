@@ -105,7 +105,8 @@ impl Sim {
         let (done, left): (Vec<Lsn>, Vec<Lsn>) =
             server.waiting.iter().copied().partition(is_acknowledged);
         server.waiting = left;
-        if let Some(last) = done.iter().max() {
+        // No status can show in time what a deposed leader still sends to one standby.
+        if let Some(last) = done.iter().max().filter(|_| durable || self.state.election.is_none()) {
             self.evidence.acknowledged.insert(timeline, *last);
         }
         if durable && let Some(last) = done.iter().max() {

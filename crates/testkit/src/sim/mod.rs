@@ -175,6 +175,10 @@ impl Sim {
                 return Ok(self.report);
             }
         }
+        if self.has_lost_all_data() {
+            self.note_situation(&"all members".into(), "have lost their data");
+            return Ok(self.report);
+        }
         Err(self.error_report("the cluster did not recover"))
     }
 

@@ -123,11 +123,20 @@ impl Sim {
         }
     }
 
+    /// The leader was lost for good while all others rewound their data from it, so only a backup can help.
+    pub(super) fn has_lost_all_data(&self) -> bool {
+        let is_lost = |disk: &Disk| disk.system.is_none() || disk.incomplete;
+        self.outsiders.has_lost_leader && self.machines.values().all(|it| is_lost(&it.disk))
+    }
+
     /// If a snapshot or a lost leader may have destroyed commits, an operator accepts their loss, and later names each
     /// member. In all other runs, the cluster must recover without help.
     pub(super) fn help_blocked_election(&mut self) {
-        // After the loss of a leader, the other complete member may have begun a rewind.
-        let lacks_ballots = self.outsiders.has_lost_leader && self.needs(&MemberName::default());
+        // After the loss of a leader, the other complete member may have begun a rewind, or there may be none. After a
+        // restore, the others may have only the data from before it.
+        let may_be_alone = self.state.sync.record().is_none() || self.restores.are_random;
+        let lacks_ballots =
+            self.outsiders.has_lost_leader && (may_be_alone || self.needs(&MemberName::default()));
         let is_blocked =
             (self.outsiders.has_rolled_back || lacks_ballots) && self.state.election.is_some();
         let since = self.outsiders.blocked_since.unwrap_or(self.now);

@@ -133,11 +133,8 @@ impl Apply for CastBallot {
 }
 
 /// Whether the data is the cluster's, although the member has not recorded this yet, or has nothing to compare it with.
+/// A place in the election quorum proves nothing, because a member gets it before it streams.
 fn log_shows_origin(state: &ClusterState, member: &MemberName, ballot: &Ballot) -> bool {
-    let standby = Standby { member: member.clone(), data_id: ballot.data_id };
-    let is_recorded = state.sync.record().is_some_and(|sync| {
-        sync.elections.voters.contains(&standby) || sync.complete.contains(&standby)
-    });
     let last_start = state.changes.iter().rev().find_map(|change| Some((change, change.timeline?)));
     let has_provided = last_start.is_some_and(|(change, (timeline, lsn))| {
         let is_same = match change.kind {
@@ -147,7 +144,7 @@ fn log_shows_origin(state: &ClusterState, member: &MemberName, ballot: &Ballot) 
         };
         change.to == *member && ballot.position.timeline == timeline && is_same
     });
-    is_recorded || has_provided || state.members.len() == 1
+    has_provided || state.members.len() == 1
 }
 
 /// Determines the winner of an election.

@@ -67,7 +67,16 @@ fn why_open(view: &View<'_>, open: &Election, why: &Rejection) -> Reason {
 fn is_conclusive(view: &View<'_>, open: &Election) -> bool {
     let may_be_outdated =
         open.ballots.values().any(|ballot| ballot.restarted) && safety_rules().best_data;
-    view.state.protection() != Protection::None && !open.allow_data_loss && !may_be_outdated
+    let is_protected = match view.state.protection() {
+        Protection::None => false,
+        // A later leader may have been elected without all WAL, before `synchronous_mode` was turned on.
+        Protection::LeaderOnly => match &view.state.last_leaders()[..] {
+            [_, .., writer] => open.ballots.contains_key(writer),
+            _ => true,
+        },
+        Protection::Quorum(_) => true,
+    };
+    is_protected && !open.allow_data_loss && !may_be_outdated
 }
 
 fn without_ballot<'a>(view: &View<'a>, open: &'a Election) -> impl Iterator<Item = &'a MemberName> {
