@@ -185,12 +185,12 @@ impl PgBackRest {
         Ok(contents)
     }
 
-    async fn mark_failed(&self, label: &str, has_failed: bool) {
-        let (key, value) = (info::FAILED_VERIFICATION, if has_failed { "y" } else { "" });
+    async fn annotate(&self, label: &str, key: &str, applies: bool) {
+        let value = if applies { "y" } else { "" };
         let tool = self.command("annotate").arg(format!("--set={label}"));
         let tool = tool.arg(format!("--annotation={key}={value}")).with_stall_limit(STALL);
         if let Err(why) = self.output(tool).await {
-            tracing::warn!(%why, label, "cannot record the result of the verification in the store");
+            tracing::warn!(%why, label, key, "cannot record the state of a backup in the store");
         }
     }
 }
@@ -245,6 +245,10 @@ impl Engine for PgBackRest {
         let mut damaged = Vec::new();
         let note = |line: &str| damaged.extend(messages::damaged_file(line).map(str::to_owned));
         self.transfer(tool.env("TZ", zone), on_percent, note).await?;
+        let newest = self.backups().await?.pop().filter(|_| damaged.is_empty());
+        if let Some(backup) = newest.filter(|it| it.flaw == Some(Flaw::DamagedPages)) {
+            self.annotate(&backup.label, info::PAGES_ARE_INTACT, true).await;
+        }
         Ok(damaged)
     }
 
@@ -262,7 +266,7 @@ impl Engine for PgBackRest {
                 faults.push(format!("the backup {label} has no files, or no list of them"));
             }
             if *flaw == (!has_failed).then_some(Flaw::FailedVerification) {
-                self.mark_failed(label, has_failed).await;
+                self.annotate(label, info::FAILED_VERIFICATION, has_failed).await;
             }
         }
         if faults.is_empty() {

@@ -40,7 +40,9 @@ fn each_key_of_the_schema_is_read() {
             Ok(config) => config.values.0.get(&path).is_some_and(|it| it.contains("unusual")),
             Err(error) => error.to_string().contains(&path),
         };
-        let is_of_other_store = path.contains("_credentials.") || path == "backup.region";
+        let is_of_other_store = path.contains("_credentials.")
+            || path.starts_with("backup.s3_")
+            || path == "backup.region";
         let is_only_checked = ["log.mode", "bootstrap.dcs.slots.NAME", "postgresql.basebackup"];
         assert!(is_read || is_of_other_store || is_only_checked.contains(&key.path), "{path}");
     }

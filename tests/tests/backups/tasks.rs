@@ -59,8 +59,11 @@ async fn a_member_is_built_from_a_backup_and_the_archive_on_another_member() -> 
     let cluster = cluster_with("host", 3, &["host: n3", "use_for_copies: always"]).await?;
     sql(&cluster, "ALTER SYSTEM SET wal_keep_size = 0").await?;
     sql(&cluster, "SELECT pg_reload_conf()").await?;
+    let hold = Hold::new(&cluster, "archive-push")?;
     insert_in_segments(&cluster, 1..=3).await?;
+    drop(hold);
     cluster.howdah(&["restore", "--latest", "--dry-run"])?;
+    ensure!(cluster.members.iter().all(|it| !it.log().contains("unable to acquire lock")));
     sql(&cluster, "CHECKPOINT").await?;
     let member = &cluster.members[usize::from(cluster.leader().await? == 0)];
     let copies = member.copies();

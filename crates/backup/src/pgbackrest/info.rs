@@ -17,8 +17,9 @@ use crate::{BackupError, Contents, Result, Tablespace};
 /// The codes of the status if the archive is readable: it has backups, or none yet.
 const READABLE: [u32; 2] = [0, 2];
 const DEFAULT_SEGMENT_SIZE: u64 = 16 << 20;
-/// The key of an annotation.
+/// The keys of annotations. With the second, the errors of a backup concern only files that have no pages.
 pub(super) const FAILED_VERIFICATION: &str = "failed-verification";
+pub(super) const PAGES_ARE_INTACT: &str = "pages-are-intact";
 
 #[derive(Deserialize)]
 pub(super) struct Stanza {
@@ -105,7 +106,10 @@ impl Set {
         let mut needed = self.reference.iter().flatten().chain([&self.label]);
         let flaws = [
             (Flaw::Missing, !needed.all(|label| stored.contains(label.as_str()))),
-            (Flaw::DamagedPages, self.error == Some(true)),
+            (
+                Flaw::DamagedPages,
+                self.error == Some(true) && !self.annotation.contains_key(PAGES_ARE_INTACT),
+            ),
             (Flaw::FailedVerification, self.annotation.contains_key(FAILED_VERIFICATION)),
         ];
         let timeline = Timeline(u32::from_str_radix(self.archive.stop.get(..8)?, 16).ok()?);

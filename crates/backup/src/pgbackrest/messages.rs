@@ -13,8 +13,7 @@ pub struct Messages(VecDeque<String>);
 
 impl Messages {
     pub fn add(&mut self, line: &str) {
-        let level = line.split_whitespace().nth(1);
-        if line.starts_with('P') && matches!(level, Some("DETAIL:" | "INFO:")) {
+        if line.starts_with("DETAIL: ") || line.starts_with("INFO: ") {
             return;
         }
         tracing::debug!(line, "pgBackRest");
@@ -49,7 +48,7 @@ fn innermost(error: &str) -> String {
     // Most hints concern options that Howdah sets.
     let lines = error.lines().map(str::trim).take_while(|line| !line.starts_with("HINT:"));
     // Lines with a bracket count the retries.
-    let last = lines.filter(|line| !line.starts_with('[') && *line != "P00").last();
+    let last = lines.filter(|line| !line.starts_with('[')).last();
     let hint =
         if error.contains("forbids dots") { "; use a bucket without dots in its name" } else { "" };
     format!("{}{hint}", last.unwrap_or(error))
@@ -82,15 +81,21 @@ fn http_error(text: &str) -> String {
     format!("the store has answered {status}{details}{hint}")
 }
 
-/// The progress in a line such as `P01 DETAIL: backup file /data/base/1/2 (8KB, 12.34%) checksum …`.
+/// The progress in a line such as `DETAIL: backup file /data/base/1/2 (8KB, 12.34%) checksum …`.
 pub fn percent(line: &str) -> Option<f64> {
     let number = line.split_once("DETAIL: ")?.1.rsplit_once("%)")?.0.rsplit(' ').next()?;
     number.parse().ok().filter(|it| (0.0..=100.0).contains(it))
 }
 
-/// The file and the pages in a warning about their checksums.
+/// The file in a warning about its pages. pgBackRest also expects pages in files that are not those of a relation.
 pub fn damaged_file(line: &str) -> Option<&str> {
-    Some(line.split_once("WARN: invalid page checksum")?.1.split_once(" found in file ")?.1)
+    if let Some(rest) = line.strip_prefix("WARN: invalid page checksum") {
+        return Some(rest.split_once(" found in file ")?.1);
+    }
+    let file = line.strip_prefix("WARN: page misalignment in file ")?.rsplit_once(": ")?.0;
+    let name = file.rsplit('/').next()?.split('.').next()?;
+    let fork = name.trim_start_matches(|c: char| c.is_ascii_digit());
+    (fork != name && ["", "_fsm", "_vm", "_init"].contains(&fork)).then_some(file)
 }
 
 pub fn is_valid(report: &str, label: &str) -> bool {
@@ -123,7 +128,7 @@ mod tests {
     fn the_cause_is_found_among_requests_retries_and_hints() {
         let http = |status: &str, body: &str| {
             format!(
-                "P00  ERROR: [039]: HTTP request failed with {status}:\n*** Path/Query ***:\nGET /b/?x=1\n\
+                "ERROR: [039]: HTTP request failed with {status}:\n*** Path/Query ***:\nGET /b/?x=1\n\
                  *** Response Headers ***:\ndate: Sun, 27 Dec 2026\n{body}"
             )
         };
@@ -136,13 +141,13 @@ mod tests {
                 "cannot decrypt the archive",
             ),
             (
-                "P00   WARN: repo1: [FileOpenError] unable to load info file 'a':\nFileOpenError: Permission denied\n\
-                 HINT: has a stanza-create been performed?\nP00  ERROR: [103]: unable to find a valid repository"
+                "WARN: repo1: [FileOpenError] unable to load info file 'a':\nFileOpenError: Permission denied\n\
+                 HINT: has a stanza-create been performed?\nERROR: [103]: unable to find a valid repository"
                     .to_owned(),
                 "FileOpenError: Permission denied",
             ),
             (
-                "P00  ERROR: [064]: No space left\n[RETRY DETAIL OMITTED]".to_owned(),
+                "ERROR: [064]: No space left\n[RETRY DETAIL OMITTED]".to_owned(),
                 "No space left",
             ),
         ] {
@@ -151,10 +156,32 @@ mod tests {
     }
 
     #[test]
+    fn the_last_line_of_a_detailed_log_is_not_the_cause() {
+        let mut messages = Messages::default();
+        for line in
+            ["ERROR: [101]: TLS error", "INFO: backup command end: aborted with exception [101]"]
+        {
+            messages.add(line);
+        }
+        assert_eq!(messages.cause().as_deref(), Some("TLS error"));
+    }
+
+    #[test]
+    fn a_file_of_another_program_has_no_pages_to_damage() {
+        for (name, is_damaged) in
+            [("16384.1", true), ("16384_vm", true), ("16384_other", false), ("notes", false)]
+        {
+            let line = format!(
+                "WARN: page misalignment in file /d/base/1/{name}: file size 1 is not divisible"
+            );
+            assert_eq!(damaged_file(&line).is_some(), is_damaged, "{name}");
+        }
+    }
+
+    #[test]
     fn only_the_lines_about_files_have_a_percentage() {
-        let line =
-            "P01 DETAIL: backup file /it's 5%)/base/1/2 (bundle 1/0, 8KB, 12.50%) checksum 9f";
+        let line = "DETAIL: backup file /it's 5%)/base/1/2 (bundle 1/0, 8KB, 12.50%) checksum 9f";
         assert_eq!(percent(line), Some(12.5));
-        assert_eq!(percent("P00   WARN: file (1, 12.50%) is bad"), None);
+        assert_eq!(percent("WARN: file (1, 12.50%) is bad"), None);
     }
 }

@@ -160,10 +160,12 @@ impl Worker {
             let Some(file) = self.file_of(segment, path).await? else { return Ok(None) };
             self.engine()?.push(&file).await.map(|()| Some(segment))
         };
-        // Each process waits for the store for a part of its time.
+        // Each process waits for the store for a part of its time. The server on another member admits only one.
+        let is_remote = self.config.host().is_some_and(|host| *host != self.node.me);
+        let processes = if is_remote { 1 } else { 2 * self.config.jobs as usize };
         let mut pushed = futures::stream::iter(path.segments_from(first.lsn).take_while(is_due))
             .map(push)
-            .buffered(2 * self.config.jobs as usize);
+            .buffered(processes);
         while let Some(segment) = pushed.next().await.transpose()?.flatten() {
             self.advance(epoch, segment, path.after(segment), Progress::ByLeader).await?;
             self.report_success();

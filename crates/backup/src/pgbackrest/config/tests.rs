@@ -11,7 +11,7 @@ fn local(dir: &Path, lines: &str) -> std::result::Result<Local, String> {
         files::overwrite(&dir.join(name), format!("first-{name}\n").as_bytes(), 0o600).unwrap();
     }
     let yaml = format!(
-        "scope: s\nname: n1\nraft: {{ data_dir: /r, self_addr: '127.0.0.1:7432' }}\n\
+        "scope: s\nname: n1\ninsecure: true\nraft: {{ data_dir: /r, self_addr: '127.0.0.1:7432' }}\n\
          postgresql: {{ data_dir: /d, bin_dir: /b }}\nbackup: {{ {} }}",
         lines.replace("DIR", &text(dir))
     );
