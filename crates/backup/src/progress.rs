@@ -11,8 +11,15 @@ const WHOLE: u64 = 10_000;
 
 pub struct Meter<'a> {
     report: Box<dyn Fn(TaskProgress) + Send + Sync + 'a>,
-    /// The phase, when it began, and when it was last reported.
-    current: Mutex<Option<(Phase, Instant, Instant)>>,
+    current: Mutex<Option<Measured>>,
+}
+
+#[derive(Clone, Copy)]
+struct Measured {
+    phase: Phase,
+    /// The first progress, and its time. The start of the programs says nothing about their rate.
+    first: Option<(u64, Instant)>,
+    reported: Instant,
 }
 
 impl<'a> Meter<'a> {
@@ -23,13 +30,15 @@ impl<'a> Meter<'a> {
     pub fn set(&self, phase: Phase, percent: f64) {
         let (now, done) = (Instant::now(), (percent.clamp(0.0, 100.0) * 100.0) as u64);
         let mut current = self.current.lock();
-        let began = match current.filter(|(it, ..)| *it == phase) {
-            Some((_, _, reported)) if now - reported < INTERVAL && done < WHOLE => return,
-            Some((_, began, _)) => began,
-            None => now,
-        };
-        *current = Some((phase, began, now));
-        let remaining_s = remaining_s(now - began, done, WHOLE).filter(|_| now > began);
+        let earlier = current.filter(|it| it.phase == phase);
+        if earlier.is_some_and(|it| now - it.reported < INTERVAL && done < WHOLE) {
+            return;
+        }
+        let first = earlier.and_then(|it| it.first).filter(|(first, _)| *first <= done);
+        let remaining_s =
+            first.and_then(|(first, at)| remaining_s(now - at, done - first, WHOLE - first));
+        let first = first.or((done > 0).then_some((done, now)));
+        *current = Some(Measured { phase, first, reported: now });
         (self.report)(TaskProgress { phase, percent: (done / 100) as u32, remaining_s });
     }
 

@@ -32,6 +32,12 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, dir: &Path) -> Result<u8,
     let (config, _) = Config::load(&config_file(global)).map_err(|why| {
         Failure::Usage(format!("{why}\n--to-dir needs the configuration of a member; run it there"))
     })?;
+    if config.backup.is_none() {
+        return Err(Failure::Usage(format!(
+            "{} has no section `backup`; name the configuration with which the member runs, with --config",
+            config.file.display()
+        )));
+    }
     let root = std::path::absolute(dir).map_err(Failure::io(dir.display()))?;
     private::check_dir(&root).map_err(refused)?;
     // Without the cluster, the commits that are archived already can still be restored.

@@ -44,8 +44,8 @@ pub(super) fn read(backup: &Section<'_>) -> BTreeMap<String, Secret> {
         // The name of a variable cannot contain a dash.
         let name = key.replace('_', "-").replacen("repo-", "repo1-", 1);
         let value = match section.single(key, &entry.node).unwrap_or_default().as_str() {
-            "true" => "y".to_owned(),
-            "false" => "n".to_owned(),
+            "true" | "on" => "y".to_owned(),
+            "false" | "off" => "n".to_owned(),
             value => section.resolved(key, value).to_owned(),
         };
         let is_name = name.starts_with(|c: char| c.is_ascii_lowercase())
