@@ -35,9 +35,12 @@ enum Command {
         /// synchronous_mode of the cluster
         #[arg(long, default_value = "quorum", env = "MODE", value_parser = ["off", "on", "quorum"])]
         mode: String,
-        /// Number of members
-        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=7))]
+        /// Number of members with PostgreSQL; 2 needs --witness
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..=7), requires_if("2", "witness"))]
         members: u16,
+        /// Add a witness to the cluster
+        #[arg(long)]
+        witness: bool,
         /// System under test: a Howdah cluster, a cluster of Patroni and etcd (see tools/needs
         /// patroni), or, as a control in which no anomaly may be found, one PostgreSQL server
         #[arg(long, default_value = "howdah", env = "AGAINST", value_parser = ["howdah", "patroni", "postgres"])]
@@ -90,6 +93,7 @@ fn main() -> ExitCode {
             seed,
             mode,
             members,
+            witness,
             against,
             through,
             without,
@@ -100,8 +104,17 @@ fn main() -> ExitCode {
         } => {
             let seed = seed.unwrap_or_else(|| u64::from(std::process::id()));
             let length = Duration::from_secs_f64(minutes.clamp(0.0, 1e6) * 60.0);
-            let plan =
-                Plan { seed, length, mode, members, against, through, without, schedule: None };
+            let plan = Plan {
+                seed,
+                length,
+                mode,
+                members,
+                witness,
+                against,
+                through,
+                without,
+                schedule: None,
+            };
             let dir = dir.unwrap_or_else(|| default_dir(seed));
             if rounds > 1 || resume {
                 campaign::run_all(&plan, rounds, &dir, resume).and_then(|()| summarize(&dir))

@@ -41,6 +41,9 @@ pub struct Plan {
     /// `synchronous_mode`: off, on or quorum. Unless it is off, `synchronous_mode_strict` is on.
     pub mode: String,
     pub members: u16,
+    /// The cluster also has a witness.
+    #[serde(default)]
+    pub witness: bool,
     /// The system under test: howdah, patroni or postgres.
     #[serde(default = "howdah")]
     pub against: String,
@@ -70,6 +73,7 @@ impl Plan {
         command.args(["--members", &self.members.to_string(), "--against", &self.against]);
         command.args(["--through", &self.through, "--minutes", &minutes.to_string()]);
         command.args(self.without.iter().flat_map(|what| ["--without", what]));
+        command.args(self.witness.then_some("--witness"));
         Ok(command)
     }
 }
@@ -161,7 +165,11 @@ pub trait System {
 /// If the cluster did not start, or did not respond at the end.
 pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     prepare(&plan, dir)?;
-    let net = if Net::possible() { Some(Net::new(plan.members)?) } else { None };
+    let net = if Net::possible() {
+        Some(Net::new(plan.members + u16::from(plan.witness))?)
+    } else {
+        None
+    };
     let options = options(&plan);
     let mut cluster = match &net {
         Some(net) => Cluster::in_network("jepsen", options, net)?,
@@ -170,7 +178,7 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     let machines = Machine::prepare(&mut cluster, VOLUME_MB)?;
     let disks = Disks::prepare(&mut cluster)?;
     let available = [net.is_some(), !machines.is_empty(), disks.is_some()];
-    let (kinds, mut skipped) = kinds(available, &plan.mode);
+    let (kinds, mut skipped) = kinds(available, &plan);
     for one in &skipped {
         println!("SKIPPED {one}");
     }
@@ -322,11 +330,19 @@ fn versions(cluster: &Cluster) -> Result<String> {
 
 /// The faults that are possible on this machine and in this mode. The second list contains the
 /// faults and the checks that are skipped, with the reason.
-fn kinds([net, volumes, disks]: [bool; 3], mode: &str) -> (Vec<Nemesis>, Vec<String>) {
-    let (mut kinds, mut skipped) = (Vec::new(), Vec::new());
-    for one in Nemesis::all() {
+fn kinds([net, volumes, disks]: [bool; 3], plan: &Plan) -> (Vec<Nemesis>, Vec<String>) {
+    let (mode, mut kinds, mut skipped) = (plan.mode.as_str(), Vec::new(), Vec::new());
+    // In strict mode, the only standby cannot be removed.
+    let applies = |one: &Nemesis| match one {
+        Nemesis::WitnessKilled => plan.witness,
+        other => plan.members > 2 || !other.removes_member(),
+    };
+    for one in Nemesis::all().into_iter().filter(applies) {
         match one.missing_requirement(net, volumes, disks) {
-            None if mode == "off" && matches!(one, Nemesis::Wiped | Nemesis::SnapshotRestored) => {
+            None if mode == "off"
+                && (matches!(one, Nemesis::Wiped | Nemesis::SnapshotRestored)
+                    || one.removes_member()) =>
+            {
                 let why = "it would delete the list of lost transactions, which the test needs";
                 skipped.push(format!("{}: {why}", one.name()));
             }
@@ -350,7 +366,7 @@ fn options(plan: &Plan) -> Options {
         "off" => Options::default(),
         mode => Options::synchronous(mode, true),
     };
-    options.members = plan.members;
+    (options.members, options.witness) = (plan.members, plan.witness);
     for (what, variable, value) in WITHOUT {
         if plan.without.iter().any(|one| one == what) {
             options.env.insert(variable.to_owned(), value.to_owned());

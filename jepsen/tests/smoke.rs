@@ -22,6 +22,7 @@ async fn three_minutes_of_faults_cause_no_anomaly() -> Result<()> {
         length: Duration::from_secs(180),
         mode: "quorum".into(),
         members: 3,
+        witness: false,
         against: "howdah".into(),
         through: "direct".into(),
         without: Vec::new(),

@@ -29,6 +29,8 @@ pub const PASSWORD: &str = "for-tests-only";
 #[derive(Clone, Debug)]
 pub struct Options {
     pub members: u16,
+    /// The cluster also has the witness `w`.
+    pub witness: bool,
     /// Duration of the lease in seconds.
     pub ttl: u64,
     /// Additional flags of `howdah run`.
@@ -57,6 +59,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             members: 3,
+            witness: false,
             ttl: 5,
             flags: Vec::new(),
             env: BTreeMap::new(),
@@ -79,7 +82,9 @@ pub fn printed(command: &mut Command) -> Result<String> {
 
 pub struct Cluster {
     pub test_env: TestEnv,
+    /// The members with PostgreSQL.
     pub members: Vec<Member>,
+    pub witness: Option<Member>,
     pub options: Options,
     /// The administrator's credentials with which the test calls the members.
     access: Access,
@@ -96,9 +101,10 @@ impl Cluster {
         let members: Vec<Member> = (0..options.members)
             .map(|index| Member::new(&test_env, &format!("n{}", index + 1), "127.0.0.1", index))
             .collect();
+        let witness = options.witness.then(|| Member::witness(&test_env, options.members));
         let access = keys::access(&test_env.dir)?;
         let (status_clients, passed) = Default::default();
-        let cluster = Self { test_env, members, options, access, status_clients, passed };
+        let cluster = Self { test_env, members, witness, options, access, status_clients, passed };
         cluster.configure()?;
         Ok(cluster)
     }
@@ -107,7 +113,7 @@ impl Cluster {
     /// calling thread moves to the namespace of the clients.
     pub fn in_network(test: &str, options: Options, net: &Net) -> Result<Self> {
         let mut cluster = Self::new(test, options)?;
-        for (member, node) in cluster.members.iter_mut().zip(1..) {
+        for (member, node) in cluster.members.iter_mut().chain(&mut cluster.witness).zip(1..) {
             member.host = net.address(node);
             member.netns = Some(net.name(node));
         }
@@ -118,16 +124,16 @@ impl Cluster {
 
     /// Writes the configuration files of all members.
     pub fn configure(&self) -> Result<()> {
-        for member in &self.members {
-            let partners: Vec<String> = self
-                .members
-                .iter()
-                .filter(|other| other.name != member.name)
-                .map(Member::control)
-                .collect();
+        for member in self.with_witness() {
+            let others = self.with_witness().filter(|other| other.name != member.name);
+            let partners: Vec<String> = others.map(Member::control).collect();
             member.configure(&partners, &self.options)?;
         }
         Ok(())
+    }
+
+    fn with_witness(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().chain(&self.witness)
     }
 
     /// From now on, calls the members with a certificate of the CA in this directory.
@@ -151,6 +157,7 @@ impl Cluster {
         for index in 0..self.members.len() {
             self.start(index)?;
         }
+        self.start_witness()?;
         self.settle(Duration::from_secs(60)).await?;
         self.make_table().await
     }
@@ -159,6 +166,24 @@ impl Cluster {
         self.status_clients().remove(&index);
         let (flags, env) = (self.options.flags.clone(), self.options.env.clone());
         self.members[index].start(&flags, &env)
+    }
+
+    /// Does nothing if the cluster has no witness.
+    pub fn start_witness(&mut self) -> Result<()> {
+        let Options { flags, env, .. } = &self.options;
+        self.witness.iter_mut().try_for_each(|witness| witness.start(flags, env))
+    }
+
+    /// Waits until the group has all its voters, and they respond.
+    pub async fn wait_for_voters(&self, limit: Duration) -> Result<()> {
+        let expected = howdah_core::voters::voters_for(self.with_witness().count());
+        wait_for(&format!("{expected} voters"), limit, || async {
+            let ClusterStatus { quorum_reached, quorum_size, .. } = self.status().await?;
+            let is_complete = quorum_reached == quorum_size && quorum_size as usize == expected;
+            ensure!(is_complete, "{quorum_reached} of {quorum_size} voters respond");
+            Ok(())
+        })
+        .await
     }
 
     /// Creates the role `tester` and the table `t`, and waits until all standbys have the table.
@@ -484,7 +509,7 @@ impl Cluster {
     }
 
     fn check_logs_for(&self, forbidden: &[&str]) -> Result<()> {
-        for member in &self.members {
+        for member in self.with_witness() {
             let log = member.log();
             let panics: Vec<&str> = log
                 .lines()
@@ -515,7 +540,7 @@ async fn finished(mut stream: tonic::Streaming<Progress>) -> Result<()> {
 impl Drop for Cluster {
     fn drop(&mut self) {
         let failed = !self.passed.load(Ordering::SeqCst);
-        for member in &mut self.members {
+        for member in self.members.iter_mut().chain(&mut self.witness) {
             member.kill_processes();
         }
         if failed {

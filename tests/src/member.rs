@@ -43,6 +43,7 @@ pub struct Member {
     pub netns: Option<String>,
     /// Additional environment variables of this member.
     pub env: BTreeMap<String, String>,
+    is_witness: bool,
     test_env: TestEnv,
     child: Option<Child>,
     starts: u32,
@@ -65,10 +66,17 @@ impl Member {
             read_port: test_env.port + 50 + index,
             netns: None,
             env: BTreeMap::new(),
+            is_witness: false,
             test_env: test_env.clone(),
             child: None,
             starts: 0,
         }
+    }
+
+    pub fn witness(test_env: &TestEnv, index: u16) -> Self {
+        let mut member = Self::new(test_env, "w", "127.0.0.1", index);
+        member.is_witness = true;
+        member
     }
 
     /// The address of its gRPC services, as HOST:PORT.
@@ -135,7 +143,8 @@ impl Member {
             bin = self.test_env.bin_dir.display(),
             net = net::subnet(self.netns.as_deref()),
         );
-        fs::write(self.dir.join("howdah.yml"), text)?;
+        let kind = if self.is_witness { "witness: true\n" } else { "" };
+        fs::write(self.dir.join("howdah.yml"), format!("{kind}{text}"))?;
         if let Some((uid, gid)) = self.test_env.user {
             std::os::unix::fs::chown(&self.dir, Some(uid), Some(gid))?;
         }

@@ -14,6 +14,7 @@ mod floods;
 mod health_checks;
 mod init;
 mod kills;
+mod members;
 mod operator;
 mod ordinary;
 mod partition;

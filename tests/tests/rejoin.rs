@@ -321,7 +321,7 @@ async fn applied(cluster: &Cluster, index: usize) -> Result<u64> {
 }
 
 #[tokio::test]
-async fn restored_older_raft_directory_is_rejected() -> Result<()> {
+async fn member_with_an_older_raft_directory_joins_as_a_new_node() -> Result<()> {
     let mut cluster = Cluster::healthy("older", Options::default()).await?;
     let leader = cluster.leader().await?;
     // The Raft leader detects the restored older log only if no other member has become the Raft leader
@@ -345,19 +345,14 @@ async fn restored_older_raft_directory_is_rejected() -> Result<()> {
     cluster.members[other].kill_processes();
     cluster.members[other].put_raft_back(&older)?;
     cluster.start(other)?;
-    let code = cluster.members[other].ended(SETTLE).await?;
-    ensure!(code == Some(78), "the exit code is {code:?}, not 78");
-    let log = cluster.members[other].log();
-    ensure!(
-        log.contains("move its Raft directory away"),
-        "the log does not tell the operator what to do"
-    );
+    let id = |status: &howdah_rpc::control::ClusterStatus| status.members[other].node_id.clone();
+    wait_for("the member joins as a new node", SETTLE, || async {
+        ensure!(id(&cluster.status().await?) != id(&before), "the member has its old node id");
+        Ok(())
+    })
+    .await?;
+    cluster.settle(SETTLE).await?;
     let after = cluster.status().await?;
     ensure!(after.epoch == before.epoch && after.leader == before.leader, "the leader changed");
-    std::fs::remove_dir_all(&cluster.members[other].raft)?;
-    cluster.start(other)?;
-    cluster.settle(SETTLE).await?;
-    let id = |status: &howdah_rpc::control::ClusterStatus| status.members[other].node_id.clone();
-    ensure!(id(&cluster.status().await?) != id(&before), "the member has its old node id");
     cluster.check_logs()
 }

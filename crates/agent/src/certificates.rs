@@ -13,15 +13,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use howdah_api::metrics::Metrics;
 use howdah_config::Config;
 use howdah_core::Problem;
 use howdah_core::problem::Validity;
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::ProblemKind;
+use howdah_node::NodeHandle;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::{Identity, Renewal, Role, TlsStore, check};
-
-use crate::context::Context;
+use howdah_postgres::local::LocalPostgres;
 
 /// The files are checked this often, so that no command is required after they were replaced.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -51,11 +52,18 @@ pub fn renew_at_start(config: &Config) {
 }
 
 /// Runs until the agent ends.
-pub async fn run(tls_store: TlsStore, context: Arc<Context>) {
-    let renewal = context.node.config.renewal();
+pub async fn run(
+    tls_store: TlsStore,
+    node: Arc<NodeHandle>,
+    metrics: Arc<Metrics>,
+    postgres: Option<Arc<LocalPostgres>>,
+) {
+    let renewal = node.config.renewal();
     let mut keeper = CertificateKeeper {
         tls_store,
-        context,
+        node,
+        metrics,
+        postgres,
         renewal,
         load_failed: false,
         unreadable: None,
@@ -70,14 +78,17 @@ pub async fn run(tls_store: TlsStore, context: Arc<Context>) {
             }
             Err(why) => Some(Problem::CertificatesNotLoaded(Diagnostic(why))),
         };
-        keeper.context.node.problems.set(ProblemKind::Certificates, problem);
+        keeper.node.problems.set(ProblemKind::Certificates, problem);
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 struct CertificateKeeper {
     tls_store: TlsStore,
-    context: Arc<Context>,
+    node: Arc<NodeHandle>,
+    metrics: Arc<Metrics>,
+    /// `None` on a witness.
+    postgres: Option<Arc<LocalPostgres>>,
     renewal: Option<Renewal>,
     /// The files could not be loaded at the last check.
     load_failed: bool,
@@ -116,7 +127,9 @@ impl CertificateKeeper {
                 let loaded = self.tls_store.current();
                 tracing::info!(ends = %day(loaded.cert.not_after), "loaded new certificates");
                 // PostgreSQL uses the same certificates.
-                if let Err(why) = self.context.postgres.reload_certificates().await {
+                if let Some(postgres) = &self.postgres
+                    && let Err(why) = postgres.reload_certificates().await
+                {
                     tracing::debug!(
                         %why,
                         "cannot reload PostgreSQL, which reads the certificates when it starts"
@@ -141,7 +154,7 @@ impl CertificateKeeper {
     /// its old certificates, so a fault would otherwise be noticed only when it does not start.
     async fn check_for_others(&self, is_new: bool) -> Result<(), String> {
         let (tls_store, of_postgres) =
-            (self.tls_store.clone(), self.context.postgres.settings().tls);
+            (self.tls_store.clone(), self.postgres.as_ref().and_then(|it| it.settings().tls));
         let checked = tokio::task::spawn_blocking(move || {
             // Only a warning: an operator may be replacing the files one after the other.
             if is_new && let Err(why) = check::own_chain(&tls_store) {
@@ -157,7 +170,7 @@ impl CertificateKeeper {
     /// Renews this member's certificate if necessary. Returns a problem that needs an operator.
     async fn maintain(&mut self) -> Option<Problem> {
         let loaded = self.tls_store.current();
-        self.context.metrics.set_certificate_expiry(loaded.cert.not_after, loaded.ca.not_after);
+        self.metrics.set_certificate_expiry(loaded.cert.not_after, loaded.ca.not_after);
         match todo(
             &loaded.cert,
             &loaded.ca,

@@ -13,6 +13,7 @@ pub struct Context {
     pub postgres: Arc<LocalPostgres>,
     pub backups: LocalBackups,
     pub metrics: Arc<Metrics>,
+    pub program: crate::Program,
     /// Held during a reload.
     pub reloading: tokio::sync::Mutex<()>,
     /// The version of the cluster-wide settings that is in force on the local PostgreSQL.

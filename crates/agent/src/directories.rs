@@ -74,6 +74,15 @@ pub fn prepare(config: &Config, major: u32) -> Result<(), DirectoryError> {
     Ok(())
 }
 
+/// A witness has only the replicated log. On a machine, opening it reports what is wrong.
+pub fn prepare_witness(config: &Config) -> Result<(), DirectoryError> {
+    let dir = &config.raft.data_dir;
+    if !config.container.is_some() {
+        return Ok(());
+    }
+    check_persistent(config, dir, "the replicated log").and_then(|()| check_writable(dir))
+}
+
 /// A member that loses everything returns as a new one, so memory is acceptable if the data is there, too.
 fn check_persistent(
     config: &Config,

@@ -21,10 +21,14 @@ mod member_addresses;
 mod member_record;
 mod passwords;
 mod pgbouncer;
+mod program;
+mod provision;
 mod proxy_control;
 mod reload;
 mod settings;
 mod start;
 mod vip;
+mod witness;
 
+pub use program::Program;
 pub use start::{ExitCode, run};

@@ -3,25 +3,36 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::command::{SetSecrets, UpsertMember};
-use howdah_core::{ClusterId, ClusterState, Command, Member};
-use howdah_node::{Proposer, clock, secrets};
-
-use crate::context::Context;
+use howdah_core::command::{SetSecrets, UpsertMember, UpsertWitness};
+use howdah_core::report::ProblemKind;
+use howdah_core::{ClusterId, ClusterState, Command, Member, Problem, Rejection, Tags};
+use howdah_node::{NodeHandle, NotApplied, Proposer, clock, secrets};
+use howdah_postgres::local::LocalPostgres;
+use tokio::sync::watch;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Runs until the agent ends.
-pub async fn run(context: Arc<Context>) {
-    let node = &context.node;
+/// Runs until the agent ends. A witness has no `postgres`.
+pub async fn run(node: Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
     let (mut applied, mut status) = (node.log.applied(), node.log.status_changes());
     let mut configured = node.current_config.subscribe();
+    let collation =
+        postgres.as_ref().map_or_else(watch::Sender::default, |it| it.has_other_collation.clone());
+    let mut collation_changes = collation.subscribe();
     loop {
         let state = applied.borrow_and_update().state.clone();
-        if let Some(command) = next_command(&context, &state)
-            && let Err(why) =
-                node.propose(command, Proposer::Member, node.timings().registration).await
-        {
+        let result = match next_command(&node, postgres.as_deref(), &state) {
+            Some(command) => {
+                node.propose(command, Proposer::Member, node.timings().registration).await.map(drop)
+            }
+            None => Ok(()),
+        };
+        let rejection = match &result {
+            Err(NotApplied::Rejected(why @ Rejection::OtherKind(_))) => Some(why.clone()),
+            _ => None,
+        };
+        node.problems.set(ProblemKind::Record, rejection.map(Problem::RecordRejected));
+        if let Err(why) = result {
             tracing::debug!(%why, "cannot update the member record yet");
             tokio::time::sleep(RETRY_PAUSE).await;
             continue;
@@ -30,40 +41,66 @@ pub async fn run(context: Arc<Context>) {
             changed = applied.changed() => if changed.is_err() { return },
             changed = status.changed() => if changed.is_err() { return },
             changed = configured.changed() => if changed.is_err() { return },
+            Ok(()) = collation_changes.changed() => {}
         }
     }
 }
 
-fn next_command(context: &Context, state: &ClusterState) -> Option<Command> {
-    let (name, raft) = (context.node.me.clone(), context.node.log.status());
-    if raft.cluster_id.is_none() || state.cluster_id == ClusterId(0) {
+fn next_command(
+    node: &NodeHandle,
+    postgres: Option<&LocalPostgres>,
+    state: &ClusterState,
+) -> Option<Command> {
+    let (name, raft, at) = (node.me.clone(), node.log.status(), clock::wall());
+    let is_retired = state.tombstones.contains(&raft.node_id);
+    if raft.cluster_id.is_none() || state.cluster_id == ClusterId(0) || is_retired {
         return None;
     }
-    let mut member = member_record(context, raft.node_id);
-    let was_delayed = state.members.get(&name).is_some_and(|known| known.tags.is_delayed());
-    if context.postgres.details().is_delayed.unwrap_or(was_delayed) {
-        member.tags = member.tags.delayed();
+    let mut member = member_record(node, raft.node_id);
+    let Some(postgres) = postgres else {
+        // The cluster has a feature level once a member with PostgreSQL has joined.
+        let is_due =
+            state.feature_level > 0 && state.membership.witnesses.get(&name) != Some(&member);
+        return is_due.then(|| UpsertWitness { name, member, at }.into());
+    };
+    let known = state.members.get(&name);
+    member.postgres_address = node.config.postgresql.connect_address.to_string();
+    member.postgres_major = postgres.install.major;
+    member.tags = with_findings(member.tags, known.map(|it| &it.tags), postgres);
+    if state.is_leaving(&name) {
+        member.tags = member.tags.leaving();
     }
-    if state.members.get(&name) != Some(&member) {
-        return Some(UpsertMember { name, member, at: clock::wall() }.into());
+    if known != Some(&member) {
+        return Some(UpsertMember { name, member, at }.into());
     }
     state.secrets.is_none().then(|| SetSecrets { secrets: secrets::generate() }.into())
 }
 
-/// What the other members must know about this member.
-fn member_record(context: &Context, node_id: howdah_core::NodeId) -> Member {
-    let config = context.node.configured();
+/// Adds the tags that follow from what the server shows. While that is not known, they stay as they are recorded.
+fn with_findings(mut tags: Tags, recorded: Option<&Tags>, postgres: &LocalPostgres) -> Tags {
+    if postgres.details().is_delayed.unwrap_or(recorded.is_some_and(Tags::is_delayed)) {
+        tags = tags.delayed();
+    }
+    let has_other_collation = *postgres.has_other_collation.borrow();
+    if has_other_collation.unwrap_or(recorded.is_some_and(Tags::has_other_collation)) {
+        tags = tags.with_other_collation();
+    }
+    tags
+}
+
+/// What the other members must know about this member, apart from its PostgreSQL.
+fn member_record(node: &NodeHandle, node_id: howdah_core::NodeId) -> Member {
+    let config = node.configured();
     let tags = &config.tags;
     Member {
         node_id,
-        control_address: context.node.config.raft.self_addr.clone(),
-        postgres_address: config.postgresql.connect_address.to_string(),
+        control_address: node.config.raft.self_addr.clone(),
         api_url: format!(
             "{}://{}/patroni",
             if config.restapi.is_encrypted() { "https" } else { "http" },
             config.restapi.connect_address
         ),
-        tags: howdah_core::Tags {
+        tags: Tags {
             nofailover: tags.nofailover,
             noloadbalance: tags.noloadbalance,
             clonefrom: tags.clonefrom,
@@ -72,7 +109,7 @@ fn member_record(context: &Context, node_id: howdah_core::NodeId) -> Member {
             failover_priority: tags.failover_priority,
             other: tags.written(),
         },
-        postgres_major: context.postgres.install.major,
         feature_level: howdah_core::FEATURE_LEVEL,
+        ..Member::default()
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_api::metrics::Metrics;
 use howdah_backup::worker::LocalBackups;
 use howdah_config::Config;
 use howdah_consensus::{Node, OpenError, Options};
 use howdah_core::Timings;
-use howdah_core::options::raft::MAX_VOTERS;
 use howdah_core::report::ProblemKind;
 use howdah_core::text::plain;
 use howdah_guard::client::GuardClient;
@@ -25,7 +25,11 @@ use crate::client_access::ClientAccess;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, End, Inbox, LoopEvent};
 use crate::local_postgres::{KnownCluster, local_config};
-use crate::{certificates, directories, member_addresses, member_record, passwords, settings};
+use crate::witness::Witness;
+use crate::{
+    Program, certificates, directories, member_addresses, member_record, passwords, program,
+    settings,
+};
 
 /// Time limit for closing the store of the replicated log. A hanging disk must not prevent this
 /// agent from ending, and thereby the next one from starting.
@@ -50,6 +54,10 @@ pub enum ExitCode {
     /// An internal error, or the replicated log cannot be read or written. The guard kills
     /// PostgreSQL, and exits with this code.
     Internal = 70,
+    /// The guard restarts the agent, which continues as a new node.
+    NewNode = 75,
+    /// The guard starts the installed program as the agent.
+    Replaced = howdah_guard::EXIT_FOR_INSTALLED,
     /// A directory or PostgreSQL's programs cannot be used, or this node was removed from the
     /// group. A restart is useless until an operator has corrected this.
     Foreign = 78,
@@ -59,6 +67,7 @@ pub enum ExitCode {
 /// process.
 pub fn run(
     config: Config,
+    program: Program,
     guard: GuardClient,
     events: std::sync::mpsc::Receiver<Event>,
 ) -> ExitCode {
@@ -82,7 +91,7 @@ pub fn run(
             return ExitCode::Error;
         }
     };
-    let served = runtime.spawn(Box::pin(serve(config, guard, events)));
+    let served = runtime.spawn(Box::pin(serve(config, program, guard, events)));
     let code = match runtime.block_on(served) {
         Ok(code) => code,
         // A panic must end the process, so that the guard starts a new agent.
@@ -114,11 +123,24 @@ fn switch_off_rule() {
 
 async fn serve(
     config: Config,
+    program: Program,
     guard: GuardClient,
     events: std::sync::mpsc::Receiver<Event>,
 ) -> ExitCode {
-    match Agent::start(config, guard, events).await {
-        Ok(agent) => agent.run().await,
+    let ended = if config.is_witness {
+        Box::pin(run_witness(config, program, guard, events)).await
+    } else {
+        Box::pin(async {
+            Ok(Box::pin(Agent::start(config, program, guard, events)).await?.run().await)
+        })
+        .await
+    };
+    match ended {
+        Ok(End::Orderly) => ExitCode::Done,
+        Ok(End::Foreign | End::Removed) => ExitCode::Foreign,
+        Ok(End::Internal | End::GuardGone) => ExitCode::Internal,
+        Ok(End::Superseded) => ExitCode::NewNode,
+        Ok(End::Replaced) => ExitCode::Replaced,
         Err(StartError::Store(error @ OpenError::Io { .. })) => {
             tracing::error!("cannot open the replicated log: {error}");
             ExitCode::Internal
@@ -161,24 +183,18 @@ struct Agent {
 impl Agent {
     async fn start(
         config: Config,
+        program: Program,
         guard: GuardClient,
         events: std::sync::mpsc::Receiver<Event>,
     ) -> Result<Self, StartError> {
         let other = |why: String| StartError::Other(why);
-        let timings = config.timings();
         let bin_dir = Some(config.postgresql.bin_dir.as_path());
         let install = Install::find(bin_dir, Some(&config.postgresql.data_dir));
         let install = install.map_err(|why| StartError::Foreign(why.to_string()))?;
         warn_if_unencrypted(&config, &install);
         directories::prepare(&config, install.major).map_err(StartError::Directory)?;
-        config.derive_certificates().map_err(|why| other(format!("raft.password: {why}")))?;
-        certificates::renew_at_start(&config);
-        let access = config.access().map_err(|why| other(format!("tls: {why}")))?;
-        let log = open_log(&config, timings, &access).await.map_err(StartError::Store)?;
-        let data_lock = lock_data_dir(&config).await?;
-        let (local_commands, commands) = LocalCommands::channel();
-        let node = Arc::new(NodeHandle::new(config, access, log, local_commands));
-        node.problems.set(ProblemKind::Password, node.config.weak_password());
+        let (node, commands) = open_node(config).await?;
+        let data_lock = lock_data_dir(&node.config).await?;
         let (local, cluster) =
             (local_config(&node.config, install.major), KnownCluster(node.clone()));
         let postgres =
@@ -189,13 +205,12 @@ impl Agent {
             node: node.clone(),
             postgres,
             metrics: Arc::default(),
+            program,
             reloading: tokio::sync::Mutex::default(),
             settings_version: 1.into(),
         });
         let client_access = ClientAccess::open(&node.config).await.map_err(other)?;
-        let served = howdah_api::serve(&node, context.metrics.clone()).await;
-        served.map_err(|why| other(why.to_string()))?;
-        node.start();
+        start_node(&node, &context.metrics).await?;
         let (inbox_sender, inbox) = mpsc::unbounded_channel();
         start_tasks(&context, inbox_sender.clone())?;
         client_access.begin(&context);
@@ -203,7 +218,7 @@ impl Agent {
         Ok(Self { context, inbox: (inbox_sender, inbox), commands, client_access, data_lock })
     }
 
-    async fn run(self) -> ExitCode {
+    async fn run(self) -> End {
         let Agent { context, inbox, commands, client_access, data_lock: _data_lock } = self;
         let callbacks = Callbacks::start(&context.node);
         let end = Box::pin(ControlLoop::run(context.clone(), inbox, commands)).await;
@@ -215,22 +230,65 @@ impl Agent {
         }
         context.node.tasks.stop();
         context.postgres.copy_log_lines().await;
-        match tokio::time::timeout(CLOSE_LIMIT, context.node.log.shutdown()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::warn!("cannot close the replicated log: {error}");
-            }
-            // Acknowledged entries are on disk nevertheless.
-            Err(_) => tracing::warn!("cannot close the replicated log within {CLOSE_LIMIT:?}"),
+        close_log(&context.node).await;
+        if end == End::Orderly {
+            context.postgres.report_shutdown().await;
         }
-        match end {
-            End::Orderly => {
-                context.postgres.report_shutdown().await;
-                ExitCode::Done
-            }
-            End::Foreign | End::Removed => ExitCode::Foreign,
-            End::Internal | End::GuardGone => ExitCode::Internal,
-        }
+        end
+    }
+}
+
+async fn run_witness(
+    config: Config,
+    program: Program,
+    guard: GuardClient,
+    events: std::sync::mpsc::Receiver<Event>,
+) -> Result<End, StartError> {
+    directories::prepare_witness(&config).map_err(StartError::Directory)?;
+    let (node, commands) = open_node(config).await?;
+    let witness = Witness { node: node.clone(), metrics: Arc::default(), guard, program };
+    start_node(&node, &witness.metrics).await?;
+    let (inbox_sender, inbox) = mpsc::unbounded_channel();
+    forward_guard_events(events, inbox_sender);
+    let end = witness.run(inbox, commands).await;
+    if end == End::Orderly {
+        node.log.transfer_leadership().await;
+    }
+    node.tasks.stop();
+    close_log(&node).await;
+    Ok(end)
+}
+
+/// Loads the certificates, and opens the replicated log.
+async fn open_node(
+    config: Config,
+) -> Result<(Arc<NodeHandle>, mpsc::Receiver<PendingCommand>), StartError> {
+    config
+        .derive_certificates()
+        .map_err(|why| StartError::Other(format!("raft.password: {why}")))?;
+    certificates::renew_at_start(&config);
+    let access = config.access().map_err(|why| StartError::Other(format!("tls: {why}")))?;
+    let log = open_log(&config, config.timings(), &access).await.map_err(StartError::Store)?;
+    let (local_commands, commands) = LocalCommands::channel();
+    let node = Arc::new(NodeHandle::new(config, access, log, local_commands));
+    node.problems.set(ProblemKind::Password, node.config.weak_password());
+    Ok((node, commands))
+}
+
+async fn start_node(node: &Arc<NodeHandle>, metrics: &Arc<Metrics>) -> Result<(), StartError> {
+    let served = howdah_api::serve(node, metrics.clone()).await;
+    served.map_err(|why| StartError::Other(why.to_string()))?;
+    node.start();
+    node.tasks.spawn("installed program", node.clone(), program::watch);
+    Ok(())
+}
+
+async fn close_log(node: &NodeHandle) {
+    match tokio::time::timeout(CLOSE_LIMIT, node.log.shutdown()).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!("cannot close the replicated log: {error}"),
+        // Acknowledged entries are on disk nevertheless.
+        Err(_) => tracing::warn!("cannot close the replicated log within {CLOSE_LIMIT:?}"),
     }
 }
 
@@ -247,7 +305,9 @@ fn start_tasks(
     tasks.spawn("disk probe", reporting, |(it, report)| it.watch_disk(report));
     tasks.spawn("regular checks", postgres.clone(), howdah_postgres::problems::watch);
     tasks.spawn("member addresses", context.clone(), member_addresses::run);
-    tasks.spawn("member record", context.clone(), member_record::run);
+    tasks.spawn("member record", context.clone(), |it| {
+        member_record::run(it.node.clone(), Some(it.postgres.clone()))
+    });
     tasks.spawn("passwords", context.clone(), passwords::run);
     tasks.spawn("cluster-wide settings", context.clone(), settings::run);
     if context.node.config.log.with_postgresql {
@@ -255,7 +315,9 @@ fn start_tasks(
     }
     if let Access::Tls(store) = &context.node.access {
         let input = (store.clone(), context.clone());
-        tasks.spawn("certificates", input, |(store, context)| certificates::run(store, context));
+        tasks.spawn("certificates", input, |(store, it)| {
+            certificates::run(store, it.node.clone(), it.metrics.clone(), Some(it.postgres.clone()))
+        });
     }
     context.backups.start(report).map_err(|why| StartError::Other(why.0))
 }
@@ -324,7 +386,7 @@ fn options(config: &Config, timings: Timings, access: &Access) -> Options {
             connect_timeout: timings.connect_timeout,
         },
         settings: config.bootstrap.settings.clone(),
-        max_voters: MAX_VOTERS,
+        is_witness: config.is_witness,
     }
 }
 

@@ -11,8 +11,8 @@ use howdah_rpc::convert::encode_status;
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer::peer_server::Peer;
 use howdah_rpc::peer::{
-    self, ReinitRequest, ReinitResponse, ReloadRequest, ReloadResponse, RestartRequest,
-    RestartResponse, WatchRequest,
+    self, ProvisionRequest, ReinitRequest, ReinitResponse, ReloadRequest, ReloadResponse,
+    RestartRequest, RestartResponse, TaskResponse, WatchRequest,
 };
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
@@ -85,6 +85,19 @@ impl Peer for PeerService {
     async fn restart(&self, request: Request<RestartRequest>) -> Answer<RestartResponse> {
         self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
         Ok(Response::new(self.0.commands.send(LocalCommand::Restart).await.into()))
+    }
+
+    async fn restart_agent(&self, request: Request<RestartRequest>) -> Answer<TaskResponse> {
+        self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
+        Ok(Response::new(self.0.commands.task(LocalCommand::RestartAgent).await.into()))
+    }
+
+    async fn provision(&self, request: Request<ProvisionRequest>) -> Answer<TaskResponse> {
+        let ProvisionRequest { scope, member, objects, dry_run } = request.into_inner();
+        self.check_target(&scope, &member)?;
+        let objects = crate::operations::provision::decode(&objects)?;
+        let command = |result| LocalCommand::Provision { objects, dry_run, result };
+        Ok(Response::new(self.0.commands.task(command).await.into()))
     }
 
     async fn reload(&self, request: Request<ReloadRequest>) -> Answer<ReloadResponse> {

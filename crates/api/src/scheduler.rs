@@ -55,7 +55,7 @@ fn begin(node: &Arc<NodeHandle>, entry: Scheduled) -> ProgressReceiver {
             runner::start(
                 node,
                 caller,
-                SwitchoverRequest { leader: member, candidate, dry_run: false },
+                SwitchoverRequest { leader: member, candidate, ..Default::default() },
             )
         }
         Plan::Restart { role, pending, version_below: postgres_version_below, timeout_ms } => {

@@ -9,9 +9,6 @@ use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch, LeaderRecord, Me
 use howdah_node::OwnLease;
 use howdah_proxy::route::{Backend, Leader, ReadExclusion, Topology};
 
-/// The tag with a member's zone.
-const ZONE: &str = "zone";
-
 /// When the leader record changed, on this member's clock.
 #[derive(Clone, Debug)]
 pub struct RecordTimes {
@@ -132,8 +129,7 @@ fn members_with_old_sessions(
 }
 
 fn zone(state: &ClusterState, name: &MemberName) -> String {
-    let tags = state.members.get(name).map(|member| &member.tags.other);
-    tags.and_then(|tags| tags.get(ZONE)).cloned().unwrap_or_default()
+    state.members.get(name).and_then(|member| member.tags.zone()).unwrap_or_default().to_owned()
 }
 
 /// A member's PostgreSQL server as a target for the proxy's connections.

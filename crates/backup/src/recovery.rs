@@ -74,10 +74,12 @@ impl<E: Engine> Site<'_, E> {
         (timeline, mark): (Timeline, Option<Restored>),
     ) -> Result<()> {
         self.staged(route, Until::Target(plan, timeline), |dir| {
-            let Some(mark) = mark else { return Ok(()) };
-            let file = dir.join("pg_wal").join(history::file_name(timeline));
-            let text = files::read_if_there(&file)?.unwrap_or_default();
-            Ok(files::write_atomic(&file, &[text, mark.comment().into_bytes()].concat(), 0o600)?)
+            let name = history::file_name(timeline);
+            let file = dir.join("pg_wal").join(&name);
+            let Some(text) = files::read_if_there(&file)? else { return Ok(()) };
+            let text = history::without_unreached(&name, &String::from_utf8_lossy(&text))?;
+            let text = text + &mark.map(Restored::comment).unwrap_or_default();
+            Ok(files::write_atomic(&file, text.as_bytes(), 0o600)?)
         })
         .await
     }

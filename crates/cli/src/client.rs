@@ -1,7 +1,7 @@
 //! Connects to a member that answers.
 //!
 //! Requests go to all known addresses, at short intervals, so that a member that hangs causes no delay. The first
-//! member that answers and has a quorum is used. If no member has a quorum, the first that answers is used.
+//! member that answers, has a quorum and is no witness is used. If there is none, the one that knows most is used.
 
 use std::path::Path;
 use std::time::Duration;
@@ -226,6 +226,37 @@ fn endpoint_option(global: &Global) -> Result<Option<Vec<String>>, Failure> {
 /// # Errors
 /// `Failure::Error` if no member answers, with the reason for each address.
 pub async fn reach(endpoints: &Endpoints) -> Result<Reached, Failure> {
+    reach_except(endpoints, "").await
+}
+
+/// Like [`reach`], but prefers any other member of `status` to this one, whose agent is about to end.
+///
+/// # Errors
+/// See [`reach`].
+pub async fn reach_other(
+    endpoints: &Endpoints,
+    status: &ClusterReport,
+    member: &str,
+) -> Result<Reached, Failure> {
+    let others = status.all_members().map(|it| it.control_address.clone());
+    let mut all = endpoints.clone();
+    all.addresses.extend(others.filter(|address| !endpoints.addresses.contains(address)));
+    reach_except(&all, member).await
+}
+
+/// How suitable the member that has sent this is. All parts are true for the best ones.
+fn rank(status: &ClusterReport, except: &str) -> [bool; 4] {
+    let is_witness = status.witnesses.iter().any(|it| it.name == status.answered_by);
+    let is_other = except.is_empty() || status.answered_by.0 != except;
+    [
+        status.voters.has_quorum,
+        is_other,
+        status.voters.has_quorum || !status.members.is_empty(),
+        !is_witness,
+    ]
+}
+
+async fn reach_except(endpoints: &Endpoints, except: &str) -> Result<Reached, Failure> {
     let mut requests = JoinSet::new();
     for (nth, address) in endpoints.addresses.iter().enumerate() {
         let (address, endpoints) = (address.clone(), endpoints.clone());
@@ -236,19 +267,20 @@ pub async fn reach(endpoints: &Endpoints) -> Result<Reached, Failure> {
             answer.unwrap_or_else(|_| Err("no answer".to_owned())).map_err(|why| (address, why))
         });
     }
-    let mut without_quorum: Option<Reached> = None;
+    let mut best: Option<Reached> = None;
     let mut failed = Vec::new();
     while let Some(joined) = requests.join_next().await {
         match joined {
-            Ok(Ok(reached)) if reached.status.voters.has_quorum => return Ok(reached),
+            Ok(Ok(reached)) if rank(&reached.status, except) == [true; 4] => return Ok(reached),
             Ok(Ok(reached)) => {
-                without_quorum.get_or_insert(reached);
+                let rank = |it: &Reached| rank(&it.status, except);
+                best = best.filter(|best| rank(best) >= rank(&reached)).or(Some(reached));
             }
             Ok(Err((address, why))) => failed.push(format!("{address}: {why}")),
             Err(error) => failed.push(error.to_string()),
         }
     }
-    without_quorum.ok_or_else(|| {
+    best.ok_or_else(|| {
         failed.sort();
         let hint = match endpoints.access {
             Access::Insecure => {

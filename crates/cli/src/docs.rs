@@ -22,6 +22,7 @@ use crate::commands::edit_config::EditView;
 use crate::commands::init::InitView;
 use crate::commands::reload::ReloadView;
 use crate::commands::version::{MemberVersion, VersionView};
+use crate::commands::{apply, member, recover};
 use crate::output::backups::{BackupsView, PlanView};
 use crate::output::changes::{ChangeView, EventView, ExplainView};
 use crate::output::doctor::Finding;
@@ -189,6 +190,10 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
             let view = ReloadView { member: "n1".into(), done: true, ..Default::default() };
             (one, json(&[view]))
         }
+        "howdah member add" | "howdah member replace" => (one, json(&member::FilesView::default())),
+        "howdah member list" => (one, json(&[member::list::MemberView::default()])),
+        "howdah recover" => (one, json(&recover::RecoverView::default())),
+        "howdah apply" => (one, json(&apply::ApplyView::default())),
         "howdah dsn" => (one, json(&DsnView { dsn: "host=10.0.0.1,10.0.0.2 ...".into() })),
         "howdah doctor" => {
             let finding = Finding {

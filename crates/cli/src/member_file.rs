@@ -42,6 +42,24 @@ pub(crate) fn quoted(text: impl std::fmt::Display) -> String {
 
 impl MemberFile<'_> {
     pub(crate) fn yaml(&self) -> String {
+        format!(
+            "{}proxy: {{ read_write: {}, read_only: {} }}\n\
+             postgresql:\n  listen: {}\n  connect_address: {}\n  data_dir: {}\n{}",
+            self.without_server(),
+            quoted(&self.read_write),
+            quoted(&self.read_only),
+            quoted(&self.postgres.listen),
+            quoted(&self.postgres.connect),
+            quoted(self.data_dir.display()),
+            self.tail
+        )
+    }
+
+    pub(crate) fn yaml_of_witness(&self) -> String {
+        self.without_server() + "witness: true\n"
+    }
+
+    fn without_server(&self) -> String {
         let path = |path: &Path| quoted(path.display());
         let mut text =
             format!("{}scope: {}\nname: {}\n", self.head, quoted(self.scope), quoted(self.name));
@@ -60,21 +78,13 @@ impl MemberFile<'_> {
         let _ = write!(
             text,
             "raft:\n  data_dir: {}\n  self_addr: {}\n  bind_addr: {}\n  partner_addrs: [{}]\n\
-             restapi: {{ listen: {}, connect_address: {} }}\n\
-             proxy: {{ read_write: {}, read_only: {} }}\n\
-             postgresql:\n  listen: {}\n  connect_address: {}\n  data_dir: {}\n{}",
+             restapi: {{ listen: {}, connect_address: {} }}\n",
             path(self.raft_dir),
             quoted(&self.control.connect),
             quoted(&self.control.listen),
             partners.join(", "),
             quoted(&self.rest.listen),
             quoted(&self.rest.connect),
-            quoted(&self.read_write),
-            quoted(&self.read_only),
-            quoted(&self.postgres.listen),
-            quoted(&self.postgres.connect),
-            path(self.data_dir),
-            self.tail
         );
         text
     }

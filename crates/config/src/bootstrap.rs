@@ -88,6 +88,7 @@ pub(super) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
         profile,
         maximum_lag_on_failover_bytes: dcs.value("maximum_lag_on_failover"),
         primary_start_timeout_ms: millis(dcs.value("primary_start_timeout")),
+        failover_delay: howdah_core::FailoverDelay { ms: millis(dcs.value("failover_delay")) },
         use_pg_rewind: postgresql.value("use_pg_rewind"),
         use_slots: postgresql.value("use_slots"),
         parameters: parameters::read(&postgresql.section("parameters")),

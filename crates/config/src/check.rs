@@ -99,20 +99,14 @@ impl Config {
 
 fn machine(config: &Config) -> Vec<Finding> {
     let mut checker = Checker { config, findings: Vec::new() };
-    checker.programs();
-    let user = checker.user();
-    let major = checker.versions(user.as_ref());
-    checker.parameters(major);
-    if let (Some(user), Some(major)) = (&user, major) {
-        checker.postgres(user, major);
-    }
-    checker.data_dir(user.as_ref(), major);
-    checker.wal_dir(user.as_ref());
+    let user = if config.is_witness { checker.user() } else { checker.server() };
     checker.raft_dir(user.as_ref());
     checker.certificates(user.as_ref());
     checker.rest_certificates();
-    checker.scripts();
-    checker.backup(user.as_ref());
+    if !config.is_witness {
+        checker.scripts();
+        checker.backup(user.as_ref());
+    }
     if let Some(user) = &user {
         for file in &config.files {
             checker.readable(file, user);
@@ -129,6 +123,20 @@ struct Checker<'a> {
 impl Checker<'_> {
     fn add(&mut self, key: &str, what: String, remedy: String) {
         self.findings.push(self.config.finding(key, what, remedy));
+    }
+
+    /// Checks what PostgreSQL needs, and returns its user.
+    fn server(&mut self) -> Option<User> {
+        self.programs();
+        let user = self.user();
+        let major = self.versions(user.as_ref());
+        self.parameters(major);
+        if let (Some(user), Some(major)) = (&user, major) {
+            self.postgres(user, major);
+        }
+        self.data_dir(user.as_ref(), major);
+        self.wal_dir(user.as_ref());
+        user
     }
 
     fn programs(&mut self) {

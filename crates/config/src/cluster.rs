@@ -54,6 +54,9 @@ fn document(settings: &Settings) -> Value {
     if let Some(bytes) = settings.maximum_lag_on_syncnode_bytes {
         config["maximum_lag_on_syncnode"] = json!(bytes);
     }
+    if !settings.failover_delay.is_none() {
+        config["failover_delay"] = seconds(settings.failover_delay.ms);
+    }
     if !settings.backup.is_empty() {
         config["backup"] = json!(settings.backup.0);
     }

@@ -13,6 +13,7 @@ pub mod backup;
 mod bootstrap;
 mod check;
 pub mod cluster;
+pub mod desired;
 mod env;
 mod error;
 mod explain;
@@ -85,6 +86,8 @@ pub struct Config {
     pub files: Vec<PathBuf>,
     pub scope: String,
     pub name: MemberName,
+    /// The member has no PostgreSQL. Of `postgresql`, only `data_dir` is used, for the files beside it.
+    pub is_witness: bool,
     /// The timers of Raft, and the default `ttl` of a new cluster.
     pub profile: Profile,
     pub log: LogConfig,
@@ -365,6 +368,12 @@ impl Config {
         // Not beside the data directory: an open socket there would prevent an operator from unmounting the volume of
         // the data for a repair. The volume of the Raft directory is in use anyway.
         self.raft.data_dir.join(howdah_core::options::raft::SOCKET)
+    }
+
+    /// The identity file of the data, and its copy.
+    pub fn identity_files(&self) -> [PathBuf; 2] {
+        use howdah_postgres::identity;
+        [identity::path(&self.postgresql.data_dir), self.raft.data_dir.join(identity::COPY)]
     }
 
     /// The directory of PostgreSQL's socket. Other users cannot enter it.

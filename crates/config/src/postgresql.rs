@@ -18,6 +18,9 @@ use super::{
 const PORT: u16 = 5432;
 
 pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
+    if top.value("witness") {
+        return of_witness(&top.section("postgresql"), raft);
+    }
     if !top.has("postgresql") {
         top.error("postgresql", "is missing", "add `postgresql:` with data_dir");
     }
@@ -50,6 +53,16 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
         basebackup,
         wal_dir,
         hooks: hooks::read(&section, &top.section("bootstrap")),
+    }
+}
+
+/// A witness can share its configuration with the other members, so the section is ignored rather than refused.
+fn of_witness(section: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
+    let beside_log = || raft.data_dir.with_file_name("witness");
+    PostgresqlConfig {
+        data_dir: if section.has("data_dir") { section.value("data_dir") } else { beside_log() },
+        connect_address: host_port(&raft.self_addr).unwrap_or_default(),
+        ..PostgresqlConfig::default()
     }
 }
 

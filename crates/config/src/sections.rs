@@ -32,6 +32,7 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
         files: Vec::new(),
         scope,
         name,
+        is_witness: top.value("witness"),
         profile,
         log: log::read(&top),
         restapi: rest::read(&top, &raft, tls.is_some()),
@@ -55,7 +56,9 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
     };
     check_directories(&top, &config.raft.data_dir, &config.postgresql.data_dir);
     check_ports(&top, &config);
-    postgresql::check(&top.section("postgresql"), &config);
+    if !config.is_witness {
+        postgresql::check(&top.section("postgresql"), &config);
+    }
     crate::image::check(&top, &config);
     backup::check(&top, &config);
     top.report_unknown_keys();
@@ -185,8 +188,8 @@ fn partners(section: &Section<'_>, self_addr: &str) -> Vec<String> {
         ),
         1 => section.warn(
             "partner_addrs",
-            "with two members, the loss of either one stops the cluster",
-            "add a third member",
+            "with two members, the standby does not take over by itself if the leader's machine fails",
+            "add a third member, which can be a witness",
         ),
         _ => {}
     }

@@ -38,7 +38,7 @@ fn options(dir: &Path) -> Options {
         },
         settings: Settings::default(),
         founding_refusal: None,
-        max_voters: 5,
+        is_witness: false,
     }
 }
 

@@ -10,6 +10,7 @@ use howdah_core::{MemberName, NodeId};
 use crate::bootstrap;
 use crate::context::{Fatal, NodeContext};
 use crate::node::NodeCore;
+use crate::succession;
 use crate::types::Peer;
 
 /// Whether this member's address in the configuration differs from the one in the membership.
@@ -25,13 +26,16 @@ pub(crate) fn of_others(core: &NodeCore) -> Vec<String> {
     let nodes = metrics.membership_config.nodes().filter(|(id, _)| **id != core.context.me);
     let mut addresses = core.context.options.partner_addrs.clone();
     addresses.extend(nodes.map(|(_, node)| node.address.clone()));
+    let state = core.context.state();
+    let others = state.all_members().filter(|(name, _)| **name != core.context.options.member);
+    addresses.extend(others.map(|(_, member)| member.control_address.clone()));
     addresses.sort();
     addresses.dedup();
     addresses
 }
 
 /// Lets Raft send messages, unless this node is a clone. The clone of a Raft leader would otherwise continue its term,
-/// with other entries than the original.
+/// with other entries than the original. Nor may a node help to elect a Raft leader if its group has a successor.
 pub(crate) async fn check_at_start(core: &NodeCore) {
     let (context, me) = (&core.context, core.context.me);
     // The metrics may not have been published yet.
@@ -44,6 +48,9 @@ pub(crate) async fn check_at_start(core: &NodeCore) {
             OldAddress::Original => context.fail(Fatal::NameInUse(is_clone(&old))),
             OldAddress::Same | OldAddress::Silent => announce(core).await,
         }
+    }
+    if context.cluster_id() != 0 {
+        succession::greet(core, of_others(core)).await;
     }
     context.may_send.store(context.fatal().borrow().is_none(), Ordering::Relaxed);
 }

@@ -8,7 +8,7 @@
 //!
 //! A node that restarts with a claim asks again, unless Raft is initialized: then it has already founded the group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use tokio::time::sleep;
 use crate::context::Fatal;
 use crate::node::NodeCore;
 use crate::store::Identity;
+use crate::succession;
 use crate::types::Peer;
 
 /// Pause between two attempts.
@@ -100,13 +101,7 @@ async fn try_run(core: &NodeCore) -> io::Result<()> {
         if identity.cluster_id != 0 && (!identity.founding || is_initialized(core).await) {
             return context.save_identity(Identity { founding: false, ..identity }).await;
         }
-        let partners = &context.options.partner_addrs;
-        let answers = join_all(
-            partners
-                .iter()
-                .map(|address| async move { (address.clone(), context.hello(address).await) }),
-        );
-        let answers = answers.await;
+        let answers = ask_partners(core, &identity).await;
         warn_about_other_clusters(&identity, &answers);
         match decide(&identity, &answers) {
             Next::Join(addresses) => {
@@ -123,6 +118,7 @@ async fn try_run(core: &NodeCore) -> io::Result<()> {
                     Err(None) => {}
                 }
             }
+            Next::Claim if context.options.is_witness || identity.referral.is_some() => {}
             Next::Claim => {
                 if let Some(why) = context.options.founding_refusal.clone() {
                     context.fail(Fatal::MayNotFound(why));
@@ -147,6 +143,27 @@ async fn try_run(core: &NodeCore) -> io::Result<()> {
         }
         sleep(PAUSE).await;
     }
+}
+
+/// The answers of nodes whose group has a successor are omitted.
+async fn ask_partners(core: &NodeCore, me: &Identity) -> Vec<(String, Option<HelloResponse>)> {
+    let context = &core.context;
+    let referred = me.referral.iter().flat_map(|referral| &referral.addresses);
+    let partners: BTreeSet<&String> =
+        context.options.partner_addrs.iter().chain(referred).collect();
+    let ask = async |address: &String| (address.clone(), context.hello(address).await);
+    let mut answers = join_all(partners.into_iter().map(ask)).await;
+    let group_of = |answer: &HelloResponse| succession::decode(&answer.succession);
+    let known = answers.iter().filter_map(|(_, answer)| group_of(answer.as_ref()?));
+    let known: Vec<_> = known.chain(context.succession()).collect();
+    for (_, answer) in &mut answers {
+        // A version that names no group has never taken part in a recovery.
+        answer.take_if(|answer| match group_of(answer) {
+            Some(group) => known.iter().any(|other| other.supersedes(&group)),
+            None => known.iter().any(|it| it.first.0 == answer.cluster_id && it.first != it.group),
+        });
+    }
+    answers
 }
 
 fn warn_about_other_clusters(me: &Identity, answers: &[(String, Option<HelloResponse>)]) {
@@ -180,7 +197,7 @@ async fn initialize(core: &NodeCore) -> io::Result<()> {
 }
 
 /// Asks the leader to add this node to the group. Follows the leader's address in the responses. Returns the group's id
-/// if the request was accepted. The error contains the refusal if another node has this member's name or this node's id.
+/// if the request was accepted. The error contains the refusal if only an operator can remove its cause.
 pub(crate) async fn ask_to_join(
     core: &NodeCore,
     addresses: Vec<String>,
@@ -201,8 +218,11 @@ pub(crate) async fn ask_to_join(
                     reason = refusal_text(&answer),
                     "the request to join the Raft group was rejected"
                 );
-                if let Ok(refusal @ (JoinRefusal::NameInUse { .. } | JoinRefusal::IsClone { .. })) =
-                    serde_json::from_slice(&answer.refusal)
+                if let Ok(
+                    refusal @ (JoinRefusal::NameInUse { .. }
+                    | JoinRefusal::IsClone { .. }
+                    | JoinRefusal::MemberWasRemoved(_)),
+                ) = serde_json::from_slice(&answer.refusal)
                 {
                     return Err(Some(refusal));
                 }
@@ -250,6 +270,7 @@ mod tests {
             node_id: 5,
             token: 50,
             cluster_id: u64::from(founding),
+            referral: None,
             founding,
         }
     }
@@ -263,6 +284,8 @@ mod tests {
             cluster_id,
             leader_address: String::new(),
             bootstrap_token: token,
+            succession: Vec::new(),
+            may_return: false,
             founding,
             removed: false,
         }

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use howdah_core::ClusterState;
 use howdah_core::membership::JoinRefusal;
 use howdah_rpc::channel::{BadAddress, lazy};
 use howdah_rpc::raft::raft_client::RaftClient;
@@ -17,7 +18,8 @@ use tonic::transport::Channel;
 
 use crate::Options;
 use crate::ack_history::AckHistory;
-use crate::store::{Identity, StoreHandle};
+use crate::store::{Applied, Identity, StoreHandle};
+use crate::succession;
 use crate::types::MAX_MESSAGE_BYTES;
 
 /// Value of `Envelope.encoding`: payloads are encoded with postcard, except commands and their results, which are JSON.
@@ -31,12 +33,18 @@ pub enum Fatal {
     /// The log can no longer be written or applied.
     #[error("{0}")]
     Storage(String),
-    /// The group has removed this node. Its store must be moved away before the member can join again.
+    /// The member was removed, or has another node now.
     #[error(
-        "{0}; to add the member again as a new node, move its Raft directory away and restart the member"
+        "{0}; if another machine has replaced this one, disable Howdah here; after `howdah member remove`, the member can \
+         return when you have run `howdah member add` with its name"
     )]
     Removed(String),
-    /// Another running node has this member's name, or this node's id.
+    /// Not a failure: after a restart, the member continues as a new node.
+    #[error(
+        "this node is replaced by a new one, because the cluster has a new Raft group or has added the member again"
+    )]
+    Superseded,
+    /// Another running node has this member's name or this node's id, or the member was removed.
     #[error("{0}")]
     NameInUse(JoinRefusal),
     /// See `Options::founding_refusal`.
@@ -61,11 +69,19 @@ pub(crate) struct NodeContext {
     ack_history: Mutex<AckHistory>,
     /// Raft may send messages, because this node was not found to be a clone of a running one.
     pub may_send: AtomicBool,
+    /// The store has a successor.
+    pub is_replaced: AtomicBool,
+    applied: watch::Receiver<Applied>,
     fatal: watch::Sender<Option<Fatal>>,
 }
 
 impl NodeContext {
-    pub fn new(options: Options, identity: Identity, store: StoreHandle) -> Self {
+    pub fn new(
+        options: Options,
+        identity: Identity,
+        store: StoreHandle,
+        applied: watch::Receiver<Applied>,
+    ) -> Self {
         let (fatal, _) = watch::channel(None);
         Self {
             options,
@@ -77,8 +93,14 @@ impl NodeContext {
             moved: Mutex::default(),
             ack_history: Mutex::default(),
             may_send: AtomicBool::new(false),
+            is_replaced: AtomicBool::new(false),
+            applied,
             fatal,
         }
+    }
+
+    pub fn state(&self) -> Arc<ClusterState> {
+        self.applied.borrow().state.clone()
     }
 
     pub fn identity(&self) -> Identity {
@@ -109,7 +131,10 @@ impl NodeContext {
         self.fatal.send_if_modified(|reported| {
             let is_first = reported.is_none();
             if is_first {
-                tracing::error!(why = %why, "this Raft node cannot continue");
+                match why {
+                    Fatal::Superseded => tracing::warn!("{why}"),
+                    _ => tracing::error!(why = %why, "this Raft node cannot continue"),
+                }
                 *reported = Some(why);
             }
             is_first
@@ -198,15 +223,24 @@ impl NodeContext {
                 return None;
             }
         };
+        let answer =
+            tokio::time::timeout(self.call_timeout(), client.hello(self.introduction())).await;
+        let answer = answer.ok()?.ok()?.into_inner();
+        if answer.scope == self.options.scope {
+            self.compare_groups(&answer.succession, address);
+        }
+        Some(answer)
+    }
+
+    pub fn introduction(&self) -> HelloRequest {
         let identity = self.identity();
-        let request = HelloRequest {
+        HelloRequest {
             scope: identity.scope,
             member: identity.member,
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
             address: self.options.self_addr.clone(),
-        };
-        let answer = tokio::time::timeout(self.call_timeout(), client.hello(request)).await;
-        Some(answer.ok()?.ok()?.into_inner())
+            succession: succession::encode(self.succession()),
+        }
     }
 }

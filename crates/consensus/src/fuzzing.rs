@@ -66,6 +66,7 @@ pub fn step(me: &HelloResponse, answers: &[Option<HelloResponse>]) -> Step {
         member: me.member.clone(),
         node_id: me.node_id,
         token: me.bootstrap_token,
+        referral: None,
         cluster_id: me.cluster_id,
         founding: me.founding,
     };

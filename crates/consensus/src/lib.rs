@@ -22,6 +22,7 @@ mod node;
 mod propose;
 mod service;
 mod store;
+mod succession;
 mod types;
 
 use std::io;
@@ -32,7 +33,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 pub use howdah_core::report::RaftStatus;
-use howdah_core::{Command, MemberName, Settings};
+use howdah_core::{ClusterState, Command, MemberName, Settings, WallTime};
 use howdah_rpc::access::Access;
 use howdah_rpc::channel::BadAddress;
 use howdah_rpc::raft::raft_server::RaftServer;
@@ -45,6 +46,7 @@ pub use crate::context::Fatal;
 pub use crate::propose::{ProposeError, Proposed, UnknownCause};
 pub use crate::service::RaftService;
 pub use crate::store::{Applied, OpenError};
+pub use crate::succession::{LogCopy, Survey};
 pub use crate::types::MAX_MESSAGE_BYTES;
 
 use crate::context::NodeContext;
@@ -90,8 +92,8 @@ pub struct Options {
     pub settings: Settings,
     /// Why this node may join a group, but not found one.
     pub founding_refusal: Option<String>,
-    /// Maximum number of voters. Further nodes are learners.
-    pub max_voters: usize,
+    /// A witness founds no group, because it may not have the settings.
+    pub is_witness: bool,
 }
 
 /// Starts a background task of a node. The task ends only if it panics.
@@ -106,6 +108,22 @@ pub struct Node {
 
 fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn wall_time() -> WallTime {
+    WallTime(millis(std::time::UNIX_EPOCH.elapsed().unwrap_or_default()))
+}
+
+async fn open_store(options: &Options) -> Result<store::Opened, OpenError> {
+    let io_error = |source| OpenError::Io { dir: options.dir.clone(), source };
+    loop {
+        let Options { dir, scope, member, .. } = options.clone();
+        let opened = tokio::task::spawn_blocking(move || store::open(&dir, &scope, &member.0));
+        let opened = opened.await.map_err(|error| io_error(io::Error::other(error)))??;
+        if !succession::adopt(options, &opened).await.map_err(io_error)? {
+            return Ok(opened);
+        }
+    }
 }
 
 fn config(options: &Options) -> Result<Config, openraft::ConfigError> {
@@ -144,21 +162,19 @@ impl Node {
         };
         let config =
             config(&options).map_err(|error| io_error(format!("invalid Raft timings: {error}")))?;
-        let (path, scope, member) =
-            (options.dir.clone(), options.scope.clone(), options.member.0.clone());
-        let opened = tokio::task::spawn_blocking(move || store::open(&path, &scope, &member))
-            .await
-            .map_err(|error| io_error(error.to_string()))??;
+        let opened = open_store(&options).await?;
         let applied = opened.machine.applied();
         // Raft has not applied any log entries yet, so this is the level of the snapshot.
         let snapshot_level = applied.borrow().state.feature_level;
-        let context = Arc::new(NodeContext::new(options, opened.identity, opened.handle));
+        let context =
+            Arc::new(NodeContext::new(options, opened.identity, opened.handle, applied.clone()));
+        let reader = opened.log.reader();
         let network = Network(Arc::clone(&context));
         let raft =
             Raft::build(context.me, Arc::new(config), network, opened.log, opened.machine).await;
         // This error is not reported as damage, because opening the store has checked all records.
         let raft = raft.map_err(|error| io_error(format!("Raft cannot start: {error}")))?;
-        let core = Arc::new(NodeCore::new(context, raft, applied, snapshot_level));
+        let core = Arc::new(NodeCore::new(context, raft, applied, reader, snapshot_level));
         Ok(Node { core, tasks: Arc::default() })
     }
 
@@ -184,6 +200,7 @@ impl Node {
         spawn("Raft status", self.task(maintenance::watch_status));
         spawn("Raft store", self.task(maintenance::watch_store));
         spawn("Raft membership", self.task(maintenance::maintain_membership));
+        spawn("Raft succession", self.task(succession::keep_in_touch));
         spawn("Raft timers", self.task(maintenance::pause_election_timer));
         spawn("Raft feature level", self.task(maintenance::record_feature_level));
     }
@@ -230,9 +247,27 @@ impl Node {
         self.core.status.subscribe()
     }
 
-    /// If this node is the Raft leader, asks another voter to take over. Returns after at most one second, even if no
-    /// voter has done so.
+    /// Asks the other nodes of this group for their copies of the log. This needs no majority.
+    ///
+    /// # Errors
+    /// If this node's own log cannot be read.
+    pub async fn survey(&self) -> io::Result<Survey> {
+        succession::survey(&self.core).await
+    }
+
+    /// Leaves this group for a new one, whose state after the entry `index` is `state`. [`Node::fatal`] reports
+    /// `Superseded` a moment later, and the next [`Node::open`] founds the group.
+    ///
+    /// # Errors
+    /// If this cannot be recorded. The node then stays in its group.
+    pub fn found_successor(&self, state: ClusterState, index: u64) -> io::Result<()> {
+        succession::found(&self.core, state, index)
+    }
+
+    /// Prepares the group for the end of this node: another node takes over the Raft leadership, and the vote if it is
+    /// the only one. Returns after some seconds, even if no node has done so.
     pub async fn transfer_leadership(&self) {
+        maintenance::give_up_single_vote(&self.core).await;
         maintenance::transfer_leadership(&self.core).await;
     }
 

@@ -11,17 +11,18 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::context::Fatal;
+use crate::membership::Contacts;
 use crate::node::NodeCore;
 use crate::types::{LogId, Types};
-use crate::{address, bootstrap, membership};
+use crate::{RaftStatus, address, bootstrap, membership};
 
 /// Interval between two steps while the membership must be changed.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between two checks at other times. A change of the status causes an earlier one.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// A node asks whether it was removed when it has had no quorum for this number of maximum election timeouts.
-const ASK_IF_REMOVED_AFTER: u32 = 5;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a single voter that stops waits for its vote to move.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Publishes the status, and detects that Raft has stopped.
 ///
@@ -139,29 +140,29 @@ pub(crate) async fn watch_store(core: Arc<NodeCore>) {
 pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
     address::check_at_start(&core).await;
     bootstrap::run(&core).await;
-    let ask_after = core.context.options.timings.election_max * ASK_IF_REMOVED_AFTER;
-    let mut last_quorum = Instant::now();
-    let mut changes = core.status.subscribe();
+    let (mut changes, mut applied) = (core.status.subscribe(), core.applied.clone());
+    let mut contacts = Contacts::default();
     loop {
-        let status = core.current_status();
-        if status.quorum {
-            last_quorum = Instant::now();
-        }
+        let (status, epoch) = (core.current_status(), core.context.state().epoch());
         if !status.quorum && address::has_changed(&core) {
             core.context.find_moved_nodes().await;
         }
         let mut interval = IDLE_INTERVAL;
         if status.is_leader {
-            let settled = membership::maintain(&core).await;
+            let settled = membership::maintain(&core, &mut contacts).await;
             interval = if settled { IDLE_INTERVAL } else { BUSY_INTERVAL };
-        } else if address::has_changed(&core) {
-            address::announce(&core).await;
-        } else if last_quorum.elapsed() > ask_after {
-            ask_if_removed(&core).await;
-            last_quorum = Instant::now();
+        } else {
+            contacts = Contacts::default();
+            if address::has_changed(&core) {
+                address::announce(&core).await;
+            }
         }
-        // The next check follows after the interval or a change.
-        let _ = timeout(interval, changes.changed()).await;
+        tokio::select! {
+            () = sleep(interval) => {}
+            Ok(()) = changes.changed() => {}
+            // A single vote follows the leader.
+            Ok(_) = applied.wait_for(|it| it.state.epoch() != epoch) => {}
+        }
     }
 }
 
@@ -188,14 +189,23 @@ pub(crate) async fn record_feature_level(core: Arc<NodeCore>) {
     }
 }
 
-async fn ask_if_removed(core: &NodeCore) {
-    for address in &address::of_others(core) {
-        if core.context.hello(address).await.is_some_and(|answer| answer.removed) {
-            let scope = &core.context.options.scope;
-            let text =
-                format!("{address} reports that this node was removed from cluster `{scope}`");
-            core.context.fail(Fatal::Removed(text));
-            return;
+/// Waits until the vote has moved, if this node is the only voter and another member leads. Without this node, the group
+/// would stop.
+pub(crate) async fn give_up_single_vote(core: &NodeCore) {
+    let (state, me) = (core.context.state(), &core.context.options.member);
+    let votes = |status: &RaftStatus| status.voters.iter().any(|node| node.member == me.0);
+    let status = core.current_status();
+    let is_single = status.voters.len() == 1 || state.membership.voters.len() == 1;
+    if is_single && state.held().is_some_and(|record| record.holder != *me) && votes(&status) {
+        let mut changes = core.status.subscribe();
+        // The recorded voters change last.
+        let mut applied = core.applied.clone();
+        let moved = async {
+            let _ = changes.wait_for(|status| !votes(status)).await;
+            let _ = applied.wait_for(|it| !it.state.membership.voters.contains(me)).await;
+        };
+        if timeout(VOTE_TIMEOUT, moved).await.is_err() {
+            tracing::warn!("the leader has not received this member's vote in time");
         }
     }
 }
@@ -214,7 +224,13 @@ pub(crate) async fn transfer_leadership(core: &NodeCore) {
         .filter(|id| *id != me && !core.is_removed(*id))
         .filter_map(|id| Some((replication.get(&id).copied().flatten()?, id)))
         .max();
-    let Some((_, target)) = best else { return };
+    if let Some((_, target)) = best {
+        transfer_leadership_to(core, target).await;
+    }
+}
+
+pub(crate) async fn transfer_leadership_to(core: &NodeCore, target: u64) {
+    let me = core.context.me;
     if core.raft.trigger().transfer_leader(target).await.is_err() {
         return;
     }

@@ -1,8 +1,7 @@
 //! Adds nodes to the group and removes them. Only the Raft leader does this, with one change at a time.
 //!
-//! A new node is first a learner, and becomes a voter when it has the log. The id of a removed node is never accepted
-//! again: it is one of the tombstones in the replicated state. Each step is derived from the current membership and the
-//! tombstones, so a new leader completes the unfinished change of its predecessor.
+//! A new node is first a learner. [`howdah_core::voters`] determines which nodes vote. The id of a removed node is never
+//! accepted again: it is one of the tombstones in the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,9 +10,11 @@ use howdah_core::command::{FoundGroup, RetireNode};
 use howdah_core::format1::TYPED_FACTS;
 use howdah_core::membership::JoinRefusal;
 use howdah_core::reason::Diagnostic;
+use howdah_core::voters::{self, Contact, Node, Step};
 use howdah_core::{ClusterId, Command, MemberName, NodeId};
 use howdah_rpc::raft::{JoinRequest, JoinResponse};
 use openraft::{ChangeMembers, RaftMetrics};
+use tokio::time::Instant;
 
 use crate::address;
 use crate::node::NodeCore;
@@ -37,10 +38,10 @@ pub(crate) fn refuse(core: &NodeCore, refusal: &JoinRefusal) -> JoinResponse {
     }
 }
 
-/// Changes the membership. If `retain`, removed voters remain as learners. The caller must hold the lock `changing`.
-async fn change(core: &NodeCore, change: Change, retain: bool) -> Result<(), String> {
+/// Changes the membership. A node that loses its vote remains as a learner. The caller must hold the lock `changing`.
+async fn change(core: &NodeCore, change: Change) -> Result<(), String> {
     let text = change.to_string();
-    match tokio::time::timeout(CHANGE_TIMEOUT, core.raft.change_membership(change, retain)).await {
+    match tokio::time::timeout(CHANGE_TIMEOUT, core.raft.change_membership(change, true)).await {
         Err(_) => Err(format!("{text}: not finished within {} s", CHANGE_TIMEOUT.as_secs())),
         Ok(Err(error)) => Err(format!("{text}: {error}")),
         Ok(Ok(_)) => {
@@ -72,7 +73,7 @@ pub(crate) async fn join(core: &NodeCore, request: JoinRequest) -> JoinResponse 
                 return refuse(core, &refusal);
             }
             let nodes = BTreeMap::from([(request.node_id, peer)]);
-            change(core, Change::SetNodes(nodes), true).await
+            change(core, Change::SetNodes(nodes)).await
         }
         None => {
             let former = membership
@@ -135,40 +136,65 @@ async fn replace(core: &NodeCore, id: u64, node: &Peer) -> JoinRefusal {
     }
 }
 
-/// The next change of the membership, and whether it keeps removed voters as learners.
-fn next_step(core: &NodeCore, metrics: &RaftMetrics<Types>) -> Option<(Change, bool)> {
+/// Since when each node has responded to this Raft leader, or has been silent.
+#[derive(Default)]
+pub(crate) struct Contacts(BTreeMap<u64, (bool, Instant)>);
+
+impl Contacts {
+    fn observe(&mut self, core: &NodeCore, metrics: &RaftMetrics<Types>) -> Vec<Node> {
+        let (membership, me) = (metrics.membership_config.membership(), core.context.me);
+        let wanted = metrics.last_log_index.unwrap_or(0).saturating_sub(MAX_LEARNER_LAG);
+        self.0.retain(|id, _| membership.get_node(id).is_some());
+        let node = |(id, peer): (&u64, &Peer)| {
+            let responds = *id == me || core.has_recent_response(*id);
+            let known = self.0.get(id).filter(|(responded, _)| *responded == responds);
+            let since = known.map_or_else(Instant::now, |(_, since)| *since);
+            self.0.insert(*id, (responds, since));
+            let matched = metrics.replication.as_ref().and_then(|all| all.get(id).copied()?);
+            Node {
+                id: NodeId(*id),
+                member: peer.member.as_str().into(),
+                votes: membership.voter_ids().any(|voter| voter == *id),
+                contact: if responds { Contact::Responds } else { Contact::Silent }(
+                    since.elapsed(),
+                ),
+                has_log: *id == me || matched.is_some_and(|matched| matched.index >= wanted),
+            }
+        };
+        membership.nodes().map(node).collect()
+    }
+}
+
+/// A change that must come before all others.
+fn repair(core: &NodeCore, metrics: &RaftMetrics<Types>) -> Option<Change> {
     let membership = metrics.membership_config.membership();
-    let configs = membership.get_joint_config();
-    if let [.., last] = configs.as_slice()
-        && configs.len() > 1
-    {
+    if let [_, .., last] = membership.get_joint_config().as_slice() {
         // There are two sets of voters: the last change was not finished, because it timed out or the leader changed.
-        return Some((Change::ReplaceAllVoters(last.clone()), true));
+        return Some(Change::ReplaceAllVoters(last.clone()));
     }
     let options = &core.context.options;
     let me = Peer { member: options.member.0.clone(), address: options.self_addr.clone() };
-    if membership.get_node(&core.context.me).is_some_and(|known| *known != me) {
-        // This member was restarted with another address, and became the leader before the membership was updated.
-        return Some((Change::SetNodes(BTreeMap::from([(core.context.me, me)])), true));
+    // This member was restarted with another address, and became the leader before the membership was updated.
+    let has_moved = membership.get_node(&core.context.me).is_some_and(|known| *known != me);
+    has_moved.then(|| Change::SetNodes(BTreeMap::from([(core.context.me, me)])))
+}
+
+async fn carry_out(core: &NodeCore, step: Step) -> Result<(), String> {
+    match step {
+        Step::SetVoters(voters) => {
+            change(core, Change::ReplaceAllVoters(voters.iter().map(|id| id.0).collect())).await
+        }
+        Step::DropNode(node) => change(core, Change::RemoveNodes(BTreeSet::from([node.0]))).await,
+        Step::HandOver(node) => {
+            crate::maintenance::transfer_leadership_to(core, node.0).await;
+            Ok(())
+        }
+        Step::Propose(command) => {
+            let proposed =
+                propose(core, &command.stamped(crate::wall_time()), CHANGE_TIMEOUT).await;
+            proposed.map(drop).map_err(|error| error.to_string())
+        }
     }
-    let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let learners: BTreeSet<u64> = membership.learner_ids().collect();
-    let removed = |id: &&u64| **id != core.context.me && core.is_removed(**id);
-    if let Some(id) = voters.iter().find(removed) {
-        return Some((Change::RemoveVoters(BTreeSet::from([*id])), false));
-    }
-    if let Some(id) = learners.iter().find(removed) {
-        return Some((Change::RemoveNodes(BTreeSet::from([*id])), false));
-    }
-    if voters.len() >= options.max_voters {
-        return None;
-    }
-    let replication = metrics.replication.as_ref()?;
-    let wanted = metrics.last_log_index.unwrap_or(0).saturating_sub(MAX_LEARNER_LAG);
-    let ready = learners.iter().find(|id| {
-        replication.get(id).copied().flatten().is_some_and(|matched| matched.index >= wanted)
-    })?;
-    Some((Change::AddVoterIds(BTreeSet::from([*ready])), true))
 }
 
 /// Removes nodes that have lost acknowledged entries. They may also have lost a vote, and could vote twice.
@@ -184,7 +210,7 @@ async fn remove_regressed_nodes(core: &NodeCore) {
 
 /// Completes the founding of the group, and then makes the next change of the membership. Returns whether nothing is
 /// left to do until the state of the group changes.
-pub(crate) async fn maintain(core: &NodeCore) -> bool {
+pub(crate) async fn maintain(core: &NodeCore, contacts: &mut Contacts) -> bool {
     let status = core.current_status();
     if !status.is_leader || !status.quorum {
         return false;
@@ -201,19 +227,20 @@ pub(crate) async fn maintain(core: &NodeCore) -> bool {
         return false;
     }
     remove_regressed_nodes(core).await;
-    if core.is_removed(core.context.me) {
-        // A leader does not remove itself: another node must take over first, and then removes this one.
-        crate::maintenance::transfer_leadership(core).await;
-        return false;
-    }
     let Ok(_one_at_a_time) = core.changing.try_lock() else { return false };
-    let metrics = core.metrics();
-    let Some((step, retain)) = next_step(core, &metrics) else {
-        // A learner that will become a voter catches up without changing the status, so it must be checked regularly.
-        let full = status.voters.len() >= core.context.options.max_voters;
-        return status.learners.is_empty() || full;
+    let (metrics, state) = (core.metrics(), core.context.state());
+    let nodes = contacts.observe(core, &metrics);
+    let step = voters::next_step(&state, &nodes, NodeId(core.context.me));
+    let result = match (repair(core, &metrics), step) {
+        (Some(repair), _) => change(core, repair).await,
+        (None, Some(step)) => carry_out(core, step).await,
+        // Neither a learner that catches up nor a member that leaves changes the status, so they are checked regularly.
+        (None, None) => {
+            let is_complete = status.voters.len() >= voters::voters_for(nodes.len());
+            return is_complete && state.membership.leaving.is_empty();
+        }
     };
-    if let Err(why) = change(core, step, retain).await {
+    if let Err(why) = result {
         tracing::warn!(why, "cannot change the Raft membership");
     }
     false

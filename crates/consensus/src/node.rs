@@ -11,13 +11,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::store::{Applied, StateMachine};
+use crate::store::{Applied, LogReader, StateMachine};
 use crate::types::Types;
 
 pub(crate) struct NodeCore {
     pub context: Arc<NodeContext>,
     pub raft: Raft<Types, StateMachine>,
     pub applied: watch::Receiver<Applied>,
+    pub log: LogReader,
     pub status: watch::Sender<RaftStatus>,
     /// Held during a membership change, because Raft permits only one at a time.
     pub changing: tokio::sync::Mutex<()>,
@@ -32,13 +33,14 @@ impl NodeCore {
         context: Arc<NodeContext>,
         raft: Raft<Types, StateMachine>,
         applied: watch::Receiver<Applied>,
+        log: LogReader,
         snapshot_level: u32,
     ) -> Self {
         let status = RaftStatus { node_id: NodeId(context.me), ..RaftStatus::default() };
         let (status, _) = watch::channel(status);
         let changing = tokio::sync::Mutex::new(());
         let (leader_contact, _) = watch::channel(None);
-        Self { context, raft, applied, status, changing, snapshot_level, leader_contact }
+        Self { context, raft, applied, log, status, changing, snapshot_level, leader_contact }
     }
 
     pub fn metrics(&self) -> RaftMetrics<Types> {
@@ -64,6 +66,13 @@ impl NodeCore {
 
     pub fn last_leader_contact(&self) -> watch::Receiver<Option<(u64, Instant)>> {
         self.leader_contact.subscribe()
+    }
+
+    /// Time since this node has last heard from a leader, or was a leader with a quorum.
+    pub fn contact_age(&self) -> Option<Duration> {
+        let as_leader = self.metrics().last_quorum_acked.map(|at| at.elapsed());
+        let as_follower = self.leader_contact.borrow().map(|(_, at)| at.elapsed());
+        as_leader.into_iter().chain(as_follower).min()
     }
 
     /// Id and address of the leader.

@@ -25,6 +25,7 @@ use crate::context::{ENCODING, REMOVED_KEY};
 use crate::membership;
 use crate::node::NodeCore;
 use crate::propose::propose_here;
+use crate::succession::{self, LogCopy};
 use crate::types::{Logged, SnapshotMeta, Types, Vote};
 
 /// Time limit for commands from other nodes. The caller usually has a shorter one.
@@ -173,26 +174,54 @@ impl Raft for RaftService {
     ) -> Result<Response<HelloResponse>, Status> {
         let caller = Caller::from_request(&request);
         let request = request.into_inner();
-        caller.require_member(&MemberName(request.member))?;
-        let identity = self.0.context.identity();
+        let (context, member) = (&self.0.context, MemberName(request.member));
+        caller.require_member(&member)?;
+        let (identity, state) = (context.identity(), context.state());
+        if request.scope == identity.scope {
+            context.compare_groups(&request.succession, &request.address);
+        }
         let same_group = identity.cluster_id != 0 && request.cluster_id == identity.cluster_id;
+        let removed = same_group && self.0.is_removed(request.node_id);
+        let is_replaced =
+            state.any_member(&member).is_some_and(|it| it.node_id.0 != request.node_id);
+        let is_free = !is_replaced && !state.membership.removed.contains(&member);
+        // No other node waits for a witness to found the group.
+        let bootstrap_token = if context.options.is_witness { u64::MAX } else { identity.token };
+        // No other node founds a group while this one knows that there is one.
+        let seeks_group = identity.cluster_id == 0 && identity.referral.is_some();
         Ok(Response::new(HelloResponse {
             leader_address: self.0.leader_address().unwrap_or_default(),
-            removed: same_group && self.0.is_removed(request.node_id),
-            founding: identity.founding,
+            removed,
+            may_return: removed && is_free,
+            founding: identity.founding || seeks_group,
             scope: identity.scope,
             member: identity.member,
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
-            bootstrap_token: identity.token,
-            address: self.0.context.options.self_addr.clone(),
+            bootstrap_token,
+            address: context.options.self_addr.clone(),
+            succession: succession::encode(context.succession()),
         }))
+    }
+
+    async fn survey(&self, request: Request<HelloRequest>) -> Result<Response<Answer>, Status> {
+        let caller = Caller::from_request(&request);
+        let request = request.into_inner();
+        let member = MemberName(request.member);
+        caller.require_member(&member)?;
+        let is_member = self.0.member_of(request.node_id) == Some(member);
+        if request.cluster_id != self.0.context.cluster_id() || !is_member {
+            return Err(Status::permission_denied("the sender is no node of this group"));
+        }
+        let copy = LogCopy::of(&self.0).await.map_err(stopped)?;
+        Ok(Response::new(Answer { payload: serde_json::to_vec(&copy).map_err(stopped)? }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let caller = Caller::from_request(&request);
         let request = request.into_inner();
-        caller.require_member(&MemberName(request.member.clone()))?;
+        let member = MemberName(request.member.clone());
+        caller.require_member(&member)?;
         let identity = self.0.context.identity();
         let refusal = if request.scope != identity.scope {
             Some(JoinRefusal::OtherCluster {
@@ -203,6 +232,8 @@ impl Raft for RaftService {
             Some(JoinRefusal::NotFounded)
         } else if self.0.is_removed(request.node_id) {
             Some(JoinRefusal::NodeWasRemoved(NodeId(request.node_id)))
+        } else if self.0.context.state().membership.removed.contains(&member) {
+            Some(JoinRefusal::MemberWasRemoved(member))
         } else {
             None
         };

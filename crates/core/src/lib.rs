@@ -15,6 +15,7 @@ pub mod member;
 pub mod message;
 pub mod operation;
 pub mod options;
+pub mod provision;
 pub mod report;
 pub mod safety_rules;
 pub mod text;
@@ -23,7 +24,8 @@ pub mod timings;
 // The folders arrange the source. Code imports their modules from here.
 pub use cluster::{
     access_control, backup, command, election, eligibility, event, incident, level, lineage,
-    membership, protection, record, schedule, settings, settings_history, state, sync,
+    membership, protection, record, recovery, schedule, settings, settings_history, state, sync,
+    voters,
 };
 pub use compat::format1;
 pub use member::decide::{self, decide};

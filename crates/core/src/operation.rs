@@ -9,6 +9,7 @@ use crate::event::Event;
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, MemberName, WallTime};
 use crate::level::levels;
+use crate::membership::MembershipRefusal;
 use crate::reason::Diagnostic;
 use crate::report::MemberState;
 use crate::text::clip;
@@ -60,6 +61,17 @@ pub enum Operation {
         at: String,
     },
     CancelScheduled(Box<Operation>),
+    AddMember {
+        member: String,
+    },
+    RemoveMember {
+        member: String,
+    },
+    Recover,
+    RestartAgent {
+        member: String,
+    },
+    Provision,
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -71,7 +83,7 @@ levels!(enum Operation {
         RevokeToken, ReplacePasswords, EditConfig, BackupTask(task), CancelRestore, ExportBackupKey,
         Schedule { operation }, CancelScheduled(operation),
     ],
-    V0_3_0: [],
+    V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision],
 });
 
 impl Operation {
@@ -84,6 +96,9 @@ impl Operation {
             Self::Restart { member }
             | Self::Reload { member }
             | Self::Reinit { member }
+            | Self::AddMember { member }
+            | Self::RemoveMember { member }
+            | Self::RestartAgent { member }
             | Self::Fence { member }
             | Self::Unfence { member } => vec![member],
             Self::CreateToken { name, role } => vec![name, role],
@@ -96,6 +111,8 @@ impl Operation {
             | Self::Resume
             | Self::ReplacePasswords
             | Self::EditConfig
+            | Self::Recover
+            | Self::Provision
             | Self::BackupTask(_)
             | Self::CancelRestore
             | Self::ExportBackupKey => Vec::new(),
@@ -199,6 +216,20 @@ pub enum Success {
     },
     RestoreCancelled,
     KeyExported,
+    MemberAdmitted {
+        member: MemberName,
+    },
+    MemberRemoved {
+        member: MemberName,
+    },
+    Recovered,
+    AgentRestarted {
+        member: MemberName,
+        version: String,
+    },
+    Provisioned {
+        changes: usize,
+    },
 }
 
 levels!(enum Success {
@@ -207,7 +238,7 @@ levels!(enum Success {
         Unfenced, TokenCreated, TokenRevoked, PasswordsReplaced, SettingsInForce, Scheduled,
         Cancelled, TaskBegun, RestoreCancelled, KeyExported,
     ],
-    V0_3_0: [],
+    V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned],
 });
 
 /// What a reload of the configuration changed: names of settings.
@@ -312,6 +343,12 @@ pub enum OperationError {
     ClientDisconnected,
     /// The task ended without a result; the member's log has the cause.
     Interrupted,
+    Membership(MembershipRefusal),
+    /// The member could not carry out its part.
+    FailedOn {
+        member: MemberName,
+        cause: Diagnostic,
+    },
 }
 
 levels!(enum OperationError {
@@ -324,7 +361,7 @@ levels!(enum OperationError {
         LeaderUnchanged, JobFailed { job }, TimedOut { waiting_for }, ClientDisconnected,
         Interrupted,
     ],
-    V0_3_0: [],
+    V0_3_0: [Membership(refusal), FailedOn],
 });
 
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
@@ -399,13 +436,15 @@ pub enum WaitingFor {
     Stop { member: MemberName },
     Start { member: MemberName },
     Passwords,
+    Removal { member: MemberName },
 }
 
 levels!(enum WaitingFor {
     V0_2_0: [NewLeader, Status, Restart, Pause, Resume, Stop, Start, Passwords],
+    V0_3_0: [Removal],
 });
 
-/// One precondition of a change of leader, as `--dry-run` lists it.
+/// One precondition of an operation, as `--dry-run` lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
     pub precondition: Precondition,
@@ -422,6 +461,12 @@ pub enum Precondition {
     NoSwitchoverPending,
     HasCandidate,
     Candidate(Requirement),
+    MemberExists,
+    ServerRemains,
+    MajorityRemains,
+    StandbysRemain,
+    NotInMaintenanceMode,
+    BackupsRemain,
     /// Not a condition: states what a failover may lose.
     PossibleLoss,
     /// Not a condition: names the logical slots that stay on the old leader.
@@ -475,12 +520,12 @@ impl OperationError {
             Self::NoSuchMember { .. } => "no_such_member",
             Self::NoCandidate => "no_candidate",
             Self::CandidateNotReady { .. } => "candidate_not_ready",
-            Self::RestartCondition(_) => "condition",
+            Self::RestartCondition(_) | Self::Membership(_) => "condition",
             Self::MemberUnreachable { .. } => "not_heard",
             Self::PasswordsInConfiguration => "configured",
             Self::NoPasswords => "no_secrets",
             Self::NoChange(_) => "no_change",
-            Self::LeaderUnchanged | Self::JobFailed { .. } => "given_up",
+            Self::LeaderUnchanged | Self::JobFailed { .. } | Self::FailedOn { .. } => "given_up",
             Self::TimedOut { .. } => "timeout",
             Self::Rejected(_)
             | Self::OutcomeUnknown
@@ -528,6 +573,8 @@ impl AuditEnd {
         match &mut self.result {
             AuditResult::Format1(text) => clip(&mut text.0),
             AuditResult::Failed(OperationError::NoSuchMember { member: text })
+            | AuditResult::Failed(OperationError::FailedOn { cause: Diagnostic(text), .. })
+            | AuditResult::Done(Success::MemberAdmitted { member: MemberName(text) })
             | AuditResult::Failed(OperationError::RestartCondition(
                 RestartCondition::OtherRole { expected: text }
                 | RestartCondition::UnknownRole { role: text }

@@ -2,7 +2,7 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S9 are rules in docs/protocol.md.
+//! names, both when it decides and when it applies the log. S2 to S12 are rules in docs/protocol.md.
 
 /// Declares each rule once.
 macro_rules! rules {
@@ -104,6 +104,18 @@ rules! {
     maintenance,
     /// A member with a new address does nothing until the log has this address, because it may be a clone.
     known_address,
+    /// A member is removed only when no election can depend on its data (S11).
+    removal_waits,
+    /// The voters change only if a majority of the new ones responds.
+    voters_respond,
+    /// After a recovery, an election waits until every lease of the old group has expired (S12).
+    recovery_waits,
+    /// After a recovery, the timeline numbers that the lost members may have used are skipped (S12).
+    recovery_skips_timelines,
+    /// After a recovery, the election needs the ballots of all surviving candidates (S12).
+    recovery_ballots,
+    /// A single voter elects itself only while it hears from another member (S12).
+    single_voter_waits,
 }
 
 /// The rules in force: all of them.

@@ -163,3 +163,39 @@ fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
     let restores = totals.changes.remove("restore").unwrap_or(0);
     assert!(seeds().count() <= 100 || restores > 100, "only {restores} restores have succeeded");
 }
+
+fn members_come_and_go(synchronous_mode: Mode, synchronous_mode_strict: bool) {
+    let settings = Settings { synchronous_mode, synchronous_mode_strict, ..Settings::default() };
+    let situations = run_all(&settings, Sim::with_membership).situations;
+    for situation in [
+        "it is added",
+        "it was removed",
+        "it is replaced",
+        "it recovers the cluster without a loss",
+        "it recovers the cluster with a possible loss",
+        "it has found the new group",
+    ] {
+        let occurred = situations.contains_key(situation);
+        assert!(seeds().count() <= 100 || occurred, "this never occurred: {situation}");
+    }
+}
+
+#[test]
+fn membership_in_mode_off() {
+    members_come_and_go(Mode::Off, false);
+}
+
+#[test]
+fn membership_in_mode_quorum() {
+    members_come_and_go(Mode::Quorum, false);
+}
+
+#[test]
+fn membership_in_mode_quorum_strict() {
+    members_come_and_go(Mode::Quorum, true);
+}
+
+#[test]
+fn membership_in_mode_on_strict() {
+    members_come_and_go(Mode::On, true);
+}

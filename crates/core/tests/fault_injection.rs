@@ -98,6 +98,20 @@ fn restores() {
     }
 }
 
+#[test]
+fn membership() {
+    for name in ["removal_waits", "recovery_waits", "recovery_skips_timelines", "recovery_ballots"]
+    {
+        let rules = SafetyRules::all_but(name).unwrap();
+        let run = |seed| Sim::with(seed, settings(Mode::Quorum, true)).with_membership().run();
+        let mut seeds = (first_seed(name)..).take(SEEDS);
+        let failure = seeds.find_map(|seed| Some((seed, with_rules(rules, || run(seed)).err()?)));
+        let (seed, trace) = failure.unwrap_or_else(|| panic!("no test seed fails without {name}"));
+        println!("{name}: seed {seed}: {}", trace.lines().next().unwrap_or_default());
+        assert!(run(seed).is_ok(), "seed {seed} also fails with all rules");
+    }
+}
+
 /// Few seeds cut off the leader just before a short restore on another member, so a script does.
 #[test]
 fn restore_after_release() {
@@ -124,8 +138,9 @@ fn adopted_reload() {
 /// Checks that the script runs with all rules, and fails with this message without the named one.
 fn assert_script_detects(name: &str, script: &str, message: &str) {
     let run = || goldenscript::generate(&mut Golden::default(), script);
-    run().unwrap();
-    let error = with_rules(SafetyRules::all_but(name).unwrap(), run).unwrap_err();
+    run().expect("the script runs with all rules");
+    let rules = SafetyRules::all_but(name).expect("the rule exists");
+    let error = with_rules(rules, run).expect_err("the script fails without the rule");
     assert!(error.to_string().contains(message), "{name}: {error}");
 }
 
@@ -165,6 +180,7 @@ fn foreign_data_blocked_sessions_and_clones() {
         ("origin", two_primaries),
         ("one_writer", two_primaries),
         ("disk_evidence", sessions_blocked),
+        ("single_voter_waits", include_str!("../testscripts/decide/two_members")),
         ("known_address", include_str!("../testscripts/decide/clone")),
     ] {
         let passes = || {

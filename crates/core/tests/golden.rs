@@ -38,6 +38,8 @@ fn every_action_and_reason_occurs_in_a_script() {
     }
     let mut wanted = variants(include_str!("../src/member/action.rs"), "Action");
     wanted.extend(variants(include_str!("../src/member/reason.rs"), "Reason"));
+    // A witness makes no decisions.
+    wanted.remove("Reason::Witness");
     let missing: Vec<_> = wanted.difference(&seen).collect();
     assert!(missing.is_empty(), "these occur in no script: {missing:#?}");
 }

@@ -38,6 +38,6 @@ mod version1;
 pub mod vip;
 pub mod wire;
 
-pub use options::{AgentCommand, CgroupMode, GuardOptions};
+pub use options::{AgentCommand, CgroupMode, EXIT_FOR_INSTALLED, GuardOptions};
 pub use procfs::title as process_title;
 pub use run::{GuardError, run};

@@ -47,18 +47,23 @@ impl Default for GuardOptions {
     }
 }
 
+/// Exit code of an agent whose successor is to be the installed program.
+pub const EXIT_FOR_INSTALLED: u8 = 76;
+
 /// The program that runs as the agent. It finds its connection to the guard with `HOWDAH_GUARD_FD`.
 #[derive(Clone, Debug)]
 pub struct AgentCommand {
     pub program: PathBuf,
     /// Without the program's name.
     pub args: Vec<OsString>,
+    /// Replaces `program` after an agent has ended with [`EXIT_FOR_INSTALLED`].
+    pub installed: Option<PathBuf>,
 }
 
 impl AgentCommand {
     /// The guard's own executable. `/proc/self/exe` also works if the file was replaced, and if the
     /// user to run as cannot access its directory.
     pub fn own_executable(args: Vec<OsString>) -> Self {
-        Self { program: PathBuf::from("/proc/self/exe"), args }
+        Self { program: PathBuf::from("/proc/self/exe"), args, installed: None }
     }
 }

@@ -169,7 +169,7 @@ impl NodeHandle {
     pub fn remote(&self, name: &MemberName) -> Result<RemoteMember, OperationError> {
         let unknown = || OperationError::NoSuchMember { member: name.0.clone() };
         let state = self.state();
-        let address = &state.members.get(name).ok_or_else(unknown)?.control_address;
+        let address = &state.any_member(name).ok_or_else(unknown)?.control_address;
         let channel = self.log.channel(address).map_err(|why| {
             tracing::warn!(member = %name, %why, "cannot connect to the member");
             OperationError::MemberUnreachable { member: name.clone() }

@@ -1,7 +1,12 @@
 //! Commands for the control loop of this member, or of another one.
 
+use std::time::Duration;
+
 use howdah_core::MemberName;
 use howdah_core::operation::{LocalRefusal, OperationError, ReloadError, Reloaded};
+use howdah_core::provision::{Change, Objects};
+use howdah_core::reason::Diagnostic;
+use howdah_rpc::peer_client::TaskResult;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::handle::NodeHandle;
@@ -14,7 +19,14 @@ pub enum LocalCommand {
     Restart,
     /// Read the configuration again, and send the result.
     Reload(oneshot::Sender<Result<Reloaded, ReloadError>>),
+    /// Check the installed program, send the result, and let the guard start that program as the agent.
+    RestartAgent(oneshot::Sender<TaskResult>),
+    /// Change roles and databases, and send the changes.
+    Provision { objects: Objects, dry_run: bool, result: oneshot::Sender<TaskResult> },
 }
+
+/// Time limit for a task of another member. To create a database, PostgreSQL copies the template.
+const TASK_LIMIT: Duration = Duration::from_secs(300);
 
 /// A command, and the channel on which the control loop reports whether it accepts the command.
 pub type PendingCommand = (LocalCommand, oneshot::Sender<Result<(), LocalRefusal>>);
@@ -38,6 +50,17 @@ impl LocalCommands {
         let (answer, answered) = oneshot::channel();
         self.0.send((command, answer)).await.map_err(|_| LocalRefusal::Stopping)?;
         answered.await.unwrap_or(Err(LocalRefusal::Stopping))
+    }
+
+    /// Sends the command that `create` makes, and waits for its result.
+    pub async fn task(
+        &self,
+        create: impl FnOnce(oneshot::Sender<TaskResult>) -> LocalCommand,
+    ) -> TaskResult {
+        let refused = |reason: LocalRefusal| Diagnostic(reason.to_string());
+        let (result, answered) = oneshot::channel();
+        self.send(create(result)).await.map_err(refused)?;
+        answered.await.unwrap_or(Err(refused(LocalRefusal::Stopping)))
     }
 
     /// Reloads the configuration, and waits for the result.
@@ -75,6 +98,33 @@ impl NodeHandle {
                 .map_err(OperationError::RefusedByMember);
         }
         self.remote(member)?.restart(self.timings().member_response).await
+    }
+
+    /// Returns when the member is about to replace its agent.
+    pub async fn request_new_agent(&self, member: &MemberName) -> Result<(), OperationError> {
+        let result = match *member == self.me {
+            true => self.commands.task(LocalCommand::RestartAgent).await,
+            false => self.remote(member)?.restart_agent(TASK_LIMIT).await?,
+        };
+        result.map(drop).map_err(|cause| OperationError::FailedOn { member: member.clone(), cause })
+    }
+
+    /// Returns the changes that the leader has made, or would make.
+    pub async fn provision(
+        &self,
+        objects: Objects,
+        dry_run: bool,
+    ) -> Result<Vec<Change>, OperationError> {
+        let member = self.state().held().ok_or(OperationError::NoLeader)?.holder.clone();
+        let result = match member == self.me {
+            true => {
+                self.commands
+                    .task(|result| LocalCommand::Provision { objects, dry_run, result })
+                    .await
+            }
+            false => self.remote(&member)?.provision(&objects, dry_run, TASK_LIMIT).await?,
+        };
+        result.map_err(|cause| OperationError::FailedOn { member, cause })
     }
 
     /// Returns when the member has reloaded its configuration.

@@ -23,13 +23,13 @@ pub async fn run(node: Arc<NodeHandle>) {
     loop {
         let state = applied.borrow_and_update().state.clone();
         streams.retain(|name, (address, task)| {
-            let same = state.members.get(name).is_some_and(|it| it.control_address == *address);
+            let same = state.any_member(name).is_some_and(|it| it.control_address == *address);
             if !same {
                 task.abort();
             }
             same
         });
-        for (name, member) in state.members.iter().filter(|(name, _)| **name != node.me) {
+        for (name, member) in state.all_members().filter(|(name, _)| **name != node.me) {
             if !streams.contains_key(name) {
                 let task = tasks.spawn(watch(node.clone(), name.clone()));
                 streams.insert(name.clone(), (member.control_address.clone(), task));

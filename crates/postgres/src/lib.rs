@@ -29,8 +29,8 @@ mod wal;
 // What other crates and the tests use of the folders.
 pub use conf::{args, hba, judge, passfile, prepare, settings};
 pub use data::{
-    SideFile, adopt, clone, control, datadir, first_contents, initdb, layout, lock, modes, mounts,
-    restored, rewind, signals, swap,
+    SideFile, adopt, clone, control, datadir, first_contents, identity, initdb, layout, lock,
+    modes, mounts, restored, rewind, signals, swap,
 };
-pub use server::{local, pgbouncer, problems, procs, roles, session, slots};
+pub use server::{local, pgbouncer, problems, procs, provision, roles, session, slots};
 pub use wal::{history, saved_wal, walscan};

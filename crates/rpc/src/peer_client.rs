@@ -4,13 +4,20 @@ use std::time::Duration;
 
 use howdah_core::MemberName;
 use howdah_core::operation::{OperationError, ReloadError, Reloaded};
+use howdah_core::provision::Objects;
+use howdah_core::reason::Diagnostic;
 use howdah_core::report::MemberStatus;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
 use crate::convert::decode_refusal;
 use crate::peer::peer_client::PeerClient;
-use crate::peer::{self, ReinitRequest, ReloadRequest, RestartRequest, WatchRequest};
+use crate::peer::{
+    self, ProvisionRequest, ReinitRequest, ReloadRequest, RestartRequest, WatchRequest,
+};
+
+/// What a member has changed, or why it could not.
+pub type TaskResult = Result<Vec<howdah_core::provision::Change>, Diagnostic>;
 
 /// Another member of the cluster `scope`.
 pub struct RemoteMember {
@@ -55,6 +62,24 @@ impl RemoteMember {
         let request = RestartRequest { scope: self.scope.clone(), member: self.name.0.clone() };
         let answer = response(&self.name, limit, self.client.restart(request)).await?;
         if answer.accepted { Ok(()) } else { Err(decode_refusal(&answer.refusal)) }
+    }
+
+    /// Returns when the member has checked the installed program, and is about to replace its agent.
+    pub async fn restart_agent(&mut self, limit: Duration) -> Result<TaskResult, OperationError> {
+        let request = RestartRequest { scope: self.scope.clone(), member: self.name.0.clone() };
+        Ok(response(&self.name, limit, self.client.restart_agent(request)).await?.into())
+    }
+
+    pub async fn provision(
+        &mut self,
+        objects: &Objects,
+        dry_run: bool,
+        limit: Duration,
+    ) -> Result<TaskResult, OperationError> {
+        let objects = serde_json::to_vec(objects).map_err(|_| OperationError::InvalidRequest)?;
+        let (scope, member) = (self.scope.clone(), self.name.0.clone());
+        let request = ProvisionRequest { scope, member, objects, dry_run };
+        Ok(response(&self.name, limit, self.client.provision(request)).await?.into())
     }
 
     /// A member that does not respond may have reloaded its configuration nevertheless.

@@ -136,9 +136,10 @@ const IDENTIFIERS: [&str; 18] = [
     "value",
 ];
 
-/// Texts that exist only for compatibility with version 0.1.0, except `ReloadResponse.reason`, which says why a member
-/// did not reload its configuration.
-const TEXTS: [&str; 7] = [
+/// Texts that exist only for compatibility with version 0.1.0, except `ReloadResponse.reason` and
+/// `TaskResponse.error`, which say why a member could not do what it was asked.
+const TEXTS: [&str; 8] = [
+    "TaskResponse.error",
     "Status.reason",
     "Status.troubles",
     "Status.writes_wait",

@@ -1,7 +1,9 @@
 //! Configuration files in YAML format. Later files take precedence.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
+use howdah_config::desired::Desired;
 use howdah_config::keys::{KEYS, is_secret};
 use howdah_config::{Config, ConfigError, Explanation, Finding, Layer, Place, SourceFile, Sources};
 
@@ -22,6 +24,7 @@ pub fn config(bytes: &[u8]) -> bool {
     if texts.iter().any(|text| text.contains("password_file")) {
         return false;
     }
+    texts.iter().for_each(|text| check_desired(text));
     let sources = sources(&texts);
     match Config::from_sources(&sources) {
         Ok((config, warnings)) => {
@@ -42,6 +45,20 @@ pub fn config(bytes: &[u8]) -> bool {
             false
         }
     }
+}
+
+/// Reads the text as a file for `howdah apply`. PostgreSQL can take each name, and a repetition changes nothing.
+fn check_desired(text: &str) {
+    let path = Path::new("cluster.yml");
+    let Ok(document) = howdah_config::cluster::from_yaml(path, text) else { return };
+    // An escape sequence can spell the key that names a file.
+    if document.to_string().contains("password_file") {
+        return;
+    }
+    let Ok(desired) = Desired::read(&document, path) else { return };
+    let objects = &desired.objects;
+    assert_eq!(objects.changes_from(objects), []);
+    assert!(objects.roles.keys().all(|name| (1..64).contains(&name.len()) && !name.contains('\0')));
 }
 
 fn sources(texts: &[&str]) -> Sources {

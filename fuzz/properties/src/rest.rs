@@ -120,7 +120,7 @@ fn create_member() -> (Runtime, Router, Router) {
             connect_timeout: timings.connect_timeout,
         },
         settings: Settings::default(),
-        max_voters: 5,
+        is_witness: false,
     };
     let node = runtime.block_on(Node::open(options)).expect("a node");
     // The node is never started, and writes nothing.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use howdah_tests::member::copy;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Machine, manager};
+use howdah_tests::{Cluster, Machine, Member, manager};
 use nix::sys::signal::Signal;
 
 use super::{Environment, Nemesis, RECOVERY_LIMIT, SHORT};
@@ -22,8 +22,6 @@ pub(super) enum Wipe {
     Everything,
 }
 
-/// A node with an outdated log ends within this time, if the Raft leader detects it.
-const REMOVAL_LIMIT: Duration = Duration::from_secs(15);
 const NO_VOLUMES: &str = "the member has no volumes of its own";
 
 /// Leaves no free space on the member's data volume for some time.
@@ -99,12 +97,17 @@ pub(super) async fn wipe(
     let member = &mut environment.cluster.members[index];
     member.kill_processes();
     tokio::time::sleep(length.min(SHORT)).await;
+    erase(member, what)?;
+    environment.cluster.start(index)
+}
+
+pub(super) fn erase(member: &Member, what: Wipe) -> Result<()> {
     remove(&member.raft)?;
     if what == Wipe::Everything {
         remove(&member.data)?;
         remove(&member.data.with_extension("howdah"))?;
     }
-    environment.cluster.start(index)
+    Ok(())
 }
 
 /// The machine fails, and returns with an older copy of its replicated log.
@@ -122,7 +125,7 @@ pub(super) async fn restore_old_log(
     cluster.members[index].kill_processes();
     cluster.members[index].put_raft_back(&copy)?;
     cluster.start(index)?;
-    rejoin_if_removed(cluster, index).await
+    manager::wait_until_stable(cluster, index).await
 }
 
 /// The machine fails, and returns with an older copy of its data directory and identity file.
@@ -157,7 +160,7 @@ pub(super) async fn restore_snapshot(
     cluster.members[index].put_raft_back(&log)?;
     put_data_back(cluster, index)?;
     (0..cluster.members.len()).try_for_each(|each| cluster.start(each))?;
-    rejoin_if_removed(cluster, index).await
+    manager::wait_until_stable(cluster, index).await
 }
 
 /// The name of the copy of the Raft directory.
@@ -168,16 +171,6 @@ async fn run_on(cluster: &mut Cluster, index: usize, length: Duration) -> Result
     cluster.start(index)?;
     cluster.settle_quietly(RECOVERY_LIMIT).await?;
     tokio::time::sleep(length.min(SHORT)).await;
-    Ok(())
-}
-
-/// If the group removes a node with an outdated log, the member ends. Its log is then deleted, as the error message asks
-/// the operator to do. A new Raft leader treats the node as one that lags, and does not remove it.
-async fn rejoin_if_removed(cluster: &mut Cluster, index: usize) -> Result<()> {
-    if cluster.members[index].ended(REMOVAL_LIMIT).await.is_ok() {
-        remove(&cluster.members[index].raft)?;
-        cluster.start(index)?;
-    }
     Ok(())
 }
 

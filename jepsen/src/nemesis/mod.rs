@@ -4,6 +4,7 @@
 mod administrator;
 mod cut;
 mod data;
+mod membership;
 mod operator_actions;
 mod phase;
 mod second_fault;
@@ -133,6 +134,18 @@ pub enum Nemesis {
     RunnerKilled,
     /// The server of the store for backups is killed again and again.
     StoreKilled,
+    /// An operator removes the member, and adds it again with its old files or without any.
+    Removed,
+    /// The same, after the member has crashed.
+    RemovedWhileDown,
+    /// The same, but some agent is killed during the removal.
+    RemovalInterrupted,
+    /// All members but the leader crash, and return after an operator has recovered the cluster.
+    MajorityLost,
+    /// An operator restarts all agents.
+    AgentsRestarted,
+    /// The witness's machine crashes.
+    WitnessKilled,
 }
 
 /// The member that a fault affects.
@@ -172,7 +185,10 @@ impl Environment<'_> {
         let first = &self.cluster.members[0];
         let last = u16::try_from(self.cluster.members.len()).unwrap_or(u16::MAX) - 1;
         Ports {
-            peers: (first.control_port, first.control_port + last),
+            peers: (
+                first.control_port,
+                first.control_port + last + u16::from(self.cluster.options.witness),
+            ),
             postgres: (first.pg_port, first.pg_port + last),
             members: last + 1,
         }
@@ -189,6 +205,7 @@ impl System for Environment<'_> {
     }
 
     async fn wait_until_healthy(&self) -> Result<usize> {
+        self.cluster.wait_for_voters(RECOVERY_LIMIT).await?;
         let leader = self.cluster.settle_quietly(RECOVERY_LIMIT).await?;
         ensure!(
             self.copies.is_none_or(|before| before == self.cluster.copies()),
@@ -302,7 +319,10 @@ impl Nemesis {
             | Self::CopyInterrupted
             | Self::PromotedByHand
             | Self::LongReads => Target::Standby,
-            Self::NewLeaderFails | Self::RolesChanged | Self::DatabaseClosed => Target::Leader,
+            Self::NewLeaderFails
+            | Self::RolesChanged
+            | Self::DatabaseClosed
+            | Self::MajorityLost => Target::Leader,
             _ => Target::AnyMember,
         }
     }
@@ -312,17 +332,23 @@ impl Nemesis {
         matches!(self, Self::PromotedByHand | Self::AgentAndGuardStopped)
     }
 
+    /// Whether a member is missing from the cluster for a while.
+    pub fn removes_member(self) -> bool {
+        matches!(self, Self::Removed | Self::RemovedWhileDown | Self::RemovalInterrupted)
+    }
+
     /// Whether this fault destroys data or requests a copy.
     fn may_cause_copy(self) -> bool {
-        matches!(
-            self,
-            Self::Wiped
-                | Self::DataOlder
-                | Self::SnapshotRestored
-                | Self::Reinit
-                | Self::CopyInterrupted
-                | Self::PromotedByHand
-        )
+        self.removes_member()
+            || matches!(
+                self,
+                Self::Wiped
+                    | Self::DataOlder
+                    | Self::SnapshotRestored
+                    | Self::Reinit
+                    | Self::CopyInterrupted
+                    | Self::PromotedByHand
+            )
     }
 
     /// Whether a network fault can be injected at the same time. This is never possible for network
@@ -387,6 +413,14 @@ impl Nemesis {
             Self::CopyInterrupted => phase::interrupt_copy(environment.cluster, index, rng).await,
             Self::RunnerKilled => backups::kill_runner(environment.cluster, index, length).await,
             Self::StoreKilled => backups::kill_store(environment.cluster, length).await,
+            Self::Removed
+            | Self::RemovedWhileDown
+            | Self::RemovalInterrupted
+            | Self::MajorityLost
+            | Self::AgentsRestarted
+            | Self::WitnessKilled => {
+                membership::change(self, environment.cluster, index, length, rng).await
+            }
             Self::LinesRefused
             | Self::ConfigurationBroken
             | Self::LimitChanged

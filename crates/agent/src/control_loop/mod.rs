@@ -9,6 +9,7 @@
 //! to run until the guard's deadline, and the guard starts a new agent, which adopts the running
 //! server.
 
+mod commands;
 mod incidents;
 mod publish;
 mod requests;
@@ -20,13 +21,12 @@ use std::time::Duration;
 use howdah_consensus::{Applied, Fatal};
 use howdah_core::member::host::{self, Effect, Event, PeerReport, TaskId};
 use howdah_core::member::{Config, Member};
-use howdah_core::operation::LocalRefusal;
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::ProblemKind;
 use howdah_core::view::Job;
 use howdah_core::{BootInstant, ClusterState, Problem, Reason};
 use howdah_guard::wire;
-use howdah_node::{LocalCommand, PendingCommand, clock};
+use howdah_node::{PendingCommand, clock};
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
@@ -34,7 +34,7 @@ use crate::context::Context;
 use crate::reload;
 
 /// The guard kills an agent that has sent no request for 7.5 times this long.
-const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_secs(5);
+pub const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_secs(5);
 /// The loop runs at least this often.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// The pause if the next step is already due, but waits for an event. Without this pause, the loop
@@ -47,6 +47,8 @@ const DUE_PAUSE: Duration = Duration::from_millis(20);
 pub enum LoopEvent {
     Guard(wire::Event),
     Member(Event),
+    /// The installed program is to replace this agent.
+    Replace,
 }
 
 /// Why the control loop has ended.
@@ -60,6 +62,10 @@ pub enum End {
     Foreign,
     /// The Raft group has removed or refused this node, and PostgreSQL was killed.
     Removed,
+    /// PostgreSQL was killed, and the next agent continues as a new node.
+    Superseded,
+    /// PostgreSQL continues to run, and the next agent is the installed program.
+    Replaced,
     /// The guard is gone, or this agent could not take over from the previous one. PostgreSQL was
     /// killed.
     GuardGone,
@@ -78,6 +84,8 @@ pub struct ControlLoop {
     readiness: howdah_core::report::ReadinessHistory,
     last_reason: Option<Reason>,
     last_sign_of_life: BootInstant,
+    /// See `LoopEvent::Replace`.
+    is_to_be_replaced: bool,
     end: Option<End>,
 }
 
@@ -121,6 +129,7 @@ impl ControlLoop {
             readiness: Default::default(),
             last_reason: None,
             last_sign_of_life: now,
+            is_to_be_replaced: false,
             end: None,
             context,
         };
@@ -140,15 +149,8 @@ impl ControlLoop {
             let pause = self.pause();
             tokio::select! {
                 biased;
-                why = failure(&mut fatal) => {
-                    // The agent of a removed node must not be restarted, because the group would
-                    // reject the node again.
-                    let (what, end) = match why {
-                        Some(Fatal::Removed(_)) => ("this node was removed from the group", End::Removed),
-                        Some(Fatal::NameInUse(_) | Fatal::MayNotFound(_)) => ("this node cannot join the group", End::Removed),
-                        _ => ("the replicated log failed", End::Internal),
-                    };
-                    tracing::error!("{what}; PostgreSQL is killed");
+                end = failure(&mut fatal) => {
+                    tracing::warn!("this node has ended, so PostgreSQL is killed");
                     return self.finish(end).await;
                 }
                 event = self.inbox.recv() => {
@@ -189,6 +191,9 @@ impl ControlLoop {
         let state = self.applied.borrow().state.clone();
         self.publish(&state);
         self.update_metrics(&state);
+        if self.is_to_be_replaced && self.may_be_replaced(&state) {
+            self.end.get_or_insert(End::Replaced);
+        }
     }
 
     fn peer_reports(&self) -> Event {
@@ -255,6 +260,10 @@ impl ControlLoop {
                 return Some(event);
             }
             LoopEvent::Guard(event) => event,
+            LoopEvent::Replace => {
+                self.is_to_be_replaced = true;
+                return None;
+            }
         };
         Some(match event {
             wire::Event::PostmasterExited { pid, status, .. } => {
@@ -278,7 +287,9 @@ impl ControlLoop {
                 return None;
             }
             wire::Event::Reexec => {
-                tracing::info!("SIGUSR2 has no effect; to run a new version, restart howdah");
+                tracing::info!(
+                    "SIGUSR2 has no effect; to run a new version, use `howdah restart --agents`"
+                );
                 return None;
             }
             wire::Event::GuardGone => {
@@ -348,32 +359,20 @@ impl ControlLoop {
         metrics.turn(now, self.member.lease().deadline, writable);
     }
 
-    fn run_command(&mut self, command: LocalCommand) -> Result<(), LocalRefusal> {
-        match command {
-            // The operator may have repaired the data.
-            LocalCommand::Restart => {
-                self.member.restart().inspect(|()| self.context.postgres.forget_damage())
-            }
-            LocalCommand::Reinit => self.member.reinit(),
-            LocalCommand::Reload(response) => {
-                tokio::spawn(reload::run(self.context.clone(), Some(response)));
-                Ok(())
-            }
-        }
-    }
-
     /// Aborts the pending requests. Kills PostgreSQL if this agent can no longer control it.
     async fn finish(self, end: End) -> End {
         for request in self.requests.values() {
             request.abort();
         }
         match end {
-            End::Orderly | End::Foreign => {}
-            End::Internal | End::Removed => {
+            End::Orderly | End::Foreign | End::Replaced => {}
+            End::Internal | End::Removed | End::Superseded => {
                 if let Err(why) = self.context.postgres.kill().await {
                     tracing::error!(
                         "cannot kill PostgreSQL: {why}; the guard kills it at the deadline"
                     );
+                    // In maintenance mode, there is no deadline, but the guard kills PostgreSQL after this exit code.
+                    return if end == End::Superseded { End::Internal } else { end };
                 }
             }
             End::GuardGone => self.context.postgres.kill_without_guard(),
@@ -383,8 +382,13 @@ impl ControlLoop {
 }
 
 /// Waits until the replicated log cannot continue. It may have failed before the control loop began.
-async fn failure(fatal: &mut watch::Receiver<Option<Fatal>>) -> Option<Fatal> {
-    fatal.wait_for(Option::is_some).await.ok()?.clone()
+pub async fn failure(fatal: &mut watch::Receiver<Option<Fatal>>) -> End {
+    match fatal.wait_for(Option::is_some).await.as_deref() {
+        Ok(Some(Fatal::Superseded)) => End::Superseded,
+        // The agent must not be restarted, because the group would reject the node again.
+        Ok(Some(Fatal::Removed(_) | Fatal::NameInUse(_) | Fatal::MayNotFound(_))) => End::Removed,
+        _ => End::Internal,
+    }
 }
 
 #[cfg(test)]
@@ -394,9 +398,9 @@ mod tests {
     #[tokio::test]
     async fn a_failure_of_the_log_before_the_loop_begins_is_noticed() {
         let why = Some(Fatal::Storage("disk full".to_owned()));
-        let (sender, _) = watch::channel(why.clone());
+        let (sender, _) = watch::channel(why);
         let mut fatal = sender.subscribe();
         let noticed = tokio::time::timeout(Duration::from_secs(5), failure(&mut fatal)).await;
-        assert_eq!(noticed, Ok(why));
+        assert_eq!(noticed, Ok(End::Internal));
     }
 }

@@ -58,6 +58,7 @@ impl ControlLoop {
                 .map(|(why, waited)| (Reported::Known(why), Duration::from_secs(waited.as_secs()))),
             slot_positions: details.slot_positions,
             secrets_version: postgres.secrets_version(),
+            agent: Some(self.context.program.facts.clone()),
             backups: self.context.backups.facts(),
             uses_member_certificate: postgres.uses_member_certificate(),
             ..own

@@ -197,6 +197,8 @@ pub(super) async fn key(
 
 impl Perform for BackupKeyRequest {
     const LEVEL: u32 = level::V0_2_0;
+    /// The key is needed most when the cluster is lost.
+    const NEEDS_MAJORITY: bool = false;
     type Done = Success;
     type Error = OperationError;
 
@@ -205,7 +207,9 @@ impl Perform for BackupKeyRequest {
     }
 
     async fn perform(self, run: &Run) -> Outcome {
-        run.apply(BackupCommand::KeyExported).await?;
+        if run.node.log.status().quorum {
+            run.apply(BackupCommand::KeyExported).await?;
+        }
         Ok(Success::KeyExported)
     }
 }

@@ -43,6 +43,9 @@ impl Perform for FailoverRequest {
         })
         .await?;
         run.step(Step::EpochEndRequested { epoch });
-        leader_change::follow(run, epoch, candidate, run.node.timings().failover_result).await
+        // A leader that is unreachable cannot release its lease.
+        let delay = run.node.state().settings.failover_delay.duration();
+        leader_change::follow(run, epoch, candidate, run.node.timings().failover_result + delay)
+            .await
     }
 }

@@ -10,6 +10,28 @@ use howdah_node::Seen;
 
 use crate::runner::{Outcome, Run};
 
+/// Sends the events that occur during an operation to its client.
+pub(super) struct EventReporter<'a> {
+    run: &'a Run,
+    last_index: u64,
+}
+
+impl<'a> EventReporter<'a> {
+    pub fn new(run: &'a Run) -> Self {
+        Self { run, last_index: run.node.state().events.back().map_or(0, |event| event.index) }
+    }
+
+    /// Returns whether there was a new event.
+    pub fn report(&mut self, view: &ClusterView<'_>) -> bool {
+        let reported = self.last_index;
+        for event in view.state.events.iter().filter(|event| event.index > reported) {
+            self.run.report(Progress::Event(Box::new(event.clone())));
+            self.last_index = event.index;
+        }
+        self.last_index > reported
+    }
+}
+
 /// Reports events until a member accepts writes in an epoch after `epoch`, or until the change was canceled. Fails if
 /// the leader has not worked on the change for `limit`.
 pub(super) async fn follow(
@@ -18,13 +40,9 @@ pub(super) async fn follow(
     candidate: Option<MemberName>,
     limit: Duration,
 ) -> Outcome {
-    let mut last_reported = run.node.state().events.back().map_or(0, |event| event.index);
+    let mut events = EventReporter::new(run);
     let look = |view: &ClusterView<'_>| {
-        let reported = last_reported;
-        for event in view.state.events.iter().filter(|event| event.index > reported) {
-            run.report(Progress::Event(Box::new(event.clone())));
-            last_reported = event.index;
-        }
+        events.report(view);
         match result(view, epoch, candidate.as_ref()) {
             Some(result) => Seen::Result(result),
             None if leader_is_busy(view) => Seen::Progress,

@@ -8,11 +8,15 @@ mod backups;
 mod failover;
 mod fence;
 mod leader_change;
+mod members;
 mod passwords;
 pub(crate) mod pause;
+pub(crate) mod provision;
+mod recover;
 pub(crate) mod reinit;
 mod reload;
 mod restart;
+mod restart_agent;
 mod restore;
 pub(crate) mod schedule;
 pub(crate) mod settings;
@@ -29,6 +33,7 @@ use howdah_rpc::access::Caller;
 use howdah_rpc::control::control_server::Control;
 use howdah_rpc::control::*;
 use howdah_rpc::convert::named;
+use howdah_rpc::error_reason::ErrorReason;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
@@ -64,6 +69,10 @@ fn streaming<T: 'static>(
     items: impl Stream<Item: Into<T>> + Send + 'static,
 ) -> Answer<Streaming<T>> {
     Ok(Response::new(Box::pin(items.map(|item| Ok(item.into())))))
+}
+
+fn refused(error: OperationError) -> Status {
+    ErrorReason::Refused.status(error.to_string())
 }
 
 fn dry_run(checks: Vec<Check>) -> Answer<Steps> {
@@ -229,5 +238,41 @@ impl Control for ControlService {
 
     async fn backup_key(&self, request: Request<BackupKeyRequest>) -> Answer<BackupKeyResponse> {
         backups::key(&self.0, &Caller::from_request(&request)).await.map(Response::new)
+    }
+
+    type AddMemberStream = Steps;
+    async fn add_member(&self, request: Request<MemberRequest>) -> Answer<Steps> {
+        if request.get_ref().dry_run {
+            return dry_run(self.0.with_view(|view| vec![view.has_majority()]));
+        }
+        self.start(request, |it| members::Add(MemberName(it.member)))
+    }
+
+    type RemoveMemberStream = Steps;
+    async fn remove_member(&self, request: Request<MemberRequest>) -> Answer<Steps> {
+        let removal = members::Remove::new(&self.0, &request.get_ref().member);
+        if request.get_ref().dry_run {
+            return dry_run(self.0.with_view(|view| removal.checks(view)));
+        }
+        self.start(request, |_| removal)
+    }
+
+    async fn recover(&self, request: Request<RecoverRequest>) -> Answer<RecoverResponse> {
+        self.run(request).await.map(Response::new).map_err(refused)
+    }
+
+    type RestartAgentStream = Steps;
+    async fn restart_agent(&self, request: Request<MemberRequest>) -> Answer<Steps> {
+        if request.get_ref().dry_run {
+            return dry_run(self.0.with_view(|view| vec![view.has_majority()]));
+        }
+        self.start(request, |it| restart_agent::RestartAgent(MemberName(it.member)))
+    }
+
+    async fn provision(&self, request: Request<ProvisionRequest>) -> Answer<ProvisionResponse> {
+        let ProvisionRequest { json, dry_run } = request.get_ref();
+        let (objects, dry_run) = (provision::decode(json.as_bytes())?, *dry_run);
+        let request = request.map(|_| provision::Provision { objects, dry_run });
+        self.run(request).await.map(Response::new).map_err(refused)
     }
 }

@@ -8,7 +8,7 @@ use howdah_core::command::ChangeSettings;
 use howdah_core::operation::{Operation, OperationError, Success};
 use howdah_core::report::ClusterView;
 use howdah_core::text::clip;
-use howdah_core::{ClusterState, MemberName, Rejection, level};
+use howdah_core::{ClusterState, MemberName, Rejection, Settings, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::control::{
     ConfigHistoryResponse, ConfigVersion, EditConfigRequest, EditConfigResponse, GetConfigResponse,
@@ -115,8 +115,8 @@ impl Perform for EditConfigRequest {
         }
         let (edit, old) = (requested(&state, &self)?, state.settings.clone());
         // PostgreSQL's programs validate the parameters.
-        let checked =
-            tokio::task::spawn_blocking(move || cluster::edit(&old, edit, Some(&config))).await;
+        let check = move || cluster::edit(&old, edit, Some(&*config).filter(|it| !it.is_witness));
+        let checked = tokio::task::spawn_blocking(check).await;
         let edited =
             checked.map_err(|_| OperationError::Interrupted)?.map_err(EditError::Invalid)?;
         let changes = cluster::changes(&state.settings, &edited.settings);
@@ -127,6 +127,7 @@ impl Perform for EditConfigRequest {
             json: cluster::shown(&edited.settings).to_string(),
             pending_members: Vec::new(),
         };
+        response.warnings.extend(strict_warning(&state, &edited.settings));
         if self.dry_run || changes.is_empty() {
             return Ok(response);
         }
@@ -138,6 +139,16 @@ impl Perform for EditConfigRequest {
         response.pending_members = until_in_force(&run.node, response.version).await;
         Ok(response)
     }
+}
+
+/// Says so if the change makes commits depend on every standby.
+fn strict_warning(state: &ClusterState, new: &Settings) -> Option<String> {
+    let needs_all =
+        |it: &Settings| it.is_strict() && state.members.len() <= it.sync_policy().count + 1;
+    (needs_all(new) && !needs_all(&state.settings)).then(|| {
+        "synchronous_mode_strict: commits wait while a standby is down, because the cluster has no spare one"
+            .to_owned()
+    })
 }
 
 fn requested(state: &ClusterState, request: &EditConfigRequest) -> Result<Edit, EditError> {

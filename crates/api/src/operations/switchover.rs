@@ -22,8 +22,12 @@ pub(super) async fn checks(
     request: &SwitchoverRequest,
 ) -> (Vec<Check>, Option<MemberName>) {
     let (leader, candidate) = (named(&request.leader), named(&request.candidate));
-    let check =
-        |view: &ClusterView<'_>| view.switchover_checks(leader.as_ref(), candidate.as_ref());
+    let check = |view: &ClusterView<'_>| {
+        let (mut checks, chosen) = view.switchover_checks(leader.as_ref(), candidate.as_ref());
+        let checked = chosen.as_ref().filter(|_| !request.allow_collation_change);
+        checks.extend(checked.and_then(|name| view.collation_check(name)));
+        (checks, chosen)
+    };
     let settled = |view: &ClusterView<'_>| Some(check(view)).filter(|(it, _)| !may_catch_up(it));
     node.wait_until(CATCH_UP_LIMIT, settled).await.unwrap_or_else(|| node.with_view(check))
 }

@@ -144,7 +144,7 @@ async fn hand_over(
         return Answer::message(412, text);
     }
     let wanted = candidate.clone().unwrap_or_default();
-    let request = SwitchoverRequest { leader, candidate: wanted, dry_run: false };
+    let request = SwitchoverRequest { leader, candidate: wanted, ..Default::default() };
     if let Some(at) = at {
         return add_to_schedule(node, caller, at, Later::Switchover(request)).await;
     }

@@ -58,7 +58,7 @@ async fn allows(list: &Allowlist, state: &ClusterState, client: IpAddr) -> bool 
         Allowed::Name(name) => Some(format!("{name}:0")),
         Allowed::Network(..) => None,
     });
-    let members = state.members.values().filter(|_| list.includes_members);
+    let members = state.all_members().map(|(_, member)| member).filter(|_| list.includes_members);
     let members = members.filter_map(|member| Some(member.api_url.split('/').nth(2)?.to_owned()));
     for address in names.chain(members).collect::<Vec<_>>() {
         let mut found = tokio::net::lookup_host(address).await.into_iter().flatten();

@@ -124,7 +124,9 @@ impl Run {
     async fn execute<P: Perform>(&self, operation: P) -> (Result<P::Done, P::Error>, audit::Entry) {
         let mut entry = audit::Entry::default();
         let steps = async {
-            if let Some(recorded) = operation.for_audit() {
+            // Older members could not decode the entry of a newer operation.
+            let known = self.node.state().feature_level.max(level::V0_2_0);
+            if let Some(recorded) = operation.for_audit().filter(|_| P::LEVEL <= known) {
                 entry.begin(&self.node, &self.caller, recorded, P::NEEDS_MAJORITY).await?;
             }
             // The level is 0 until the first member has reported its own.

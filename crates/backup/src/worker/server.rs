@@ -20,7 +20,7 @@ impl Worker {
             Some((
                 members,
                 self.certificate_expiry(),
-                view.state.cluster_id,
+                view.state.archive_group(),
                 view.state.backups.key.clone(),
             ))
         };

@@ -14,7 +14,7 @@ use crate::{BackupError, Contents, Engine, Remote, Result};
 /// It contains a part of the cluster's id, so that a new cluster with the same name does not write to the same archive.
 pub fn archive_name(state: &ClusterState) -> String {
     let scope = state.scope.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
-    format!("{scope}-{}", &format!("{:032x}", state.cluster_id.0)[24..])
+    format!("{scope}-{}", &format!("{:032x}", state.archive_group().0)[24..])
 }
 
 /// The archive and the cluster's history, if the archive is in this destination.

@@ -12,6 +12,9 @@ pub struct InitArgs {
     /// Each member's name, and the DNS name or IP address at which other members and clients reach it
     #[arg(required = true, value_name = "NAME=HOST")]
     pub members: Vec<String>,
+    /// A member without PostgreSQL, which only votes; it lets two servers fail over
+    #[arg(long, value_name = "NAME=HOST")]
+    pub witness: Vec<String>,
     /// Directory to create (default: ./SCOPE)
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,

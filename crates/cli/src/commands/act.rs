@@ -65,9 +65,22 @@ pub(super) fn show_cluster(format: Format, reached: &Reached) -> Result<(), Fail
 /// Fails if a name is unknown. Called before the command asks for confirmation or sends a request that names a member.
 pub(super) fn members_exist(status: &ClusterReport, names: &[String]) -> Result<(), Failure> {
     let unknown = |name: &&String| status.member(name).is_none();
-    names.iter().find(unknown).map_or(Ok(()), |name| {
-        Err(Failure::Refused(format!("member {name} does not exist; see `howdah list`")))
-    })
+    match names.iter().find(unknown) {
+        Some(name) if status.any_member(name).is_some() => {
+            Err(Failure::Refused(format!("{name} is a witness, and has no PostgreSQL")))
+        }
+        Some(name) => Err(unknown_member(name)),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn unknown_member(name: &str) -> Failure {
+    Failure::Refused(format!("member {name} does not exist; see `howdah list`"))
+}
+
+/// Prints a line, unless the output is JSON or YAML.
+pub(super) fn say(format: Format, line: &str) -> Result<(), Failure> {
+    if format == Format::Table { output::print(&format!("{}\n", plain(line))) } else { Ok(()) }
 }
 
 /// Prints the steps until the last one. Returns `REFUSED` if the command was not completed.

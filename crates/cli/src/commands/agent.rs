@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
+use howdah_agent::Program;
 use howdah_config::{Config, DEFAULT_PATH, LogConfig};
 use howdah_guard::client::{ConnectError, GuardClient};
 use howdah_guard::orphans::kill_postgres_of;
@@ -20,10 +21,19 @@ pub struct AgentArgs {
     pub log_format: Option<LogFormat>,
 }
 
-pub(super) fn run(global: &Global, args: &AgentArgs) -> Result<u8, Failure> {
+#[derive(Debug, clap::Args)]
+pub struct StartedAgentArgs {
+    #[command(flatten)]
+    pub agent: AgentArgs,
+    /// The program that the guard can start as the next agent
+    #[arg(long)]
+    pub installed: Option<PathBuf>,
+}
+
+pub(super) fn run(global: &Global, args: &StartedAgentArgs) -> Result<u8, Failure> {
     let (config, _) =
         Config::load(&config_file(global)).map_err(|error| Failure::Usage(error.to_string()))?;
-    let log = log_to_stderr(args.log_format, &config.log)?;
+    let log = log_to_stderr(args.agent.log_format, &config.log)?;
     let (guard, events) = GuardClient::from_env().map_err(|error| match error {
         // A guard that hangs or has ended does not enforce its deadline.
         ConnectError::Call(_) => {
@@ -34,7 +44,7 @@ pub(super) fn run(global: &Global, args: &AgentArgs) -> Result<u8, Failure> {
         }
         _ => Failure::Usage(format!("the agent must be started by `howdah run` ({error})")),
     })?;
-    let code = howdah_agent::run(config, guard, events) as u8;
+    let code = howdah_agent::run(config, Program::new(args.installed.clone()), guard, events) as u8;
     log.finish();
     Ok(code)
 }

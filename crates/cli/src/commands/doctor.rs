@@ -22,13 +22,19 @@ pub struct DoctorView {
 
 pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
     let (config, mut findings) = local_findings(global);
-    if let Some(config) = &config {
-        findings.extend(replaced_program(config).await);
-    }
     match client::endpoints(global) {
         Ok(endpoints) => match client::reach(&endpoints).await {
             Ok(mut reached) => {
                 findings.extend(reached.status.findings().iter().map(Finding::from));
+                let is_older = |config: &&Config| {
+                    reached
+                        .status
+                        .member(config.name.as_str())
+                        .is_some_and(|it| it.howdah_version.is_none())
+                };
+                if let Some(config) = config.as_ref().filter(is_older) {
+                    findings.extend(replaced_program(config).await);
+                }
                 let logs = logs(&reached.status, &endpoints).await;
                 findings.extend(different_states(&logs).iter().map(Finding::from));
                 if let Some(config) = config.filter(|_| !reached.status.members.is_empty()) {
@@ -56,7 +62,7 @@ pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
     Ok(if view.healthy { DONE } else { REFUSED })
 }
 
-/// An upgrade of the package does not restart the member.
+/// An upgrade of the package does not restart the member. Members of version 0.3.0 or later report this themselves.
 async fn replaced_program(config: &Config) -> Option<Finding> {
     let agent = tokio::net::UnixStream::connect(config.control_socket())
         .await
@@ -98,7 +104,7 @@ async fn ignored_settings(config: &Config, client: &mut Client) -> Vec<Finding> 
 /// do not answer, and callers without the role admin are not permitted to read this state.
 async fn logs(status: &ClusterReport, endpoints: &Endpoints) -> Vec<AppliedLog> {
     let mut logs = Vec::new();
-    for member in &status.members {
+    for member in status.all_members() {
         let ask = async |client: &mut Client| client.log(LogRequest {}).await;
         logs.extend(
             client::ask_one(&member.control_address, endpoints, ask).await.map(AppliedLog::from),

@@ -4,7 +4,7 @@
 //! Works on local files only. Secrets are written with restrictive modes and never printed. The directory appears only
 //! when it is complete: after a crash, a hidden directory `.howdah-init-…` beside it remains, which can be deleted.
 
-mod install;
+pub(super) mod install;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -26,12 +26,12 @@ use crate::output;
 use install::{HOME, quoted};
 
 /// The directory of the CA.
-const PKI: &str = "pki";
+pub(super) const PKI: &str = "pki";
 /// The directory of the administrator's certificate.
 const ADMIN: &str = "admin";
 /// Names in a member's directory.
-const CONFIG: &str = "howdah.yml";
-const TLS: &str = "tls";
+pub(super) const CONFIG: &str = "howdah.yml";
+pub(super) const TLS: &str = "tls";
 
 /// The end of the section `postgresql`, and the settings of the new cluster.
 const TAIL: &str = "  # Lets psql find the local socket.
@@ -96,10 +96,47 @@ impl InitView {
 
 /// A member on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct MemberArg {
-    name: String,
+pub(super) struct MemberArg {
+    pub name: String,
     /// An IPv6 address has no brackets.
-    host: String,
+    pub host: String,
+    pub is_witness: bool,
+}
+
+impl MemberArg {
+    /// Parses `NAME=HOST`.
+    pub fn parse(scope: &str, text: &str, is_witness: bool) -> Result<Self, Failure> {
+        let (name, host) = text.split_once('=').ok_or_else(|| {
+            usage(format!("invalid member `{text}`; write NAME=HOST, for example n1=10.0.0.1"))
+        })?;
+        Identity::new(scope, Role::Member, name).map_err(usage)?;
+        // The name becomes a directory beside the CA's, and an argument of shell commands.
+        if [PKI, ADMIN].contains(&name) || name.starts_with(['.', '-']) {
+            return Err(usage(format!("a member cannot have the name `{name}`; choose another")));
+        }
+        Ok(Self { name: name.to_owned(), host: host_of(host)?, is_witness })
+    }
+
+    /// Creates the member's directory `home`, with a certificate from the CA in `pki`.
+    pub fn issue(
+        &self,
+        scope: &str,
+        pki: &Path,
+        home: &Path,
+        with_ca_key: bool,
+    ) -> Result<(), Failure> {
+        let identity = Identity::new(scope, Role::Member, &self.name).map_err(error)?;
+        let wanted =
+            CertificateRequest { identity, hosts: vec![self.host.clone()], lifetime: LIFETIME };
+        files::make_dir(home).map_err(error)?;
+        let ca = CertificateAuthority::load(pki).map_err(error)?;
+        ca.issue_into(&wanted, &Paths::in_dir(&home.join(TLS))).map_err(error)?;
+        if with_ca_key {
+            let key = files::read_key(&pki.join(CA_KEY)).map_err(error)?;
+            files::write(&home.join(TLS).join(CA_KEY), &key, 0o600).map_err(error)?;
+        }
+        Ok(())
+    }
 }
 
 fn usage(why: impl std::fmt::Display) -> Failure {
@@ -113,8 +150,10 @@ fn error(why: impl std::fmt::Display) -> Failure {
 pub(super) fn run(global: &Global, args: &InitArgs) -> Result<u8, Failure> {
     let members = members(args)?;
     let files = configurations(args, &members);
-    let warnings = check_files(&members, &files)?;
+    let mut warnings = check_files(&members, &files)?;
     let dir = args.dir.clone().unwrap_or_else(|| PathBuf::from(&args.scope));
+    let witnesses = members.iter().filter(|it| it.is_witness && !args.without_ca_key);
+    warnings.extend(witnesses.map(|witness| renewal_by_hand(&dir, &witness.name)));
     create(args, &dir, &members, &files)?;
     for warning in &warnings {
         // If stderr is closed, the warning is lost.
@@ -125,19 +164,21 @@ pub(super) fn run(global: &Global, args: &InitArgs) -> Result<u8, Failure> {
     Ok(DONE)
 }
 
+pub(super) fn renewal_by_hand(dir: &Path, name: &str) -> String {
+    format!(
+        "{name} does not get the CA's key, so its certificate ends after {} days, and `howdah doctor` says so in time; \
+         `howdah pki renew {dir}/{name}/{TLS} --dir {dir}/{PKI}` renews it",
+        LIFETIME.as_secs() / (24 * 3600),
+        dir = dir.display()
+    )
+}
+
 /// Parses the arguments `NAME=HOST`.
 fn members(args: &InitArgs) -> Result<Vec<MemberArg>, Failure> {
     let mut members: Vec<MemberArg> = Vec::new();
-    for text in &args.members {
-        let (name, host) = text.split_once('=').ok_or_else(|| {
-            usage(format!("invalid member `{text}`; write NAME=HOST, for example n1=10.0.0.1"))
-        })?;
-        Identity::new(&args.scope, Role::Member, name).map_err(usage)?;
-        // The name becomes a directory beside the CA's, and an argument of shell commands.
-        if [PKI, ADMIN].contains(&name) || name.starts_with(['.', '-']) {
-            return Err(usage(format!("a member cannot have the name `{name}`; choose another")));
-        }
-        let host = host_of(host)?;
+    let witnesses = args.witness.iter().map(|text| (text, true));
+    for (text, is_witness) in args.members.iter().map(|text| (text, false)).chain(witnesses) {
+        let MemberArg { name, host, .. } = MemberArg::parse(&args.scope, text, is_witness)?;
         for other in &members {
             if other.name == name {
                 return Err(usage(format!(
@@ -152,7 +193,7 @@ fn members(args: &InitArgs) -> Result<Vec<MemberArg>, Failure> {
                 )));
             }
         }
-        members.push(MemberArg { name: name.to_owned(), host });
+        members.push(MemberArg { name, host, is_witness });
     }
     Ok(members)
 }
@@ -205,7 +246,7 @@ fn yaml(args: &InitArgs, members: &[MemberArg], member: &MemberArg, tail: &str) 
         scope: &args.scope,
         name: &member.name,
         tls: Paths::in_dir(&tls),
-        ca_key: (!args.without_ca_key).then_some(&ca_key),
+        ca_key: (!args.without_ca_key && !member.is_witness).then_some(&ca_key),
         raft_dir: &args.raft_dir,
         control: at(args.control_port),
         partners: others.map(|other| host_port(&other.host, args.control_port)).collect(),
@@ -216,6 +257,9 @@ fn yaml(args: &InitArgs, members: &[MemberArg], member: &MemberArg, tail: &str) 
         data_dir: &args.data_dir,
         tail,
     };
+    if member.is_witness {
+        return file.yaml_of_witness();
+    }
     file.yaml() + &from_backup(args).unwrap_or_default()
 }
 
@@ -242,7 +286,7 @@ fn from_backup(args: &InitArgs) -> Option<String> {
 }
 
 /// Checks the configurations as `howdah config check --static` does on the members, and returns the warnings.
-fn check_files(members: &[MemberArg], files: &[String]) -> Result<Vec<String>, Failure> {
+pub(super) fn check_files(members: &[MemberArg], files: &[String]) -> Result<Vec<String>, Failure> {
     // PostgreSQL's programs are on the members, not here.
     let variables = BTreeMap::from([("HOWDAH_POSTGRESQL_BIN_DIR".to_owned(), "/bin".to_owned())]);
     let mut all_warnings = Vec::new();
@@ -296,20 +340,12 @@ fn create(
         .map_err(Failure::io(format!("cannot create a directory in {}", parent.display())))?;
     let at = |name: &str| temporary.path().join(name);
     let ca = CertificateAuthority::create(&at(PKI), &args.scope, CA_LIFETIME).map_err(error)?;
-    let issue = |role, name: &str, hosts, into: &Path| {
-        let identity = Identity::new(&args.scope, role, name).map_err(error)?;
-        let wanted = CertificateRequest { identity, hosts, lifetime: LIFETIME };
-        ca.issue_into(&wanted, &Paths::in_dir(into)).map_err(error)
-    };
-    issue(Role::Admin, ADMIN, Vec::new(), &at(ADMIN))?;
+    let identity = Identity::new(&args.scope, Role::Admin, ADMIN).map_err(error)?;
+    let wanted = CertificateRequest { identity, hosts: Vec::new(), lifetime: LIFETIME };
+    ca.issue_into(&wanted, &Paths::in_dir(&at(ADMIN))).map_err(error)?;
     for (member, text) in members.iter().zip(files) {
         let home = at(&member.name);
-        files::make_dir(&home).map_err(error)?;
-        issue(Role::Member, &member.name, vec![member.host.clone()], &home.join(TLS))?;
-        if !args.without_ca_key {
-            let key = files::read_key(&at(PKI).join(CA_KEY)).map_err(error)?;
-            files::write(&home.join(TLS).join(CA_KEY), &key, 0o600).map_err(error)?;
-        }
+        member.issue(&args.scope, &at(PKI), &home, !args.without_ca_key && !member.is_witness)?;
         files::write(&home.join(CONFIG), text, 0o600).map_err(error)?;
     }
     fs::rename(temporary.path(), dir).map_err(Failure::io(dir.display()))?;
@@ -326,8 +362,9 @@ fn view(args: &InitArgs, dir: PathBuf, members: Vec<MemberArg>, warnings: Vec<St
     let keys = dir.join(ADMIN);
     let quoted_keys = quoted(&keys.display().to_string());
     let created_by_agent = [args.data_dir.as_path(), args.raft_dir.as_path()];
-    let member = |MemberArg { name, host }| {
-        let install = install::command(&dir, &name, &host, &created_by_agent);
+    let member = |MemberArg { name, host, is_witness }| {
+        let install =
+            install::command(&dir, &name, &host, &created_by_agent[usize::from(is_witness)..]);
         MemberView { name, host, install }
     };
     InitView {
@@ -457,7 +494,7 @@ mod tests {
         let all_warnings = check_files(&members, &files).unwrap();
         assert_eq!(all_warnings.len(), 1, "{all_warnings:?}");
         assert!(
-            all_warnings[0].contains("with two members, the loss of either one stops the cluster"),
+            all_warnings[0].contains("with two members, the standby does not take over by itself"),
             "{all_warnings:?}"
         );
     }

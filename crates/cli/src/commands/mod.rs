@@ -3,7 +3,9 @@
 
 mod access_control;
 mod act;
+mod adopt;
 mod agent;
+pub(crate) mod apply;
 mod backup;
 pub mod config;
 pub(crate) mod doctor;
@@ -18,11 +20,13 @@ mod history;
 mod import;
 pub(crate) mod init;
 mod list;
+pub(crate) mod member;
 mod pause;
 pub(crate) mod pki;
 mod proxy;
 mod psql;
 mod ready;
+pub(crate) mod recover;
 mod reinit;
 pub(crate) mod reload;
 mod restart;
@@ -69,7 +73,7 @@ pub enum Command {
     Run(run::RunArgs),
     /// The agent, started by the guard
     #[command(hide = true)]
-    Agent(agent::AgentArgs),
+    Agent(agent::StartedAgentArgs),
     /// Run only the proxy, without PostgreSQL and without a vote
     #[command(after_long_help = "Examples:\n  howdah proxy -c /etc/howdah/proxy.yml")]
     Proxy(agent::AgentArgs),
@@ -80,7 +84,7 @@ pub enum Command {
     Ready(ready::ReadyArgs),
     /// Create the certificates, configurations and installation commands for a new cluster
     #[command(
-        after_long_help = "Examples:\n  howdah init --scope main n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3\n  howdah init --scope main --without-ca-key n1=db1.example.org n2=db2.example.org n3=db3.example.org"
+        after_long_help = "Examples:\n  howdah init --scope main n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3\n  howdah init --scope main n1=10.0.0.1 n2=10.0.0.2 --witness w=10.0.0.3\n  howdah init --scope main --without-ca-key n1=db1.example.org n2=db2.example.org n3=db3.example.org"
     )]
     Init(InitArgs),
     /// Run a test cluster of real PostgreSQL servers on this machine
@@ -123,7 +127,8 @@ pub enum Command {
     /// Restart PostgreSQL on members, one after the other; their roles remain, except with --rolling
     #[command(
         after_long_help = "Examples:\n  howdah restart n2\n  howdah restart --pending --yes\n  \
-                                 howdah restart --rolling --yes   # the standbys, a switchover, the old leader"
+                                 howdah restart --rolling --yes   # the standbys, a switchover, the old leader\n  \
+                                 howdah restart --agents          # runs a newly installed Howdah"
     )]
     Restart(restart::RestartArgs),
     /// Cancel a scheduled switchover, or scheduled restarts
@@ -146,6 +151,22 @@ pub enum Command {
     /// Start PostgreSQL on a fenced member again
     #[command(after_long_help = "Examples:\n  howdah unfence n3")]
     Unfence(fence::FenceArgs),
+    /// Add, replace, remove and list members
+    #[command(subcommand)]
+    Member(member::MemberCommand),
+    /// Continue with the remaining members after the majority is lost for good
+    #[command(
+        after_long_help = "Examples:\n  howdah recover --dry-run\n  howdah recover --lost n1,n2"
+    )]
+    Recover(recover::RecoverArgs),
+    /// Continue the cluster with the data that this stopped member has now, for example after pg_upgrade
+    #[command(after_long_help = "Examples:\n  howdah adopt && systemctl start howdah")]
+    Adopt(adopt::AdoptArgs),
+    /// Make members, cluster-wide settings, roles and databases equal to a file
+    #[command(
+        after_long_help = "Examples:\n  howdah apply cluster.yml --dry-run\n  howdah apply cluster.yml --yes"
+    )]
+    Apply(apply::ApplyArgs),
     /// Take, list, verify and test backups
     #[command(subcommand)]
     Backup(BackupCommand),
@@ -243,6 +264,10 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Resume(_) => block_on(pause::run(&global, false)),
         Command::Fence(args) => block_on(fence::run(&global, &args, true)),
         Command::Unfence(args) => block_on(fence::run(&global, &args, false)),
+        Command::Member(command) => block_on(member::run(&global, &command)),
+        Command::Recover(args) => block_on(recover::run(&global, &args)),
+        Command::Adopt(args) => adopt::run(&global, &args),
+        Command::Apply(args) => block_on(apply::run(&global, &args)),
         Command::Backup(command) => block_on(backup::run(&global, command)),
         Command::Restore(args) => match &args.to_dir {
             Some(dir) => restore_to_dir::run(&global, &args, dir),
@@ -257,11 +282,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Pgbouncer(PgbouncerCommand::Config(args)) => {
             external_proxies::pgbouncer(&global, &args)
         }
-        Command::Pki(PkiCommand::Init(args)) => pki::init(&global, &args),
-        Command::Pki(PkiCommand::Issue(args)) => pki::issue(&global, &args),
-        Command::Pki(PkiCommand::Renew(args)) => pki::renew(&global, &args),
-        Command::Pki(PkiCommand::Ca(args)) => pki::ca(&global, &args),
-        Command::Pki(PkiCommand::Status(args)) => pki::status(&global, &args),
+        Command::Pki(command) => run_pki(&global, &command),
         Command::Token(TokenCommand::Create(args)) => {
             block_on(access_control::create(&global, &args))
         }
@@ -285,6 +306,16 @@ pub fn dispatch(cli: Cli) -> ExitCode {
             }
             ExitCode::from(failure.exit_code())
         }
+    }
+}
+
+fn run_pki(global: &Global, command: &PkiCommand) -> Result<u8, Failure> {
+    match command {
+        PkiCommand::Init(args) => pki::init(global, args),
+        PkiCommand::Issue(args) => pki::issue(global, args),
+        PkiCommand::Renew(args) => pki::renew(global, args),
+        PkiCommand::Ca(args) => pki::ca(global, args),
+        PkiCommand::Status(args) => pki::status(global, args),
     }
 }
 

@@ -83,7 +83,7 @@ async fn ask_member(endpoint: &Endpoints) -> Option<String> {
         Ok(reached) => reached.status,
         Err(why) => return Some(why.to_string()),
     };
-    let Some(own) = status.members.iter().find(|member| member.name == status.answered_by) else {
+    let Some(own) = status.any_member(status.answered_by.as_str()) else {
         return Some(status.reason.to_string());
     };
     let why = own

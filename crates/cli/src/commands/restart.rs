@@ -1,5 +1,7 @@
 //! `howdah restart`: restarts PostgreSQL on members, one after the other.
 
+mod agents;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use crate::args::{Global, Role, When, seconds};
 use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct RestartArgs {
     /// Names of the members (default: all)
     #[arg(value_name = "MEMBER")]
@@ -45,6 +47,9 @@ pub struct RestartArgs {
     /// Restart these members together at this time, such as 2030-05-01T02:00 (local time) or 2030-05-01T02:00Z
     #[arg(long, value_name = "TIME", conflicts_with = "rolling")]
     pub scheduled: Option<When>,
+    /// Restart only Howdah's agents, with the installed program and the current files; PostgreSQL continues to run
+    #[arg(long, conflicts_with_all = ["role", "any", "pending", "pg_version", "timeout", "rolling", "scheduled"])]
+    pub agents: bool,
     /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force")]
     pub yes: bool,
@@ -57,6 +62,9 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
     let endpoints = client::endpoints(global)?;
     let mut reached = client::reach(&endpoints).await?;
     show_cluster(global.output, &reached)?;
+    if args.agents {
+        return agents::run(global, args, &endpoints, &reached.status).await;
+    }
     let plan = plan(&reached.status, args)?;
     confirm(&question(&plan), &Confirm::Yes, args.yes)?;
     let restarts = Restarts { global, args, endpoints };
@@ -168,7 +176,7 @@ impl Restarts<'_> {
 
     async fn switch_over(&self, leader: &str, candidate: &str) -> Result<(), Failure> {
         let (leader, candidate) = (leader.to_owned(), candidate.to_owned());
-        let request = SwitchoverRequest { leader, candidate, dry_run: false };
+        let request = SwitchoverRequest { leader, candidate, ..Default::default() };
         let stream = client::reach(&self.endpoints).await?.client.switchover(request).await?;
         match follow(self.global.output, false, stream.into_inner()).await? {
             DONE => Ok(()),

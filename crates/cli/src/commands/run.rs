@@ -9,7 +9,6 @@ mod user_name;
 
 use std::ffi::OsString;
 use std::io::Write;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_config::{Config, Warning};
@@ -69,13 +68,13 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
         use_cgroup: CgroupMode::Auto,
         stop_grace: config.stop_timeout + config.handover_timeout + GRACE,
         parent_death: args.die_with_parent,
-        vip: config.vip.clone(),
+        vip: config.vip.clone().filter(|_| !config.is_witness),
         ..GuardOptions::default()
     };
-    let agent = AgentCommand {
-        program: PathBuf::from("/proc/self/exe"),
-        args: agent_args(file.into_os_string(), args.log_format),
-    };
+    let installed = std::env::current_exe().ok().filter(|_| options.agent_restart);
+    let mut agent_args = agent_args(file.into_os_string(), args.log_format);
+    agent_args.extend(installed.iter().flat_map(|path| ["--installed".into(), path.into()]));
+    let agent = AgentCommand { installed, ..AgentCommand::own_executable(agent_args) };
     let code = howdah_guard::run(options, agent)
         .map_err(|error| Failure::Error(format!("cannot run the guard: {error}")))?;
     Ok(u8::try_from(code).unwrap_or(INTERNAL))

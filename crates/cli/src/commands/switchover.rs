@@ -27,6 +27,9 @@ pub struct SwitchoverArgs {
     /// Show every precondition and change nothing
     #[arg(long)]
     pub dry_run: bool,
+    /// Accept a candidate that sorts text differently than the indexes assume; you must then rebuild them
+    #[arg(long, requires = "candidate", conflicts_with = "scheduled")]
+    pub allow_collation_change: bool,
     /// Switch over at this time, such as 2030-05-01T02:00 (local time) or 2030-05-01T02:00Z
     #[arg(long, value_name = "TIME", conflicts_with = "dry_run")]
     pub scheduled: Option<When>,
@@ -51,6 +54,7 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
         leader: args.leader.clone(),
         candidate: args.candidate.clone(),
         dry_run: args.dry_run,
+        allow_collation_change: args.allow_collation_change,
     };
     if let Some(When(Some(at_ms))) = args.scheduled {
         return schedule::add(global, &mut reached, at_ms, Operation::Switchover(request)).await;

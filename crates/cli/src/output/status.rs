@@ -35,6 +35,7 @@ pub struct StatusView {
     pause_wanted: bool,
     reason: String,
     members: Vec<MemberView>,
+    witnesses: Vec<MemberView>,
 }
 
 #[derive(Debug, Serialize)]
@@ -121,6 +122,7 @@ impl From<&ClusterReport> for StatusView {
             pause_wanted: report.pause_wanted,
             reason: report.reason.to_string(),
             members: report.members.iter().map(MemberView::from).collect(),
+            witnesses: report.witnesses.iter().map(MemberView::from).collect(),
         }
     }
 }
@@ -165,7 +167,7 @@ const RIGHT: &[usize] = &[4, 5, 6, 7, 8];
 
 /// The table of `list`. With `extended`, it includes reasons, tags and pending restarts.
 pub fn list(status: &ClusterReport, extended: bool) -> String {
-    let members: Vec<_> = status.members.iter().map(|member| (member, 0)).collect();
+    let members: Vec<_> = status.all_members().map(|member| (member, 0)).collect();
     format_cluster(status, &members, extended)
 }
 
@@ -182,6 +184,7 @@ pub fn topology(status: &ClusterReport, extended: bool) -> String {
     };
     let mut members: Vec<_> = status.members.iter().map(|it| (it, path(it).len())).collect();
     members.sort_by_key(|(member, _)| path(member));
+    members.extend(status.witnesses.iter().map(|witness| (witness, 0)));
     format_cluster(status, &members, extended)
 }
 
@@ -251,8 +254,9 @@ fn row(member: &MemberReport, depth: usize) -> Vec<String> {
         None => format!("{}{fenced}{pending}", member.state),
     };
     let timeline = text(member.timeline).unwrap_or_default();
-    let mut row = vec![name, member.host.clone(), member.role.to_string(), state, timeline];
-    if member.leads() {
+    let host = if member.is_witness() { &member.control_address } else { &member.host };
+    let mut row = vec![name, host.clone(), member.role.to_string(), state, timeline];
+    if member.leads() || member.is_witness() {
         row.extend(std::iter::repeat_n(String::new(), 4));
     } else {
         let lag = |lag: Option<u64>| lag.map_or("unknown".to_owned(), bytes);
@@ -275,7 +279,7 @@ fn footer(status: &ClusterReport) -> String {
         text += " Maintenance mode: requested; it begins when the leader accepts clients\n";
     }
     if status.members.iter().any(|member| !member.pending_restart.is_empty()) {
-        text += " * needs a restart: `howdah restart --pending`\n";
+        text += " * needs a restart: `howdah restart --pending --rolling`\n";
     }
     if let Some((from, to)) = &status.switchover {
         let _ = writeln!(text, " Switchover in progress from {from} to {to}");

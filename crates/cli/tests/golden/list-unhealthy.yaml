@@ -100,3 +100,4 @@ members:
   replication_state: null
   upstream: null
   troubles: []
+witnesses: []

@@ -98,3 +98,4 @@ members:
   replication_state: null
   upstream: null
   troubles: []
+witnesses: []

@@ -73,7 +73,6 @@ pub const WITHOUT_EFFECT: &[(&str, Advice)] = &[
     ("ctl", not_needed("commands use this member's socket, `--keys` or `--token-file`")),
     ("citus", refuse("Citus is not supported: its coordinator would not learn of a failover", "remove it")),
     ("multisite", refuse("is not supported", "remove it")),
-    ("witness", refuse("members without PostgreSQL are not supported", "remove it, and use three members with PostgreSQL")),
     ("thread_pool_size", TUNING),
     ("thread_stack_size", TUNING),
     ("log.format", warn("the format cannot be changed", "remove it, or set `type: json`")),

@@ -102,6 +102,13 @@ pub struct LogReader {
     shared: Arc<Shared>,
 }
 
+impl LogReader {
+    /// The last entry, even if a snapshot has replaced it.
+    pub fn last(&self) -> Option<LogId> {
+        self.shared.facts().last
+    }
+}
+
 impl RaftLogReader<Types> for LogReader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
@@ -142,6 +149,10 @@ impl LogStore {
     pub(super) fn new(shared: Arc<Shared>, queue: Queue) -> Self {
         Self { shared, queue }
     }
+
+    pub fn reader(&self) -> LogReader {
+        LogReader { shared: Arc::clone(&self.shared) }
+    }
 }
 
 impl RaftLogStorage<Types> for LogStore {
@@ -153,7 +164,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn get_log_reader(&mut self) -> LogReader {
-        LogReader { shared: Arc::clone(&self.shared) }
+        self.reader()
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {

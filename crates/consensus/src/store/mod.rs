@@ -21,13 +21,16 @@ mod open;
 #[cfg(test)]
 mod power_cuts;
 mod snapshot;
+mod successor;
 mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub use log::LogReader;
 pub use machine::{Applied, StateMachine};
-pub use open::{Identity, StoreHandle, open};
+pub use open::{Identity, Opened, StoreHandle, open};
+pub use successor::{Referral, Start, Successor};
 
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use howdah_core::options::raft::SOCKET;
+use howdah_core::options::raft::{ADOPT, SOCKET};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -24,6 +24,7 @@ use super::hwm::{self, HighWaterMark, MarkError, MarkFile, Slot};
 use super::log::{Facts, LogStore, Shared};
 use super::machine::{StateError, StateMachine};
 use super::snapshot::{self, SnapshotError};
+use super::successor::{self, Referral, Successor};
 use super::writer::{self, Job, Queue};
 use super::{OpenError, format1};
 use crate::types::{LogId, Snapshot};
@@ -64,6 +65,9 @@ pub struct Identity {
     pub cluster_id: u64,
     /// Whether this node has decided to found that group, but has not finished.
     pub founding: bool,
+    /// Set if this node has replaced another one of this member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub referral: Option<Referral>,
 }
 
 /// An open store. Its lock is released when the store is closed, or when all parts are dropped.
@@ -140,10 +144,12 @@ impl<F: Files> Opening<'_, F> {
         for item in fs::read_dir(self.dir).map_err(|error| self.io(error))? {
             let name = item.map_err(|error| self.io(error))?.file_name();
             let name = name.to_string_lossy().into_owned();
-            if ["lock", SOCKET, "identity", "lost+found"].contains(&name.as_str()) {
+            if ["lock", SOCKET, "identity", "lost+found"].contains(&name.as_str())
+                || successor::owns(&name)
+            {
                 continue;
             }
-            let is_known = ["hwm", "creating", "refused"].contains(&name.as_str())
+            let is_known = ["hwm", "creating", "refused", ADOPT].contains(&name.as_str())
                 || name.starts_with("db-")
                 || name.starts_with("snap-");
             if !is_known {
@@ -152,6 +158,39 @@ impl<F: Files> Opening<'_, F> {
             names.push(name);
         }
         Ok(names)
+    }
+
+    /// Creates the store if there is none, or if it is to be replaced. Returns the names of its files.
+    fn prepare(&self, scope: &str, member: &str) -> Result<Vec<String>, OpenError> {
+        let successor = Successor::take(self.dir, &self.file_names()?);
+        let (successor, names) = (successor.map_err(|error| self.io(error))?, self.file_names()?);
+        if names.iter().any(|name| name == "refused") {
+            let why = fs::read_to_string(self.dir.join("refused")).unwrap_or_default();
+            return Err(self.corrupt(format!("it was rejected at an earlier start ({why})")));
+        }
+        let identity = Identity {
+            scope: scope.to_owned(),
+            member: member.to_owned(),
+            // In gRPC messages, 0 is the value of a missing field.
+            node_id: rand::random_range(1..u64::MAX),
+            token: rand::random(),
+            cluster_id: 0,
+            founding: false,
+            referral: None,
+        };
+        let created = match successor {
+            Some(successor) => {
+                let identity = successor.identity(identity);
+                self.create(&names, &identity)
+                    .and_then(|()| successor.complete(self.dir, &identity))
+            }
+            None if names.is_empty() || names.iter().any(|name| name == "creating") => {
+                self.create(&names, &identity)
+            }
+            None => return Ok(names),
+        };
+        created.map_err(|error| self.io(error))?;
+        self.file_names()
     }
 
     /// Creates a store. First deletes the files `names`, which an interrupted creation has left.
@@ -352,24 +391,7 @@ pub(super) fn open_with(
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
         .map_err(|error| opening.io(error))?;
     let lock = opening.lock()?;
-    let mut names = opening.file_names()?;
-    if names.iter().any(|name| name == "refused") {
-        let why = fs::read_to_string(dir.join("refused")).unwrap_or_default();
-        return Err(opening.corrupt(format!("it was rejected at an earlier start ({why})")));
-    }
-    if names.is_empty() || names.iter().any(|name| name == "creating") {
-        let identity = Identity {
-            scope: scope.to_owned(),
-            member: member.to_owned(),
-            // In gRPC messages, 0 is the value of a missing field.
-            node_id: rand::random_range(1..u64::MAX),
-            token: rand::random(),
-            cluster_id: 0,
-            founding: false,
-        };
-        opening.create(&names, &identity).map_err(|error| opening.io(error))?;
-        names = opening.file_names()?;
-    }
+    let names = opening.prepare(scope, member)?;
     sync_tree(dir).map_err(|error| opening.io(error))?;
     let parts = opening.check(&names).map_err(|error| opening.refuse_permanently(error))?;
     let (found, dir) = (&parts.checked.identity, dir.to_owned());

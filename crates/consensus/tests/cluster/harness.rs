@@ -67,7 +67,7 @@ impl Member {
             },
             settings: Settings { ttl_ms: TTL_MS, ..Settings::default() },
             founding_refusal: None,
-            max_voters: 5,
+            is_witness: false,
         }
     }
 

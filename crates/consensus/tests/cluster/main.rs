@@ -216,7 +216,7 @@ fn a_node_whose_store_is_replaced_by_an_old_copy_is_removed() {
     copy_store(&older, &members[follower].dir);
     members[follower].start();
     wait_for("the member to learn of its removal", || {
-        matches!(&*members[follower].node().fatal().borrow(), Some(Fatal::Removed(_))).then_some(())
+        (*members[follower].node().fatal().borrow() == Some(Fatal::Superseded)).then_some(())
     });
     // The other members continue, with the same leader.
     assert_eq!(*members[first].node().fatal().borrow(), None);
@@ -225,9 +225,8 @@ fn a_node_whose_store_is_replaced_by_an_old_copy_is_removed() {
         let status = members[first].status();
         (status.voters.iter().all(|node| node.node_id != node_id) && status.quorum).then_some(())
     });
-    // With an empty directory, the member can join again as a new node.
+    // After a restart, the member joins again as a new node.
     members[follower].kill();
-    members[follower].wipe();
     members[follower].start();
     let all = wait_for_group(&members, 3);
     assert_ne!(all[follower].node_id, node_id);
@@ -241,6 +240,8 @@ fn a_removed_node_learns_of_its_removal_again_after_a_restart() {
     wait_for_group(&members, 3);
     let gone = (leader(&members) + 1) % 3;
     let node_id = members[gone].status().node_id;
+    // Another node has replaced it.
+    members[(gone + 1) % 3].propose(upsert(&members[gone].name, NodeId(42)));
     members[(gone + 1) % 3].propose(Command::from(RetireNode { node_id }));
     wait_for("the member to learn of its removal", || {
         matches!(&*members[gone].node().fatal().borrow(), Some(Fatal::Removed(_))).then_some(())
@@ -308,7 +309,7 @@ fn messages_and_requests_of_foreign_or_duplicate_members_are_rejected() {
     let root = tempfile::tempdir().unwrap();
     let mut members = members(root.path(), 24645, 2);
     start_all(&mut members);
-    let all = wait_for_group(&members, 2);
+    let all = wait_for_group(&members, 1);
     let at = leader(&members);
     let duplicate = JoinRequest {
         scope: "demo".into(),
@@ -337,7 +338,7 @@ fn messages_and_requests_of_foreign_or_duplicate_members_are_rejected() {
     assert!(rejected(ours + 1, me).message().contains("belongs to group"));
     assert!(rejected(ours, me + 1).message().contains("this is node"));
     assert!(rejected(ours, me).message().contains("cannot be decoded"));
-    wait_for_group(&members, 2);
+    wait_for_group(&members, 1);
 }
 
 #[test]
@@ -345,7 +346,7 @@ fn a_member_does_not_join_another_cluster() {
     let root = tempfile::tempdir().unwrap();
     let mut ours = members(root.path(), 24650, 2);
     start_all(&mut ours);
-    wait_for_group(&ours, 2);
+    wait_for_group(&ours, 1);
     let mut others = members(&root.path().join("other"), 24652, 1);
     others[0].scope = "other".to_owned();
     others[0].start();
@@ -359,7 +360,7 @@ fn a_member_does_not_join_another_cluster() {
     wait_for("the member to join its own cluster", || {
         (misconfigured[0].status().cluster_id == other[0].cluster_id).then_some(())
     });
-    assert_eq!(wait_for_group(&ours, 2)[0].voters.len(), 2);
+    assert_eq!(wait_for_group(&ours, 1)[0].learners.len(), 1);
 }
 
 #[test]

@@ -30,7 +30,7 @@ impl ClusterState {
     /// The cluster's level is the highest one that all members support. It never decreases, because the log may already
     /// have entries that need it.
     pub(super) fn raise_feature_level(&mut self) {
-        let lowest = self.members.values().map(|member| member.feature_level).min().unwrap_or(0);
+        let lowest = self.all_members().map(|(_, member)| member.feature_level).min().unwrap_or(0);
         self.feature_level = self.feature_level.max(lowest);
     }
 

@@ -45,6 +45,8 @@ pub enum Ineligible {
     NotSynchronous,
     /// See `Ballot::unknown_origin`.
     UnknownOrigin,
+    /// See `Ballot::other_collation`.
+    OtherCollation,
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -56,7 +58,7 @@ levels!(enum Ineligible {
         UnrelatedData, UnknownTimeline, Diverged, Behind, Unreachable, NotReady, Stopping,
         NotStreaming, BarrierPending, NotSynchronous,
     ],
-    V0_3_0: [UnknownOrigin],
+    V0_3_0: [UnknownOrigin, OtherCollation],
 });
 
 /// One condition that a candidate must meet.
@@ -79,6 +81,7 @@ pub enum Requirement {
     LeaderPassedBarrier,
     IsSynchronous,
     HasRecentWal,
+    HasSameCollation,
 }
 
 /// What is known of a candidate, in addition to the replicated state.
@@ -115,6 +118,7 @@ impl<'a> Evidence<'a> {
                 R::HasKnownOrigin,
                 R::HasNotDiverged,
                 R::HasRecentWal,
+                R::HasSameCollation,
             ],
             Self::Switchover { .. } => &[
                 R::IsMember,
@@ -142,6 +146,7 @@ impl<'a> Evidence<'a> {
                 R::IsReady,
                 R::IsStandby,
                 R::HasRecentWal,
+                R::HasSameCollation,
             ],
         }
     }
@@ -181,8 +186,16 @@ pub fn preferred_candidate(
     state: &ClusterState,
     is_ready: impl Fn(&MemberName) -> bool,
 ) -> Option<&MemberName> {
-    let ready = state.members.iter().filter(|(name, _)| is_ready(name));
+    let ready = state.members.iter().filter(|(it, _)| !state.changes_collation(it) && is_ready(it));
     ready.min_by_key(|(_, member)| Reverse(member.tags.failover_priority)).map(|(name, _)| name)
+}
+
+impl ClusterState {
+    /// Whether this member sorts text differently than the indexes assume, although the last leader does not.
+    pub fn changes_collation(&self, member: &MemberName) -> bool {
+        let differs = |name| self.members.get(name).is_some_and(|it| it.tags.has_other_collation());
+        differs(member) && !self.leader.as_ref().is_some_and(|record| differs(&record.holder))
+    }
 }
 
 impl Requirement {
@@ -226,6 +239,11 @@ impl Requirement {
             }
             Self::IsSynchronous => not_synchronous(state, member, status?.data_id),
             Self::HasRecentWal => behind(state, evidence),
+            Self::HasSameCollation => {
+                let stated = evidence.ballot().map(|ballot| ballot.other_collation);
+                let differs = stated.unwrap_or_else(|| state.changes_collation(member));
+                differs.then_some(Ineligible::OtherCollation)
+            }
             Self::PassesOwnChecks
             | Self::DidNotFailInLastLease
             | Self::HasRelatedData

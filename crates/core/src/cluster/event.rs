@@ -79,6 +79,19 @@ pub enum EventDetail {
         node_id: NodeId,
     },
     MemberChanged,
+    WitnessJoined,
+    MemberLeaves,
+    MemberRemoved,
+    MemberAdmitted,
+    VotersChanged {
+        voters: Vec<MemberName>,
+    },
+    /// A new Raft group continues without these members.
+    Recovered {
+        lost: Vec<MemberName>,
+    },
+    /// A new Raft group chooses its data again.
+    Refounded,
     Incident(Incident),
     BootstrapStarted {
         attempt: u64,
@@ -184,6 +197,13 @@ impl EventDetail {
             Self::MemberJoined { .. }
             | Self::MemberReplaced { .. }
             | Self::MemberChanged
+            | Self::WitnessJoined
+            | Self::MemberLeaves
+            | Self::MemberRemoved
+            | Self::MemberAdmitted
+            | Self::VotersChanged { .. }
+            | Self::Recovered { .. }
+            | Self::Refounded
             | Self::Incident(_) => EventKind::Member,
             Self::BootstrapStarted { .. } | Self::BootstrapFinished => EventKind::Bootstrap,
             Self::ElectionOpened { .. } => EventKind::ElectionOpened,

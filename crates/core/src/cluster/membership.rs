@@ -1,9 +1,121 @@
-//! Changes of the Raft group's membership.
+//! Who belongs to the cluster. [`crate::voters`] determines the changes of the Raft group that follow from this.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{MemberName, NodeId};
+use crate::level::levels;
+use crate::protection::Protection;
 use crate::reason::Diagnostic;
+use crate::record::{Bootstrap, Member};
+use crate::safety_rules::safety_rules;
+use crate::state::ClusterState;
+
+/// What the replicated state knows of its members, apart from the records of those with PostgreSQL.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Membership {
+    /// The members without PostgreSQL.
+    pub witnesses: BTreeMap<MemberName, Member>,
+    /// These members are removed as soon as the cluster no longer needs them.
+    pub leaving: BTreeSet<MemberName>,
+    /// The certificate of a removed member remains valid, so its name is refused until an operator adds it again.
+    pub removed: BTreeSet<MemberName>,
+    /// The voters of the Raft group when its last change had ended.
+    pub voters: BTreeSet<MemberName>,
+}
+
+impl Membership {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl ClusterState {
+    /// The members with PostgreSQL, and then the witnesses.
+    pub fn all_members(&self) -> impl Iterator<Item = (&MemberName, &Member)> + Clone {
+        self.members.iter().chain(&self.membership.witnesses)
+    }
+
+    /// The record of a member with PostgreSQL, or of a witness.
+    pub fn any_member(&self, name: &MemberName) -> Option<&Member> {
+        self.members.get(name).or_else(|| self.membership.witnesses.get(name))
+    }
+
+    pub fn is_witness(&self, name: &MemberName) -> bool {
+        self.membership.witnesses.contains_key(name)
+    }
+
+    pub fn is_leaving(&self, name: &MemberName) -> bool {
+        self.membership.leaving.contains(name)
+    }
+
+    /// Whether no other member with PostgreSQL stays in the cluster.
+    pub fn is_last_server(&self, name: &MemberName) -> bool {
+        let mut others = self.members.keys().filter(|other| *other != name);
+        self.members.contains_key(name) && others.all(|other| self.is_leaving(other))
+    }
+
+    /// Whether the removal of this member must wait.
+    pub fn must_keep(&self, name: &MemberName) -> bool {
+        let leads = self.held().is_some_and(|record| record.holder == *name);
+        leads || self.needs_data_of(name) && safety_rules().removal_waits
+    }
+
+    /// Whether an election, now or later, may depend on this member's data. Without the member, it could close although
+    /// acknowledged commits are missing (rule S11).
+    fn needs_data_of(&self, name: &MemberName) -> bool {
+        if !self.members.contains_key(name) {
+            return false;
+        }
+        if self.system_identifier().is_none() {
+            return matches!(&self.bootstrap, Bootstrap::Granted { member, .. } if member == name);
+        }
+        let has_leader = self.followable().is_some_and(|record| !record.evicted);
+        let may_have_only_copy = match self.protection() {
+            Protection::Quorum(sync) => {
+                let mut standbys = sync.elections.voters.iter().chain(&sync.complete);
+                standbys.any(|standby| standby.member == *name)
+            }
+            Protection::None | Protection::LeaderOnly => false,
+        };
+        let is_target = self.switchover.as_ref().is_some_and(|pending| pending.to == *name);
+        !has_leader || may_have_only_copy || is_target
+    }
+}
+
+/// Why a member cannot be removed, or a cluster cannot be recovered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MembershipRefusal {
+    LastServer(MemberName),
+    HostsBackups(MemberName),
+    /// In strict mode, commits wait for this number of standbys.
+    TooFewStandbys {
+        needed: usize,
+    },
+    /// Without the member, too few of the voters would be reachable.
+    NoMajorityAfter {
+        reachable: usize,
+        voters: usize,
+    },
+    LeaderInMaintenanceMode(MemberName),
+    HasMajority,
+    /// The operator has declared this member lost, but it answers.
+    NotLost(MemberName),
+    /// These members do not answer, but the operator has not declared them lost.
+    Silent(Vec<MemberName>),
+    NoSurvivorWithData,
+    /// In maintenance mode, the PostgreSQL of this leader has no deadline.
+    LeaderMayWrite(MemberName),
+}
+
+levels!(enum MembershipRefusal {
+    V0_3_0: [
+        LastServer, HostsBackups, TooFewStandbys, NoMajorityAfter, LeaderInMaintenanceMode,
+        HasMajority, NotLost, Silent, NoSurvivorWithData, LeaderMayWrite,
+    ],
+});
 
 /// Why a node was not added to the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +127,8 @@ pub enum JoinRefusal {
     },
     NotFounded,
     NodeWasRemoved(NodeId),
+    /// See [`Membership::removed`].
+    MemberWasRemoved(MemberName),
     NotRaftLeader,
     /// A running node has the same member name.
     NameInUse {

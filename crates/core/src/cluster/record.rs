@@ -45,6 +45,37 @@ impl Default for Tags {
     }
 }
 
+/// Tags that Howdah sets, or that it reads although they have no field.
+const LEAVING: &str = "leaving";
+pub const OTHER_COLLATION: &str = "other_collation";
+pub const ZONE: &str = "zone";
+
+impl Tags {
+    pub fn zone(&self) -> Option<&str> {
+        self.other.get(ZONE).map(String::as_str)
+    }
+
+    /// The tags of a member that is being removed. It can still win an election, because it may have the only copy of a
+    /// commit.
+    #[must_use]
+    pub fn leaving(mut self) -> Self {
+        self.other.insert(LEAVING.to_owned(), "true".to_owned());
+        Self { nosync: true, noloadbalance: true, clonefrom: false, failover_priority: 0, ..self }
+    }
+
+    /// The member's libraries sort text differently than the indexes assume.
+    pub fn has_other_collation(&self) -> bool {
+        self.other.get(OTHER_COLLATION).is_some_and(|value| value == "true")
+    }
+
+    /// The tags of such a member. It serves no readers, because a search in an index could miss rows.
+    #[must_use]
+    pub fn with_other_collation(mut self) -> Self {
+        self.other.insert(OTHER_COLLATION.to_owned(), "true".to_owned());
+        Self { noloadbalance: true, ..self }
+    }
+}
+
 /// A member as it announced itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -148,6 +179,9 @@ pub struct Ballot {
     /// snapshot.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub restarted: bool,
+    /// The member sorts text differently than the indexes assume. The ballot wins only if no other can.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub other_collation: bool,
 }
 
 levels!(struct Ballot { ineligible });
@@ -159,7 +193,7 @@ impl Ballot {
             why.convert_for(level);
         }
         if level < V0_3_0 {
-            (self.unknown_origin, self.restarted) = (false, false);
+            (self.unknown_origin, self.restarted, self.other_collation) = (false, false, false);
         }
     }
 }

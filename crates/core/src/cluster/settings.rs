@@ -28,6 +28,9 @@ pub struct Settings {
     /// How long the leader tries to restart a crashed PostgreSQL before it releases the lease. If another member can
     /// take over, the leader releases the lease earlier.
     pub primary_start_timeout_ms: u64,
+    /// No other member takes over by itself until the leader has failed for this long.
+    #[serde(skip_serializing_if = "FailoverDelay::is_none")]
+    pub failover_delay: FailoverDelay,
     /// If true, diverged data is rewound where possible; if false, it is always replaced by a copy.
     pub use_pg_rewind: bool,
     /// Each member has a replication slot.
@@ -50,7 +53,28 @@ pub struct Settings {
     pub backup: BackupSettings,
 }
 
-levels!(struct Settings { profile, synchronous_mode, slots, backup });
+levels!(struct Settings { profile, synchronous_mode, slots, backup, failover_delay });
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailoverDelay {
+    pub ms: u64,
+}
+
+impl FailoverDelay {
+    pub fn is_none(&self) -> bool {
+        self.ms == 0
+    }
+
+    pub fn duration(self) -> Duration {
+        Duration::from_millis(self.ms)
+    }
+}
+
+impl Versioned for FailoverDelay {
+    fn level(&self) -> u32 {
+        if self.is_none() { V0_1_0 } else { V0_3_0 }
+    }
+}
 
 /// Schedules and retention, by their keys in the section `backup`. They override the members' files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +112,7 @@ impl Default for Settings {
             profile: Profile::Default,
             maximum_lag_on_failover_bytes: 1024 * 1024,
             primary_start_timeout_ms: START_TIMEOUT_MS,
+            failover_delay: FailoverDelay::default(),
             use_pg_rewind: true,
             use_slots: true,
             parameters: BTreeMap::new(),
@@ -110,8 +135,19 @@ impl Settings {
         self.use_slots || several
     }
 
+    /// Whether commits wait even if no synchronous standby is available.
+    pub fn is_strict(&self) -> bool {
+        self.synchronous_mode_strict && self.synchronous_mode != Mode::Off
+    }
+
     pub fn ttl(&self) -> Duration {
         Duration::from_millis(self.ttl_ms)
+    }
+
+    /// How long a renewal is valid. A delay after the lease would only prolong the outage, because the guard has killed
+    /// PostgreSQL by then.
+    pub fn lease_ms(&self) -> u64 {
+        self.ttl_ms.max(self.failover_delay.ms)
     }
 
     /// The time limits that follow from these settings. A lease can still have another `ttl`; see

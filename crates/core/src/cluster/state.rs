@@ -17,10 +17,12 @@ use crate::event::{Event, EventDetail};
 use crate::format1::{self, TYPED_FACTS};
 use crate::ids::{ClusterId, Epoch, MemberName, NodeId, WallTime};
 use crate::lineage::{LogPosition, Timelines};
+use crate::membership::Membership;
 use crate::record::{
     Bootstrap, Change, Election, FailoverRequest, LeaderRecord, LeaseState, Member, Secrets,
     Switchover, Transfer,
 };
+use crate::recovery::Recovery;
 use crate::safety_rules::safety_rules;
 use crate::schedule::Scheduled;
 use crate::settings::Settings;
@@ -108,7 +110,13 @@ pub struct ClusterState {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub own_hba_replaces: bool,
     pub secrets: Option<Secrets>,
+    /// The members with PostgreSQL.
     pub members: BTreeMap<MemberName, Member>,
+    #[serde(skip_serializing_if = "Membership::is_empty")]
+    pub membership: Membership,
+    /// How this Raft group has replaced an earlier one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<Recovery>,
     /// Raft nodes that were removed, or are being removed. Their ids are never used again.
     pub tombstones: BTreeSet<NodeId>,
     pub bootstrap: Bootstrap,

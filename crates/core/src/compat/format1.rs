@@ -148,6 +148,7 @@ impl Change {
 }
 
 /// The sentence for an event that concerns `member`, recorded in `epoch`.
+#[expect(clippy::too_many_lines, reason = "one line per event, so that none is forgotten")]
 pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> Format1Text {
     use EventDetail as E;
     Format1Text(match detail {
@@ -158,6 +159,13 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         E::MemberChanged => format!("{member} changed its addresses, tags or version"),
         // The commands that record them are newer than format 1.
         E::Incident(_)
+        | E::WitnessJoined
+        | E::MemberLeaves
+        | E::MemberRemoved
+        | E::MemberAdmitted
+        | E::VotersChanged { .. }
+        | E::Recovered { .. }
+        | E::Refounded
         | E::SettingsChanged { .. }
         | E::BackupTaskBegun(_)
         | E::BackupTaskEnded { .. }
@@ -373,7 +381,7 @@ fn ineligible(reason: &Ineligible) -> String {
         I::NotStreaming => write!(text, "it does not stream from this leader"),
         I::BarrierPending => write!(text, "this leader has not passed its barrier yet"),
         I::NotSynchronous => write!(text, "commits do not wait for it"),
-        I::UnknownOrigin => write!(text, "{reason}"),
+        I::UnknownOrigin | I::OtherCollation => write!(text, "{reason}"),
         I::Format1(stored) => write!(text, "{stored}"),
     };
     text

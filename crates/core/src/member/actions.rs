@@ -1,5 +1,7 @@
 //! Carries out the actions of a decision: as a job of the local PostgreSQL, or as a proposal.
 
+use std::time::Duration;
+
 use super::host::{Arming, Effect, End, Request};
 use super::identity::Change;
 use super::task::{Purpose, Step};
@@ -71,8 +73,8 @@ impl Member {
         let now = self.now;
         let nonce = Nonce(self.random.draw());
         self.lease.sending(nonce, now);
-        let (wanted_ms, limit) =
-            (state.settings.ttl_ms, holder_limit(state.settings.profile, state.settings.ttl()));
+        let wanted_ms = state.settings.lease_ms();
+        let limit = holder_limit(state.settings.profile, Duration::from_millis(wanted_ms));
         let ttl_ms = state.held().map(|record| self.lease.ttl_to_propose(record, wanted_ms, limit));
         let command = Command::from(Renew {
             epoch,

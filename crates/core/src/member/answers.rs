@@ -7,7 +7,7 @@ use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
 use crate::command::{CastBallot, Command, RecordTimeline, TransferLease};
-use crate::ids::{DataId, WallTime};
+use crate::ids::{ClusterId, DataId, WallTime};
 use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
 use crate::view::{DataView, Job};
@@ -162,7 +162,12 @@ impl Member {
         if self.identity.is_saving() {
             return Next::Wait(Step::Record(change));
         }
-        let Some(record) = self.identity.begin(change) else { return Next::Done };
+        // A later change of the group would drop the promise.
+        let group = self.group_of_data();
+        let is_first =
+            matches!(change, Change::Promise(_)) && self.identity().is_of_other_group(group);
+        let next = if is_first && group != ClusterId(0) { Change::Group(group) } else { change };
+        let Some(record) = self.identity.begin(next) else { return Next::Done };
         self.begin(Purpose::Record, [Step::Ask(Request::Save(record))]);
         Next::Wait(Step::Record(change))
     }
@@ -334,7 +339,10 @@ impl Member {
     /// A change to the identity could not be saved. Tasks that wait for it fail, except for `Floor` and `SameWal`:
     /// the floor only helps to detect lost WAL, and WAL can be compared again.
     fn not_recorded(&mut self, change: Change, why: &Diagnostic) {
-        let waits = |step: Option<&Step>| step == Some(&Step::Record(change));
+        let waits = |step: Option<&Step>| match (step, change) {
+            (Some(Step::Record(Change::Promise(_))), Change::Group(_)) => true,
+            _ => step == Some(&Step::Record(change)),
+        };
         let waiting = self.tasks.iter().filter(|(_, task)| waits(task.steps.front()));
         let waiting: Vec<TaskId> = waiting.map(|(id, _)| *id).collect();
         for id in waiting {

@@ -33,6 +33,7 @@ impl Member {
             priority: tags.map(|tags| tags.failover_priority).unwrap_or_default(),
             unknown_origin: !self.has_known_origin(),
             restarted: !self.evidence.has_caught_up,
+            other_collation: self.state.changes_collation(&self.config.me),
         }
     }
 

@@ -88,6 +88,8 @@ pub enum Change {
     /// The member belongs to this Raft group. A promise that was made in another group is dropped, because the epochs
     /// of different groups are unrelated.
     Group(ClusterId),
+    /// This Raft group has replaced the recorded one, and continues its history.
+    Successor(ClusterId),
     /// The cluster has continued with data of unknown origin in this epoch, so the data must be compared again.
     ForeignData(Epoch),
 }
@@ -139,6 +141,7 @@ impl Identity {
                 }
                 self.group = group;
             }
+            Change::Successor(group) => self.group = group,
             Change::ForeignData(epoch) if self.foreign_data_since < Some(epoch) => {
                 self.foreign_data_since = Some(epoch);
                 self.doubt_origin();
@@ -155,7 +158,7 @@ impl Identity {
         }
     }
 
-    fn is_of_other_group(&self, group: ClusterId) -> bool {
+    pub(super) fn is_of_other_group(&self, group: ClusterId) -> bool {
         self.group != ClusterId(0) && self.group != group
     }
 

@@ -258,7 +258,9 @@ impl Member {
         let group = self.state.cluster_id;
         let is_new = group != ClusterId(0) && group != self.identity().group;
         let foreign = self.unrecorded_foreign_data().map(Change::ForeignData);
-        let change = is_new.then_some(Change::Group(group)).or(foreign);
+        let continues = self.group_of_data() != group;
+        let joined = if continues { Change::Successor(group) } else { Change::Group(group) };
+        let change = is_new.then_some(joined).or(foreign);
         if let Some(change) = change.filter(|_| !self.runs(Purpose::Group)) {
             let mut task = Task::new(Purpose::Group, [Step::Record(change)]);
             task.not_before = at;
@@ -295,7 +297,7 @@ impl Member {
     /// Processes the applied leader record, and tells the guard how long PostgreSQL may be writable.
     fn update_lease(&mut self, state: &ClusterState) {
         let limit = |record: &LeaderRecord| {
-            let ttl_ms = record.ttl_ms.min(state.settings.ttl_ms);
+            let ttl_ms = record.ttl_ms.min(state.settings.lease_ms());
             holder_limit(state.settings.profile, Duration::from_millis(ttl_ms))
         };
         let request = match self.lease.process_state(state, &self.config.me, limit, self.now) {

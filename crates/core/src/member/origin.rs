@@ -6,20 +6,24 @@ use super::answers::Next;
 use super::host::{Request, TaskId};
 use super::identity::Change;
 use super::task::{Found, Purpose, Step};
-use crate::ids::{DataId, Epoch, MemberName, Position};
+use crate::ids::{ClusterId, DataId, Epoch, MemberName, Position};
 use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
 use crate::view::DataView;
 
 impl Member {
+    pub(super) fn group_of_data(&self) -> ClusterId {
+        self.state.group_of_data(&self.config.me, self.identity().group)
+    }
+
     pub(super) fn has_data_of_cluster(&self) -> bool {
-        let descends = self.identity().descends_from(self.state.cluster_id);
+        let descends = self.identity().descends_from(self.group_of_data());
         descends && self.unrecorded_foreign_data().is_none() || !safety_rules().origin
     }
 
     /// Whether the position of the data means anything in an election.
     pub(super) fn has_known_origin(&self) -> bool {
-        let is_known = self.identity().has_known_origin(self.state.cluster_id);
+        let is_known = self.identity().has_known_origin(self.group_of_data());
         is_known && self.unrecorded_foreign_data().is_none() || !safety_rules().known_origin
     }
 

@@ -67,6 +67,10 @@ pub enum Reason {
     AwaitsOtherServer,
     /// See `AgentView::has_moved`.
     AwaitsNewAddress,
+    /// This member is the only voter, and this other member may have continued without it.
+    AwaitsPartner(MemberName),
+    /// This member has no PostgreSQL.
+    Witness,
     /// This standby has the most WAL, and the tag `nofailover`.
     BootstrapNoFailover(MemberName),
     /// Members have data of different clusters, or data that has diverged.

@@ -179,8 +179,11 @@ impl Member {
         Ok(())
     }
 
-    /// A request waits for a short job, but is rejected during a long one.
-    fn check_no_long_job(&self) -> Result<(), LocalRefusal> {
+    /// A request waits for a short job.
+    ///
+    /// # Errors
+    /// During a long one.
+    pub fn check_no_long_job(&self) -> Result<(), LocalRefusal> {
         let job = self.job().filter(|job| !job.is_short());
         job.map_or(Ok(()), |job| Err(LocalRefusal::Busy(job)))
     }

@@ -19,13 +19,16 @@ impl Event {
         let (member, epoch) = (&self.member, self.epoch);
         use EventDetail as E;
         match &self.detail {
-            E::MemberJoined { postgres_address } => {
-                format!("{member} joined; its PostgreSQL is at {postgres_address}")
-            }
-            E::MemberReplaced { node_id } => {
-                format!("{member} joined again as Raft node {node_id}")
-            }
-            E::MemberChanged => format!("{member} changed its addresses, tags or version"),
+            E::MemberJoined { .. }
+            | E::MemberReplaced { .. }
+            | E::MemberChanged
+            | E::WitnessJoined
+            | E::MemberLeaves
+            | E::MemberRemoved
+            | E::MemberAdmitted
+            | E::VotersChanged { .. }
+            | E::Recovered { .. }
+            | E::Refounded => self.membership(),
             E::Incident(incident) => format!("{member} {incident}"),
             E::BootstrapStarted { attempt } => {
                 format!("{member} provides the cluster's first data (attempt {attempt})")
@@ -77,6 +80,30 @@ impl Event {
                 self.backups()
             }
             E::Format1 { text, .. } => text.to_string(),
+        }
+    }
+
+    fn membership(&self) -> String {
+        use EventDetail as E;
+        let member = &self.member;
+        match &self.detail {
+            E::MemberJoined { postgres_address } => {
+                format!("{member} joined; its PostgreSQL is at {postgres_address}")
+            }
+            E::MemberReplaced { node_id } => {
+                format!("{member} joined again as Raft node {node_id}")
+            }
+            E::MemberChanged => format!("{member} changed its addresses, tags or version"),
+            E::WitnessJoined => format!("{member} joined as a witness"),
+            E::MemberLeaves => format!("{member} is being removed"),
+            E::MemberRemoved => format!("{member} was removed"),
+            E::MemberAdmitted => format!("{member} may be a member again"),
+            E::VotersChanged { voters } => format!("the voters are now {}", list(voters)),
+            E::Recovered { lost } => {
+                format!("an operator recovered the cluster without {}", list(lost))
+            }
+            E::Refounded => "an operator let the cluster choose its data again".to_owned(),
+            _ => String::new(),
         }
     }
 

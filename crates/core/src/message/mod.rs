@@ -13,8 +13,8 @@ mod reason;
 mod rejection;
 mod report;
 
-pub(crate) use report::no_status_for;
 pub use report::{FindingText, postgres_version};
+pub(crate) use report::{answers_as_other_node, no_status_for};
 
 use crate::event::Quorum;
 use crate::ids::MemberName;

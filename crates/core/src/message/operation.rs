@@ -28,6 +28,11 @@ impl Display for Operation {
             Self::CreateToken { name, role } => write!(f, "make token {name} for {role}"),
             Self::RevokeToken { name } => write!(f, "revoke token {name}"),
             Self::BackupTask(task) => write!(f, "begin the {task}"),
+            Self::AddMember { member } => write!(f, "add member {member}"),
+            Self::RemoveMember { member } => write!(f, "remove member {member}"),
+            Self::Recover => f.write_str("recover from the loss of the majority"),
+            Self::RestartAgent { member } => write!(f, "restart the agent of {member}"),
+            Self::Provision => f.write_str("change roles and databases"),
             Self::CancelRestore => f.write_str("cancel the restore"),
             Self::ExportBackupKey => f.write_str("export the key of the backups"),
             Self::EditConfig => f.write_str("edit the cluster-wide settings"),
@@ -93,6 +98,13 @@ impl Display for Success {
             Self::Scheduled { at } => write!(f, "scheduled for {at}"),
             Self::TaskBegun { .. } => f.write_str("it has begun; `howdah events` shows its result"),
             Self::RestoreCancelled => f.write_str("the restore was cancelled"),
+            Self::MemberAdmitted { member } => write!(f, "{member} may join the cluster"),
+            Self::MemberRemoved { member } => write!(f, "{member} is no longer a member"),
+            Self::Recovered => f.write_str("a new Raft group continues the cluster"),
+            Self::AgentRestarted { member, version } => {
+                write!(f, "{member} runs Howdah {version}")
+            }
+            Self::Provisioned { changes } => write!(f, "changes made: {changes}"),
             Self::KeyExported => f.write_str("the key was shown"),
             Self::Cancelled => f.write_str("the scheduled operation was cancelled"),
             Self::PasswordsReplaced => {
@@ -152,7 +164,7 @@ impl Display for OperationError {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::NoMajority => f.write_str(
-                "refused: no majority of members is reachable; start the missing members, or see docs/recovery.md if they will not return",
+                "refused: no majority of members is reachable; start the missing members, or run `howdah recover` if they will not return",
             ),
             Self::NotRecorded => f.write_str(
                 "refused: no majority of members is reachable; nothing was changed; see `howdah list`",
@@ -205,6 +217,8 @@ impl Display for OperationError {
             Self::TimedOut { waiting_for, seconds } => {
                 write!(f, "{waiting_for} (waited {seconds} s); see `howdah list`")
             }
+            Self::Membership(refusal) => write!(f, "refused: {refusal}"),
+            Self::FailedOn { member, cause } => write!(f, "{member}: {cause}"),
             Self::ClientDisconnected => f.write_str("the client disconnected before the end"),
             Self::Interrupted => f.write_str("ended without a result; see the member's log"),
         }
@@ -278,6 +292,11 @@ impl Display for WaitingFor {
             ),
             Self::Stop { member } => write!(f, "recorded, but {member} has not stopped yet"),
             Self::Start { member } => write!(f, "recorded, but {member} has not started yet"),
+            Self::Removal { member } => write!(
+                f,
+                "recorded, but the cluster still needs {member}; it is removed as soon as possible, unless you run \
+                 `howdah member add {member}`"
+            ),
             Self::Passwords => f.write_str("recorded; the next leader will set the new passwords"),
         }
     }
@@ -291,6 +310,12 @@ impl Display for Precondition {
             Self::LeaderMatches => "the leader is the given member",
             Self::NoSwitchoverPending => "no switchover is pending",
             Self::HasCandidate => "a member can take over",
+            Self::MemberExists => "the member exists",
+            Self::ServerRemains => "another member with PostgreSQL remains",
+            Self::MajorityRemains => "a majority of the remaining voters is reachable",
+            Self::StandbysRemain => "enough standbys remain for strict mode",
+            Self::NotInMaintenanceMode => "maintenance mode is off",
+            Self::BackupsRemain => "the member does not have the directory of the backups",
             Self::PossibleLoss => "possible loss of data",
             Self::LogicalSlots => "logical slots",
             Self::Candidate(requirement) => match requirement {
@@ -309,6 +334,7 @@ impl Display for Precondition {
                     "the standbys have all WAL from before the last promotion"
                 }
                 Requirement::IsSynchronous => "the candidate is a synchronous standby",
+                Requirement::HasSameCollation => "the candidate sorts text as the leader does",
                 Requirement::HasRecentWal => "the candidate's lag is within the limit",
                 Requirement::DidNotFailInLastLease
                 | Requirement::HasRelatedData

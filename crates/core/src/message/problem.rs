@@ -21,6 +21,8 @@ impl Display for Problem {
             | Self::SuperuserLoginFails(_)
             | Self::SessionsBlocked { .. } => connections(self, f),
             Self::Backup(problem) => problem.fmt(f),
+            Self::OtherCollation { .. } | Self::NewHowdah | Self::NewPostgres { .. } => installed(self, f),
+            Self::RecordRejected(why) => write!(f, "the cluster does not accept this member: {why}"),
             Self::UnguardedServer => f.write_str(
                 "PostgreSQL was started outside Howdah, and can become a second primary: stop it with `pg_ctl stop`",
             ),
@@ -75,6 +77,28 @@ impl Display for Problem {
                  `howdah reload`"
             ),
         }
+    }
+}
+
+fn installed(problem: &Problem, f: &mut Formatter<'_>) -> Result {
+    match problem {
+        Problem::OtherCollation { database, collation, recorded, actual } => write!(
+            f,
+            "this machine has version {actual} of {} in database {database}, but the indexes were built with \
+             {recorded}, so a search can miss rows: install the same libraries on all members, or rebuild the \
+             indexes as described in docs/collations.md",
+            collation.as_ref().map_or("the default collation".to_owned(), |name| format!("collation {name}"))
+        ),
+        Problem::NewHowdah => f.write_str(
+            "another version of Howdah is installed, but not running: run `howdah restart --agents`",
+        ),
+        Problem::NewPostgres { installed, running } => write!(
+            f,
+            "PostgreSQL {} is installed, but {} is running: run `howdah restart --rolling`",
+            super::postgres_version(*installed),
+            super::postgres_version(*running)
+        ),
+        _ => Ok(()),
     }
 }
 

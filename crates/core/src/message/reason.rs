@@ -41,6 +41,8 @@ impl Display for Reason {
             | Self::UnusableData(_)
             | Self::AwaitsOtherServer
             | Self::AwaitsNewAddress
+            | Self::AwaitsPartner(_)
+            | Self::Witness
             | Self::OtherSystem { .. }
             | Self::Paused
             | Self::LeavesPause
@@ -129,6 +131,12 @@ fn local(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::AwaitsOtherServer => {
             f.write_str("waiting to take over the data: stop the PostgreSQL server that uses it, with `pg_ctl stop`")
         }
+        Reason::AwaitsPartner(partner) => write!(
+            f,
+            "waiting for {partner}, which may have taken over; start Howdah there or, if `howdah recover` was not run \
+             there, run `howdah failover`"
+        ),
+        Reason::Witness => f.write_str("storing the replicated log as a witness"),
         Reason::AwaitsNewAddress => {
             f.write_str("waiting until the cluster has accepted this member's new address")
         }

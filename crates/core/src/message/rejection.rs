@@ -12,6 +12,11 @@ impl Display for Rejection {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::AlreadyFounded => f.write_str("the Raft group already exists"),
+            Self::SurvivorsMissing(_)
+            | Self::StillNeeded(_)
+            | Self::OtherKind(_)
+            | Self::Retired(_)
+            | Self::TooOld { .. } => membership(self, f),
             Self::SecretsSet => f.write_str("the passwords are already set"),
             Self::OtherSettings(version) => {
                 write!(f, "the settings have changed meanwhile, to version {version}; try again")
@@ -35,14 +40,6 @@ impl Display for Rejection {
                 write!(f, "the cluster already has {TOKENS_MAX} tokens; revoke unused ones")
             }
             Self::NoSuchAudit => f.write_str("the audit log has no such entry"),
-            Self::Retired(node) => write!(
-                f,
-                "node {node} was removed from the group; the member must join as a new node"
-            ),
-            Self::TooOld { member, required } => write!(
-                f,
-                "{member} runs a version that is too old for the cluster (feature level {required} is required)"
-            ),
             Self::Paused => {
                 f.write_str("the cluster is in maintenance mode; `howdah resume` ends it")
             }
@@ -74,6 +71,30 @@ impl Display for Rejection {
             | Self::NoSwitchover
             | Self::Behind { .. } => election(self, f),
         }
+    }
+}
+
+fn membership(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
+    match rejection {
+        Rejection::SurvivorsMissing(names) => write!(
+            f,
+            "the recovery waits for {}; start Howdah there, or {ACCEPT_LOSS}",
+            list(names)
+        ),
+        Rejection::StillNeeded(member) => write!(f, "the cluster still needs {member}"),
+        Rejection::OtherKind(member) => write!(
+            f,
+            "{member} cannot change between a witness and a member with PostgreSQL; use another name, or first \
+             run `howdah member remove {member}`"
+        ),
+        Rejection::Retired(node) => {
+            write!(f, "node {node} was removed from the group; the member must join as a new node")
+        }
+        Rejection::TooOld { member, required } => write!(
+            f,
+            "{member} runs a version that is too old for the cluster (feature level {required} is required)"
+        ),
+        _ => Ok(()),
     }
 }
 
@@ -239,6 +260,9 @@ impl Display for Ineligible {
                 f.write_str("the standbys do not have all WAL from before the last promotion yet")
             }
             Self::NotSynchronous => f.write_str("not a synchronous standby"),
+            Self::OtherCollation => f.write_str(
+                "it sorts text differently than the indexes assume (see `howdah switchover --allow-collation-change`)",
+            ),
             Self::UnknownOrigin => {
                 f.write_str("the origin of the data is unknown: it has not followed a leader yet")
             }

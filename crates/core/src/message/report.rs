@@ -1,8 +1,8 @@
 use std::fmt::{Display, Formatter, Result};
 use std::time::Duration;
 
-use crate::MemberName;
 use crate::report::{Finding, MemberFinding, NotWritable, Readiness, Synchrony};
+use crate::{MemberName, Rejection};
 
 const CHECK_LOG: &str = "check its log: journalctl -u howdah";
 
@@ -29,10 +29,25 @@ pub(crate) fn no_status_for(age: Duration) -> String {
     format!("no status received for {:.1} s", age.as_secs_f64())
 }
 
+pub(crate) fn answers_as_other_node() -> String {
+    "a Howdah with this name has answered, but it has not joined this cluster's Raft group"
+        .to_owned()
+}
+
 impl Display for NotWritable {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::NoData => f.write_str("the cluster has no data yet"),
+            Self::NoMajority(voters) => write!(
+                f,
+                "only {} of {} voters are reachable, which is not a majority; start the others or, if they are lost \
+                 for good, run `howdah recover`",
+                voters.reachable, voters.total
+            ),
+            Self::Recovering(awaited) if awaited.is_empty() => {
+                f.write_str("the recovery waits until the lease of the last leader has expired")
+            }
+            Self::Recovering(awaited) => Rejection::SurvivorsMissing(awaited.clone()).fmt(f),
             Self::ElectionOpen(epoch) => write!(f, "an election is open for epoch {epoch}"),
             Self::NoLeader { paused: false } => f.write_str("there is no leader"),
             Self::NoLeader { paused: true } => f.write_str(
@@ -85,7 +100,8 @@ impl Finding {
                      reachable, the cluster has no primary",
                     voters.reachable, voters.total
                 ),
-                "start the missing members, or repair the network between them",
+                "start the missing members, or repair the network between them; if they are lost for good, run \
+                 `howdah recover`",
             ),
             Self::VotersMissing(voters) => text(
                 format!("only {} of {} voters can be reached", voters.reachable, voters.total),
@@ -109,7 +125,14 @@ impl Finding {
             ),
             Self::TwoVoters => text(
                 "the cluster has only two voters; the loss of either one stops it",
-                "add a third member",
+                "add a third member, which can be a witness, with `howdah member add`",
+            ),
+            Self::OneVoter(voter) => text(
+                format!(
+                    "{voter} is the only voter, so no other member takes over by itself if its machine fails"
+                ),
+                "add a witness with `howdah member add NAME=HOST --witness`; until then, a failover needs \
+                 `howdah recover`",
             ),
             Self::DifferentVersions(versions) => {
                 let [oldest, newest] = versions
@@ -134,8 +157,11 @@ impl Finding {
 fn member_text(name: &MemberName, finding: &MemberFinding) -> FindingText {
     match finding {
         MemberFinding::Unreachable(reason) => text(
-            format!("unreachable: {reason}"),
-            "check that its machine and howdah are running, and that its gRPC port is open",
+            format!("unreachable: {reason}").trim_end_matches(": ").to_owned(),
+            format!(
+                "check that its machine and howdah are running, and that its gRPC port is open; if it will not \
+                 return, run `howdah member replace {name}` or `howdah member remove {name}`"
+            ),
         ),
         MemberFinding::Problem { problem, .. } => {
             // The text of a problem ends with its remedy.
@@ -160,7 +186,7 @@ fn member_text(name: &MemberName, finding: &MemberFinding) -> FindingText {
             let changes = changes.collect::<Vec<_>>().join(", ");
             text(
                 format!("parameters need a restart of PostgreSQL: {changes}"),
-                "run `howdah restart --pending`",
+                "run `howdah restart --pending --rolling`",
             )
         }
         MemberFinding::ReplayBehind { bytes } => text(

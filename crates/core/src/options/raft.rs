@@ -8,3 +8,6 @@ pub const SOCKET: &str = "control";
 
 /// Maximum number of voters in the Raft group. Further members join it without a vote.
 pub const MAX_VOTERS: usize = 5;
+
+/// Name of the file in the directory of the Raft store with which `howdah adopt` requests a new Raft group.
+pub const ADOPT: &str = "adopt";

@@ -48,6 +48,8 @@ pub struct ClusterReport {
     pub pause_wanted: bool,
     /// In alphabetical order.
     pub members: Vec<MemberReport>,
+    /// The members without PostgreSQL, in alphabetical order.
+    pub witnesses: Vec<MemberReport>,
 }
 
 /// One member of a [`ClusterReport`]. The positions of an unreachable member are the last ones that it has reported.
@@ -89,6 +91,8 @@ pub struct MemberReport {
     pub server_version: Option<u32>,
     pub started_at: Option<WallTime>,
     pub promise: Epoch,
+    /// `None` if it has not reported its version of Howdah.
+    pub howdah_version: Option<String>,
     pub pending_restart: BTreeMap<String, PendingChange>,
 }
 
@@ -126,17 +130,37 @@ pub struct Synchrony {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotWritable {
     NoData,
+    NoMajority(Voters),
+    /// The lease of the old Raft group has not expired yet, or these survivors have not joined the new one.
+    Recovering(Vec<MemberName>),
     ElectionOpen(Epoch),
-    NoLeader { paused: bool },
+    NoLeader {
+        paused: bool,
+    },
     LeaderUnreachable(MemberName),
-    LeaderNotReady { leader: MemberName, reason: Reported<Reason> },
+    LeaderNotReady {
+        leader: MemberName,
+        reason: Reported<Reason>,
+    },
     LeaderStalled(MemberName),
-    CommitsWait { why: Reported<WaitingCommits>, waited: Duration },
+    CommitsWait {
+        why: Reported<WaitingCommits>,
+        waited: Duration,
+    },
 }
 
 impl ClusterReport {
     pub fn member(&self, name: &str) -> Option<&MemberReport> {
         self.members.iter().find(|member| member.name.0 == name)
+    }
+
+    /// The members with PostgreSQL, and then the witnesses.
+    pub fn all_members(&self) -> impl Iterator<Item = &MemberReport> + Clone {
+        self.members.iter().chain(&self.witnesses)
+    }
+
+    pub fn any_member(&self, name: &str) -> Option<&MemberReport> {
+        self.all_members().find(|member| member.name.0 == name)
     }
 
     pub fn is_leader(&self, name: &str) -> bool {
@@ -147,6 +171,10 @@ impl ClusterReport {
 impl MemberReport {
     pub fn leads(&self) -> bool {
         self.role == MemberRole::Leader
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.role == MemberRole::Witness
     }
 
     /// Whether a boolean tag is set.
@@ -163,6 +191,7 @@ impl MemberReport {
 impl ClusterView<'_> {
     pub fn report(&self) -> ClusterReport {
         let (state, record) = (self.state, self.state.leader.as_ref());
+        let witnesses = state.membership.witnesses.keys();
         ClusterReport {
             scope: state.scope.clone(),
             system_identifier: state.system_identifier(),
@@ -188,6 +217,7 @@ impl ClusterView<'_> {
             paused: record.is_some_and(|record| record.paused),
             pause_wanted: state.pause_wanted,
             members: state.members.keys().filter_map(|name| self.member_report(name)).collect(),
+            witnesses: witnesses.filter_map(|name| self.member_report(name)).collect(),
         }
     }
 
@@ -205,7 +235,7 @@ impl ClusterView<'_> {
 
     /// `None` if `name` is not a member.
     pub fn member_report(&self, name: &MemberName) -> Option<MemberReport> {
-        let member = self.state.members.get(name)?;
+        let member = self.state.any_member(name)?;
         let unreachable = MemberReport {
             name: name.clone(),
             host: member.postgres_address.clone(),
@@ -219,7 +249,13 @@ impl ClusterView<'_> {
             fenced: self.state.fenced.contains(name),
             ..MemberReport::default()
         };
-        let Some((status, age)) = self.status_of(name) else { return Some(unreachable) };
+        let Some((status, age)) = self.status_of(name) else {
+            let reason = self.is_other_node(name).then(crate::message::answers_as_other_node);
+            return Some(MemberReport {
+                reason: Reported::Text(reason.unwrap_or_default()),
+                ..unreachable
+            });
+        };
         let receive_lsn = Some(status.position.lsn).filter(|lsn| *lsn != Lsn(0));
         let last_known = MemberReport {
             age,
@@ -231,6 +267,7 @@ impl ClusterView<'_> {
             server_version: status.server_version,
             started_at: status.started_at,
             promise: status.promise,
+            howdah_version: status.agent.as_ref().map(|agent| agent.version.clone()),
             ..unreachable
         };
         if self.recent_status(name).is_none() {
@@ -266,6 +303,8 @@ impl ClusterView<'_> {
     fn role(&self, name: &MemberName) -> MemberRole {
         if self.leader() == Some(name) {
             MemberRole::Leader
+        } else if self.state.is_witness(name) {
+            MemberRole::Witness
         } else if !self.is_sync_standby(name) {
             MemberRole::Replica
         } else if self.state.settings.synchronous_mode == Mode::Quorum {

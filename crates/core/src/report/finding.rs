@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use super::problem::Problem;
 use super::{
-    ClusterReport, MemberReport, MemberState, NotWritable, PendingChange, Reported, Voters,
+    ClusterReport, MemberReport, MemberState, NotWritable, PendingChange, RaftRole, Reported,
+    Voters,
 };
 use crate::{MemberName, Reason};
 
@@ -36,6 +37,8 @@ pub enum Finding {
     PauseRequested,
     NoCandidate,
     TwoVoters,
+    /// There are several members with PostgreSQL, but only this one votes.
+    OneVoter(MemberName),
     /// The oldest and the newest version of PostgreSQL, each with a member that runs it.
     DifferentVersions([(u32, MemberName); 2]),
     /// The members have applied the same entries, but have different states. The cause is a bug or defective memory.
@@ -49,7 +52,7 @@ pub enum Finding {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberFinding {
     Unreachable(Reported<Reason>),
-    Problem { problem: Reported<Problem>, leads: bool },
+    Problem { problem: Reported<Problem>, is_urgent: bool },
     Fenced,
     Copying { percent: u32 },
     NotReplicating { state: MemberState, reason: Reported<Reason> },
@@ -69,12 +72,13 @@ impl Finding {
             | Self::PauseRequested
             | Self::NoCandidate
             | Self::TwoVoters
+            | Self::OneVoter(_)
             | Self::DifferentVersions(_) => Severity::Warning,
             Self::Member(_, finding) => match finding {
-                MemberFinding::Unreachable(_) | MemberFinding::Problem { leads: true, .. } => {
+                MemberFinding::Unreachable(_) | MemberFinding::Problem { is_urgent: true, .. } => {
                     Severity::Error
                 }
-                MemberFinding::Problem { leads: false, .. }
+                MemberFinding::Problem { is_urgent: false, .. }
                 | MemberFinding::Fenced
                 | MemberFinding::Copying { .. }
                 | MemberFinding::NotReplicating { .. }
@@ -97,7 +101,7 @@ impl ClusterReport {
     /// What needs attention, errors first.
     pub fn findings(&self) -> Vec<Finding> {
         let mut found = self.cluster_findings();
-        for member in &self.members {
+        for member in self.all_members() {
             let of_member = self.member_findings(member).into_iter();
             found.extend(of_member.map(|finding| Finding::Member(member.name.clone(), finding)));
         }
@@ -134,6 +138,9 @@ impl ClusterReport {
         }
         if voters.total == 2 {
             found.push(Finding::TwoVoters);
+        } else if voters.total == 1 && self.members.len() > 1 {
+            let voter = self.members.iter().find(|member| member.raft_role == RaftRole::Voter);
+            found.extend(voter.map(|voter| Finding::OneVoter(voter.name.clone())));
         }
         found
     }
@@ -144,8 +151,18 @@ impl ClusterReport {
         }
         let leads = member.leads();
         let problems = member.problems.iter().cloned();
-        let mut found: Vec<_> =
-            problems.map(|problem| MemberFinding::Problem { problem, leads }).collect();
+        let finding = |problem| {
+            // A pending upgrade endangers no writes.
+            let is_upgrade = matches!(
+                problem,
+                Reported::Known(Problem::NewHowdah | Problem::NewPostgres { .. })
+            );
+            MemberFinding::Problem { problem, is_urgent: leads && !is_upgrade }
+        };
+        let mut found: Vec<_> = problems.map(finding).collect();
+        if member.is_witness() {
+            return found;
+        }
         if member.fenced {
             found.push(MemberFinding::Fenced);
         } else if !leads && !member.gets_wal() && self.not_writable.is_none() {

@@ -12,6 +12,7 @@ pub mod problem;
 mod problem_kind;
 mod raft;
 mod readiness;
+mod removal;
 mod restart;
 mod status;
 mod view;
@@ -26,7 +27,7 @@ pub use problem_kind::{ProblemKind, ProblemStore};
 pub use raft::{GroupNode, RaftStatus, Voters};
 pub use readiness::{Readiness, ReadinessHistory};
 pub use restart::{RestartConditions, RestartOrder};
-pub use status::{BackupFacts, MemberStatus, ProxyReport, ReceivedStatus, WalSender};
+pub use status::{AgentFacts, BackupFacts, MemberStatus, ProxyReport, ReceivedStatus, WalSender};
 pub use view::ClusterView;
 
 /// A fact that another process has reported.

@@ -68,11 +68,12 @@ impl MemberState {
 }
 
 named!(
-    /// The names are those of `patronictl list`.
+    /// The names are those of `patronictl list`, except `Witness`.
     MemberRole {
         Leader = "Leader",
         SyncStandby = "Sync Standby",
         QuorumStandby = "Quorum Standby",
+        Witness = "Witness",
         #[default]
         Replica = "Replica",
     }

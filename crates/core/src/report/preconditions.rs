@@ -6,7 +6,11 @@ use crate::eligibility::{Evidence, Ineligible, Requirement, preferred_candidate}
 use crate::operation::{Check, Found, OperationError, PossibleLoss, Precondition};
 use crate::protection::Protection;
 
-fn check(precondition: Precondition, found: Found, unmet: Option<OperationError>) -> Check {
+pub(super) fn check(
+    precondition: Precondition,
+    found: Found,
+    unmet: Option<OperationError>,
+) -> Check {
     Check { precondition, unmet, found }
 }
 
@@ -70,6 +74,14 @@ impl ClusterView<'_> {
         (checks, candidate.cloned())
     }
 
+    /// The check that refuses a switchover to a candidate with another collation; `None` if it has the same.
+    pub fn collation_check(&self, candidate: &MemberName) -> Option<Check> {
+        let requirement = Requirement::HasSameCollation;
+        let reason = requirement.unmet(self.state, candidate, &Evidence::None)?;
+        let unmet = Some(not_ready(candidate, reason.clone()));
+        Some(check(Precondition::Candidate(requirement), Found::Ineligible(reason), unmet))
+    }
+
     pub fn failover_checks(
         &self,
         candidate: Option<&MemberName>,
@@ -92,7 +104,7 @@ impl ClusterView<'_> {
         checks
     }
 
-    fn has_majority(&self) -> Check {
+    pub fn has_majority(&self) -> Check {
         let voters = self.voters();
         let unmet = (!voters.has_quorum).then_some(OperationError::NoMajority);
         let found = if voters.lacks_only_a_raft_leader() {

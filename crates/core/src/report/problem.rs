@@ -132,6 +132,23 @@ pub enum Problem {
         role: String,
         cause: Diagnostic,
     },
+    /// An index was built with another version of a collation than this member's libraries have.
+    OtherCollation {
+        database: String,
+        /// `None` for the database's default.
+        collation: Option<String>,
+        recorded: String,
+        actual: String,
+    },
+    /// The file of the running program was replaced.
+    NewHowdah,
+    /// The programs have another version than the running server; 150018 is version 15.18.
+    NewPostgres {
+        installed: u32,
+        running: u32,
+    },
+    /// The replicated state does not accept this member's record.
+    RecordRejected(crate::Rejection),
     /// A background task has panicked or returned, and was started again.
     TaskEnded {
         task: String,

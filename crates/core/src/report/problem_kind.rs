@@ -90,6 +90,14 @@ pub enum ProblemKind {
     Drill,
     BackupKey,
     Restoring,
+    /// The replicated state does not accept this member's record.
+    Record,
+    /// The libraries sort text differently than the indexes assume.
+    Collation,
+    /// The file of Howdah's program was replaced since the agent started.
+    NewHowdah,
+    /// The same for PostgreSQL.
+    NewPostgres,
     /// The background task with this name has ended.
     Task(String),
 }

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterView, GroupNode, MemberStatus};
-use crate::options::raft::MAX_VOTERS;
+use crate::voters::voters_for;
 use crate::{BootInstant, MemberName};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ impl ReadinessHistory {
         if view.voters().has_quorum {
             self.had_majority = view.now;
         }
-        if serves(view.own) || view.leader().is_none() {
+        if serves(view) || view.leader().is_none() {
             self.served = view.now;
         }
         let is_long_ago = |at| view.now.since(at) > view.state.settings.timings().unready_after;
@@ -58,26 +58,31 @@ impl ReadinessHistory {
     }
 }
 
-fn serves(own: &MemberStatus) -> bool {
-    own.running && own.admits_clients && own.state.is_up()
+fn serves(view: &ClusterView<'_>) -> bool {
+    let own = view.own;
+    view.state.is_witness(view.me) || own.running && own.admits_clients && own.state.is_up()
 }
 
 fn after_start(view: &ClusterView<'_>) -> Readiness {
     let (own, raft) = (view.own, view.raft);
     let is_in = |nodes: &[GroupNode]| nodes.iter().any(|node| node.node_id == raft.node_id);
-    let has_joined =
-        is_in(&raft.voters) || raft.voters.len() >= MAX_VOTERS && is_in(&raft.learners);
+    let is_reachable =
+        |node: &&GroupNode| view.recent_status(&node.member.as_str().into()).is_some();
+    let available = raft.voters.len() + raft.learners.iter().filter(is_reachable).count();
+    let is_spare = is_in(&raft.learners) && raft.voters.len() >= voters_for(available);
+    let has_joined = is_in(&raft.voters) || is_spare;
     let leads = view.leader() == Some(view.me);
-    let uses_archive = view.state.members.get(view.me).is_some_and(|me| me.tags.nostream());
+    let needs_no_stream = view.state.members.get(view.me).is_some_and(|me| me.tags.nostream())
+        || view.state.is_witness(view.me);
     if !view.voters().has_quorum {
         Readiness::NoMajority
     } else if !has_joined {
         Readiness::Joining
     } else if !is_reached(view) {
         Readiness::NotReached
-    } else if !serves(own) || leads && !own.checkpointed {
+    } else if !serves(view) || leads && !own.checkpointed {
         Readiness::NotServing
-    } else if leads || uses_archive || own.streaming_epoch == Some(view.state.epoch()) {
+    } else if leads || needs_no_stream || own.streaming_epoch == Some(view.state.epoch()) {
         Readiness::Ready
     } else {
         Readiness::NotStreaming
@@ -120,6 +125,7 @@ mod tests {
         fn new() -> Self {
             let mut state = ClusterState::default();
             state.settings.ttl_ms = 5000;
+            state.members.insert("n2".into(), crate::Member::default());
             let (holder, epoch) = ("n2".into(), Epoch(3));
             state.leader = Some(LeaderRecord {
                 holder,

@@ -84,9 +84,20 @@ pub struct MemberStatus {
     /// The version of the cluster's passwords that the roles have.
     pub secrets_version: u64,
 
+    /// `None` before version 0.3.0.
+    pub agent: Option<AgentFacts>,
     pub proxy: ProxyReport,
     /// `None` if the member has no section `backup`.
     pub backups: Option<BackupFacts>,
+}
+
+/// The process that sends a status.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentFacts {
+    /// The version of Howdah.
+    pub version: String,
+    pub started_at: WallTime,
 }
 
 /// The latest status of another member.

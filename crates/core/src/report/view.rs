@@ -30,7 +30,14 @@ impl<'a> ClusterView<'a> {
         if name == self.me {
             return Some((self.own, Duration::ZERO));
         }
-        self.peers.get(name).map(|report| (&*report.status, self.now.since(report.at)))
+        let report = self.peers.get(name).filter(|_| !self.is_other_node(name))?;
+        Some((&*report.status, self.now.since(report.at)))
+    }
+
+    /// Whether the last status under this name is from a node of another Raft group, or of none.
+    pub(super) fn is_other_node(&self, name: &MemberName) -> bool {
+        let recorded = self.state.any_member(name).map(|member| member.node_id);
+        self.peers.get(name).is_some_and(|report| Some(report.status.node_id) != recorded)
     }
 
     /// The status of a member, unless it is older than `ttl`. Decisions require a newer one, see [`Self::recent_peer`].
@@ -76,6 +83,17 @@ impl<'a> ClusterView<'a> {
 
     /// Why the cluster cannot accept writes, as far as this member knows; `None` if it can.
     pub fn why_not_writable(&self) -> Option<NotWritable> {
+        let (why, voters) = (self.why_no_primary()?, self.voters());
+        let is_minority = !voters.has_quorum && voters.reachable * 2 <= voters.total;
+        let has_data = why != NotWritable::NoData;
+        Some(if is_minority && voters.total > 0 && has_data {
+            NotWritable::NoMajority(voters)
+        } else {
+            why
+        })
+    }
+
+    fn why_no_primary(&self) -> Option<NotWritable> {
         if self.state.system_identifier().is_none() {
             return Some(NotWritable::NoData);
         }
@@ -85,6 +103,13 @@ impl<'a> ClusterView<'a> {
         let Some(leader) = self.leader() else {
             return Some(NotWritable::NoLeader { paused: self.state.paused() });
         };
+        if self
+            .state
+            .held()
+            .is_some_and(|record| record.incarnation == Incarnation(0) && record.evicted)
+        {
+            return Some(NotWritable::Recovering(self.state.awaited_survivors()));
+        }
         let Some(status) = self.recent_status(leader) else {
             return Some(NotWritable::LeaderUnreachable(leader.clone()));
         };

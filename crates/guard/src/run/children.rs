@@ -14,6 +14,7 @@ use super::kill::{KillReason, send};
 use super::link::Link;
 use crate::clock::boot_now;
 use crate::log::log;
+use crate::options::EXIT_FOR_INSTALLED;
 use crate::procfs::Scan;
 use crate::spawn::{Program, spawn};
 use crate::vip::VipProcess;
@@ -192,6 +193,11 @@ impl Guard {
         self.kill_helpers();
         if self.shuts_down_after_agent(code) {
             return;
+        }
+        if code == Some(EXIT_FOR_INSTALLED.into())
+            && let Some(installed) = self.command.installed.take()
+        {
+            self.command.program = installed;
         }
         let status = describe(code, signal);
         if self.options.agent_restart {

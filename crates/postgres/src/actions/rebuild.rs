@@ -127,16 +127,23 @@ pub async fn rewind(
     let kept = keep_common_wal(&data_dir, fork, &control).await?;
     let (database, epoch) = (check_source(postgres, &from).await?, postgres.state().epoch());
     keep_log(postgres).await?;
+    let mut found = None;
     let rewinding =
         rewind::run_rewind(&postgres.install, &data_dir, &control, &from, database, |line| {
             if let Some(percent) = percent_of(line) {
                 postgres.set_progress(percent, 0);
             }
+            found = found.or(fork_of(line));
             tracing::debug!(line, "pg_rewind");
         });
     tokio::select! {
         result = rewinding => result?,
         why = until_epoch_ends(postgres, epoch) => return Err(why),
+    }
+    // A history file can name a timeline that was never reached. The marker remains, so the data is copied next.
+    if let Some(found) = found.filter(|found| *found > fork.lsn) {
+        let why = format!("pg_rewind has assumed that the data diverges at {found}, not at {fork}");
+        return Err(RequestError::Failed(why));
     }
     postgres.forget_damage();
     if let Some(kept) = kept {
@@ -316,4 +323,9 @@ async fn check_source(
 fn percent_of(line: &str) -> Option<u32> {
     let (before, _) = line.split_once("%)")?;
     before.rsplit_once('(')?.1.trim().parse().ok()
+}
+
+/// The position in pg_rewind's line `servers diverged at WAL location 0/3000000 on timeline 1`.
+fn fork_of(line: &str) -> Option<howdah_core::Lsn> {
+    line.split_once("diverged at WAL location ")?.1.split(' ').next()?.parse().ok()
 }

@@ -20,7 +20,7 @@ const MAGIC: &[u8; 8] = b"HOWDAHID";
 const FORMAT: u32 = 1;
 const HEADER: usize = 16;
 /// Name of the file that [`save_copy`] writes.
-pub(super) const COPY: &str = "identity";
+pub const COPY: &str = "identity";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loaded {

@@ -4,6 +4,7 @@ pub mod local;
 pub mod pgbouncer;
 pub mod problems;
 pub mod procs;
+pub mod provision;
 pub mod roles;
 pub mod server_log;
 pub mod session;

@@ -18,7 +18,7 @@ const REWIND_FUNCTIONS: [&str; 4] = [
 ];
 
 /// Turns off the logging of the session's statements.
-const UNLOGGED: &str = "SET log_statement = 'none'; SET log_min_duration_statement = -1; \
+pub(crate) const UNLOGGED: &str = "SET log_statement = 'none'; SET log_min_duration_statement = -1; \
                         SET log_min_error_statement = 'panic'; SET log_duration = off";
 
 /// Attributes of a role that can always log in.

@@ -109,6 +109,18 @@ pub fn render(entries: &[HistoryEntry], reason: &str) -> String {
     entries.iter().map(|e| format!("{}\t{}\t{reason}\n", e.timeline, e.end)).collect()
 }
 
+/// The same history without the timelines that were never reached; see [`parse`]. pg_rewind does not ignore them, and
+/// would find a later fork point.
+pub fn without_unreached(name: &str, text: &str) -> Result<String, HistoryError> {
+    let entries = parse(name, text)?;
+    let (comments, others): (Vec<&str>, Vec<&str>) =
+        text.lines().filter(|line| !line.trim().is_empty()).partition(|line| line.starts_with('#'));
+    if others.len() == entries.len() {
+        return Ok(text.to_owned());
+    }
+    Ok(comments.iter().fold(render(&entries, "restore"), |text, line| text + line + "\n"))
+}
+
 /// Ancestors of a timeline, oldest first, from its history file in pg_wal. Timeline 1 has none and
 /// needs no file; a comment-only file contains none.
 pub fn read_history(
@@ -203,6 +215,14 @@ mod tests {
 
     fn entry(timeline: u32, end: u64) -> HistoryEntry {
         HistoryEntry { timeline: Timeline(timeline), end: Lsn(end) }
+    }
+
+    #[test]
+    fn a_timeline_that_a_restore_has_not_reached_is_left_out() {
+        let reached = "1\t0/10000000\tno recovery target specified\n\n# mark\n";
+        assert_eq!(without_unreached("f", reached).unwrap(), reached);
+        let text = format!("{reached}18\t0/9000000\tbefore 2030-05-01\n");
+        assert_eq!(without_unreached("f", &text).unwrap(), "1\t0/9000000\trestore\n# mark\n");
     }
 
     #[test]

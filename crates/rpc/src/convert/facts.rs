@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use howdah_core::report::problem::WaitingCommits;
-use howdah_core::report::{BackupFacts, MemberStatus, Readiness, Reported};
+use howdah_core::report::{AgentFacts, BackupFacts, MemberStatus, Readiness, Reported};
 use howdah_core::{Epoch, Incarnation, Lsn, MemberName, Problem, Reason};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,8 @@ struct Sent<'a> {
     inspected_in: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     candidacy: Option<Epoch>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agent: Option<&'a AgentFacts>,
 }
 
 pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
@@ -44,6 +46,7 @@ pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
         uses_member_certificate: status.uses_member_certificate,
         inspected_in: status.inspected_in,
         candidacy: status.candidacy,
+        agent: status.agent.as_ref(),
     };
     serde_json::to_vec(&facts).unwrap_or_default()
 }
@@ -64,6 +67,7 @@ pub(super) struct Received {
     pub uses_member_certificate: bool,
     pub inspected_in: Option<u64>,
     pub candidacy: Option<Epoch>,
+    pub agent: Option<AgentFacts>,
 }
 
 /// `None` for `null`. If this version does not know the fact, the text contains only its name.

@@ -4,7 +4,9 @@ use howdah_core::backup::{Ended, Run};
 use howdah_core::operation::{
     Check, Ending, LocalRefusal, OperationError, Progress, ReloadError, Reloaded,
 };
+use howdah_core::reason::Diagnostic;
 
+use crate::peer_client::TaskResult;
 use crate::{control, peer};
 
 impl From<Progress> for control::Progress {
@@ -93,6 +95,30 @@ impl From<Result<(), LocalRefusal>> for peer::ReinitResponse {
 impl From<Result<(), LocalRefusal>> for peer::RestartResponse {
     fn from(answer: Result<(), LocalRefusal>) -> Self {
         Self { accepted: answer.is_ok(), refusal: encode_refusal(answer.err()), ..Self::default() }
+    }
+}
+
+impl From<TaskResult> for peer::TaskResponse {
+    fn from(result: TaskResult) -> Self {
+        let encode = |change: &howdah_core::provision::Change| {
+            serde_json::to_vec(change).unwrap_or_default()
+        };
+        match result {
+            Ok(changes) => {
+                Self { changes: changes.iter().map(encode).collect(), error: String::new() }
+            }
+            Err(Diagnostic(error)) => Self { error, ..Self::default() },
+        }
+    }
+}
+
+impl From<peer::TaskResponse> for TaskResult {
+    fn from(peer::TaskResponse { changes, error }: peer::TaskResponse) -> Self {
+        if !error.is_empty() {
+            return Err(Diagnostic(error));
+        }
+        let decoded = changes.iter().map(|change| serde_json::from_slice(change));
+        decoded.collect::<Result<_, _>>().map_err(|why| Diagnostic(why.to_string()))
     }
 }
 

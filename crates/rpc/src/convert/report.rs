@@ -32,6 +32,7 @@ impl From<ClusterReport> for ClusterStatus {
             ttl_ms: report.ttl_ms,
             answered_by: report.answered_by.0,
             members: report.members.into_iter().map(Member::from).collect(),
+            witnesses: report.witnesses.into_iter().map(Member::from).collect(),
             open_election: report.open_election.unwrap_or_default().0,
             switchover: report
                 .switchover
@@ -73,6 +74,7 @@ impl From<ClusterStatus> for ClusterReport {
             paused: status.paused,
             pause_wanted: status.pause_wanted,
             members: status.members.into_iter().map(MemberReport::from).collect(),
+            witnesses: status.witnesses.into_iter().map(MemberReport::from).collect(),
         }
     }
 }
@@ -107,6 +109,7 @@ impl From<MemberReport> for Member {
             server_version: member.server_version.unwrap_or(0),
             postmaster_start_ms: member.started_at.unwrap_or_default().0,
             promise: member.promise.0,
+            howdah_version: member.howdah_version.unwrap_or_default(),
             pending_restart: encode_pending(&member.pending_restart),
             fenced: member.fenced,
             troubles: member.problems.iter().map(ToString::to_string).collect(),
@@ -150,6 +153,7 @@ impl From<Member> for MemberReport {
             server_version: present(member.server_version),
             started_at: present(WallTime(member.postmaster_start_ms)),
             promise: Epoch(member.promise),
+            howdah_version: present(member.howdah_version),
             pending_restart: decode_pending(member.pending_restart),
         }
     }
@@ -198,6 +202,7 @@ mod tests {
             name: "n1".into(),
             host: "a:1".into(),
             control_address: "a:2".into(),
+            howdah_version: "0.3.0".into(),
             api_url: "http://a:3/patroni".into(),
             role: "Sync Standby".into(),
             state: "a state of a newer version".into(),
@@ -232,6 +237,7 @@ mod tests {
         let scheduled =
             control::ScheduledOperation { operation, at_ms: 1, member: "n1".into(), candidate };
         let status = ClusterStatus {
+            witnesses: Vec::new(),
             scope: "demo".into(),
             system_identifier: 1,
             epoch: 2,

@@ -105,6 +105,7 @@ impl From<Status> for MemberStatus {
             was_writable: status.was_writable,
             inspected_in: facts.inspected_in,
             candidacy: facts.candidacy,
+            agent: facts.agent,
             progress: status.in_progress.then_some(progress),
             running: status.running,
             in_recovery: status.in_recovery,
@@ -188,7 +189,12 @@ mod tests {
     /// No field has its default value, so that a field that the conversion forgets is noticed.
     fn full_status() -> MemberStatus {
         let waiting = Reported::Known(WaitingCommits { missing: vec!["n2".into()] });
+        let agent = howdah_core::report::AgentFacts {
+            version: "0.3.0".into(),
+            started_at: howdah_core::WallTime(7),
+        };
         MemberStatus {
+            agent: Some(agent),
             member: "n1".into(),
             node_id: NodeId(1),
             incarnation: Incarnation(2),

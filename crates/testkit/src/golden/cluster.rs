@@ -60,6 +60,7 @@ impl Cluster {
                 });
             }
             "failover" => failover(sim, args),
+            "remove" => sim.remove(&args.member()?),
             _ => {
                 let member = args.member()?;
                 if !sim.has_member(&member) {

@@ -74,7 +74,7 @@ impl Sim {
         let primary = self.machines.iter().find_map(|(name, machine)| {
             let server = machine.server.as_ref()?;
             let current = server.primary_epoch == Some(sync.epoch) && server.admits_clients();
-            (current && !server.altered).then_some((name, server))
+            (current && !server.altered && !machine.is_outside).then_some((name, server))
         });
         let Some((name, server)) = primary else { return };
         let all = || server.senders.values().map(|one| &one.commits).chain([&server.commits]);
@@ -92,9 +92,13 @@ impl Sim {
         if record.paused || self.state.pause_wanted || !self.state.fenced.is_empty() {
             return false;
         }
+        if self.is_recovering() || !self.has_settled_group() {
+            return false;
+        }
         // A script can leave a machine switched off.
-        let mut running = self.machines.iter().filter(|(_, machine)| {
-            machine.agent.is_some() || machine.back_at < self.now + RECOVERY_LIMIT
+        let mut running = self.machines.iter().filter(|(name, machine)| {
+            let is_off = machine.agent.is_none() && machine.back_at >= self.now + RECOVERY_LIMIT;
+            !is_off && self.node_of(name).is_some()
         });
         running.all(|(name, machine)| {
             machine.server.as_ref().is_some_and(|server| {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use howdah_core::recovery::Loss;
 use howdah_core::{ClusterState, Epoch, Lsn, MemberName, Timeline};
 
 use super::Sim;
@@ -46,6 +47,19 @@ impl Sim {
         self.evidence.acknowledged.clear();
         self.durable.last.clear();
         self.durable.ended.values_mut().for_each(|are_durable| *are_durable = false);
+    }
+
+    /// Called before a recovery. `before` is what had been acknowledged when the survivors were cut off.
+    pub(super) fn keep_only_announced(&mut self, before: DurableCommits, loss: &Loss) {
+        self.durable.ended.insert(self.state.epoch(), false);
+        self.forget_commits();
+        self.durable.last = before.last;
+        let Loss::NotReceivedBy(candidates) = loss else { return };
+        let wals = candidates.iter().map(|name| &self.machines[name].disk.wal);
+        self.durable.last.retain(|timeline, lsn| {
+            let end = wals.clone().filter_map(|wal| wal.end_on(*timeline)).max();
+            end.inspect(|end| *lsn = (*lsn).min(*end)).is_some()
+        });
     }
 
     /// Whether commits that this server acknowledges must never be lost. If the server's epoch has ended, this depends

@@ -7,6 +7,7 @@ use std::time::Duration;
 use howdah_core::{BootInstant, ClusterState, Epoch, Lsn, MemberName, OpenReason, Timeline};
 
 use super::Sim;
+use super::recovery::is_first_of_recovery;
 
 /// After this time, the other members must have noticed that a member is reachable.
 const KNOWN_AFTER: Duration = Duration::from_secs(3);
@@ -72,6 +73,11 @@ impl Sim {
         let (open, winner) = (before.election.as_ref()?, self.state.held()?.holder.clone());
         let wal = self.machines[&winner].disk.wal.clone();
         let witnesses = self.evidence.witnesses.take().map(|(_, names)| names).unwrap_or_default();
+        if before.leader.as_ref().is_some_and(is_first_of_recovery) {
+            // The recovery has announced what it may lose.
+            self.evidence.acknowledged.clear();
+            return Some(());
+        }
         if open.allow_data_loss {
             self.outsiders.writer = wal.writer;
             self.forget_commits();
@@ -91,7 +97,7 @@ impl Sim {
             !is_deposed
                 && !has_objected
                 && !before.fenced.contains(*name)
-                && !before.members[*name].tags.nofailover
+                && before.members.get(*name).is_some_and(|member| !member.tags.nofailover)
         };
         let loss = witnesses.iter().filter(is_eligible).find_map(|name| {
             let other = &self.machines[name].disk.wal;

@@ -51,6 +51,7 @@ impl Sim {
     pub(super) fn fault(&mut self) {
         self.change_settings();
         self.change_tags();
+        self.change_membership();
         self.request_restores();
         self.let_outsiders_act();
         if !self.chance.once_in(30) {
@@ -168,6 +169,9 @@ impl Sim {
     /// The operator's request with this number.
     fn operator(&mut self, name: &MemberName, request: u64) {
         let Some(record) = self.state.leader.clone() else { return };
+        if self.awaits_recovery() {
+            return;
+        }
         let (epoch, from, at) = (record.epoch, record.holder, WallTime(0));
         let member = name.clone();
         let command = match request {
@@ -224,11 +228,15 @@ impl Sim {
             && self.state.election.is_none()
             && !self.needs(name)
             && !self.is_near_restore()
+            && !self.is_recovering()
     }
 
     /// Whether all other members have data of the cluster, and know this.
     pub(super) fn others_have_data(&self, name: &MemberName) -> bool {
-        let mut others = self.machines.iter().filter(|(other, _)| *other != name);
+        let mut others = self
+            .machines
+            .iter()
+            .filter(|(other, _)| *other != name && self.node_of(other).is_some());
         others.all(|(_, Machine { disk, .. })| {
             let is_known = disk.identity.descends_from(self.state.cluster_id);
             disk.system.is_some() && !disk.incomplete && is_known
@@ -250,7 +258,8 @@ impl Sim {
     /// cannot be noticed, and does not occur here.
     fn lose_wal(&mut self, name: &MemberName) {
         let leads = self.state.leader.as_ref().is_some_and(|record| record.holder == *name);
-        let (now, needed) = (self.now, self.needs(name) || self.is_near_restore());
+        let needed = self.needs(name) || self.is_near_restore() || self.is_recovering();
+        let now = self.now;
         let Some(machine) = self.machines.get_mut(name) else { return };
         let has_data = machine.disk.system.is_some() && !machine.disk.incomplete;
         let old = machine.snapshot.replace(machine.disk.clone()).filter(|_| has_data);
@@ -290,7 +299,9 @@ impl Sim {
                 (Incarnation(self.chance.next()), DataId(self.chance.next()));
             let seed = self.chance.next();
             let machine = &self.machines[name];
-            if machine.agent.is_some() || now < machine.back_at.max(machine.frozen_until) {
+            let is_due =
+                machine.agent.is_none() && now >= machine.back_at.max(machine.frozen_until);
+            if !is_due || self.node_of(name).is_none() {
                 continue;
             }
             let config = self.config(name);

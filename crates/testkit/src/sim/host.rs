@@ -165,6 +165,10 @@ pub(super) struct Machine {
     pub back_at: BootInstant,
     /// The machine is disconnected from the network between these times.
     pub cut: (BootInstant, BootInstant),
+    /// It is disconnected for the duration of a recovery.
+    pub is_apart: bool,
+    /// Its node is not in the Raft group.
+    pub is_outside: bool,
     /// It applies no entries of the log until this time, but its proposals are committed.
     pub receives_nothing_until: BootInstant,
     /// Its proposals are lost between these times, but it applies the log.
@@ -200,11 +204,15 @@ pub(super) struct Machine {
 
 impl Machine {
     pub fn connected(&self, now: BootInstant) -> bool {
+        self.is_up(now) && !self.is_outside
+    }
+
+    pub fn is_up(&self, now: BootInstant) -> bool {
         self.agent.is_some() && !self.is_cut(now) && !self.is_frozen(now)
     }
 
     pub fn is_cut(&self, now: BootInstant) -> bool {
-        (self.cut.0..self.cut.1).contains(&now)
+        self.is_apart || (self.cut.0..self.cut.1).contains(&now)
     }
 
     /// Whether the member's proposals reach the others.

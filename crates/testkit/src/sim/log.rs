@@ -38,8 +38,16 @@ pub(super) enum Fate {
 impl Sim {
     /// Whether `name` can reach a Raft majority.
     pub(super) fn quorum(&self, name: &MemberName) -> bool {
-        let up = self.machines.values().filter(|machine| machine.connected(self.now)).count();
-        self.machines[name].can_send(self.now) && up * 2 > self.machines.len()
+        self.machines[name].can_send(self.now) && self.has_majority()
+    }
+
+    pub(super) fn next_index(&self) -> usize {
+        self.first_state + self.states.len()
+    }
+
+    /// No proposal of the old Raft group reaches its successor.
+    pub(super) fn lose_proposals(&mut self) {
+        self.proposals.iter_mut().for_each(|proposal| proposal.fate = Fate::Lost);
     }
 
     pub(super) fn propose(
@@ -84,13 +92,12 @@ impl Sim {
                 self.proposals.push(proposal);
                 continue;
             }
-            let up = self.machines.values().filter(|machine| machine.connected(now)).count();
             let arrives = match proposal.fate {
                 Fate::Arrives => self.quorum(&proposal.from),
-                Fate::Repetition => true,
+                Fate::Repetition => !self.machines[&proposal.from].is_outside,
                 Fate::Lost => false,
             };
-            let result = if arrives && up * 2 > self.machines.len() {
+            let result = if arrives && self.has_majority() {
                 self.try_commit(proposal.command).map(|()| Answer::Done)
             } else if proposal.task.is_some_and(|(_, until)| now < until) {
                 // The task receives no result before the end of its time limit.
@@ -119,7 +126,7 @@ impl Sim {
             .for_level(self.state.feature_level)
             .map_err(|why| Diagnostic(why.to_string()))?;
         let before = self.state.clone();
-        let index = self.first_state + self.states.len();
+        let index = self.next_index();
         let state = Arc::make_mut(&mut self.state);
         let outcome = state.apply(index as u64, command.clone());
         // Each commit copies the state, and old events have no effect.
@@ -164,7 +171,7 @@ impl Sim {
     /// Applies new entries of the log.
     pub(super) fn apply_log(&mut self, name: &MemberName) {
         let late = self.goes_wrong(3);
-        let (now, last) = (self.now, self.first_state + self.states.len() - 1);
+        let (now, last) = (self.now, self.next_index() - 1);
         let Some(machine) = self.machines.get_mut(name) else { return };
         if machine.connected(now) && now >= machine.receives_nothing_until && !late {
             machine.applied = last;

@@ -13,10 +13,13 @@ mod durability;
 mod evidence;
 pub mod explore;
 pub(crate) mod faults;
+mod group;
 mod host;
 mod log;
+mod membership;
 mod outsiders;
 mod postgres;
+mod recovery;
 mod requests;
 mod restore;
 pub(crate) mod script;
@@ -99,6 +102,9 @@ pub struct Sim {
     restores: restore::Restores,
     evidence: evidence::Evidence,
     outsiders: outsiders::Outsiders,
+    /// `None` unless the membership changes. All machines vote then.
+    group: Option<group::Group>,
+    recovery: recovery::Recovery,
 }
 
 impl Sim {
@@ -128,6 +134,8 @@ impl Sim {
             restores: restore::Restores::default(),
             evidence: evidence::Evidence::default(),
             outsiders: outsiders::Outsiders::for_seed(seed),
+            group: None,
+            recovery: recovery::Recovery::None,
         };
         sim.commit(Command::from(FoundGroup {
             cluster_id: ClusterId(1),
@@ -224,6 +232,8 @@ impl Sim {
         if self.faults_active && self.chance.source == Source::Random {
             self.fault();
         }
+        self.continue_recovery();
+        self.run_group();
         self.start_agents();
         self.deliver();
         self.promote_late();
@@ -381,7 +391,7 @@ impl Sim {
         let connected = self.machines.iter().filter(|(_, machine)| machine.connected(now));
         let reports: Vec<(MemberName, PeerReport)> = connected
             .filter_map(|(name, machine)| {
-                let node_id = self.state.members.get(name)?.node_id;
+                let node_id = self.node_of(name)?;
                 let status = machine.agent.as_ref()?.member.status();
                 Some((name.clone(), PeerReport { node_id, received_at: now, status }))
             })
@@ -402,7 +412,7 @@ impl Sim {
         let timings = timings.expect("a longer ttl is valid, too");
         Config {
             me: name.clone(),
-            node_id: self.state.members.get(name).map(|member| member.node_id).unwrap_or_default(),
+            node_id: self.node_of(name).unwrap_or_default(),
             control_address: self.machines[name].address.clone(),
             timings: Timings { switchover: self.timings.switchover, ..timings },
             members_expected: self.script.expected.max(self.machines.len()),

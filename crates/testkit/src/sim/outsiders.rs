@@ -23,7 +23,7 @@ pub(super) struct Outsiders {
     last_writer: u8,
     /// A machine was restored from a snapshot, so commits may be on no disk any more.
     pub has_rolled_back: bool,
-    has_lost_leader: bool,
+    pub has_lost_leader: bool,
     blocked_since: Option<BootInstant>,
     interventions: usize,
 }
@@ -37,7 +37,7 @@ impl Outsiders {
 impl Sim {
     /// Called in each step of the faults.
     pub(super) fn let_outsiders_act(&mut self) {
-        if !self.outsiders.are_active || self.is_near_restore() {
+        if !self.outsiders.are_active || self.is_near_restore() || self.is_recovering() {
             return;
         }
         self.lose_new_leader();
@@ -145,7 +145,9 @@ impl Sim {
             return;
         }
         let nth = self.outsiders.interventions.checked_sub(1);
-        let candidate = nth.map(|nth| self.names[nth % self.names.len()].clone());
+        let has_data = |name: &&MemberName| self.machines[*name].disk.system.is_some();
+        let candidate =
+            nth.and_then(|nth| self.names.iter().filter(has_data).cycle().nth(nth).cloned());
         (self.outsiders.blocked_since, self.outsiders.interventions) =
             (None, self.outsiders.interventions + 1);
         self.note_situation(&"an operator".into(), "accepts the loss of commits");

@@ -11,7 +11,7 @@ pub(super) const HOME: &str = "/etc/howdah";
 
 /// Returns the command for one member, whose files are in `dir`/`name`. The agent creates the directories
 /// `created_later` itself, so the command creates only their parents.
-pub(super) fn command(dir: &Path, name: &str, host: &str, created_later: &[&Path]) -> String {
+pub fn command(dir: &Path, name: &str, host: &str, created_later: &[&Path]) -> String {
     let mut steps = vec![
         "set -e".to_owned(),
         format!("mkdir -p {HOME}"),

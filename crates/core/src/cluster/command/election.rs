@@ -35,6 +35,10 @@ impl Apply for OpenElection {
         if let Some(election) = &state.election {
             return Err(Rejection::ElectionOpen(election.epoch));
         }
+        let awaited = state.awaited_survivors();
+        if !awaited.is_empty() {
+            return Err(Rejection::SurvivorsMissing(awaited));
+        }
         let Some(record) = state.leader.as_mut() else {
             return Err(Rejection::Stale { epoch: Epoch(0), renewals: 0 });
         };
@@ -189,6 +193,7 @@ impl Apply for CloseElection {
             entry.record(state, at, &winner, EventDetail::ElectedWithoutQuorum { missing });
         }
         mark_complete(state, &winner, data_id);
+        state.end_recovery();
         state.record_change(change);
         entry.record(state, at, &winner, EventDetail::LeaderElected { opened, choice });
         Ok(())
@@ -288,6 +293,9 @@ impl Apply for Failover {
             holder_is_stopped: request.holder_is_stopped,
         };
         let candidate = request.candidate.clone().unwrap_or_default();
+        if allow_data_loss {
+            state.end_recovery();
+        }
         match state.election.as_mut() {
             Some(election) => {
                 election.preferred = request.candidate.or(election.preferred.take());

@@ -6,7 +6,7 @@ use super::{Apply, DuringRestore, Rejection};
 use crate::cluster::apply::Entry;
 use crate::event::EventDetail;
 use crate::ids::{ClusterId, MemberName, NodeId, WallTime};
-use crate::level::{V0_1_0, V0_2_0, Versioned};
+use crate::level::{V0_1_0, V0_2_0, V0_3_0, Versioned};
 use crate::record::Member;
 use crate::settings::Settings;
 use crate::state::ClusterState;
@@ -81,14 +81,15 @@ impl Apply for UpsertMember {
     const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
-        let Self { name, member, at } = self;
-        if state.tombstones.contains(&member.node_id) {
-            return Err(Rejection::Retired(member.node_id));
+        let Self { name, mut member, at } = self;
+        check_record(state, &name, &member)?;
+        if state.is_witness(&name) {
+            return Err(Rejection::OtherKind(name));
+        }
+        if state.is_leaving(&name) {
+            member.tags = member.tags.leaving();
         }
         let required = state.feature_level;
-        if required >= V0_2_0 && member.feature_level < required {
-            return Err(Rejection::TooOld { member: name, required });
-        }
         let event = match state.members.get(&name) {
             Some(known) if *known == member => return Ok(()),
             Some(known) if known.node_id != member.node_id => {
@@ -102,6 +103,7 @@ impl Apply for UpsertMember {
             record.node_replaced |= replaced && required >= V0_2_0;
         }
         state.members.insert(name.clone(), member);
+        state.note_survivor(&name);
         // All releases store this event in the format of the level that results from it.
         state.raise_feature_level();
         entry.record(state, at, &name, event);
@@ -116,5 +118,57 @@ impl Apply for UpsertMember {
 
     fn brief(&self) -> String {
         format!("member {}", self.name)
+    }
+}
+
+/// A witness joined or changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpsertWitness {
+    pub name: MemberName,
+    pub member: Member,
+    pub at: WallTime,
+}
+
+impl Apply for UpsertWitness {
+    const LEVEL: u32 = V0_3_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { name, member, at } = self;
+        check_record(state, &name, &member)?;
+        if state.members.contains_key(&name) {
+            return Err(Rejection::OtherKind(name));
+        }
+        let node_id = member.node_id;
+        let event = match state.membership.witnesses.insert(name.clone(), member.clone()) {
+            Some(known) if known == member => return Ok(()),
+            Some(known) if known.node_id != node_id => EventDetail::MemberReplaced { node_id },
+            Some(_) => EventDetail::MemberChanged,
+            None => EventDetail::WitnessJoined,
+        };
+        state.note_survivor(&name);
+        entry.record(state, at, &name, event);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("witness {}", self.name)
+    }
+}
+
+fn check_record(state: &ClusterState, name: &MemberName, member: &Member) -> Result<(), Rejection> {
+    let required = state.feature_level;
+    if state.tombstones.contains(&member.node_id) || state.membership.removed.contains(name) {
+        Err(Rejection::Retired(member.node_id))
+    } else if required >= V0_2_0 && member.feature_level < required {
+        Err(Rejection::TooOld { member: name.clone(), required })
+    } else {
+        Ok(())
     }
 }

@@ -16,6 +16,7 @@ mod incident;
 mod lease;
 mod maintenance;
 mod membership;
+mod removal;
 mod schedule;
 mod settings;
 mod switchover;
@@ -34,6 +35,7 @@ pub use incident::*;
 pub use lease::*;
 pub use maintenance::*;
 pub use membership::*;
+pub use removal::*;
 pub use schedule::*;
 pub use settings::*;
 pub use switchover::*;
@@ -75,4 +77,9 @@ commands! {
     TransferLease(TransferLease),
     #[serde(rename = "TakeBack")]
     Reclaim(Reclaim),
+    UpsertWitness(UpsertWitness),
+    BeginRemoval(BeginRemoval),
+    RemoveMember(RemoveMember),
+    AdmitMember(AdmitMember),
+    RecordVoters(RecordVoters),
 }

@@ -83,6 +83,12 @@ pub enum Rejection {
     LeaderMissing(Vec<MemberName>),
     /// Commits were acknowledged up to this position, which no ballot reaches.
     AcknowledgedMissing(LogPosition),
+    /// After a recovery, these survivors have not joined the new group, or have not voted.
+    SurvivorsMissing(Vec<MemberName>),
+    /// The member cannot be removed now.
+    StillNeeded(MemberName),
+    /// A witness has the name of a member with PostgreSQL, or the reverse.
+    OtherKind(MemberName),
     /// Another change of the synchronous standbys came first.
     OtherGeneration(u64),
     BarrierPending(Epoch),
@@ -127,7 +133,7 @@ levels!(enum Rejection {
         OtherSettings, InvalidTimings, Backup(conflict), AlreadyScheduled, NotScheduled, TooOld,
         PositionNotReached { why }, VotesMissing,
     ],
-    V0_3_0: [LeaderMissing, AcknowledgedMissing],
+    V0_3_0: [LeaderMissing, AcknowledgedMissing, SurvivorsMissing, StillNeeded, OtherKind],
 });
 
 impl std::error::Error for Rejection {}

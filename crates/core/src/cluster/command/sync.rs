@@ -15,7 +15,6 @@ use crate::format1::HasTextForm;
 use crate::ids::{DataId, Epoch, Incarnation, Lsn, MemberName, WallTime};
 use crate::level::{V0_1_0, Versioned};
 use crate::state::{ClusterState, SyncRecord, SyncState};
-use crate::sync::choose::Mode;
 use crate::sync::{CommitQuorum, ElectionQuorum, Standby};
 
 /// The holder changes the election quorum, in the order that rule S8 requires, or makes replication
@@ -192,10 +191,8 @@ fn change(
 }
 
 fn make_asynchronous(state: &mut ClusterState, epoch: Epoch) -> Result<(), Rejection> {
-    let settings = &state.settings;
-    let strict = settings.synchronous_mode_strict && settings.synchronous_mode != Mode::Off;
     // If replication is asynchronous already, the change only invalidates earlier proposals.
-    if strict && state.sync.record().is_some() {
+    if state.settings.is_strict() && state.sync.record().is_some() {
         return Err(Rejection::InvalidQuorum(InvalidQuorum::Strict));
     }
     state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };

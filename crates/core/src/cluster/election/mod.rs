@@ -59,6 +59,13 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
         });
         result = tally.result();
     }
+    if matches!(result.1, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. })) {
+        tally.reconsider(|_, ballot| {
+            let waived = Ballot { non_electable: false, other_collation: false, ..ballot.clone() };
+            ballot.other_collation.then_some(waived)
+        });
+        result = tally.result();
+    }
     if matches!(result.1, Err(Rejection::PositionNotReached { .. })) {
         result = tally.result_without_diverged().unwrap_or(result);
     }
@@ -209,7 +216,7 @@ fn accepted_by_operator(
     }
     let ballot = before_promotion.unwrap_or_else(|| ballot.clone());
     let unknown_origin = ballot.unknown_origin && !is_named;
-    Some(Ballot { non_electable: false, unknown_origin, ..ballot })
+    Some(Ballot { non_electable: false, other_collation: false, unknown_origin, ..ballot })
 }
 
 /// If PostgreSQL was promoted by hand: the ballot for the WAL before this promotion, and the timeline of the data. An

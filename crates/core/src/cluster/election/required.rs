@@ -7,6 +7,7 @@ use crate::level::V0_3_0;
 use crate::lineage::LogPosition;
 use crate::protection::Protection;
 use crate::record::Verdict;
+use crate::recovery::Recovery;
 use crate::safety_rules::safety_rules;
 use crate::state::SyncRecord;
 use crate::sync::Standby;
@@ -17,7 +18,7 @@ type Required = (Option<LogPosition>, Result<(), Rejection>);
 impl Tally<'_> {
     pub(super) fn required(&self) -> Required {
         let (by_ballots, has_ballots) = match self.protection {
-            Protection::None => return (self.without_protection(), Ok(())),
+            Protection::None => return (self.without_protection(), self.has_survivors()),
             Protection::LeaderOnly => self.by_last_leaders(),
             Protection::Quorum(sync) => self.by_quorum(sync),
         };
@@ -26,15 +27,29 @@ impl Tally<'_> {
     }
 
     /// No commit was promised to be on other members, so only eligible ballots count. An operator who allows data loss
-    /// and names a candidate has accepted only the loss of what this candidate lacks.
+    /// and names a candidate has accepted only the loss of what this candidate lacks. The same applies to the candidates
+    /// of a recovery.
     fn without_protection(&self) -> Option<LogPosition> {
         let is_named = |verdict: &&Verdict| {
             self.election.preferred.as_ref() == Some(&verdict.member)
                 && self.election.allow_data_loss
                 && self.state.feature_level >= V0_3_0
         };
-        let named = self.verdicts.iter().filter(is_named);
+        let has_survived = |verdict: &&Verdict| {
+            let is_candidate = |it: &Recovery| it.candidates.contains(&verdict.member);
+            self.state.recovery.as_ref().is_some_and(is_candidate)
+                && !self.election.ballots[&verdict.member].unknown_origin
+        };
+        let named = self.verdicts.iter().filter(|it| is_named(it) || has_survived(it));
         self.eligible().chain(named).filter_map(|verdict| self.shared(verdict)).max()
+    }
+
+    /// The first election after a recovery needs the ballots of all its candidates.
+    fn has_survivors(&self) -> Result<(), Rejection> {
+        let candidates = self.state.recovery.iter().flat_map(|recovery| &recovery.candidates);
+        let missing: Vec<_> =
+            candidates.filter(|name| !self.election.ballots.contains_key(*name)).cloned().collect();
+        if missing.is_empty() { Ok(()) } else { Err(Rejection::SurvivorsMissing(missing)) }
     }
 
     fn by_last_leaders(&self) -> Required {

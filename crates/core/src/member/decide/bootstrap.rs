@@ -91,7 +91,7 @@ fn confirmed_choice(view: &View<'_>) -> Result<MemberName, Reason> {
 /// name. The error says why none can be chosen now.
 fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
     let members = &view.state.members;
-    let (known, expected) = (members.len(), view.agent.members_expected);
+    let (known, expected) = (view.state.all_members().count(), view.agent.members_expected);
     let too_few = Reason::BootstrapAwaitsMembers { known, expected };
     if known < expected {
         return Err(too_few);

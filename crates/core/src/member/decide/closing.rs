@@ -23,6 +23,10 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
     if let Some(awaited) = awaited_briefly(view, open) {
         return awaits(awaited);
     }
+    if let Some(partner) = silent_partner(view, open) {
+        let again = view.now + view.timings.window;
+        return Decision::wait(Reason::AwaitsPartner(partner.clone())).until(again);
+    }
     let count = count(view.state, open);
     let winner = match &count.winner {
         Ok(winner) => winner.clone(),
@@ -31,11 +35,13 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
     if let Some(awaited) = awaited_for_its_wal(view, open, &count) {
         return awaits(awaited);
     }
-    // A member whose PostgreSQL failed while it last held the lease wins only if no other member can win within `ttl`.
+    // A member whose PostgreSQL failed while it last held the lease, or which has another collation, wins only if no
+    // other member can win within `ttl`.
     let opened = view.lease.election_seen;
     let earliest_win = opened + view.timings.non_electable_delay;
-    let has_failed = open.ballots.get(&winner).is_some_and(|ballot| ballot.non_electable);
-    if has_failed && view.now < earliest_win {
+    let ballot = open.ballots.get(&winner);
+    let is_last_resort = ballot.is_some_and(|it| it.non_electable || it.other_collation);
+    if is_last_resort && view.now < earliest_win {
         return awaits((&winner, earliest_win));
     }
     let waited = view.now.since(opened).as_millis();
@@ -46,6 +52,23 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
         at: WallTime::default(),
     });
     Decision::act(Action::Propose(Box::new(command)), Reason::ClosesElection(winner))
+}
+
+/// A single voter is a majority by itself, so it would not notice that an operator has recovered the cluster with another
+/// member. It therefore needs a sign of life from one, or an operator's request (rule S12).
+fn silent_partner<'a>(view: &View<'a>, open: &Election) -> Option<&'a MemberName> {
+    let state = view.state;
+    let is_requested =
+        open.preferred.is_some() || open.allow_data_loss || open.reason == OpenReason::Operator;
+    if state.membership.voters.len() != 1 || is_requested || !safety_rules().single_voter_waits {
+        return None;
+    }
+    let partners = state.members.iter().filter(|(name, member)| {
+        **name != view.me && !state.tombstones.contains(&member.node_id) && !state.is_leaving(name)
+    });
+    let mut partners = partners.map(|(name, _)| name);
+    let is_silent = partners.clone().all(|name| view.recent_peer(name).is_none());
+    partners.next().filter(|_| is_silent)
 }
 
 /// An operator is not advised to accept a loss while a member that may prevent it is about to vote.

@@ -31,6 +31,9 @@ pub(super) enum Lapse {
 /// lease. This time is measured from the moment at which the member applied the last change.
 pub(super) fn lapse(view: &View<'_>) -> Lapse {
     let Some(record) = &view.state.leader else { return Lapse::Never };
+    if !view.state.awaited_survivors().is_empty() {
+        return Lapse::Never;
+    }
     let ttl = std::time::Duration::from_millis(record.ttl_ms);
     // In maintenance mode, an election requires an operator's failover request. The holder's guard has no deadline, so
     // the lease must be released, or the operator must guarantee that the holder's PostgreSQL is stopped.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::authority::{disk_lsn, promised};
-use super::{bootstrap, min_duration_of, sync};
+use super::{bootstrap, min_duration_of, shutdown, sync};
 use crate::action::{Action, Decision};
 use crate::command::{CancelSwitchover, Command, Release};
 use crate::eligibility::{Evidence, preferred_candidate, why_ineligible};
@@ -17,7 +17,7 @@ use crate::reason::Reason;
 use crate::record::LeaderRecord;
 use crate::safety_rules::safety_rules;
 use crate::text::clip;
-use crate::view::{DataView, Job, PeerView, PgView, RunningPg, View};
+use crate::view::{ClusterData, DataView, Job, PeerView, PgView, RunningPg, View};
 
 /// If another member could lead, the lease is released after this number of failed restarts.
 const RESTARTS_WITH_CANDIDATE: u32 = 2;
@@ -123,26 +123,37 @@ fn restart(view: &View<'_>, record: &LeaderRecord) -> Decision {
     if view.local.lost_wal && safety_rules().complete_wal {
         return give_up(view, record, ReleaseReason::WalLost);
     }
-    // Another member takes over at once only if this data can be rewound afterwards. Otherwise, all data would have to
-    // be copied, which costs more than a slightly shorter outage gains.
-    let crashed = data.shutdown_end.is_none();
-    if crashed && data.can_rewind && may_fail_over_at_once(view) {
-        return give_up(view, record, ReleaseReason::CrashedWithFailoverQuorum);
-    }
-    let limit = Duration::from_millis(view.state.settings.primary_start_timeout_ms);
-    let failures = view.failures(Job::StartInPlace);
-    let tried = view.now.since(view.local.pg_since).max(min_duration_of(failures));
-    let late = tried >= limit && failures > 0;
-    // A limit of 0 means that another member takes over without an attempt to restart PostgreSQL.
-    let restarts = if limit.is_zero() { 0 } else { RESTARTS_WITH_CANDIDATE };
-    if late || (failures >= restarts && may_be_replaced(view, record)) {
-        let reason =
-            if failures > 0 { ReleaseReason::CannotRestart } else { ReleaseReason::Crashed };
+    if let Some(reason) = why_not_restarted(view, record, data) {
         return give_up(view, record, reason);
     }
     let start = Action::StartInPlace { epoch: record.epoch };
     let start = Decision::act(start, Reason::RestartsInPlace(record.epoch));
     view.unless_failed(Job::StartInPlace, start)
+}
+
+/// Why another member should take over from a leader that could restart PostgreSQL in place.
+fn why_not_restarted(
+    view: &View<'_>,
+    record: &LeaderRecord,
+    data: &ClusterData,
+) -> Option<ReleaseReason> {
+    let failures = view.failures(Job::StartInPlace);
+    let tried = view.now.since(view.local.pg_since).max(min_duration_of(failures));
+    if tried < view.state.settings.failover_delay.duration() {
+        return None;
+    }
+    // Another member takes over at once only if this data can be rewound afterwards. Otherwise, all data would have to
+    // be copied, which costs more than a slightly shorter outage gains.
+    let crashed = data.shutdown_end.is_none();
+    if crashed && data.can_rewind && may_fail_over_at_once(view) {
+        return Some(ReleaseReason::CrashedWithFailoverQuorum);
+    }
+    let limit = Duration::from_millis(view.state.settings.primary_start_timeout_ms);
+    let late = tried >= limit && failures > 0;
+    // A limit of 0 means that another member takes over without an attempt to restart PostgreSQL.
+    let restarts = if limit.is_zero() { 0 } else { RESTARTS_WITH_CANDIDATE };
+    let reason = if failures > 0 { ReleaseReason::CannotRestart } else { ReleaseReason::Crashed };
+    (late || (failures >= restarts && may_be_replaced(view, record))).then_some(reason)
 }
 
 /// PostgreSQL is stopped before its promotion, or crashed during it.
@@ -221,7 +232,19 @@ fn serve(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     if !view.local.primary_prepared {
         return prepare(view, record);
     }
-    sync::adjust(view, record, pg).unwrap_or_else(|| Decision::wait(Reason::Leads(record.epoch)))
+    let next = leave(view, record, pg).or_else(|| sync::adjust(view, record, pg));
+    next.unwrap_or_else(|| Decision::wait(Reason::Leads(record.epoch)))
+}
+
+/// A leader that is being removed hands over. A failed switchover restarts PostgreSQL, so the next attempt waits until
+/// it has run for a while.
+fn leave(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Option<Decision> {
+    let has_run = view.now.since(view.local.pg_since) >= view.timings.ttl;
+    if !view.state.is_leaving(&view.me) || !has_run {
+        return None;
+    }
+    let to = best_candidate(view, record, pg).filter(|to| !view.state.is_leaving(to))?;
+    Some(shutdown::switch_over_to(view, record, to.clone(), Reason::SwitchesOver(to)))
 }
 
 fn prepare(view: &View<'_>, record: &LeaderRecord) -> Decision {

@@ -95,12 +95,7 @@ fn own_change_pending(view: &View<'_>) -> Option<Decision> {
 
 /// The commit quorum while no standby is available.
 fn quorum_without_standbys(view: &View<'_>) -> CommitQuorum {
-    let settings = &view.state.settings;
-    if settings.synchronous_mode_strict && settings.synchronous_mode != Mode::Off {
-        CommitQuorum::blocked()
-    } else {
-        CommitQuorum::none()
-    }
+    if view.state.settings.is_strict() { CommitQuorum::blocked() } else { CommitQuorum::none() }
 }
 
 /// When the standbys have had enough time to reconnect after the last change of the commit quorum. Until then, a
@@ -211,11 +206,12 @@ fn pass_barrier(
         return switch_to_asynchronous(view, record, AsyncReason::ModeOff);
     }
     // A quorum that was set since the promotion stays while enough of its standbys are connected, even if more
-    // standbys connect.
+    // standbys connect. The log rejects one with a member that was removed meanwhile.
     let present = pg.sync.commits.as_ref().filter(|commits| commits.is_meaningful());
     let sufficient = present.filter(|commits| {
         let connected = commits.standbys.iter().filter(|one| pg.standbys.contains_key(*one));
-        connected.count() >= commits.acks
+        let is_member = |one: &Standby| view.state.members.contains_key(&one.member);
+        connected.count() >= commits.acks && commits.standbys.iter().all(is_member)
     });
     let wanted = match sufficient {
         Some(commits) => Some(commits.clone()),
@@ -250,7 +246,8 @@ fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) 
     let strict = view.state.settings.synchronous_mode_strict;
     let since = pg.sync.alone_since.map_or(view.now, |since| since.max(view.local.pg_since));
     if pg.standbys.is_empty() && holder::may_fail_over_at_once(view) {
-        let end = since + view.timings.standbys_cannot_connect;
+        let delay = view.state.settings.failover_delay.duration();
+        let end = since + view.timings.standbys_cannot_connect.max(delay);
         if view.now >= end {
             return holder::give_up(view, record, ReleaseReason::StandbysCannotConnect);
         }

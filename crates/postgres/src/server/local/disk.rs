@@ -202,8 +202,10 @@ impl LocalPostgres {
 
     /// Whether the data directory has contained this cluster's data. If so, a copy may replace what is left of it.
     fn has_data_of_cluster(&self) -> Result<bool, RequestError> {
-        let (identity, group) = (identity::load(&self.config.data_dir)?, self.state().cluster_id);
-        Ok(matches!(identity, Loaded::Valid(identity) if identity.descends_from(group)))
+        let Loaded::Valid(identity) = identity::load(&self.config.data_dir)? else {
+            return Ok(false);
+        };
+        Ok(identity.descends_from(self.state().group_of_data(&self.config.name, identity.group)))
     }
 
     async fn describe(

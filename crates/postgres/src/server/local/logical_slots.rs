@@ -68,7 +68,11 @@ impl LocalPostgres {
         Ok(())
     }
 
-    async fn session_in(&self, database: &str, limit: Duration) -> Result<Session, SessionError> {
+    pub(crate) async fn session_in(
+        &self,
+        database: &str,
+        limit: Duration,
+    ) -> Result<Session, SessionError> {
         let config = &self.config;
         let account = Account {
             user: &config.superuser,

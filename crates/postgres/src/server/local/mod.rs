@@ -62,6 +62,8 @@ pub struct LocalPostgres {
     pub(crate) config: LocalConfig,
     guard: GuardClient,
     pub install: Install,
+    /// See `Problem::OtherCollation`; `None` until a server has answered.
+    pub has_other_collation: tokio::sync::watch::Sender<Option<bool>>,
     os_user: nix::unistd::User,
     /// The identity file at the start of this agent.
     identity_at_start: Identity,
@@ -156,6 +158,7 @@ impl LocalPostgres {
             install,
             os_user,
             identity_at_start,
+            has_other_collation: tokio::sync::watch::Sender::default(),
             last_written: Mutex::new((Dynamic::isolated(), HbaMode::ClientsBlocked)),
             sync_names_known: AtomicBool::new(true),
             sync_check_proven: AtomicI32::new(0),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use howdah_core::Problem;
 
+use super::libraries::Libraries;
 use super::{ProblemKind, archive, replication, server, volumes};
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::server_log::LogEnd;
@@ -15,7 +16,8 @@ const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
-const OF_RUNNING_SERVER: [ProblemKind; 13] = [
+const OF_RUNNING_SERVER: [ProblemKind; 14] = [
+    ProblemKind::NewPostgres,
     ProblemKind::Connections,
     ProblemKind::Archive,
     ProblemKind::SessionsBlocked,
@@ -63,7 +65,16 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
             log_failure(postgres.follow_logical_slots().await);
         }
     };
-    tokio::join!(checks, writes, archiving, logical_slots);
+    let libraries = async {
+        let mut libraries = Libraries::default();
+        loop {
+            // Until the first result, a new member would serve readers with any collation.
+            let is_first = postgres.has_other_collation.borrow().is_none();
+            tokio::time::sleep(if is_first { LEADER_INTERVAL } else { INTERVAL }).await;
+            log_failure(libraries.check(&postgres).await);
+        }
+    };
+    tokio::join!(checks, writes, archiving, logical_slots, libraries);
 }
 
 async fn check(postgres: &LocalPostgres, not_streaming_since: &mut Option<LogEnd>) {

@@ -1,0 +1,21 @@
+//! Changes roles and databases for `howdah apply`.
+
+use howdah_core::provision::Objects;
+use howdah_core::reason::Diagnostic;
+use howdah_postgres::provision::provision;
+use howdah_rpc::peer_client::TaskResult;
+
+use crate::context::Context;
+
+pub async fn run(context: &Context, objects: &Objects, dry_run: bool) -> TaskResult {
+    if let Some(why) = context.node.with_view(|view| view.why_not_writable()) {
+        return Err(Diagnostic(format!("roles and databases cannot be changed now: {why}")));
+    }
+    let config = context.node.configured();
+    let roles = &config.postgresql.authentication;
+    let reserved = [&roles.superuser, &roles.replication, &roles.rewind].into_iter();
+    let reserved: Vec<&str> =
+        reserved.chain(&roles.monitoring).map(|role| role.username.as_str()).collect();
+    let changes = provision(&context.postgres, objects, &reserved, dry_run).await;
+    changes.map_err(|why| Diagnostic(why.to_string()))
+}

@@ -1,0 +1,45 @@
+//! Replaces the agent of one member by the installed program.
+
+use std::time::Duration;
+
+use howdah_core::operation::{Operation, OperationError, Success, WaitingFor};
+use howdah_core::report::{ClusterView, MemberStatus};
+use howdah_core::{MemberName, level};
+use howdah_node::Seen;
+
+use crate::runner::{Outcome, Perform, Run};
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+pub(super) struct RestartAgent(pub MemberName);
+
+impl Perform for RestartAgent {
+    const LEVEL: u32 = level::V0_3_0;
+    type Done = Success;
+    type Error = OperationError;
+
+    fn for_audit(&self) -> Option<Operation> {
+        Some(Operation::RestartAgent { member: self.0.0.clone() })
+    }
+
+    /// If the member is this one, the operation ends with the agent, and has no result.
+    async fn perform(self, run: &Run) -> Outcome {
+        let member = self.0;
+        let before =
+            run.node.with_view(|view| view.recent_status(&member).map(|it| it.agent.clone()));
+        run.node.request_new_agent(&member).await?;
+        let look = |view: &ClusterView<'_>| {
+            let is_new = |status: &&MemberStatus| {
+                Some(&status.agent) != before.as_ref() && status.has_quorum
+            };
+            match view.recent_status(&member).filter(is_new).and_then(|it| it.agent.clone()) {
+                Some(agent) => Seen::Result(Ok(Success::AgentRestarted {
+                    member: member.clone(),
+                    version: agent.version,
+                })),
+                None => Seen::Nothing,
+            }
+        };
+        run.follow(WaitingFor::Restart { member: member.clone() }, LIMIT, look).await
+    }
+}

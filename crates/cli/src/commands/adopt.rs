@@ -1,0 +1,64 @@
+//! `howdah adopt`: lets the cluster choose its data again, and keeps its settings, tokens and the key of its backups.
+//!
+//! It works on the files of a stopped member. The next agent founds the new Raft group, which the other members join.
+
+use std::fs::{self, File, Permissions};
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt as _;
+
+use howdah_config::Config;
+use howdah_core::options::raft::ADOPT;
+
+use super::act::{Confirm, confirm, say};
+use super::agent::config_file;
+use crate::args::Global;
+use crate::failure::{DONE, Failure};
+
+#[derive(Debug, clap::Args)]
+pub struct AdoptArgs {
+    /// Do not ask for confirmation
+    #[arg(short, long, visible_alias = "force")]
+    pub yes: bool,
+}
+
+pub(super) fn run(global: &Global, args: &AdoptArgs) -> Result<u8, Failure> {
+    let (config, _) =
+        Config::load(&config_file(global)).map_err(|why| Failure::Usage(why.to_string()))?;
+    let (raft_dir, data_dir) = (&config.raft.data_dir, &config.postgresql.data_dir);
+    let lock = File::open(raft_dir.join("lock")).map_err(|why| {
+        Failure::Refused(format!(
+            "cannot use the replicated log in {}: {why}; run this command as root on a member",
+            raft_dir.display()
+        ))
+    })?;
+    if lock.try_lock().is_err() {
+        return Err(Failure::Refused("Howdah is running; first stop it on all members".to_owned()));
+    }
+    if config.is_witness || !data_dir.join("PG_VERSION").is_file() {
+        return Err(Failure::Refused(
+            "this member has no data; run the command on the one with the data".to_owned(),
+        ));
+    }
+    let question = format!(
+        "At its next start, cluster {} chooses its data again, and begins a new history and a new archive. Howdah must \
+         be stopped on all members.",
+        config.scope
+    );
+    confirm(&question, &Confirm::Type(&config.scope), args.yes)?;
+    // They describe the previous data, which may have had more WAL.
+    for file in config.identity_files().into_iter().chain([raft_dir.join(ADOPT)]) {
+        match fs::remove_file(&file) {
+            Err(why) if why.kind() != ErrorKind::NotFound => {
+                return Err(Failure::io(file.display())(why));
+            }
+            _ => {}
+        }
+    }
+    let request = File::create_new(raft_dir.join(ADOPT)).and_then(|file| {
+        file.set_permissions(Permissions::from_mode(0o644))?;
+        file.sync_all().and_then(|()| File::open(raft_dir)?.sync_all())
+    });
+    request.map_err(Failure::io(raft_dir.display()))?;
+    say(global.output, "Start Howdah on this member first, and then on all others.")?;
+    Ok(DONE)
+}

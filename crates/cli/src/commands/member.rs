@@ -1,0 +1,258 @@
+//! `howdah member`: adds, replaces, removes and lists members.
+
+mod files;
+pub(crate) mod list;
+
+use std::path::PathBuf;
+
+use howdah_core::report::{ClusterReport, MemberState};
+use howdah_rpc::control::{MemberRequest, Progress};
+use serde::Serialize;
+use tonic::Streaming;
+
+use super::act::{Confirm, confirm, follow, say, show_cluster, unknown_member};
+use super::init::MemberArg;
+use crate::args::Global;
+use crate::client::{self, Endpoints, Reached};
+use crate::failure::{DONE, Failure};
+use crate::output;
+use files::NewMember;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum MemberCommand {
+    /// Create the files of a new member, and print the command that installs it
+    #[command(
+        after_long_help = "Examples:\n  howdah member add n4=10.0.0.4\n  howdah member add w=10.0.0.9 --witness\n  \
+                           howdah member add n4      # creates no files; lets a removed member return"
+    )]
+    Add(AddArgs),
+    /// Create the files for a new machine of a member, and print the command that installs it
+    #[command(
+        after_long_help = "Examples:\n  howdah member replace n2\n  howdah member replace n2=10.0.0.9"
+    )]
+    Replace(ReplaceArgs),
+    /// Remove members while clients write; a leader hands over first
+    #[command(
+        after_long_help = "Examples:\n  howdah member remove n4 --dry-run\n  howdah member remove n4 n5 --yes"
+    )]
+    Remove(RemoveArgs),
+    /// List the members with their votes, zones and versions
+    #[command(after_long_help = "Examples:\n  howdah member list")]
+    List,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct AddArgs {
+    /// Its name, and the DNS name or IP address at which other members and clients reach it
+    #[arg(value_name = "NAME[=HOST]")]
+    pub member: String,
+    /// It has no PostgreSQL, and only votes
+    #[arg(long)]
+    pub witness: bool,
+    #[command(flatten)]
+    pub files: FileArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct ReplaceArgs {
+    /// Its name, and the host of the new machine (default: that of the old one)
+    #[arg(value_name = "NAME[=HOST]")]
+    pub member: String,
+    #[command(flatten)]
+    pub files: FileArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct FileArgs {
+    /// The directory that `howdah init` has created (default: the one that contains --keys, or ./SCOPE)
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Copy the configuration of this member in DIR, or this file (default: the member's own, or the newest in DIR)
+    #[arg(long, value_name = "MEMBER|FILE")]
+    pub like: Option<String>,
+    /// Value of the tag `zone`
+    #[arg(long)]
+    pub zone: Option<String>,
+    /// Check everything, and write nothing
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct RemoveArgs {
+    /// Names of the members, which are removed one after the other
+    #[arg(required = true, value_name = "MEMBER")]
+    pub members: Vec<String>,
+    /// Show every precondition, for each member alone, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long, visible_alias = "force")]
+    pub yes: bool,
+}
+
+/// The output of `add` and `replace` for programs. Fields may be added, but not renamed.
+#[derive(Debug, Default, Serialize)]
+pub struct FilesView {
+    pub dry_run: bool,
+    pub name: String,
+    /// The directory with the member's files; null if the command creates none.
+    pub dir: Option<PathBuf>,
+    /// The configuration that was copied.
+    pub like: Option<PathBuf>,
+    /// The shell command that installs and starts the member.
+    pub install: Option<String>,
+    pub warnings: Vec<String>,
+}
+
+pub(super) async fn run(global: &Global, command: &MemberCommand) -> Result<u8, Failure> {
+    let endpoints = client::endpoints(global)?;
+    let mut reached = client::reach(&endpoints).await?;
+    let view = match command {
+        MemberCommand::Add(args) => add(global, args, &mut reached).await?,
+        MemberCommand::Replace(args) => replace(global, args, &reached.status)?,
+        MemberCommand::Remove(args) => return remove(global, args, &endpoints, &reached).await,
+        MemberCommand::List => return list::print(global.output, &reached.status),
+    };
+    output::print(&output::render(global.output, &view, || for_people(&view))?)?;
+    Ok(DONE)
+}
+
+fn require_majority(status: &ClusterReport) -> Result<(), Failure> {
+    if status.voters.has_quorum {
+        return Ok(());
+    }
+    Err(Failure::Refused(howdah_core::OperationError::NoMajority.to_string()))
+}
+
+async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<FilesView, Failure> {
+    let (status, dry_run) = (&reached.status, args.files.dry_run);
+    require_majority(status)?;
+    if !args.member.contains('=') {
+        if !dry_run {
+            admit(reached, &args.member).await?;
+        }
+        return Ok(FilesView { dry_run, name: args.member.clone(), ..FilesView::default() });
+    }
+    let member = MemberArg::parse(&status.scope, &args.member, args.witness)?;
+    if status.any_member(&member.name).is_some() {
+        let name = member.name;
+        let text = format!(
+            "{name} is a member already; for a new machine, run `howdah member replace {}`",
+            args.member
+        );
+        return Err(Failure::Refused(text));
+    }
+    let new = NewMember::plan(global, &args.files, status, member)?;
+    if !dry_run {
+        admit(reached, &new.view.name).await?;
+    }
+    new.write()
+}
+
+pub(super) async fn admit(reached: &mut Reached, name: &str) -> Result<(), Failure> {
+    let request = MemberRequest { member: name.to_owned(), dry_run: false };
+    finish(reached.client.add_member(request).await?.into_inner()).await
+}
+
+/// Waits for the end of an operation, and prints nothing.
+async fn finish(mut stream: Streaming<Progress>) -> Result<(), Failure> {
+    while let Some(step) = stream.message().await? {
+        if step.finished {
+            return if step.done { Ok(()) } else { Err(Failure::Refused(step.text)) };
+        }
+    }
+    Err(Failure::Error("lost the connection to the member; see `howdah member list`".to_owned()))
+}
+
+fn replace(
+    global: &Global,
+    args: &ReplaceArgs,
+    status: &ClusterReport,
+) -> Result<FilesView, Failure> {
+    let name = args.member.split('=').next().unwrap_or_default();
+    let old = status.any_member(name).ok_or_else(|| unknown_member(name))?;
+    require_majority(status)?;
+    if old.state != MemberState::Unreachable {
+        return Err(Failure::Refused(format!(
+            "{name} is still running; stop Howdah there first, or use `howdah member add` with another name and then \
+             `howdah member remove {name}`"
+        )));
+    }
+    let same_host = || format!("{name}={}", files::host_of(&old.control_address));
+    let text = if args.member.contains('=') { args.member.clone() } else { same_host() };
+    let member = MemberArg::parse(&status.scope, &text, old.is_witness())?;
+    NewMember::plan(global, &args.files, status, member)?.write()
+}
+
+fn for_people(view: &FilesView) -> String {
+    let (name, verb) = (&view.name, if view.dry_run { "Would create" } else { "Created" });
+    let (Some(dir), Some(like), Some(install)) = (&view.dir, &view.like, &view.install) else {
+        return match view.dry_run {
+            true => format!("All preconditions are met; {name} was not added.\n"),
+            false => format!("{name} may join. Start Howdah there; `howdah list` then shows it.\n"),
+        };
+    };
+    let warnings: String = view.warnings.iter().map(|it| format!("Warning: {it}.\n")).collect();
+    format!(
+        "{verb} {}, with the configuration of {}.\n{warnings}\nInstall and start {name} with the following command. \
+         The package postgresql-howdah must be installed there and,\nunless it is a witness, the same version of \
+         PostgreSQL as on the other members:\n\n{install}\n",
+        dir.display(),
+        like.display()
+    )
+}
+
+async fn remove(
+    global: &Global,
+    args: &RemoveArgs,
+    endpoints: &Endpoints,
+    reached: &Reached,
+) -> Result<u8, Failure> {
+    let status = &reached.status;
+    if let Some(name) = args.members.iter().find(|name| status.any_member(name).is_none()) {
+        return Err(unknown_member(name));
+    }
+    show_cluster(global.output, reached)?;
+    if !args.dry_run {
+        let question = format!(
+            "PostgreSQL stops on a removed member, and its data stays on its disk. Are you sure you want to remove {}?",
+            args.members.join(", ")
+        );
+        confirm(&question, &Confirm::Yes, args.yes)?;
+    }
+    let code = remove_all(global, endpoints, status, &args.members, args.dry_run).await?;
+    if code == DONE && !args.dry_run {
+        let advice = "Disable the service there: `systemctl disable --now howdah`. That machine still has a valid \
+                      certificate and the cluster's passwords; if others can read its disk, see docs/members.md.";
+        say(global.output, advice)?;
+    }
+    Ok(code)
+}
+
+/// Members that are unreachable go first, and the leader goes last, so that it hands over only once.
+pub(super) async fn remove_all(
+    global: &Global,
+    endpoints: &Endpoints,
+    status: &ClusterReport,
+    names: &[String],
+    dry_run: bool,
+) -> Result<u8, Failure> {
+    let mut members: Vec<_> =
+        status.all_members().filter(|it| names.contains(&it.name.0)).collect();
+    members.sort_by_key(|it| (it.state != MemberState::Unreachable, it.leads()));
+    if status.members.iter().all(|member| names.contains(&member.name.0)) && members.len() > 1 {
+        return Err(Failure::Refused("at least one member with PostgreSQL must remain".to_owned()));
+    }
+    let mut worst = DONE;
+    for member in members {
+        let mut reached = client::reach_other(endpoints, status, member.name.as_str()).await?;
+        let request = MemberRequest { member: member.name.0.clone(), dry_run };
+        let stream = reached.client.remove_member(request).await?.into_inner();
+        worst = worst.max(follow(global.output, dry_run, stream).await?);
+        if worst != DONE && !dry_run {
+            break;
+        }
+    }
+    Ok(worst)
+}

@@ -1,0 +1,261 @@
+//! The files of a new machine: a certificate, and a copy of another member's configuration with the new addresses.
+
+use std::fs::{self, Permissions};
+use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use howdah_config::HostPort;
+use howdah_config::cluster::from_yaml;
+use howdah_core::record::ZONE;
+use howdah_core::report::ClusterReport;
+use howdah_pki::files::{self, CA_KEY};
+use serde_json::{Value, json};
+
+use super::{FileArgs, FilesView};
+use crate::args::Global;
+use crate::commands::init::{self, CONFIG, MemberArg, PKI, TLS, install};
+use crate::failure::Failure;
+
+const HEAD: &str = "# Created by `howdah member`. docs/configuration.md describes all keys. To check this file, run\n\
+                    # `howdah config check`.\n";
+/// Addresses at which others reach the member.
+const CONNECT: [&str; 3] =
+    ["/raft/self_addr", "/restapi/connect_address", "/postgresql/connect_address"];
+/// Addresses on which it listens.
+const LISTEN: [&str; 7] = [
+    "/raft/bind_addr",
+    "/restapi/listen",
+    "/postgresql/listen",
+    "/proxy/read_write",
+    "/proxy/read_only",
+    "/proxy/any",
+    "/proxy/agent_check",
+];
+const NOT_FOR_WITNESS: [&str; 6] =
+    ["postgresql", "proxy", "pgbouncer", "vip", "backup", "bootstrap"];
+
+pub(super) struct NewMember {
+    member: MemberArg,
+    scope: String,
+    /// The directory of the cluster.
+    dir: PathBuf,
+    document: Value,
+    text: String,
+    pub view: FilesView,
+}
+
+fn refused(text: String) -> Failure {
+    Failure::Refused(text)
+}
+
+impl NewMember {
+    /// Checks everything that can be checked here, and writes nothing.
+    pub fn plan(
+        global: &Global,
+        args: &FileArgs,
+        status: &ClusterReport,
+        member: MemberArg,
+    ) -> Result<Self, Failure> {
+        let dir = cluster_dir(global, args, &status.scope)?;
+        let like = template(args, status, &dir, &member)?;
+        let mut document = read(&like)?;
+        if document["scope"] != *status.scope || document["witness"] == true && !member.is_witness {
+            let text = format!(
+                "{} is not the configuration of a server of cluster {}; use --like",
+                like.display(),
+                status.scope
+            );
+            return Err(refused(text));
+        }
+        adapt(&mut document, &member, status, args.zone.as_deref());
+        let address = document["raft"]["self_addr"].as_str().unwrap_or_default();
+        if let Some(other) = status
+            .all_members()
+            .find(|it| it.control_address == address && it.name.0 != member.name)
+        {
+            return Err(refused(format!(
+                "{} has the address {address}; each member needs its own",
+                other.name
+            )));
+        }
+        let yaml =
+            serde_saphyr::to_string(&document).map_err(|why| Failure::Error(why.to_string()))?;
+        let text = format!("{HEAD}{yaml}");
+        let mut warnings =
+            init::check_files(std::slice::from_ref(&member), std::slice::from_ref(&text))?;
+        if member.is_witness && document["tls"]["cert"].is_string() {
+            warnings.push(init::renewal_by_hand(&dir, &member.name));
+        }
+        let dirs = ["postgresql", "raft"].map(|section| document[section]["data_dir"].as_str());
+        let dirs: Vec<&Path> = dirs.into_iter().flatten().map(Path::new).collect();
+        let view = FilesView {
+            dry_run: args.dry_run,
+            name: member.name.clone(),
+            dir: Some(dir.join(&member.name)),
+            like: Some(like),
+            install: Some(install::command(&dir, &member.name, &member.host, &dirs)),
+            warnings,
+        };
+        Ok(Self { member, scope: status.scope.clone(), dir, document, text, view })
+    }
+
+    /// The member's directory appears only when it is complete. An earlier one is kept as `.NAME.old`.
+    pub fn write(self) -> Result<FilesView, Failure> {
+        if self.view.dry_run {
+            return Ok(self.view);
+        }
+        let (name, failed) = (&self.member.name, || Failure::io(self.dir.display()));
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(".howdah-member-").permissions(Permissions::from_mode(0o700));
+        let temporary = builder.tempdir_in(&self.dir).map_err(failed())?;
+        let (home, tls) = (temporary.path().join(name), &self.document["tls"]);
+        if tls["cert"].is_string() {
+            self.member.issue(
+                &self.scope,
+                &self.dir.join(PKI),
+                &home,
+                tls["ca_key"].is_string(),
+            )?;
+        }
+        let written = files::make_dir(&home.join(TLS))
+            .and_then(|()| files::write(&home.join(CONFIG), &self.text, 0o600));
+        written.map_err(|why| Failure::Error(why.to_string()))?;
+        let (target, old) = (self.dir.join(name), self.dir.join(format!(".{name}.old")));
+        if target.exists() {
+            if old.exists() {
+                fs::remove_dir_all(&old).map_err(failed())?;
+            }
+            fs::rename(&target, &old).map_err(failed())?;
+        }
+        fs::rename(&home, &target).map_err(failed())?;
+        fs::File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(failed())?;
+        Ok(self.view)
+    }
+}
+
+fn cluster_dir(global: &Global, args: &FileArgs, scope: &str) -> Result<PathBuf, Failure> {
+    let has_ca = |dir: &&Path| dir.join(PKI).join(CA_KEY).is_file();
+    let of_keys = global
+        .keys
+        .as_deref()
+        .and_then(Path::parent)
+        .filter(|it| !it.as_os_str().is_empty())
+        .filter(has_ca);
+    let dir = args.dir.as_deref().or(of_keys).unwrap_or(Path::new(scope));
+    if dir.is_dir() {
+        return Ok(dir.to_owned());
+    }
+    Err(refused(format!(
+        "{} is not a directory; name the one that `howdah init` has created with --dir, or omit =HOST if you create the \
+         member's files yourself",
+        dir.display()
+    )))
+}
+
+fn template(
+    args: &FileArgs,
+    status: &ClusterReport,
+    dir: &Path,
+    member: &MemberArg,
+) -> Result<PathBuf, Failure> {
+    let file_of = |name: &str| Some(dir.join(name).join(CONFIG)).filter(|file| file.is_file());
+    if let Some(like) = &args.like {
+        return Ok(file_of(like).unwrap_or_else(|| like.into()));
+    }
+    let own = status.any_member(&member.name).and_then(|_| file_of(&member.name));
+    let of_servers = status.members.iter().filter_map(|it| file_of(it.name.as_str()));
+    let newest = || of_servers.max_by_key(|file| file.metadata().and_then(|it| it.modified()).ok());
+    own.or_else(newest).ok_or_else(|| {
+        refused(format!(
+            "{} contains no member's {CONFIG}; name one with --like FILE",
+            dir.display()
+        ))
+    })
+}
+
+fn read(file: &Path) -> Result<Value, Failure> {
+    let text = files::read(file).map_err(|why| Failure::Usage(why.to_string()))?;
+    let document = from_yaml(file, &text).map_err(|why| Failure::Usage(why.to_string()))?;
+    let is_section = |value: &Value| value.is_object() || value.is_null();
+    if document["raft"]["self_addr"].is_string() && is_section(&document["tags"]) {
+        return Ok(document);
+    }
+    Err(refused(format!(
+        "{} has no raft.self_addr of its own; if the members share one configuration, add the member to it, and omit =HOST",
+        file.display()
+    )))
+}
+
+pub(super) fn host_of(address: &str) -> String {
+    HostPort::parse(address).map(|it| it.host).unwrap_or_default()
+}
+
+/// Turns the configuration of another member, or of this member's old machine, into that of the new machine.
+fn adapt(document: &mut Value, member: &MemberArg, status: &ClusterReport, zone: Option<&str>) {
+    if document["name"] != *member.name {
+        remove(document, "", "tags");
+    }
+    document["name"] = json!(member.name);
+    if let Some(zone) = zone {
+        document["tags"][ZONE] = json!(zone);
+    }
+    let others = status.all_members().filter(|it| it.name.0 != member.name);
+    document["raft"]["partner_addrs"] = others.map(|it| json!(it.control_address)).collect();
+    remove(document, "/raft", "members");
+    remove(document, "/backup", "bootstrap");
+    for (pointer, listens) in
+        CONNECT.map(|it| (it, false)).into_iter().chain(LISTEN.map(|it| (it, true)))
+    {
+        if let Some(Value::String(address)) = document.pointer_mut(pointer) {
+            *address = moved(address, &member.host, listens);
+        }
+    }
+    if member.is_witness {
+        NOT_FOR_WITNESS.into_iter().for_each(|section| remove(document, "", section));
+        remove(document, "/tls", "ca_key");
+        document["witness"] = json!(true);
+    }
+}
+
+fn remove(document: &mut Value, section: &str, key: &str) {
+    if let Some(Value::Object(keys)) = document.pointer_mut(section) {
+        keys.remove(key);
+    }
+}
+
+/// Replaces the hosts in `HOST[,HOST...][:PORT]`. A member that listens on all addresses, or on the loopback, still does.
+fn moved(address: &str, new: &str, listens: bool) -> String {
+    let Some(old) = howdah_config::HostList::parse(address) else { return address.to_owned() };
+    let replaced = |host: &String| match host.parse::<IpAddr>() {
+        Ok(ip) if listens && ip.is_unspecified() && new.contains(':') => "::".to_owned(),
+        Ok(ip) if listens && ip.is_unspecified() => host.clone(),
+        _ if listens && ["*", "localhost", "127.0.0.1", "::1"].contains(&host.as_str()) => {
+            host.clone()
+        }
+        _ => new.to_owned(),
+    };
+    let bracketed = |host: String| if host.contains(':') { format!("[{host}]") } else { host };
+    let mut hosts: Vec<String> = old.hosts.iter().map(replaced).map(bracketed).collect();
+    hosts.dedup();
+    hosts.join(",") + &old.port.map_or(String::new(), |port| format!(":{port}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_of_the_old_machine_change() {
+        for (old, host, listens, new) in [
+            ("10.0.0.1:7432", "db4", false, "db4:7432"),
+            ("db1", "fd00::4", false, "[fd00::4]"),
+            ("0.0.0.0:5432", "10.0.0.4", true, "0.0.0.0:5432"),
+            ("0.0.0.0:5432", "fd00::4", true, "[::]:5432"),
+            ("127.0.0.1,10.0.0.1:5432", "10.0.0.4", true, "127.0.0.1,10.0.0.4:5432"),
+            ("*:5432", "10.0.0.4", true, "*:5432"),
+        ] {
+            assert_eq!(moved(old, host, listens), new);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Replaces a store by a new one, for another Raft group or a new node.
+//!
+//! The running node writes the file `successor`, and ends. The next start moves the store into a subdirectory
+//! `superseded-NODE`, renames the file to `seed`, creates the new store from it, and removes it. Each of these steps can
+//! be repeated after a crash.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use howdah_core::ClusterState;
+use howdah_core::recovery::Succession;
+use openraft::Membership;
+use openraft::vote::leader_id_adv::LeaderId;
+use serde::{Deserialize, Serialize};
+
+use super::open::{Identity, sync_dir};
+use super::snapshot;
+use crate::types::{LogId, Peer, Snapshot, SnapshotMeta, StoredMembership};
+
+const PENDING: &str = "successor";
+const INCOMPLETE: &str = "successor.tmp";
+const SEED: &str = "seed";
+const SUPERSEDED: &str = "superseded-";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Successor {
+    /// The node whose store is replaced.
+    pub replaces: u64,
+    pub start: Start,
+}
+
+/// How the new node gets into its group.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Start {
+    Join(Referral),
+    /// The node is the first one of a group with this state, whose last entry has this index.
+    Found {
+        state: Box<ClusterState>,
+        index: u64,
+        address: String,
+    },
+}
+
+/// A node with a referral founds no group, and joins none that is older.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Referral {
+    pub succession: Succession,
+    /// Where to ask, in addition to the addresses in the configuration.
+    pub addresses: Vec<String>,
+}
+
+/// Whether this module has created the file, which then is no part of the store.
+pub(super) fn owns(name: &str) -> bool {
+    [PENDING, INCOMPLETE, SEED].contains(&name) || name.starts_with(SUPERSEDED)
+}
+
+impl Successor {
+    /// When this returns, the store in `dir` is never used again after a restart.
+    pub fn write(&self, dir: &Path) -> io::Result<()> {
+        let mut file = File::create(dir.join(INCOMPLETE))?;
+        file.write_all(&serde_json::to_vec(self)?)?;
+        file.sync_all()?;
+        fs::rename(dir.join(INCOMPLETE), dir.join(PENDING))?;
+        sync_dir(dir)
+    }
+
+    /// If the store is to be replaced, moves its files `names` away, and returns what replaces it.
+    pub(super) fn take(dir: &Path, names: &[String]) -> io::Result<Option<Self>> {
+        if let Some(pending) = Self::read(&dir.join(PENDING))? {
+            let kept = dir.join(format!("{SUPERSEDED}{:016x}", pending.replaces));
+            fs::create_dir_all(&kept)?;
+            names.iter().try_for_each(|name| fs::rename(dir.join(name), kept.join(name)))?;
+            sync_dir(&kept)?;
+            sync_dir(dir)?;
+            fs::rename(dir.join(PENDING), dir.join(SEED))?;
+            sync_dir(dir)?;
+        }
+        Self::read(&dir.join(SEED))
+    }
+
+    fn read(path: &Path) -> io::Result<Option<Self>> {
+        let bytes = match fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+        // The state contains passwords, so the error does not quote it.
+        let invalid = |_| io::Error::other(format!("{} cannot be decoded", path.display()));
+        serde_json::from_slice(&bytes).map(Some).map_err(invalid)
+    }
+
+    /// The identity of the new node.
+    pub(super) fn identity(&self, new: Identity) -> Identity {
+        match &self.start {
+            Start::Join(referral) => Identity { referral: Some(referral.clone()), ..new },
+            Start::Found { state, .. } => Identity { cluster_id: state.cluster_id.0, ..new },
+        }
+    }
+
+    /// Completes the new store. A new group starts from a snapshot, never from an edited log.
+    pub(super) fn complete(self, dir: &Path, identity: &Identity) -> io::Result<()> {
+        if let Start::Found { state, index, address } = self.start {
+            let (me, peer) = (identity.node_id, Peer { member: identity.member.clone(), address });
+            let alone = Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, peer)]));
+            let last_log_id = Some(LogId { leader_id: LeaderId { term: 0, node_id: 0 }, index });
+            let last_membership =
+                StoredMembership::new(last_log_id, alone.map_err(io::Error::other)?);
+            let meta = SnapshotMeta { last_log_id, last_membership };
+            let first = Snapshot { meta, snapshot: serde_json::to_vec(&state)? };
+            snapshot::write(dir, &first, state.feature_level)?;
+        }
+        fs::remove_file(dir.join(SEED))?;
+        sync_dir(dir)
+    }
+}

@@ -1,0 +1,253 @@
+//! Replaces the Raft group by a new one (rule S12).
+//!
+//! One node founds the successor. Every `Hello` names the newest group that its sender knows, so each other node learns
+//! of the successor at the first contact in either direction. It then ends, sets its store aside, and joins as a new node.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::join_all;
+use howdah_core::options::raft::ADOPT;
+use howdah_core::recovery::{NewGroup, Succession};
+use howdah_core::{ClusterId, ClusterState, MemberName, NodeId, WallTime};
+use openraft::{EntryPayload, RaftLogReader};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
+
+use crate::context::{Fatal, NodeContext};
+use crate::node::NodeCore;
+use crate::store::{Applied, LogReader, Opened, Referral, Start, Successor};
+use crate::{Options, address};
+
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between the calls to members that may be in another group.
+const CALL_INTERVAL: Duration = Duration::from_secs(1);
+/// A node asks all others when it has had no quorum for this number of maximum election timeouts.
+const ASK_AFTER: u32 = 5;
+/// The operator's request is answered before the node ends.
+const ANSWER_TIME: Duration = Duration::from_millis(200);
+
+/// What one node has of the log. Entries that are not known to be committed are included, because they may be.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LogCopy {
+    pub node_id: NodeId,
+    /// Term, Raft leader and index of the last entry. The copy with the highest value is the newest.
+    pub last: (u64, u64, u64),
+    /// The state after that entry.
+    pub state: ClusterState,
+    pub has_quorum: bool,
+    /// Time since the last contact with a majority; `None` if there was none since the node has started.
+    pub contact_age: Option<Duration>,
+}
+
+/// The nodes of this group that answer.
+#[derive(Debug)]
+pub struct Survey {
+    pub copies: BTreeMap<MemberName, LogCopy>,
+    pub newest: LogCopy,
+    /// A node answers, but its version cannot take part in a recovery.
+    pub has_old_node: bool,
+}
+
+impl LogCopy {
+    /// The identity of a group that begins with this copy.
+    pub fn new_group(&self, now: WallTime) -> NewGroup {
+        let id = ClusterId(rand::random_range(1..u64::MAX));
+        NewGroup { id, index: self.last.2.saturating_add(1), now }
+    }
+
+    async fn read(node_id: u64, applied: Applied, mut log: LogReader) -> io::Result<Self> {
+        let (mut state, last) = (Arc::unwrap_or_clone(applied.state), log.last());
+        for entry in log.try_get_log_entries(applied.index + 1..).await? {
+            if let EntryPayload::Normal(logged) = entry.payload {
+                state.apply(entry.log_id.index, logged.command().map_err(io::Error::other)?);
+            }
+        }
+        let (term, leader, index) =
+            last.map(|id| (id.leader_id.term, id.leader_id.node_id, id.index)).unwrap_or_default();
+        let (node_id, last) = (NodeId(node_id), (term, leader, index.max(applied.index)));
+        Ok(Self { node_id, last, state, has_quorum: false, contact_age: None })
+    }
+
+    pub(crate) async fn of(core: &NodeCore) -> io::Result<Self> {
+        let applied = core.applied.borrow().clone();
+        let copy = Self::read(core.context.me, applied, core.log.clone()).await?;
+        Ok(Self {
+            has_quorum: core.current_status().quorum,
+            contact_age: core.contact_age(),
+            ..copy
+        })
+    }
+}
+
+pub(crate) async fn survey(core: &NodeCore) -> io::Result<Survey> {
+    let own = LogCopy::of(core).await?;
+    let copies = BTreeMap::from([(core.context.options.member.clone(), own.clone())]);
+    let (mut survey, mut asked) = (Survey { copies, newest: own, has_old_node: false }, Vec::new());
+    // A newer copy can name further members, or other addresses.
+    loop {
+        let members = survey.newest.state.all_members();
+        let members: Vec<_> = members
+            .map(|(name, member)| (name.clone(), member.control_address.clone()))
+            .filter(|it| !survey.copies.contains_key(&it.0) && !asked.contains(it))
+            .collect();
+        if members.is_empty() {
+            return Ok(survey);
+        }
+        let answers = join_all(members.iter().map(|(_, at)| ask(&core.context, at))).await;
+        for ((name, _), answer) in members.iter().zip(answers) {
+            survey.has_old_node |= matches!(answer, Err(Code::Unimplemented));
+            let is_of_member = |copy: &LogCopy| {
+                copy.state.any_member(name).is_some_and(|it| it.node_id == copy.node_id)
+            };
+            let Some(copy) = answer.ok().filter(is_of_member) else { continue };
+            if copy.last > survey.newest.last {
+                survey.newest = copy.clone();
+            }
+            survey.copies.insert(name.clone(), copy);
+        }
+        asked.extend(members);
+    }
+}
+
+async fn ask(context: &NodeContext, address: &str) -> Result<LogCopy, Code> {
+    let mut client = context.client(address).map_err(|_| Code::InvalidArgument)?;
+    let answer = timeout(SURVEY_TIMEOUT, client.survey(context.introduction())).await;
+    let answer = answer.map_err(|_| Code::DeadlineExceeded)?.map_err(|status| status.code())?;
+    serde_json::from_slice(&answer.into_inner().payload).map_err(|_| Code::Unimplemented)
+}
+
+/// Records that this node founds a group with `state`, and then ends it.
+pub(crate) fn found(core: &NodeCore, state: ClusterState, index: u64) -> io::Result<()> {
+    let (context, address) = (core.context.clone(), core.context.options.self_addr.clone());
+    context.replace_store(Start::Found { state: Box::new(state), index, address })?;
+    tokio::spawn(async move {
+        sleep(ANSWER_TIME).await;
+        context.fail(Fatal::Superseded);
+    });
+    Ok(())
+}
+
+/// If `howdah adopt` has requested a new group, prepares it, and closes the store. Returns whether it has done so.
+pub(crate) async fn adopt(options: &Options, opened: &Opened) -> io::Result<bool> {
+    let request = options.dir.join(ADOPT);
+    if !request.try_exists()? {
+        return Ok(false);
+    }
+    let (replaces, applied) = (opened.identity.node_id, opened.machine.applied().borrow().clone());
+    let copy = LogCopy::read(replaces, applied, opened.log.reader()).await?;
+    if copy.state.cluster_id == ClusterId(0) {
+        return std::fs::remove_file(request).map(|()| false);
+    }
+    let group = copy.new_group(crate::wall_time());
+    let mut state = Box::new(copy.state.for_other_data(group));
+    // The timers of Raft can change only with the group.
+    if state.settings.profile != options.settings.profile {
+        (state.settings.profile, state.settings.ttl_ms) =
+            (options.settings.profile, options.settings.ttl_ms);
+    }
+    let start = Start::Found { state, index: group.index, address: options.self_addr.clone() };
+    Successor { replaces, start }.write(&options.dir)?;
+    opened.handle.close().await.map(|()| true)
+}
+
+impl NodeContext {
+    /// The newest group of this cluster that this node knows.
+    pub fn succession(&self) -> Option<Succession> {
+        let applied = self.state().succession();
+        let referred = || Some(self.identity().referral?.succession);
+        Some(applied).filter(|it| it.group != ClusterId(0)).or_else(referred)
+    }
+
+    /// Ends this node if the node at `address` knows of a successor of its group.
+    pub fn compare_groups(&self, theirs: &[u8], address: &str) {
+        let (Some(theirs), identity) = (decode(theirs), self.identity()) else { return };
+        let is_newer = match self.succession() {
+            Some(own) => theirs.supersedes(&own),
+            // This node has applied nothing yet, so it loses nothing.
+            None => theirs.at != WallTime(0),
+        };
+        let is_in_other = ![0, theirs.group.0].contains(&identity.cluster_id) && !identity.founding;
+        if is_newer && is_in_other {
+            self.join_again(theirs, address);
+        }
+    }
+
+    /// Ends this node, so that a new one joins this group.
+    pub fn join_again(&self, succession: Succession, address: &str) {
+        let state = self.state();
+        let known = state.all_members().map(|(_, member)| member.control_address.clone());
+        let addresses = [address.to_owned()].into_iter().chain(known).collect();
+        match self.replace_store(Start::Join(Referral { succession, addresses })) {
+            Ok(()) => self.fail(Fatal::Superseded),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => {
+                self.fail(Fatal::Storage(format!("cannot leave the Raft group: {error}")))
+            }
+        }
+    }
+
+    fn replace_store(&self, start: Start) -> io::Result<()> {
+        if self.is_replaced.swap(true, Ordering::Relaxed) {
+            let text = "this node is already leaving its Raft group";
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
+        }
+        // This blocks for a moment, so that no caller can be cancelled between the file and the end of the node.
+        let written = Successor { replaces: self.me, start }.write(&self.options.dir);
+        written.inspect_err(|_| self.is_replaced.store(false, Ordering::Relaxed))
+    }
+}
+
+pub(crate) fn encode(succession: Option<Succession>) -> Vec<u8> {
+    succession.and_then(|it| serde_json::to_vec(&it).ok()).unwrap_or_default()
+}
+
+pub(crate) fn decode(json: &[u8]) -> Option<Succession> {
+    serde_json::from_slice(json).ok()
+}
+
+/// Calls the members that may be in another group, and finds out whether this node was removed.
+pub(crate) async fn keep_in_touch(core: Arc<NodeCore>) {
+    let ask_after = core.context.options.timings.election_max * ASK_AFTER;
+    let mut last_quorum = Instant::now();
+    loop {
+        let status = core.current_status();
+        if status.quorum {
+            last_quorum = Instant::now();
+        }
+        let is_out = !status.is_leader && core.is_removed(core.context.me);
+        if status.cluster_id.is_some() && (is_out || last_quorum.elapsed() > ask_after) {
+            greet(&core, address::of_others(&core)).await;
+            last_quorum = Instant::now();
+        } else if status.is_leader {
+            let state = core.context.state();
+            let others = state.all_members().filter(|(name, member)| {
+                **name != core.context.options.member && !core.has_recent_response(member.node_id.0)
+            });
+            greet(&core, others.map(|(_, it)| it.control_address.clone()).collect()).await;
+        }
+        sleep(CALL_INTERVAL).await;
+    }
+}
+
+/// Sends `Hello` to these addresses, and ends this node if its group has removed it.
+pub(crate) async fn greet(core: &NodeCore, addresses: Vec<String>) {
+    let context = &core.context;
+    let answers = join_all(addresses.iter().map(|address| context.hello(address))).await;
+    let answers = addresses.iter().zip(answers).filter_map(|(at, answer)| Some((at, answer?)));
+    let removed = answers.filter(|(_, answer)| answer.removed);
+    let Some((address, answer)) = removed.max_by_key(|(_, answer)| answer.may_return) else {
+        return;
+    };
+    match decode(&answer.succession).filter(|_| answer.may_return) {
+        Some(succession) => context.join_again(succession, address),
+        None => context.fail(Fatal::Removed(format!(
+            "{address} reports that this node was removed from cluster `{}`",
+            context.options.scope
+        ))),
+    }
+}

@@ -1,0 +1,154 @@
+//! Commands that remove a member, admit its name again, or record who votes.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::apply::Entry;
+use crate::event::EventDetail;
+use crate::ids::{MemberName, WallTime};
+use crate::level::{V0_3_0, Versioned};
+use crate::schedule::Plan;
+use crate::state::ClusterState;
+
+/// The member begins to leave: it hands over, and gives up its vote and its place among the synchronous standbys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BeginRemoval {
+    pub member: MemberName,
+    pub at: WallTime,
+}
+
+impl Apply for BeginRemoval {
+    const LEVEL: u32 = V0_3_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { member, at } = self;
+        if state.any_member(&member).is_none() {
+            return Err(Rejection::UnknownMember(member));
+        }
+        if state.is_last_server(&member) {
+            return Err(Rejection::StillNeeded(member));
+        }
+        if state.membership.leaving.insert(member.clone()) {
+            if let Some(record) = state.members.get_mut(&member) {
+                record.tags = record.tags.clone().leaving();
+            }
+            entry.record(state, at, &member, EventDetail::MemberLeaves);
+        }
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("begin-removal {}", self.member)
+    }
+}
+
+/// Removes a member that leaves, and retires its node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveMember {
+    pub member: MemberName,
+    pub at: WallTime,
+}
+
+impl Apply for RemoveMember {
+    const LEVEL: u32 = V0_3_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { member, at } = self;
+        if !state.is_leaving(&member) || state.must_keep(&member) {
+            return Err(Rejection::StillNeeded(member));
+        }
+        let record = state.members.remove(&member);
+        let record = record.or_else(|| state.membership.witnesses.remove(&member));
+        state.tombstones.extend(record.map(|record| record.node_id));
+        state.membership.leaving.remove(&member);
+        state.membership.removed.insert(member.clone());
+        state.fenced.remove(&member);
+        let to_member = Plan::Switchover { candidate: Some(member.clone()) };
+        state.schedule.retain(|it| it.member != member && it.plan != to_member);
+        entry.record(state, at, &member, EventDetail::MemberRemoved);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("remove-member {}", self.member)
+    }
+}
+
+/// Lets a member with this name join again, or cancels its removal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdmitMember {
+    pub member: MemberName,
+    pub at: WallTime,
+}
+
+impl Apply for AdmitMember {
+    const LEVEL: u32 = V0_3_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { member, at } = self;
+        if state.membership.removed.remove(&member) || state.membership.leaving.remove(&member) {
+            entry.record(state, at, &member, EventDetail::MemberAdmitted);
+        }
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("admit-member {}", self.member)
+    }
+}
+
+/// The Raft leader records the voters after a change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordVoters {
+    pub voters: BTreeSet<MemberName>,
+    pub at: WallTime,
+}
+
+impl Apply for RecordVoters {
+    const LEVEL: u32 = V0_3_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { voters, at } = self;
+        let before = std::mem::replace(&mut state.membership.voters, voters.clone());
+        // The voters of a new cluster are no news.
+        if !before.is_empty() && before != voters && state.system_identifier().is_some() {
+            let event = EventDetail::VotersChanged { voters: voters.into_iter().collect() };
+            entry.record(state, at, &MemberName::default(), event);
+        }
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("record-voters {}", crate::message::list(&self.voters))
+    }
+}

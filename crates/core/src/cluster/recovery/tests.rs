@@ -1,0 +1,103 @@
+use super::*;
+use crate::command::{Command, OpenElection, Outcome, Rejection, UpsertMember};
+use crate::ids::NodeId;
+use crate::record::{Bootstrap, LeaderRecord, Member, OpenReason};
+use crate::state::{SyncRecord, SyncState};
+use crate::sync::ElectionQuorum;
+
+fn standby(name: &str) -> Standby {
+    Standby { member: name.into(), data_id: DataId(7) }
+}
+
+fn member(node: u64) -> Member {
+    Member { node_id: NodeId(node), feature_level: V0_3_0, ..Member::default() }
+}
+
+/// n1 leads, and commits wait for n2.
+fn cluster() -> ClusterState {
+    let elections = ElectionQuorum { votes: 1, voters: [standby("n2")].into() };
+    let complete = [standby("n1")].into();
+    let (holder, state, epoch) = ("n1".into(), LeaseState::Held, Epoch(1));
+    ClusterState {
+        cluster_id: ClusterId(1),
+        feature_level: V0_3_0,
+        bootstrap: Bootstrap::Done { system_identifier: 1 },
+        members: (1..=3).map(|node| (MemberName(format!("n{node}")), member(node))).collect(),
+        leader: Some(LeaderRecord { holder, state, epoch, ..LeaderRecord::default() }),
+        sync: SyncState::Sync(SyncRecord { epoch, complete, generation: 1, elections }),
+        ..ClusterState::default()
+    }
+}
+
+fn plan(survivor: &str, lost: &[&str]) -> Plan {
+    let survivors = vec![Survivor { name: survivor.into(), data_id: Some(DataId(7)) }];
+    Plan { survivors, lost: lost.iter().map(|it| (*it).into()).collect(), holder_is_stopped: false }
+}
+
+fn group(id: u64, now: u64) -> NewGroup {
+    NewGroup { id: ClusterId(id), index: 9, now: WallTime(now) }
+}
+
+#[test]
+fn each_member_either_answers_or_is_declared_lost() {
+    let mut state = cluster();
+    assert_eq!(plan("n2", &["n1", "n3"]).check(&state), Ok(()));
+    let unlisted = MembershipRefusal::Silent(vec!["n3".into()]);
+    assert_eq!(plan("n2", &["n1"]).check(&state), Err(unlisted));
+    let answers = MembershipRefusal::NotLost("n2".into());
+    assert_eq!(plan("n2", &["n1", "n2", "n3"]).check(&state), Err(answers));
+    state.pause_wanted = true;
+    let may_write = MembershipRefusal::LeaderMayWrite("n1".into());
+    assert_eq!(plan("n2", &["n1", "n3"]).check(&state), Err(may_write));
+}
+
+#[test]
+fn nothing_is_lost_only_if_the_candidates_meet_the_election_quorum() {
+    let mut state = cluster();
+    assert_eq!(plan("n2", &[]).loss(&state), Loss::Nothing);
+    assert_eq!(plan("n3", &[]).loss(&state), Loss::NotReceivedBy(["n3".into()].into()));
+    state.fenced.insert("n2".into());
+    assert_eq!(plan("n2", &[]).loss(&state), Loss::NotReceivedBy([].into()));
+}
+
+#[test]
+fn the_election_waits_until_the_survivors_have_joined() {
+    let mut state = cluster().recovered(&plan("n2", &["n1", "n3"]), group(2, 5));
+    let open = |state: &ClusterState| {
+        let record = state.leader.clone().unwrap();
+        Command::from(OpenElection {
+            observed_epoch: record.epoch,
+            observed_renewals: record.renewals,
+            reason: OpenReason::Operator,
+            by: "n2".into(),
+            at: WallTime(0),
+        })
+    };
+    let early = open(&state);
+    let awaits = Outcome::Rejected(Rejection::SurvivorsMissing(vec!["n2".into()]));
+    assert_eq!(state.apply(10, early.clone()), awaits);
+    state.apply(11, UpsertMember { name: "n2".into(), member: member(4), at: WallTime(0) }.into());
+    assert!(matches!(state.apply(12, early), Outcome::Rejected(Rejection::Stale { .. })));
+    assert_eq!(state.apply(13, open(&state)), Outcome::Applied);
+}
+
+#[test]
+fn the_latest_group_prevails_even_if_a_clock_is_wrong() {
+    let (first, plan) = (cluster(), plan("n2", &["n1", "n3"]));
+    let second = first.recovered(&plan, group(9, 500));
+    let third = second.recovered(&plan, group(3, 100));
+    let [first, second, third] = [&first, &second, &third].map(ClusterState::succession);
+    assert!(second.supersedes(&first) && third.supersedes(&second) && third.supersedes(&first));
+    assert!(!first.supersedes(&second) && !second.supersedes(&second));
+    assert!(!third.supersedes(&Succession { first: ClusterId(77), ..first }));
+}
+
+#[test]
+fn a_recovery_keeps_the_archive_and_other_data_gets_a_new_one() {
+    let recovered = cluster().recovered(&plan("n2", &["n1", "n3"]), group(2, 5));
+    assert_eq!(recovered.archive_group(), ClusterId(1));
+    assert_eq!(recovered.group_of_data(&"n2".into(), ClusterId(1)), ClusterId(1));
+    assert_eq!(recovered.group_of_data(&"n1".into(), ClusterId(1)), ClusterId(2));
+    let refounded = recovered.for_other_data(group(3, 6));
+    assert_eq!((refounded.archive_group(), refounded.system_identifier()), (ClusterId(3), None));
+}

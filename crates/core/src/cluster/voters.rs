@@ -1,0 +1,197 @@
+//! Which nodes of the Raft group vote, and when a member that leaves is removed.
+//!
+//! The Raft leader carries out one step at a time. Each step follows from the present group and the replicated state, so
+//! a new Raft leader continues the work of its predecessor.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::command::{Command, RecordVoters, RemoveMember, RetireNode};
+use crate::ids::{MemberName, NodeId, WallTime};
+use crate::level::{V0_1_0, V0_3_0};
+use crate::options::raft::MAX_VOTERS;
+use crate::safety_rules::safety_rules;
+use crate::state::ClusterState;
+
+/// A voter that is silent for this long gives its vote to a spare.
+pub const SILENT_LIMIT: Duration = Duration::from_secs(60);
+/// A spare gets a vote when it has responded for this long, unless the group lacks one.
+pub const STEADY_AFTER: Duration = Duration::from_secs(10);
+
+/// Whether a node responds to the Raft leader, and since when this has been so.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contact {
+    Responds(Duration),
+    Silent(Duration),
+}
+
+/// A node of the group, as the Raft leader sees it.
+#[derive(Clone, Debug)]
+pub struct Node {
+    pub id: NodeId,
+    pub member: MemberName,
+    pub votes: bool,
+    pub contact: Contact,
+    /// It has nearly all entries of the log.
+    pub has_log: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// All other nodes stay in the group without a vote.
+    SetVoters(BTreeSet<NodeId>),
+    /// The Raft leader is to lose its vote, so this voter takes over first.
+    HandOver(NodeId),
+    /// Removes a retired node that has no vote.
+    DropNode(NodeId),
+    Propose(Box<Command>),
+}
+
+/// The number of voters among this many nodes. An even number would tolerate no more failures than one voter less.
+pub fn voters_for(nodes: usize) -> usize {
+    (nodes.min(MAX_VOTERS).saturating_sub(1) & !1) + 1
+}
+
+/// The next step of the Raft leader `leader`; `None` if there is nothing to do now.
+pub fn next_step(state: &ClusterState, nodes: &[Node], leader: NodeId) -> Option<Step> {
+    let group = Group { state, nodes, leader };
+    let change = group.retire_node().or_else(|| group.change_voters());
+    change.or_else(|| group.drop_node()).or_else(|| group.command())
+}
+
+impl Node {
+    fn responds(&self) -> bool {
+        matches!(self.contact, Contact::Responds(_))
+    }
+}
+
+struct Group<'a> {
+    state: &'a ClusterState,
+    nodes: &'a [Node],
+    leader: NodeId,
+}
+
+impl<'a> Group<'a> {
+    fn voters(&self) -> impl Iterator<Item = &'a Node> + Clone + use<'a> {
+        self.nodes.iter().filter(|node| node.votes)
+    }
+
+    fn is_retired(&self, node: &Node) -> bool {
+        self.state.tombstones.contains(&node.id)
+    }
+
+    /// A new node can join just before its member is removed.
+    fn retire_node(&self) -> Option<Step> {
+        let is_left = |node: &&Node| self.state.membership.removed.contains(&node.member);
+        let node_id = self.nodes.iter().filter(is_left).find(|node| !self.is_retired(node))?.id;
+        Some(Step::Propose(Box::new(RetireNode { node_id }.into())))
+    }
+
+    fn change_voters(&self) -> Option<Step> {
+        let wanted = self.wanted();
+        let responding = wanted.iter().filter(|node| node.responds());
+        let keeps_majority = responding.clone().count() * 2 > wanted.len();
+        let is_possible = keeps_majority || !wanted.is_empty() && !safety_rules().voters_respond;
+        let (before, after) = (ids(self.voters()), ids(wanted.iter().copied()));
+        if before == after || !is_possible {
+            return None;
+        }
+        if after.contains(&self.leader) {
+            return Some(Step::SetVoters(after));
+        }
+        Some(match responding.filter(|node| node.votes).max_by_key(|node| node.has_log) {
+            Some(successor) => Step::HandOver(successor.id),
+            None => Step::SetVoters(&after | &BTreeSet::from([self.leader])),
+        })
+    }
+
+    /// The nodes that may vote, in the order of their names.
+    fn candidates(&self) -> Vec<&'a Node> {
+        let count = self.voters().count();
+        let is_urgent =
+            count < 3 || count.is_multiple_of(2) || self.state.system_identifier().is_none();
+        let stays = |node: &&Node| !self.is_retired(node) && !self.state.is_leaving(&node.member);
+        let is_urgent = is_urgent || !self.voters().all(|node| stays(&node));
+        let is_ready = |node: &&Node| match node.contact {
+            _ if node.votes => true,
+            Contact::Responds(since) => node.has_log && (is_urgent || since >= STEADY_AFTER),
+            Contact::Silent(_) => false,
+        };
+        let mut candidates: Vec<&Node> = self.nodes.iter().filter(stays).filter(is_ready).collect();
+        candidates.sort_by_key(|node| &node.member);
+        candidates
+    }
+
+    fn wanted(&self) -> Vec<&'a Node> {
+        let mut candidates = self.candidates();
+        // A Raft leader of an older version gives a vote to every node, and would undo each change.
+        if (V0_1_0..V0_3_0).contains(&self.state.feature_level) {
+            candidates.sort_by_key(|node| !node.votes);
+            candidates.truncate(MAX_VOTERS);
+            return candidates;
+        }
+        let (size, mut chosen) = (self.size(&candidates), Vec::new());
+        while chosen.len() < size {
+            let ranked = candidates.iter().enumerate().rev();
+            let Some((best, _)) = ranked.max_by_key(|(_, node)| self.rank(node, &chosen, size))
+            else {
+                break;
+            };
+            chosen.push(candidates.remove(best));
+        }
+        chosen
+    }
+
+    /// While the node of a member is being replaced, the other voters keep their votes, even if their number is even.
+    fn size(&self, candidates: &[&Node]) -> usize {
+        let membership = &self.state.membership;
+        let staying = self.state.all_members().count().saturating_sub(membership.leaving.len());
+        let has_voted = |node: &&&Node| node.votes && membership.voters.contains(&node.member);
+        let remaining = candidates.iter().filter(has_voted).count();
+        voters_for(candidates.len()).max(remaining.min(voters_for(staying)))
+    }
+
+    /// Of two candidates for the next vote, the one with the higher rank gets it.
+    fn rank(&self, node: &Node, chosen: &[&Node], size: usize) -> impl Ord + use<> {
+        let is_healthy = match node.contact {
+            Contact::Responds(_) => true,
+            // If there are fewer votes than before, those who respond keep theirs.
+            Contact::Silent(since) => since < SILENT_LIMIT && size >= self.voters().count(),
+        };
+        // A single voter is the leader, so that the other member can fail without an outage.
+        let leader = self.state.held().filter(|record| !record.evicted);
+        let leads = leader.is_some_and(|record| record.holder == node.member);
+        let may_lead = !self.state.is_witness(&node.member);
+        let as_single_voter = (size == 1).then_some((leads, may_lead));
+        let tags = |node: &Node| self.state.any_member(&node.member).map(|member| &member.tags);
+        let zone = |node: &Node| tags(node).and_then(|tags| tags.zone());
+        let in_zone = chosen.iter().filter(|other| zone(other) == zone(node)).count();
+        let is_delayed = tags(node).is_some_and(|tags| tags.is_delayed());
+        let spares_changes = (node.votes, node.responds(), node.id == self.leader);
+        (is_healthy, as_single_voter, !is_delayed, Reverse(in_zone), spares_changes)
+    }
+
+    fn drop_node(&self) -> Option<Step> {
+        let mut retired = self.nodes.iter().filter(|node| self.is_retired(node));
+        retired.find(|node| !node.votes).map(|node| Step::DropNode(node.id))
+    }
+
+    fn command(&self) -> Option<Step> {
+        let (state, at) = (self.state, WallTime::default());
+        let voters: BTreeSet<MemberName> = self.voters().map(|node| node.member.clone()).collect();
+        if state.feature_level >= V0_3_0 && voters != state.membership.voters {
+            return Some(Step::Propose(Box::new(RecordVoters { voters, at }.into())));
+        }
+        let may_go = |name: &&MemberName| !voters.contains(*name) && !state.must_keep(name);
+        let member = state.membership.leaving.iter().find(may_go)?.clone();
+        Some(Step::Propose(Box::new(RemoveMember { member, at }.into())))
+    }
+}
+
+fn ids<'a>(nodes: impl Iterator<Item = &'a Node>) -> BTreeSet<NodeId> {
+    nodes.map(|node| node.id).collect()
+}
+
+#[cfg(test)]
+mod tests;

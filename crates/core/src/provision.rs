@@ -1,0 +1,213 @@
+//! The roles and databases that `howdah apply` describes, and the changes that lead to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{Debug, Display, Formatter, Result};
+
+use serde::{Deserialize, Serialize};
+
+/// Roles and databases, by their names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Objects {
+    pub roles: BTreeMap<String, Role>,
+    pub databases: BTreeMap<String, Database>,
+}
+
+/// The attributes of a role that can be on or off, with their defaults. The names are PostgreSQL's keywords.
+pub const ATTRIBUTES: [(&str, bool); 7] = [
+    ("login", true),
+    ("superuser", false),
+    ("createdb", false),
+    ("createrole", false),
+    ("replication", false),
+    ("bypassrls", false),
+    ("inherit", true),
+];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Role {
+    /// Those of [`ATTRIBUTES`] that are on.
+    pub attributes: BTreeSet<String>,
+    /// `None` means no limit.
+    pub connection_limit: Option<u32>,
+    /// The roles of which it is a member.
+    pub in_roles: BTreeSet<String>,
+    /// `None` leaves the password as it is.
+    pub password: Option<Password>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Password(pub String);
+
+impl Debug for Password {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        f.write_str("Password(hidden)")
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Database {
+    /// `None` leaves the owner as it is; a new database then belongs to the superuser.
+    pub owner: Option<String>,
+}
+
+/// No change drops a role or a database.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    CreateRole(String),
+    /// The keywords of `ALTER ROLE`, such as `NOLOGIN`.
+    SetAttributes {
+        role: String,
+        keywords: Vec<String>,
+    },
+    SetPassword(String),
+    Grant {
+        role: String,
+        group: String,
+    },
+    Revoke {
+        role: String,
+        group: String,
+    },
+    CreateDatabase {
+        name: String,
+        owner: Option<String>,
+    },
+    SetOwner {
+        database: String,
+        owner: String,
+    },
+}
+
+impl Objects {
+    pub fn is_empty(&self) -> bool {
+        self.roles.is_empty() && self.databases.is_empty()
+    }
+
+    /// A role that these objects refer to, but which neither they nor `present` contain.
+    pub fn missing_role(&self, present: &Self) -> Option<&String> {
+        let groups = self.roles.values().flat_map(|role| &role.in_roles);
+        let mut named = groups.chain(self.databases.values().filter_map(|it| it.owner.as_ref()));
+        named.find(|name| !self.roles.contains_key(*name) && !present.roles.contains_key(*name))
+    }
+
+    /// The changes that turn `present` into these objects, in the order in which they must be made. In `present`, a role
+    /// has the wanted password if its verifier matches, and otherwise none.
+    pub fn changes_from(&self, present: &Self) -> Vec<Change> {
+        let new = self.roles.keys().filter(|name| !present.roles.contains_key(*name));
+        let mut changes: Vec<Change> = new.cloned().map(Change::CreateRole).collect();
+        // What `CREATE ROLE` gives.
+        let created = Role { attributes: ["inherit".to_owned()].into(), ..Role::default() };
+        for (name, role) in &self.roles {
+            changes.extend(role.changes_from(name, present.roles.get(name).unwrap_or(&created)));
+        }
+        changes.extend(self.databases.iter().filter_map(|(name, Database { owner })| {
+            let (name, owner) = (name.clone(), owner.clone());
+            match present.databases.get(&name) {
+                None => Some(Change::CreateDatabase { name, owner }),
+                Some(database) if database.owner == owner => None,
+                Some(_) => owner.map(|owner| Change::SetOwner { database: name, owner }),
+            }
+        }));
+        changes
+    }
+}
+
+impl Role {
+    fn changes_from(&self, name: &str, present: &Self) -> Vec<Change> {
+        let keyword = |(attribute, _): (&str, bool)| {
+            let is_on = self.attributes.contains(attribute);
+            let keyword = format!("{}{}", if is_on { "" } else { "NO" }, attribute.to_uppercase());
+            (is_on != present.attributes.contains(attribute)).then_some(keyword)
+        };
+        let mut keywords: Vec<String> = ATTRIBUTES.into_iter().filter_map(keyword).collect();
+        if self.connection_limit != present.connection_limit {
+            keywords
+                .push(format!("CONNECTION LIMIT {}", self.connection_limit.map_or(-1, i64::from)));
+        }
+        let (role, mut changes) = (|| name.to_owned(), Vec::new());
+        if !keywords.is_empty() {
+            changes.push(Change::SetAttributes { role: role(), keywords });
+        }
+        if self.password.is_some() && self.password != present.password {
+            changes.push(Change::SetPassword(role()));
+        }
+        let revoked = present.in_roles.difference(&self.in_roles).cloned();
+        changes.extend(revoked.map(|group| Change::Revoke { role: role(), group }));
+        let granted = self.in_roles.difference(&present.in_roles).cloned();
+        changes.extend(granted.map(|group| Change::Grant { role: role(), group }));
+        changes
+    }
+}
+
+impl Display for Change {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Self::CreateRole(role) => write!(f, "create role {role}"),
+            Self::SetAttributes { role, keywords } => {
+                write!(f, "change role {role}: {}", keywords.join(", "))
+            }
+            Self::SetPassword(role) => write!(f, "set the password of role {role}"),
+            Self::Grant { role, group } => write!(f, "grant {group} to {role}"),
+            Self::Revoke { role, group } => write!(f, "revoke {group} from {role}"),
+            Self::CreateDatabase { name, owner: None } => write!(f, "create database {name}"),
+            Self::CreateDatabase { name, owner: Some(owner) } => {
+                write!(f, "create database {name} with the owner {owner}")
+            }
+            Self::SetOwner { database, owner } => {
+                write!(f, "change the owner of database {database} to {owner}")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn objects(attributes: &[&str], group: &str, owner: &str) -> Objects {
+        let role = Role {
+            attributes: attributes.iter().map(|it| (*it).to_owned()).collect(),
+            in_roles: [group.to_owned()].into(),
+            password: Some(Password("secret".into())),
+            connection_limit: None,
+        };
+        let database = Database { owner: Some(owner.into()) };
+        Objects {
+            roles: [("app".into(), role)].into(),
+            databases: [("shop".into(), database)].into(),
+        }
+    }
+
+    fn texts(wanted: &Objects, present: &Objects) -> Vec<String> {
+        wanted.changes_from(present).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn only_differences_are_changed_and_nothing_is_dropped() {
+        let wanted = objects(&["login", "inherit"], "readers", "app");
+        let created = [
+            "create role app",
+            "change role app: LOGIN",
+            "set the password of role app",
+            "grant readers to app",
+            "create database shop with the owner app",
+        ];
+        assert_eq!(texts(&wanted, &Objects::default()), created);
+        let changed = [
+            "change role app: LOGIN, NOSUPERUSER",
+            "revoke writers from app",
+            "grant readers to app",
+            "change the owner of database shop to app",
+        ];
+        assert_eq!(texts(&wanted, &objects(&["superuser", "inherit"], "writers", "x")), changed);
+        assert!(
+            texts(&wanted, &wanted).is_empty() && texts(&Objects::default(), &wanted).is_empty()
+        );
+        assert_eq!(wanted.missing_role(&Objects::default()).unwrap(), "readers");
+        assert!(!format!("{wanted:?}").contains("secret"));
+    }
+}

@@ -1,0 +1,76 @@
+//! An operator who adds, removes and replaces members during the faults.
+
+use howdah_core::command::{AdmitMember, BeginRemoval};
+use howdah_core::{Command, MemberName, WallTime};
+
+use super::Sim;
+use super::group::WITNESS;
+
+const HOSTS: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", WITNESS];
+
+impl Sim {
+    /// Lets an operator change the membership during the faults, and recover the cluster from the loss of its majority.
+    #[must_use]
+    pub fn with_membership(mut self) -> Self {
+        self.simulate_group();
+        self
+    }
+
+    /// Makes a request every five seconds on average.
+    pub(super) fn change_membership(&mut self) {
+        if self.group.is_none() || self.state.leader.is_none() || !self.chance.once_in(100) {
+            return;
+        }
+        let nth = usize::try_from(self.chance.between(0, HOSTS.len() as u64 - 1)).unwrap_or(0);
+        let name = MemberName::from(HOSTS[nth]);
+        match self.chance.between(0, 7) {
+            _ if self.is_recovering() || !self.has_majority() => {}
+            _ if self.node_of(&name).is_none() => self.add(&name),
+            0..=2 => self.remove_if_permitted(&name),
+            3..=5 => self.replace(&name),
+            _ => self.split(),
+        }
+    }
+
+    fn add(&mut self, name: &MemberName) {
+        self.commit(Command::from(AdmitMember { member: name.clone(), at: WallTime(0) }));
+        if let Some(group) = &mut self.group {
+            group.new_node(name);
+        }
+        if name.as_str() != WITNESS {
+            self.machines.entry(name.clone()).or_default().is_outside = true;
+            self.names = self.machines.keys().cloned().collect();
+        }
+        self.note_situation(name, "it is added");
+    }
+
+    /// Two servers stay, so that commits can be acknowledged in strict mode.
+    fn remove_if_permitted(&mut self, name: &MemberName) {
+        let stays = |other: &&MemberName| *other != name && !self.state.is_leaving(other);
+        if self.state.members.keys().filter(stays).count() >= 2 {
+            self.remove(name);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, name: &MemberName) {
+        self.simulate_group();
+        self.commit(Command::from(BeginRemoval { member: name.clone(), at: WallTime(0) }));
+    }
+
+    /// The host loses its data and its store, if the others can do without both. A witness only fails for a while.
+    fn replace(&mut self, name: &MemberName) {
+        let down = self.steps(10, 200);
+        let has_machine = self.machines.contains_key(name);
+        let is_dispensable = has_machine && self.may_lose(name) && self.has_settled_group();
+        let Some(group) = &mut self.group else { return };
+        let is_only_voter = group.voters.len() == 1 && group.voters.contains(&group.hosts[name]);
+        if !has_machine {
+            group.witness_down_until = self.now + down;
+        } else if is_dispensable && !is_only_voter {
+            group.new_node(name);
+            self.end_node(name);
+            self.replace_machine(name, down);
+            self.note_situation(name, "it is replaced");
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The loss of the majority, and an operator who recovers the cluster with the survivors (rule S12).
+//!
+//! At first, the survivors are cut off, and the others continue without them. The recovery then begins with the outdated
+//! state of the survivors. The lost members keep running out of reach, and return later.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use howdah_core::recovery::{Loss, NewGroup, Plan, Survivor};
+use howdah_core::{
+    BootInstant, ClusterId, ClusterState, Incarnation, LeaderRecord, MemberName, WallTime,
+};
+
+use super::Sim;
+use super::durability::DurableCommits;
+use super::group::WITNESS;
+
+#[derive(Clone, Debug, Default)]
+pub(super) enum Recovery {
+    #[default]
+    None,
+    Split(Box<Split>),
+    /// The new group exists. The lost members are out of reach until this time.
+    Founded {
+        returns_at: BootInstant,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Split {
+    survivors: BTreeSet<MemberName>,
+    /// What the survivors know, and what had been acknowledged when they were cut off.
+    state: Arc<ClusterState>,
+    durable: DurableCommits,
+    ends_at: BootInstant,
+}
+
+/// Whether this is the lease with which a new group begins, and which no member can use.
+pub(super) fn is_first_of_recovery(record: &LeaderRecord) -> bool {
+    record.incarnation == Incarnation(0)
+}
+
+impl Sim {
+    /// From the loss of the majority until the new group has all members again, nothing else destroys data.
+    pub(super) fn is_recovering(&self) -> bool {
+        !matches!(self.recovery, Recovery::None)
+    }
+
+    /// Whether the operator waits for the first leader of a new group.
+    pub(super) fn awaits_recovery(&self) -> bool {
+        self.state.leader.as_ref().is_some_and(is_first_of_recovery)
+    }
+
+    /// Cuts off some members, who are no majority.
+    pub(super) fn split(&mut self) {
+        let (now, bits, lasts) = (self.now, self.chance.next(), self.steps(0, 300));
+        let Some(group) = &self.group else { return };
+        let chosen = self.state.members.keys().enumerate().filter(|(nth, _)| bits >> nth & 1 == 1);
+        let survivors: BTreeSet<MemberName> = chosen.map(|(_, name)| name.clone()).collect();
+        let votes =
+            |name: &&MemberName| group.hosts.get(*name).is_some_and(|id| group.voters.contains(id));
+        let is_minority = survivors.iter().filter(votes).count() * 2 < group.voters.len();
+        let is_current =
+            |name| self.applied_by(name).is_some_and(|it| Arc::ptr_eq(it, &self.state));
+        let may_lack_commits = self.outsiders.has_rolled_back || self.outsiders.has_lost_leader;
+        if !is_minority
+            || may_lack_commits
+            || !self.has_settled_group()
+            || !survivors.iter().any(is_current)
+        {
+            return;
+        }
+        self.set_apart(|name| survivors.contains(name));
+        self.record(format!("the majority is lost for {survivors:?}"));
+        let (state, durable) = (self.state.clone(), self.durable.clone());
+        let split = Split { survivors, state, durable, ends_at: now + lasts };
+        self.recovery = Recovery::Split(Box::new(split));
+    }
+
+    fn set_apart(&mut self, is_apart: impl Fn(&MemberName) -> bool) {
+        for (name, machine) in &mut self.machines {
+            machine.is_apart = is_apart(name);
+        }
+        if let Some(group) = &mut self.group {
+            group.witness_is_apart = is_apart(&WITNESS.into());
+        }
+    }
+
+    pub(super) fn continue_recovery(&mut self) {
+        let now = self.now;
+        match &self.recovery {
+            Recovery::Split(split) if now >= split.ends_at => {
+                let runs = |name| {
+                    self.machines[name].agent.is_some() && !self.machines[name].is_frozen(now)
+                };
+                if split.survivors.iter().all(runs) {
+                    self.recover_group(&split.clone());
+                }
+            }
+            Recovery::Founded { returns_at } if now >= *returns_at => {
+                self.set_apart(|_| false);
+                if self.has_settled_group() && !self.awaits_recovery() {
+                    self.recovery = Recovery::None;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn plan(&self, split: &Split) -> Plan {
+        let survivor = |name: &MemberName| {
+            let disk = &self.machines[name].disk;
+            let has_data = disk.system.is_some() && !disk.incomplete;
+            let is_known = disk.identity.descends_from(split.state.cluster_id);
+            let data_id = (has_data && is_known).then_some(disk.identity.data_id);
+            Survivor { name: name.clone(), data_id }
+        };
+        let survivors = split.survivors.iter().map(survivor).collect();
+        let plan = Plan { survivors, lost: BTreeSet::new(), holder_is_stopped: true };
+        Plan { lost: plan.silent(&split.state), ..plan }
+    }
+
+    fn recover_group(&mut self, split: &Split) {
+        let (now, plan) = (self.now, self.plan(split));
+        let loss = plan.loss(&split.state);
+        let has_candidate = loss != Loss::NotReceivedBy(BTreeSet::new());
+        let is_possible = plan.check(&split.state).is_ok() && has_candidate;
+        let Some(founder) = split.survivors.first().filter(|_| is_possible) else {
+            self.recovery = Recovery::None;
+            return self.set_apart(|_| false);
+        };
+        // A leader in maintenance mode has no deadline, so the operator stops the lost machines.
+        if self.state.pause_wanted || self.state.paused() {
+            let lost =
+                self.machines.iter_mut().filter(|(name, _)| !split.survivors.contains(*name));
+            lost.for_each(|(_, machine)| machine.crash(now));
+        }
+        self.set_apart(|name| !split.survivors.contains(name));
+        self.machines.values_mut().for_each(|machine| machine.is_outside = true);
+        self.lose_proposals();
+        if let Some(group) = &mut self.group {
+            group.found(founder, now);
+        }
+        self.end_node(founder);
+        let (id, index) = (ClusterId(self.state.cluster_id.0 + 1), self.next_index() as u64);
+        self.keep_only_announced(split.durable.clone(), &loss);
+        self.state =
+            Arc::new(split.state.recovered(&plan, NewGroup { id, index, now: WallTime(0) }));
+        self.states.push_back(self.state.clone());
+        self.recovery = Recovery::Founded { returns_at: now + self.steps(0, 600) };
+        self.note_situation(
+            founder,
+            match loss {
+                Loss::Nothing => "it recovers the cluster without a loss",
+                Loss::NotReceivedBy(_) => "it recovers the cluster with a possible loss",
+            },
+        );
+    }
+}
