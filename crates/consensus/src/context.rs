@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub enum Fatal {
     Removed(String),
     /// Not a failure: after a restart, the member continues as a new node.
     #[error(
-        "this node is replaced by a new one, because the cluster has a new Raft group or has added the member again"
+        "this node is replaced by a new one, because the cluster has a new Raft group or has retired this node"
     )]
     Superseded,
     /// Another running node has this member's name or this node's id, or the member was removed.
@@ -71,6 +71,8 @@ pub(crate) struct NodeContext {
     pub may_send: AtomicBool,
     /// The store has a successor.
     pub is_replaced: AtomicBool,
+    /// Another node has answered that this one was removed.
+    pub is_refused: AtomicBool,
     applied: watch::Receiver<Applied>,
     fatal: watch::Sender<Option<Fatal>>,
 }
@@ -94,6 +96,7 @@ impl NodeContext {
             ack_history: Mutex::default(),
             may_send: AtomicBool::new(false),
             is_replaced: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
             applied,
             fatal,
         }
@@ -202,10 +205,11 @@ impl NodeContext {
         Envelope { cluster_id, sender: self.me, target, payload, encoding: ENCODING }
     }
 
-    /// Stops this node if the error indicates that the group has removed it.
+    /// Notes whether the error indicates that the group has removed this node. `succession::keep_in_touch` then asks
+    /// whether the member may return.
     pub fn check_removed(&self, status: &tonic::Status) {
         if status.metadata().contains_key(REMOVED_KEY) {
-            self.fail(Fatal::Removed(status.message().to_owned()));
+            self.is_refused.store(true, Ordering::Relaxed);
         }
     }
 

@@ -42,6 +42,8 @@ pub struct LogCopy {
     pub has_quorum: bool,
     /// Time since the last contact with a majority; `None` if there was none since the node has started.
     pub contact_age: Option<Duration>,
+    /// The Raft leader on whose messages these two rest, unless it is this node.
+    heard_from: Option<NodeId>,
 }
 
 /// The nodes of this group that answer.
@@ -70,17 +72,29 @@ impl LogCopy {
         let (term, leader, index) =
             last.map(|id| (id.leader_id.term, id.leader_id.node_id, id.index)).unwrap_or_default();
         let (node_id, last) = (NodeId(node_id), (term, leader, index.max(applied.index)));
-        Ok(Self { node_id, last, state, has_quorum: false, contact_age: None })
+        Ok(Self { node_id, last, state, has_quorum: false, contact_age: None, heard_from: None })
     }
 
     pub(crate) async fn of(core: &NodeCore) -> io::Result<Self> {
         let applied = core.applied.borrow().clone();
         let copy = Self::read(core.context.me, applied, core.log.clone()).await?;
-        Ok(Self {
-            has_quorum: core.current_status().quorum,
-            contact_age: core.contact_age(),
-            ..copy
-        })
+        let status = core.current_status();
+        let heard_from = core.last_leader_contact().borrow().map(|(sender, _)| NodeId(sender));
+        let heard_from = heard_from.filter(|_| !status.is_leader);
+        Ok(Self { has_quorum: status.quorum, contact_age: core.contact_age(), heard_from, ..copy })
+    }
+}
+
+impl Survey {
+    /// A Raft leader continues to send messages after it has lost its majority, so its own answer counts.
+    fn prefer_leaders(mut self) -> Self {
+        let nodes: Vec<NodeId> = self.copies.values().map(|copy| copy.node_id).collect();
+        for copy in self.copies.values_mut() {
+            if copy.heard_from.is_some_and(|leader| nodes.contains(&leader)) {
+                (copy.has_quorum, copy.contact_age) = (false, None);
+            }
+        }
+        self
     }
 }
 
@@ -96,7 +110,7 @@ pub(crate) async fn survey(core: &NodeCore) -> io::Result<Survey> {
             .filter(|it| !survey.copies.contains_key(&it.0) && !asked.contains(it))
             .collect();
         if members.is_empty() {
-            return Ok(survey);
+            return Ok(survey.prefer_leaders());
         }
         let answers = join_all(members.iter().map(|(_, at)| ask(&core.context, at))).await;
         for ((name, _), answer) in members.iter().zip(answers) {
@@ -219,7 +233,8 @@ pub(crate) async fn keep_in_touch(core: Arc<NodeCore>) {
         if status.quorum {
             last_quorum = Instant::now();
         }
-        let is_out = !status.is_leader && core.is_removed(core.context.me);
+        let is_out = !status.is_leader && core.is_removed(core.context.me)
+            || core.context.is_refused.swap(false, Ordering::Relaxed);
         if status.cluster_id.is_some() && (is_out || last_quorum.elapsed() > ask_after) {
             greet(&core, address::of_others(&core)).await;
             last_quorum = Instant::now();

@@ -199,3 +199,11 @@ fn membership_in_mode_quorum_strict() {
 fn membership_in_mode_on_strict() {
     members_come_and_go(Mode::On, true);
 }
+
+#[test]
+fn failover_delay_loses_no_acknowledged_commit() {
+    let mut settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+    settings.failover_delay.ms = 10_000;
+    let acknowledged = run_all(&settings, Sim::with_membership).acknowledged;
+    assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
+}

@@ -103,7 +103,10 @@ fn membership() {
     for name in ["removal_waits", "recovery_waits", "recovery_skips_timelines", "recovery_ballots"]
     {
         let rules = SafetyRules::all_but(name).unwrap();
-        let run = |seed| Sim::with(seed, settings(Mode::Quorum, true)).with_membership().run();
+        // A new agent waits for `ttl` anyway, which hides the absence of `recovery_waits` unless the lease is longer.
+        let mut settings = settings(Mode::Quorum, true);
+        settings.failover_delay.ms = if name == "recovery_waits" { 15_000 } else { 0 };
+        let run = |seed| Sim::with(seed, settings.clone()).with_membership().run();
         let mut seeds = (first_seed(name)..).take(SEEDS);
         let failure = seeds.find_map(|seed| Some((seed, with_rules(rules, || run(seed)).err()?)));
         let (seed, trace) = failure.unwrap_or_else(|| panic!("no test seed fails without {name}"));

@@ -247,7 +247,7 @@ fn a_removed_node_learns_of_its_removal_again_after_a_restart() {
         matches!(&*members[gone].node().fatal().borrow(), Some(Fatal::Removed(_))).then_some(())
     });
     members[gone].kill();
-    wait_for_group(&members, 2);
+    wait_for_group(&members, 1);
     // It remains removed if it is restarted with the same store.
     members[gone].start();
     wait_for("the member to learn of its removal again", || {
