@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use howdah_core::recovery::{Loss, NewGroup, Plan, Survivor};
+use howdah_core::view::Job;
 use howdah_core::{
     BootInstant, ClusterId, ClusterState, Incarnation, LeaderRecord, MemberName, WallTime,
 };
@@ -14,6 +15,7 @@ use howdah_core::{
 use super::Sim;
 use super::durability::DurableCommits;
 use super::group::WITNESS;
+use super::host::Agent;
 
 #[derive(Clone, Debug, Default)]
 pub(super) enum Recovery {
@@ -90,8 +92,11 @@ impl Sim {
         let now = self.now;
         match &self.recovery {
             Recovery::Split(split) if now >= split.ends_at => {
+                // A rewind that has begun can still destroy data on which the plan would rely.
                 let runs = |name| {
-                    self.machines[name].agent.is_some() && !self.machines[name].is_frozen(now)
+                    let machine = &self.machines[name];
+                    let is_steady = |it: &Agent| it.member.job() != Some(Job::Rewind);
+                    machine.agent.as_ref().is_some_and(is_steady) && !machine.is_frozen(now)
                 };
                 if split.survivors.iter().all(runs) {
                     self.recover_group(&split.clone());
