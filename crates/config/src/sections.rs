@@ -188,7 +188,7 @@ fn partners(section: &Section<'_>, self_addr: &str) -> Vec<String> {
         ),
         1 => section.warn(
             "partner_addrs",
-            "with two members, the standby does not take over by itself if the leader's machine fails",
+            "with two members, the standby does not take over automatically if the leader's machine fails",
             "add a third member, which can be a witness",
         ),
         _ => {}

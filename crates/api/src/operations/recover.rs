@@ -7,7 +7,7 @@ use howdah_core::message::list;
 use howdah_core::operation::{AuditEnd, Operation, OperationError, Success};
 use howdah_core::reason::Diagnostic;
 use howdah_core::recovery::{Loss, Plan, Survivor};
-use howdah_core::report::{ClusterView, MemberStatus};
+use howdah_core::report::{ClusterView, MemberState, MemberStatus};
 use howdah_core::{Audit, ClusterState, Command, MemberName, Settings, WallTime, level};
 use howdah_node::clock;
 use howdah_rpc::control::{self, RecoverRequest, RecoverResponse};
@@ -68,7 +68,10 @@ fn plan(
         return Err(OperationError::NoSuchMember { member: name.clone() });
     }
     let with_data = |name: &MemberName| {
-        let has_data = |it: &&MemberStatus| it.system_identifier() == state.system_identifier();
+        let has_data = |it: &&MemberStatus| {
+            it.system_identifier() == state.system_identifier()
+                && it.state != MemberState::Rewinding
+        };
         view.recent_status(name).filter(has_data).filter(|_| !state.is_witness(name))
     };
     let names = survey.copies.keys().filter(|name| state.any_member(name).is_some());

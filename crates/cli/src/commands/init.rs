@@ -494,7 +494,8 @@ mod tests {
         let all_warnings = check_files(&members, &files).unwrap();
         assert_eq!(all_warnings.len(), 1, "{all_warnings:?}");
         assert!(
-            all_warnings[0].contains("with two members, the standby does not take over by itself"),
+            all_warnings[0]
+                .contains("with two members, the standby does not take over automatically"),
             "{all_warnings:?}"
         );
     }

@@ -76,7 +76,7 @@ pub(super) async fn run(global: &Global, args: &RecoverArgs) -> Result<u8, Failu
         show_cluster(format, &reached)?;
         say(
             format,
-            "A lost member rejoins by itself when it starts. If it will not return, run `howdah member replace` \
+            "A lost member rejoins automatically when it starts. If it will not return, run `howdah member replace` \
                      or `howdah member remove`.",
         )?;
         leader = reached.status.leader.map(|name| name.0);

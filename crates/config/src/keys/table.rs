@@ -179,7 +179,7 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.ttl", at_least(0), Derived("5 s, or 2 s with `profile: fast`"), NewCluster, "Time to live of the leader's lease. At least 2 s with `profile: fast`, otherwise at least 4.7 s, because Raft's timers are slower."),
     key("bootstrap.dcs.maximum_lag_on_failover", Size, Fixed("1MB"), NewCluster, "With asynchronous replication, a standby with a larger lag does not become the leader automatically."),
     key("bootstrap.dcs.primary_start_timeout", at_least(0), Fixed("300s"), NewCluster, "How long the leader may try to restart a crashed PostgreSQL if no synchronous standby can take over. 0 means an immediate failover."),
-    own("bootstrap.dcs.failover_delay", Millis(0, 3_600_000), Fixed("0"), NewCluster, "No other member takes over by itself until the leader [has failed for this long](cluster-settings.md#failover-delay)."),
+    own("bootstrap.dcs.failover_delay", Millis(0, 3_600_000), Fixed("0"), NewCluster, "No other member takes over automatically until the leader [has failed for this long](cluster-settings.md#failover-delay)."),
     key("bootstrap.dcs.synchronous_mode", Choice(&["off|false|no|0", "on|true|yes|1", "quorum"]), Fixed("off"), NewCluster, "Whether commits wait for standbys: for those that Howdah chooses (`on`), or for the required number of any of them (`quorum`)."),
     key("bootstrap.dcs.synchronous_mode_strict", Boolean, Fixed("false"), NewCluster, "Commits wait even if no synchronous standby is available. By default, they then do not wait, and `howdah list` reports this."),
     key("bootstrap.dcs.synchronous_node_count", Number(1, U32), Fixed("1"), NewCluster, "Number of standbys that a commit waits for."),

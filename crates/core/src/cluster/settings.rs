@@ -28,7 +28,7 @@ pub struct Settings {
     /// How long the leader tries to restart a crashed PostgreSQL before it releases the lease. If another member can
     /// take over, the leader releases the lease earlier.
     pub primary_start_timeout_ms: u64,
-    /// No other member takes over by itself until the leader has failed for this long.
+    /// No other member takes over automatically until the leader has failed for this long.
     #[serde(skip_serializing_if = "FailoverDelay::is_none")]
     pub failover_delay: FailoverDelay,
     /// If true, diverged data is rewound where possible; if false, it is always replaced by a copy.

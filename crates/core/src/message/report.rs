@@ -129,7 +129,7 @@ impl Finding {
             ),
             Self::OneVoter(voter) => text(
                 format!(
-                    "{voter} is the only voter, so no other member takes over by itself if its machine fails"
+                    "{voter} is the only voter, so no other member takes over automatically if its machine fails"
                 ),
                 "add a witness with `howdah member add NAME=HOST --witness`; until then, a failover needs \
                  `howdah recover`",

@@ -54,7 +54,7 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
     Decision::act(Action::Propose(Box::new(command)), Reason::ClosesElection(winner))
 }
 
-/// A single voter is a majority by itself, so it would not notice that an operator has recovered the cluster with another
+/// A single voter is a majority on its own, so it would not notice that an operator has recovered the cluster with another
 /// member. It therefore needs a sign of life from one, or an operator's request (rule S12).
 fn silent_partner<'a>(view: &View<'a>, open: &Election) -> Option<&'a MemberName> {
     let state = view.state;

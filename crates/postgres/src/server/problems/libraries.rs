@@ -54,6 +54,11 @@ impl Libraries {
             postgres.has_other_collation.send_replace(Some(problem.is_some()));
             postgres.problems.set(ProblemKind::Collation, problem);
         }
+        // When the indexes are rebuilt for another member's libraries, this member is the one that differs.
+        let differs = postgres.state().members.values().any(|it| it.tags.has_other_collation());
+        if let Some((_, due)) = self.collations.as_mut().filter(|_| differs) {
+            *due = (*due).min(Instant::now() + REPAIR_INTERVAL);
+        }
         Ok(())
     }
 
