@@ -332,10 +332,10 @@ fn versions(cluster: &Cluster) -> Result<String> {
 /// faults and the checks that are skipped, with the reason.
 fn kinds([net, volumes, disks]: [bool; 3], plan: &Plan) -> (Vec<Nemesis>, Vec<String>) {
     let (mode, mut kinds, mut skipped) = (plan.mode.as_str(), Vec::new(), Vec::new());
-    // In strict mode, the only standby cannot be removed.
+    // In strict mode, two servers accept writes only while both run.
     let applies = |one: &Nemesis| match one {
         Nemesis::WitnessKilled => plan.witness,
-        other => plan.members > 2 || !other.removes_member(),
+        other => plan.members > 2 || !other.removes_member() && *other != Nemesis::NewLeaderFails,
     };
     for one in Nemesis::all().into_iter().filter(applies) {
         match one.missing_requirement(net, volumes, disks) {
