@@ -30,7 +30,7 @@ const OUTDATED_LOG: &[Nemesis] = &[Nemesis::LogOlder, Nemesis::SnapshotRestored]
 
 const REMOVALS: &[Nemesis] = &[Nemesis::Removed, Nemesis::RemovalInterrupted];
 
-const EXPECTED_ERRORS: [ExpectedError; 11] = [
+const EXPECTED_ERRORS: [ExpectedError; 10] = [
     // The leader did not renew its lease in time, for example because it was cut off.
     ExpectedError { text: "the lease has expired: the guard killed PostgreSQL", after: &[] },
     // openraft reports these errors when it is stopped, for example because the guard was killed.
@@ -39,7 +39,6 @@ const EXPECTED_ERRORS: [ExpectedError; 11] = [
     ExpectedError { text: "recv_msg: error: raft stopped", after: &[] },
     ExpectedError { text: "Input/output error", after: DISK_ERRORS },
     ExpectedError { text: "No space left on device", after: &[Nemesis::LogFull] },
-    ExpectedError { text: "the replicated log failed; PostgreSQL is killed", after: STORE_FAULTS },
     ExpectedError { text: "failed to receive from RaftCore", after: STORE_FAULTS },
     // A reload by SIGHUP has no client to answer, so the log names what PostgreSQL refuses.
     ExpectedError {

@@ -460,8 +460,10 @@ impl Nemesis {
             Self::Fence => {
                 wait_for("a fence", COMMAND_TIMEOUT, || cluster.fence(name, true)).await?;
                 tokio::time::sleep(length.min(SHORT)).await;
-                wait_for("the end of the fence", COMMAND_TIMEOUT, || cluster.fence(name, false))
-                    .await
+                wait_for("the end of the fence", COMMAND_TIMEOUT, || {
+                    cluster.fence_via(index, name, false)
+                })
+                .await
             }
             _ => {
                 let member = &cluster.members[index];

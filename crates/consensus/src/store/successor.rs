@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use howdah_core::ClusterState;
@@ -59,7 +60,10 @@ pub(super) fn owns(name: &str) -> bool {
 impl Successor {
     /// When this returns, the store in `dir` is never used again after a restart.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        let mut file = File::create(dir.join(INCOMPLETE))?;
+        // The state contains passwords.
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let mut file = options.open(dir.join(INCOMPLETE))?;
         file.write_all(&serde_json::to_vec(self)?)?;
         file.sync_all()?;
         fs::rename(dir.join(INCOMPLETE), dir.join(PENDING))?;

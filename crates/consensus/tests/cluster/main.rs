@@ -256,6 +256,27 @@ fn a_removed_node_learns_of_its_removal_again_after_a_restart() {
 }
 
 #[test]
+fn a_raft_leader_and_one_follower_are_no_majority_of_five() {
+    let root = tempfile::tempdir().unwrap();
+    let mut members = members(root.path(), 24685, 5);
+    start_all(&mut members);
+    wait_for_group(&members, 5);
+    let first = leader(&members);
+    for member in &members {
+        let (node_id, control_address) = (member.status().node_id, member.address.clone());
+        let record = howdah_core::Member { node_id, control_address, ..Default::default() };
+        let (name, at) = (member.name.as_str().into(), WallTime(1));
+        members[first].propose(Command::from(UpsertMember { name, member: record, at }));
+    }
+    (2..5).for_each(|nth| members[(first + nth) % 5].kill());
+    let running = members[(first + 1) % 5].running.as_ref().unwrap();
+    wait_for("a survey without a quorum", || {
+        let survey = running.runtime.block_on(running.node.survey()).unwrap();
+        (survey.copies.len() == 2 && survey.copies.values().all(|it| !it.has_quorum)).then_some(())
+    });
+}
+
+#[test]
 fn a_member_with_a_large_lag_receives_a_snapshot() {
     let root = tempfile::tempdir().unwrap();
     let mut members = members(root.path(), 24640, 3);
