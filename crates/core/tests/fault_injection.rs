@@ -30,6 +30,7 @@ fn first_seed(name: &str) -> u64 {
         "best_data" => 160,
         "restore_decided" => 140,
         "restore_id" => 320,
+        "recovery_ballots" => 210,
         _ => 0,
     }
 }
