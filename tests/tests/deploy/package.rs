@@ -110,14 +110,15 @@ fn upgrade(shell: &Shell) -> Result<()> {
     let before = processes()?;
     shell.expect("install_package 2/*.deb", "continues with the previous program")?;
     ensure!(processes()? == before, "the package has restarted something");
-    shell.expect("on 3 'howdah doctor || true'", "was replaced")?;
+    let finding = "another version of Howdah is installed";
+    shell.run(
+        r#"on 3 'timeout 30 sh -c "until howdah doctor | grep -q -e --agents; do sleep 1; done"'"#,
+    )?;
+    shell.expect("on 3 'howdah doctor || true'", finding)?;
     shell.run(
         "for n in 3 2 1; do on $n 'systemctl restart howdah && howdah ready --wait 120'; done",
     )?;
-    ensure!(
-        !shell.run("on 3 'howdah doctor || true'")?.contains("was replaced"),
-        "the finding remains"
-    );
+    ensure!(!shell.run("on 3 'howdah doctor || true'")?.contains(finding), "the finding remains");
     Ok(())
 }
 

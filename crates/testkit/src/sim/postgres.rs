@@ -112,6 +112,11 @@ impl Sim {
         let mut wal = self.machines[name].disk.wal.clone();
         wal.rewind(fork);
         if !wal.is_prefix_of(&self.machines[source].disk.wal) {
+            // The same applies if the source has returned from a snapshot, and leads in a later epoch.
+            if self.outsiders.has_rolled_back && self.machines[name].rewinds_in < self.state.epoch()
+            {
+                return Err(refused("the source was restored"));
+            }
             self.fail(format!("{name} is rewound to {fork}, which {source} does not have"));
         }
         if let Some(machine) = self.machines.get_mut(name) {
