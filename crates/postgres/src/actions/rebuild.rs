@@ -127,13 +127,14 @@ pub async fn rewind(
     let kept = keep_common_wal(&data_dir, fork, &control).await?;
     let (database, epoch) = (check_source(postgres, &from).await?, postgres.state().epoch());
     keep_log(postgres).await?;
-    let mut found = None;
+    let (mut found, mut is_idle) = (None, false);
     let rewinding =
         rewind::run_rewind(&postgres.install, &data_dir, &control, &from, database, |line| {
             if let Some(percent) = percent_of(line) {
                 postgres.set_progress(percent, 0);
             }
             found = found.or(fork_of(line));
+            is_idle |= line.ends_with("no rewind required");
             tracing::debug!(line, "pg_rewind");
         });
     tokio::select! {
@@ -143,6 +144,11 @@ pub async fn rewind(
     // A history file can name a timeline that was never reached. The marker remains, so the data is copied next.
     if let Some(found) = found.filter(|found| *found > fork.lsn) {
         let why = format!("pg_rewind has assumed that the data diverges at {found}, not at {fork}");
+        return Err(RequestError::Failed(why));
+    }
+    // pg_rewind ignores WAL that a standby has received but not replayed, so a repetition would not help.
+    if postgres.idle_rewind.send_replace(is_idle.then_some(fork)) == Some(fork) && is_idle {
+        let why = format!("pg_rewind does not remove the WAL after {fork}");
         return Err(RequestError::Failed(why));
     }
     postgres.forget_damage();

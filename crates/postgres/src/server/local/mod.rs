@@ -64,6 +64,8 @@ pub struct LocalPostgres {
     pub install: Install,
     /// See `Problem::OtherCollation`; `None` until a server has answered.
     pub has_other_collation: tokio::sync::watch::Sender<Option<bool>>,
+    /// The fork point of the last rewind, if pg_rewind has changed nothing.
+    pub(crate) idle_rewind: tokio::sync::watch::Sender<Option<howdah_core::Position>>,
     os_user: nix::unistd::User,
     /// The identity file at the start of this agent.
     identity_at_start: Identity,
@@ -159,6 +161,7 @@ impl LocalPostgres {
             os_user,
             identity_at_start,
             has_other_collation: tokio::sync::watch::Sender::default(),
+            idle_rewind: tokio::sync::watch::Sender::default(),
             last_written: Mutex::new((Dynamic::isolated(), HbaMode::ClientsBlocked)),
             sync_names_known: AtomicBool::new(true),
             sync_check_proven: AtomicI32::new(0),
