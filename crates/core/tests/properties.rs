@@ -207,6 +207,7 @@ impl World {
                 epoch,
                 waited_ms: 7,
                 missing: Vec::new(),
+                expected: None,
                 at: AT,
             });
         }
@@ -411,7 +412,7 @@ proptest! {
                 world.commit(Command::from(CastBallot { epoch: Epoch(2), member, ballot, at: AT }));
             }
             let missing = Vec::new();
-            world.commit(Command::from(CloseElection { epoch: Epoch(2), waited_ms: 0, missing, at: AT }));
+            world.commit(Command::from(CloseElection { epoch: Epoch(2), waited_ms: 0, missing, expected: None, at: AT }));
             world.state.leader
         };
         let usual = elect(&[0, 1, 2, 3]);
@@ -432,7 +433,7 @@ proptest! {
         let ballot = world.ballot(1, false, 1);
         world.commit(Command::from(CastBallot { epoch: Epoch(2), member: name(1), ballot, at: AT }));
         let missing = Vec::new();
-        world.commit(Command::from(CloseElection { epoch: Epoch(2), waited_ms: 0, missing, at: AT }));
+        world.commit(Command::from(CloseElection { epoch: Epoch(2), waited_ms: 0, missing, expected: None, at: AT }));
         world.commit(Command::from(RecordTimeline {
             epoch: Epoch(2), incarnation: incarnation_of(1), timeline: Timeline(2), history: vec![parent], at: AT,
         }));

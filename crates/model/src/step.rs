@@ -177,7 +177,8 @@ impl World {
         };
         self.remaining.epochs = self.remaining.epochs.checked_sub(1)?;
         self.commit(&Command::from(CastBallot { epoch, member: name(id), ballot, at }));
-        self.commit(&Command::from(CloseElection { epoch, waited_ms: 0, missing: Vec::new(), at }));
+        let (missing, expected) = (Vec::new(), None);
+        self.commit(&Command::from(CloseElection { epoch, waited_ms: 0, missing, expected, at }));
         Some(())
     }
 }

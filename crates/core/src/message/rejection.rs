@@ -13,6 +13,7 @@ impl Display for Rejection {
         match self {
             Self::AlreadyFounded => f.write_str("the Raft group already exists"),
             Self::SurvivorsMissing(_)
+            | Self::OtherWinner(_)
             | Self::StillNeeded(_)
             | Self::OtherKind(_)
             | Self::Retired(_)
@@ -81,6 +82,7 @@ fn membership(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
             "the recovery waits for {}; start Howdah there, or {ACCEPT_LOSS}",
             list(names)
         ),
+        Rejection::OtherWinner(member) => write!(f, "a further ballot makes {member} the winner"),
         Rejection::StillNeeded(member) => write!(f, "the cluster still needs {member}"),
         Rejection::OtherKind(member) => write!(
             f,

@@ -85,7 +85,8 @@ impl World {
             "close" => {
                 let next = self.state.epoch().next();
                 let epoch = args.epoch("of")?.unwrap_or(next);
-                Command::from(CloseElection { epoch, waited_ms: 40, missing: Vec::new(), at })
+                let (missing, expected) = (Vec::new(), args.text("expect").map(MemberName::from));
+                Command::from(CloseElection { epoch, waited_ms: 40, missing, expected, at })
             }
             "failover" => Command::from(Failover {
                 epoch,

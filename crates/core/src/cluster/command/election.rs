@@ -160,6 +160,9 @@ pub struct CloseElection {
     /// Members without a ballot.
     #[serde(rename = "not_heard")]
     pub missing: Vec<MemberName>,
+    /// The winner for whom the proposer has decided not to wait any longer. Feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected: Option<MemberName>,
     pub at: WallTime,
 }
 
@@ -169,11 +172,14 @@ impl Apply for CloseElection {
     const KIND: ProposalKind = ProposalKind::CloseElection;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
-        let Self { epoch, waited_ms, missing, at } = self;
+        let Self { epoch, waited_ms, missing, expected, at } = self;
         let election = state.election.clone().filter(|election| election.epoch == epoch);
         let election = election.ok_or(Rejection::NoElection(epoch))?;
         let count = count(state, &election);
         let winner = count.winner.clone()?;
+        if expected.is_some_and(|expected| expected != winner) {
+            return Err(Rejection::OtherWinner(winner));
+        }
         let (opened, choice) = (election.reason, choice(&election, &count, &winner));
         let reason = ChangeReason::Election { opened, choice };
         let mut change = change_of(state, ChangeKind::Election, &winner, at, reason);
@@ -229,6 +235,13 @@ fn adopt_history(state: &mut ClusterState, election: &Election, winner: &Ballot)
     }
     state.timelines.continue_from(*position, history);
     if let Some((_, timeline)) = by_hand {
+        // After a recovery, the numbers of its ancestors can be below the next free one.
+        let ancestors = winner.history.iter().map(|entry| entry.timeline);
+        for ancestor in ancestors.filter(|_| state.recovery.is_some()) {
+            if !state.timelines.is_known(ancestor) {
+                state.timelines.reserve_up_to(ancestor, election.epoch);
+            }
+        }
         state.timelines.reserve_up_to(timeline, election.epoch);
     }
 }

@@ -85,6 +85,8 @@ pub enum Rejection {
     AcknowledgedMissing(LogPosition),
     /// After a recovery, these survivors have not joined the new group, or have not voted.
     SurvivorsMissing(Vec<MemberName>),
+    /// A ballot that the proposer has not seen makes this member the winner.
+    OtherWinner(MemberName),
     /// The member cannot be removed now.
     StillNeeded(MemberName),
     /// A witness has the name of a member with PostgreSQL, or the reverse.
@@ -133,7 +135,9 @@ levels!(enum Rejection {
         OtherSettings, InvalidTimings, Backup(conflict), AlreadyScheduled, NotScheduled, TooOld,
         PositionNotReached { why }, VotesMissing,
     ],
-    V0_3_0: [LeaderMissing, AcknowledgedMissing, SurvivorsMissing, StillNeeded, OtherKind],
+    V0_3_0: [
+        LeaderMissing, AcknowledgedMissing, SurvivorsMissing, OtherWinner, StillNeeded, OtherKind,
+    ],
 });
 
 impl std::error::Error for Rejection {}

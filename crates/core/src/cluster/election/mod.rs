@@ -210,7 +210,9 @@ fn accepted_by_operator(
     // candidate, unless all members that have voted were promoted by hand.
     let by_hand = |ballot: &Ballot| before_promotion_by_hand(state, ballot).map(|(it, _)| it);
     let all_by_hand = || election.ballots.values().all(|ballot| by_hand(ballot).is_some());
-    let before_promotion = by_hand(ballot).filter(|_| is_named || all_by_hand());
+    // A survivor can have followed a lost leader to a timeline of which the survivors' log knows nothing.
+    let has_survived = state.recovery.as_ref().is_some_and(|it| it.candidates.contains(member));
+    let before_promotion = by_hand(ballot).filter(|_| is_named || has_survived || all_by_hand());
     if state.feature_level < V0_3_0 {
         return before_promotion;
     }

@@ -10,6 +10,7 @@ use crate::command::{CloseElection, Command, Rejection};
 use crate::election::{Count, count};
 use crate::eligibility::{Evidence, why_ineligible};
 use crate::ids::{BootInstant, MemberName, WallTime};
+use crate::level::V0_3_0;
 use crate::protection::Protection;
 use crate::reason::Reason;
 use crate::record::{Election, OpenReason};
@@ -49,6 +50,7 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
         epoch: open.epoch,
         waited_ms: u64::try_from(waited).unwrap_or(u64::MAX),
         missing: without_ballot(view, open).cloned().collect(),
+        expected: (view.state.feature_level >= V0_3_0).then(|| winner.clone()),
         at: WallTime::default(),
     });
     Decision::act(Action::Propose(Box::new(command)), Reason::ClosesElection(winner))

@@ -164,6 +164,7 @@ fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped
         epoch: Epoch(2),
         waited_ms: 0,
         missing: Vec::new(),
+        expected: None,
         at: WallTime(0),
     });
     for command in [unfence, close] {
