@@ -5,7 +5,7 @@ x-howdah: &howdah
   stop_grace_period: 180s # for the switchover and the last checkpoint
   shm_size: 256m # for parallel queries
   dns_opt: ["timeout:1", "attempts:1"] # the lookup of a stopped member must not delay a failover
-  environment:
+  environment: &environment
     POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?write the password of the superuser to .env}
     HOWDAH_RAFT_PASSWORD: ${HOWDAH_RAFT_PASSWORD:?write a random secret of 20 or more characters to .env}
     HOWDAH_RAFT_MEMBERS: n1, n2, n3
@@ -28,11 +28,32 @@ services:
   proxy:
     <<: *howdah
     command: howdah proxy
+    environment:
+      <<: *environment
+      HOWDAH_RESTAPI_ANONYMOUS: questions # the web page, which has no actions here
     ports:
       - 127.0.0.1:5000:5000 # the primary
       - 127.0.0.1:5001:5001 # the standbys
+      - 127.0.0.1:7000:8008 # the web page at /ui/
+  prometheus:
+    profiles: [monitoring]
+    image: ${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
+    restart: unless-stopped
+    volumes: ["../monitoring:/etc/prometheus:ro", "prometheus:/prometheus"]
+    ports: ["127.0.0.1:9090:9090"]
+  grafana:
+    profiles: [monitoring]
+    image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.0}
+    restart: unless-stopped
+    environment:
+      GF_AUTH_ANONYMOUS_ENABLED: "true" # as a viewer
+      GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/howdah-dashboards/howdah.json
+    volumes: ["../monitoring/grafana:/etc/grafana/provisioning:ro", "../monitoring/dashboards:/etc/howdah-dashboards:ro"]
+    ports: ["127.0.0.1:3000:3000"]
 
 volumes:
   n1:
   n2:
   n3:
+  prometheus:

@@ -15,6 +15,7 @@ mod health_checks;
 mod init;
 mod kills;
 mod members;
+mod monitoring;
 mod operator;
 mod ordinary;
 mod partition;

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::WallTime;
+use howdah_core::incident::Incident;
+use howdah_core::reason::Diagnostic;
 use howdah_core::report::{MemberState, MemberStatus};
-use howdah_node::NodeHandle;
+use howdah_node::{NodeHandle, clock};
 use howdah_postgres::hooks::Callback;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -72,7 +74,7 @@ impl Callbacks {
     }
 }
 
-async fn watch(node: &NodeHandle, agent_ends: &Notify) {
+async fn watch(node: &Arc<NodeHandle>, agent_ends: &Notify) {
     let (mut own, mut configured) = (node.statuses.own_changes(), node.current_config.subscribe());
     let (mut reported, mut of_state, mut of_reload) = (Reported::default(), None, None);
     loop {
@@ -93,7 +95,7 @@ async fn watch(node: &NodeHandle, agent_ends: &Notify) {
 }
 
 async fn begin(
-    node: &NodeHandle,
+    node: &Arc<NodeHandle>,
     callback: Callback,
     role: &'static str,
     running: &mut Option<JoinHandle<()>>,
@@ -108,11 +110,14 @@ async fn begin(
         tracing::warn!("killing the previous callback, because {name} is due");
         previous.abort();
     }
-    let scope = node.config.scope.clone();
+    let node = node.clone();
     *running = Some(tokio::spawn(async move {
         tracing::info!(role, "running the callback {name}");
-        if let Err(why) = script.run(&[name, role, &scope], RUN_LIMIT).await {
+        if let Err(why) = script.run(&[name, role, &node.config.scope], RUN_LIMIT).await {
             tracing::warn!("the callback {name}: {why}");
+            let failure =
+                Incident::ScriptFailed { script: name.to_owned(), cause: Diagnostic(why) };
+            node.record_incident(failure, clock::wall());
         }
     }));
 }

@@ -57,6 +57,10 @@ impl Cluster for KnownCluster {
         self.0.state()
     }
 
+    fn record(&self, incident: howdah_core::incident::Incident) {
+        self.0.record_incident(incident, howdah_node::clock::wall());
+    }
+
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn> {
         self.0.statuses.peer(member)?.oldest_wal
     }

@@ -8,7 +8,7 @@ use howdah_rpc::peer_client::TaskResult;
 use crate::context::Context;
 
 pub async fn run(context: &Context, objects: &Objects, dry_run: bool) -> TaskResult {
-    if let Some(why) = context.node.with_view(|view| view.why_not_writable()) {
+    if let Some(why) = context.node.with_view(|view| view.why_not_serving()) {
         return Err(Diagnostic(format!("roles and databases cannot be changed now: {why}")));
     }
     let config = context.node.configured();

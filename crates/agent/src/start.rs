@@ -210,7 +210,7 @@ impl Agent {
             settings_version: 1.into(),
         });
         let client_access = ClientAccess::open(&node.config).await.map_err(other)?;
-        start_node(&node, &context.metrics).await?;
+        start_node(&node, &context.metrics, Some(context.postgres.clone())).await?;
         let (inbox_sender, inbox) = mpsc::unbounded_channel();
         start_tasks(&context, inbox_sender.clone())?;
         client_access.begin(&context);
@@ -247,7 +247,7 @@ async fn run_witness(
     directories::prepare_witness(&config).map_err(StartError::Directory)?;
     let (node, commands) = open_node(config).await?;
     let witness = Witness { node: node.clone(), metrics: Arc::default(), guard, program };
-    start_node(&node, &witness.metrics).await?;
+    start_node(&node, &witness.metrics, None).await?;
     let (inbox_sender, inbox) = mpsc::unbounded_channel();
     forward_guard_events(events, inbox_sender);
     let end = witness.run(inbox, commands).await;
@@ -275,8 +275,13 @@ async fn open_node(
     Ok((node, commands))
 }
 
-async fn start_node(node: &Arc<NodeHandle>, metrics: &Arc<Metrics>) -> Result<(), StartError> {
-    let served = howdah_api::serve(node, metrics.clone()).await;
+async fn start_node(
+    node: &Arc<NodeHandle>,
+    metrics: &Arc<Metrics>,
+    postgres: Option<Arc<LocalPostgres>>,
+) -> Result<(), StartError> {
+    metrics.count_outages_after(node.log.last_log_at_open, howdah_node::clock::wall());
+    let served = howdah_api::serve(node, metrics.clone(), postgres).await;
     served.map_err(|why| StartError::Other(why.to_string()))?;
     node.start();
     node.tasks.spawn("installed program", node.clone(), program::watch);

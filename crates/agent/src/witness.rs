@@ -90,7 +90,10 @@ impl Witness {
                 tokio::time::sleep(ANSWER_TIME).await;
                 return end;
             }
-            LocalCommand::Reinit | LocalCommand::Restart | LocalCommand::Provision { .. } => {
+            LocalCommand::Reinit
+            | LocalCommand::Restart
+            | LocalCommand::FailForDrill
+            | LocalCommand::Provision { .. } => {
                 let _ = accepted.send(Err(LocalRefusal::NoData));
             }
         }
@@ -129,7 +132,7 @@ impl Witness {
                 ..MemberStatus::default()
             };
             self.metrics.applied(view.state, view.now);
-            self.metrics.turn(clock::boot(), None, view.why_not_writable().is_none());
+            self.metrics.turn(clock::boot(), None);
             let readiness = Some(readiness.observe(&ClusterView { own: &status, ..*view }));
             MemberStatus { readiness, ..status }
         });

@@ -1,9 +1,11 @@
-//! What a member serves: gRPC for operators and for the other members, REST, and metrics. Nothing here needs a local
-//! PostgreSQL.
+//! What a member serves: gRPC for operators and for the other members, REST, metrics, the web page and
+//! notifications. Only drills and some metrics need a local PostgreSQL.
 
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod logs;
 pub mod metrics;
+mod notifications;
 mod operations;
 mod peer_service;
 mod queries;
@@ -14,5 +16,6 @@ pub mod separate_proxy;
 mod servers;
 mod tokens;
 pub mod topology;
+pub mod ui;
 
 pub use servers::{ServeError, serve};

@@ -55,15 +55,15 @@ pub struct Metrics {
     changes: [AtomicU64; 5],
     rewinds: AtomicU64,
     clones: AtomicU64,
-    /// The guard's deadline. This field and the next three are times of the boot clock in
+    /// The guard's deadline. This field and the next two are times of the boot clock in
     /// nanoseconds; 0 means none.
     deadline: AtomicU64,
     /// The last iteration of the control loop.
     turned: AtomicU64,
     /// The start of the open election.
     opened: AtomicU64,
-    /// The start of the current outage.
-    out_since: AtomicU64,
+    /// The index of the last outage that is counted, and the start of this agent.
+    counted_outages: Mutex<(u64, WallTime)>,
     seen_epoch: AtomicU64,
     proxy: OnceLock<Arc<Proxy>>,
     vip: AtomicBool,
@@ -147,22 +147,33 @@ impl Metrics {
         self.clones.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Called at each iteration of the control loop, with the guard's deadline and whether a write
-    /// can succeed.
-    pub fn turn(&self, now: BootInstant, deadline: Option<BootInstant>, writable: bool) {
+    /// Called at each iteration of the control loop, with the guard's deadline.
+    pub fn turn(&self, now: BootInstant, deadline: Option<BootInstant>) {
         self.turned.store(now.0, Ordering::Relaxed);
         self.deadline.store(deadline.map_or(0, |deadline| deadline.0), Ordering::Relaxed);
-        let since = BootInstant(self.out_since.load(Ordering::Relaxed));
-        if !writable && since.0 == 0 {
-            self.out_since.store(now.0, Ordering::Relaxed);
-        } else if writable && since.0 != 0 {
-            self.outages.observe(now.since(since));
-            self.out_since.store(0, Ordering::Relaxed);
+    }
+
+    /// Called at the start. A member also counts the outages that have ended while it was away, except a new member, whose
+    /// log is empty.
+    pub fn count_outages_after(&self, last_log: u64, started: WallTime) {
+        *self.counted_outages.lock() =
+            (last_log, if last_log == 0 { started } else { WallTime(0) });
+    }
+
+    fn count_outages(&self, state: &ClusterState) {
+        let mut counted = self.counted_outages.lock();
+        let (index, since) = *counted;
+        for outage in state.journal.outages.iter().rev().take_while(|it| it.index > index) {
+            counted.0 = counted.0.max(outage.index);
+            if outage.ended() >= since {
+                self.outages.observe(Duration::from_millis(outage.duration_ms));
+            }
         }
     }
 
-    /// Counts the new changes of leader in the applied state, and measures how long elections take.
+    /// Counts the new changes of leader and outages in the applied state, and measures how long elections take.
     pub fn applied(&self, state: &ClusterState, now: BootInstant) {
+        self.count_outages(state);
         let epoch = Epoch(self.seen_epoch.swap(state.epoch().0, Ordering::Relaxed));
         // Changes from before the start of this agent are not counted.
         if epoch != Epoch(0) {
@@ -210,14 +221,35 @@ mod tests {
     }
 
     #[test]
-    fn outage_lasts_until_a_write_can_succeed() {
-        let (metrics, second) = (Metrics::default(), 1_000_000_000);
-        metrics.turn(BootInstant(second), None, true);
-        metrics.turn(BootInstant(2 * second), None, false);
-        metrics.turn(BootInstant(3 * second), None, false);
-        metrics.turn(BootInstant(4 * second), Some(BootInstant(9 * second)), true);
-        let (_, sum, count) = metrics.outages.read();
-        assert_eq!((sum, count), (2.0, 1));
-        assert_eq!(metrics.fence_margin_ms(BootInstant(8 * second)), Some(1000));
+    fn each_new_outage_in_the_log_is_counted_once() {
+        use howdah_core::command::RecordOutage;
+        use howdah_core::journal::{OutageCause, Term};
+        let mut state = ClusterState::default();
+        for index in [5, 8] {
+            let (began, cause, to) =
+                (WallTime(index * 10_000), OutageCause::ServerEnded, Term::default());
+            let from = Some(to.clone());
+            state.apply(
+                index,
+                RecordOutage {
+                    began,
+                    duration_ms: index * 100,
+                    is_estimate: false,
+                    cause,
+                    from,
+                    to,
+                }
+                .into(),
+            );
+        }
+        for (last_log, started, expected) in
+            [(4, 99_000, (1.3, 2)), (5, 0, (0.8, 1)), (0, 99_000, (0.0, 0))]
+        {
+            let metrics = Metrics::default();
+            metrics.count_outages_after(last_log, WallTime(started));
+            (0..2).for_each(|_| metrics.applied(&state, BootInstant(1)));
+            let (_, sum, count) = metrics.outages.read();
+            assert_eq!((sum, count), expected);
+        }
     }
 }

@@ -62,6 +62,7 @@ impl Peer for PeerService {
         let mut own = node.statuses.own_changes();
         tokio::spawn(async move {
             loop {
+                node.statuses.wait_while_silent().await;
                 let with_texts = node.state().feature_level < level::V0_2_0;
                 let status = encode_status(&own.borrow_and_update(), with_texts);
                 if sender.send(Ok(status)).await.is_err() {
@@ -85,6 +86,11 @@ impl Peer for PeerService {
     async fn restart(&self, request: Request<RestartRequest>) -> Answer<RestartResponse> {
         self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
         Ok(Response::new(self.0.commands.send(LocalCommand::Restart).await.into()))
+    }
+
+    async fn fail_for_drill(&self, request: Request<RestartRequest>) -> Answer<RestartResponse> {
+        self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
+        Ok(Response::new(self.0.commands.send(LocalCommand::FailForDrill).await.into()))
     }
 
     async fn restart_agent(&self, request: Request<RestartRequest>) -> Answer<TaskResponse> {

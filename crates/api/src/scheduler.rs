@@ -1,4 +1,4 @@
-//! Carries out the scheduled switchovers and restarts when they are due.
+//! Carries out the scheduled switchovers, restarts and drills when they are due.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +9,11 @@ use howdah_core::operation::{Operation, OperationError, Success};
 use howdah_core::schedule::{MAX_DELAY_MS, Plan, Scheduled};
 use howdah_node::{NodeHandle, Proposer, clock};
 use howdah_pki::Role;
+use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::{AuthMethod, Caller, Principal, Subject};
 use howdah_rpc::control::{RestartRequest, SwitchoverRequest};
 
+use crate::operations::drill::RunDrill;
 use crate::runner::{self, Outcome, Perform, ProgressReceiver, Run};
 
 /// The clock is read at least this often while something is scheduled, because it can be set.
@@ -38,9 +40,38 @@ pub(crate) async fn run(node: Arc<NodeHandle>) {
     }
 }
 
-fn begin(node: &Arc<NodeHandle>, entry: Scheduled) -> ProgressReceiver {
+/// Runs the drills that are due while this member leads. A time that was missed is not made up for.
+pub(crate) async fn run_drills((node, postgres): (Arc<NodeHandle>, Arc<LocalPostgres>)) {
+    let mut checked = clock::wall();
+    loop {
+        let next =
+            node.config.drills.iter().filter_map(|(kind, it)| Some((it.next(checked)?, *kind)));
+        let Some((due, kind)) = next.min_by_key(|(due, _)| *due) else {
+            return std::future::pending().await;
+        };
+        while clock::wall() < due {
+            tokio::time::sleep(due.since(clock::wall()).min(CHECK_INTERVAL)).await;
+        }
+        let state = node.state();
+        let leads = state.held().is_some_and(|record| record.holder == node.me);
+        // The previous leader may have begun this drill, if its clock is ahead.
+        let has_begun =
+            state.audits.iter().any(|it| it.operation == Operation::Drill(kind) && it.at >= due);
+        if leads && !has_begun && clock::wall().0.saturating_sub(due.0) <= MAX_DELAY_MS {
+            let drill = RunDrill { kind, allow_data_loss: false, postgres: postgres.clone() };
+            runner::ending(runner::start(&node, &scheduled_caller(&node), drill)).await;
+        }
+        checked = due.max(clock::wall());
+    }
+}
+
+fn scheduled_caller(node: &NodeHandle) -> Caller {
     let subject = Subject { role: Role::Member, name: node.me.0.clone(), by: AuthMethod::Schedule };
-    let caller = &Caller { principal: Principal::Authenticated(subject), from: None };
+    Caller { principal: Principal::Authenticated(subject), from: None }
+}
+
+fn begin(node: &Arc<NodeHandle>, entry: Scheduled) -> ProgressReceiver {
+    let caller = &scheduled_caller(node);
     let is_late = clock::wall().0.saturating_sub(entry.at.0) > MAX_DELAY_MS;
     let obstacle = is_late
         .then_some(OperationError::TimeHasPassed)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use howdah_config::Config;
 use howdah_node::NodeHandle;
 use howdah_pki::foreign::ServerFilesError;
+use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::{Access, Tokens};
 use howdah_rpc::auth_layer::AuthLayer;
 use howdah_rpc::control::control_server::ControlServer;
@@ -21,8 +22,8 @@ use crate::operations::ControlService;
 use crate::peer_service::PeerService;
 use crate::rest::serve::OwnCertificates;
 use crate::rest::{self, Rest};
-use crate::scheduler;
 use crate::tokens::TokenStore;
+use crate::{notifications, scheduler};
 
 /// Concurrent calls on one connection. A member needs only a few.
 const MAX_STREAMS: u32 = 256;
@@ -42,22 +43,28 @@ pub enum ServeError {
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
-/// Starts the servers, and the task that carries out scheduled operations.
+/// Starts the servers, and the tasks that carry out scheduled operations and send notifications. A witness has no
+/// `postgres`.
 ///
 /// # Errors
 /// If a port or the certificates for REST cannot be used.
-pub async fn serve(node: &Arc<NodeHandle>, metrics: Arc<Metrics>) -> Result<(), ServeError> {
+pub async fn serve(
+    node: &Arc<NodeHandle>,
+    metrics: Arc<Metrics>,
+    postgres: Option<Arc<LocalPostgres>>,
+) -> Result<(), ServeError> {
     let port = Port::open(node.config.raft.bind_addr.to_string()).await?;
-    serve_rest(node, metrics).await?;
+    serve_rest(node, metrics, postgres.clone()).await?;
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter.set_serving::<ControlServer<ControlService>>().await;
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(howdah_rpc::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
-    let for_operators = Routes::new(ControlServer::new(ControlService(node.clone())))
-        .add_service(health)
-        .add_service(reflection);
+    let for_operators =
+        Routes::new(ControlServer::new(ControlService(node.clone(), postgres.clone())))
+            .add_service(health)
+            .add_service(reflection);
     let for_all = for_operators
         .clone()
         .add_service(node.log.service())
@@ -77,6 +84,12 @@ pub async fn serve(node: &Arc<NodeHandle>, metrics: Arc<Metrics>) -> Result<(), 
         });
     }
     node.tasks.spawn("scheduled operations", node.clone(), scheduler::run);
+    if let Some(postgres) = postgres {
+        node.tasks.spawn("scheduled drills", (node.clone(), postgres), scheduler::run_drills);
+    }
+    if let Some(webhook) = node.config.webhook.clone() {
+        node.tasks.spawn("notifications", (node.clone(), webhook), notifications::run);
+    }
     Ok(())
 }
 
@@ -114,7 +127,11 @@ async fn serve_grpc(
     }
 }
 
-async fn serve_rest(node: &Arc<NodeHandle>, metrics: Arc<Metrics>) -> Result<(), ServeError> {
+async fn serve_rest(
+    node: &Arc<NodeHandle>,
+    metrics: Arc<Metrics>,
+    postgres: Option<Arc<LocalPostgres>>,
+) -> Result<(), ServeError> {
     let config = &node.config.restapi;
     let named = config.listen_name.as_ref().map(|name| format!("{name}:{}", config.listen.port()));
     let port = Port::open(named.unwrap_or_else(|| config.listen.to_string())).await?;
@@ -124,6 +141,8 @@ async fn serve_rest(node: &Arc<NodeHandle>, metrics: Arc<Metrics>) -> Result<(),
     let router = rest::router(Rest {
         node: node.clone(),
         metrics,
+        postgres,
+        pages: Arc::default(),
         config: Arc::new(config.clone()),
         insecure: node.config.insecure || matches!(node.access, Access::Insecure),
         log_throttle: Arc::default(),

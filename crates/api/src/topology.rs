@@ -56,7 +56,7 @@ pub fn create(
     let leader = held
         .map(|record| leader(view, record, lease, record_times))
         .filter(|leader| leader.until.is_none_or(|until| until > view.now));
-    let why_none = match (held, view.why_not_writable()) {
+    let why_none = match (held, view.why_not_serving()) {
         (_, Some(why)) => why.to_string(),
         (Some(record), None) => {
             format!("the lease of {} was not renewed in time", record.holder)
@@ -88,7 +88,7 @@ fn leader(
     };
     let status = view.recent_status(name);
     let opened = status.is_some_and(|status| status.open_epoch == Some(record.epoch));
-    let why_not = match view.why_not_writable() {
+    let why_not = match view.why_not_serving() {
         Some(why) => why.to_string(),
         None => format!("the leader {name} does not accept clients yet"),
     };

@@ -9,6 +9,7 @@ mod init;
 mod operate;
 mod pki;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -48,6 +49,39 @@ pub struct Global {
     /// Format of the output
     #[arg(short = 'o', long, value_enum, default_value_t, global = true)]
     pub output: Format,
+}
+
+// Not global, because `-f` means `--follow` for other commands.
+#[derive(Debug, clap::Args)]
+pub struct FormatOfPatronictl {
+    /// The same as --output, as in patronictl
+    #[arg(short, long, value_enum)]
+    format: Option<Format>,
+}
+
+impl FormatOfPatronictl {
+    pub fn applied_to(&self, global: Global) -> Global {
+        Global { output: self.format.unwrap_or(global.output), ..global }
+    }
+}
+
+impl Global {
+    /// The options with which another process of this program connects in the same way.
+    pub fn connection_args(&self) -> Vec<OsString> {
+        let paths = [
+            ("--config", &self.config),
+            ("--keys", &self.keys),
+            ("--token-file", &self.token_file),
+            ("--ca", &self.ca),
+        ];
+        let paths = paths
+            .into_iter()
+            .filter_map(|(option, path)| Some([option.into(), path.clone()?.into()]));
+        paths
+            .chain(self.endpoint.iter().map(|list| ["--endpoint".into(), list.into()]))
+            .flatten()
+            .collect()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

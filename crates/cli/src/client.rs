@@ -38,6 +38,7 @@ const DEFAULT_ADDRESS: &str = "127.0.0.1:7432";
 pub struct Reached {
     pub client: Client,
     pub status: ClusterReport,
+    pub address: String,
 }
 
 /// Where to connect, and how to authenticate.
@@ -301,7 +302,9 @@ async fn ask(address: &str, endpoints: &Endpoints) -> Result<Reached, String> {
     let answer = client.status(StatusRequest { watch: false }).await;
     let mut stream = answer.map_err(|status| root_cause(&status))?.into_inner();
     match stream.message().await {
-        Ok(Some(status)) => Ok(Reached { client, status: status.into() }),
+        Ok(Some(status)) => {
+            Ok(Reached { client, status: status.into(), address: address.to_owned() })
+        }
         Ok(None) => Err("an empty answer".to_owned()),
         Err(status) => Err(root_cause(&status)),
     }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use clap::{Arg, Command, CommandFactory};
 use howdah_core::Epoch;
 use howdah_core::operation::{CopyProgress, Found, Precondition, Step, Success};
-use howdah_core::report::{ClusterReport, MemberReport, MemberState, Severity};
+use howdah_core::report::{ClusterReport, MemberReport, MemberState, Severity, Summary};
 use howdah_rpc::control::{
     Backup, BackupTask, BackupsResponse, Check, Event, Progress, RestorePlan,
 };
@@ -24,8 +24,9 @@ use crate::commands::reload::ReloadView;
 use crate::commands::version::{MemberVersion, VersionView};
 use crate::commands::{apply, member, recover};
 use crate::output::backups::{BackupsView, PlanView};
-use crate::output::changes::{ChangeView, EventView, ExplainView};
+use crate::output::changes::{EventView, ExplainView};
 use crate::output::doctor::Finding;
+use crate::output::history;
 use crate::output::progress::OperationView;
 use crate::output::render;
 use crate::output::settings;
@@ -167,11 +168,13 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
     Some(match name {
         "howdah init" => (one, json(&InitView::example())),
         "howdah list" | "howdah topology" => {
-            let status =
-                ClusterReport { members: vec![MemberReport::default()], ..Default::default() };
+            let status = ClusterReport {
+                members: vec![MemberReport::default()],
+                summary: Some(Summary::default()),
+                ..Default::default()
+            };
             (watched, json(&StatusView::from(&status)))
         }
-        "howdah history" => (one, json(&[ChangeView::from(&change)])),
         "howdah explain" => {
             let answer = howdah_rpc::control::ExplainResponse {
                 change: Some(change),
@@ -203,7 +206,14 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
                 what: "fenced: PostgreSQL is kept stopped".into(),
                 remedy: "run `howdah unfence n3` to start it".into(),
             };
-            (one, json(&DoctorView { healthy: false, findings: vec![finding] }))
+            (
+                one,
+                json(&DoctorView {
+                    healthy: false,
+                    findings: vec![finding],
+                    summary: Some(Summary::default()),
+                }),
+            )
         }
         "howdah version" => {
             let member = MemberVersion { name: "n1".into(), postgresql: Some("15.18".into()) };
@@ -214,7 +224,21 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
             };
             (one, json(&view))
         }
-        _ => return configuration_sample(name, one),
+        _ => return monitoring_sample(name, one).or_else(|| configuration_sample(name, one)),
+    })
+}
+
+fn monitoring_sample(name: &str, one: &'static str) -> Option<(&'static str, String)> {
+    let outages = vec![howdah_rpc::control::Outage::default()];
+    let answer = howdah_rpc::control::HistoryResponse { outages, ..Default::default() };
+    Some(match name {
+        "howdah history" => {
+            (one, json(&[history::EntryView::from(history::entries(&answer).first()?)]))
+        }
+        "howdah drill" => {
+            (one, json(&history::DrillView::from(&howdah_rpc::control::DrillResult::default())))
+        }
+        _ => return None,
     })
 }
 

@@ -12,3 +12,4 @@ mod log_files;
 mod log_writer;
 mod member_file;
 pub mod output;
+mod top;

@@ -45,7 +45,10 @@ fn write_lines(mut target: impl io::Write, messages: &Receiver<Message>) {
     for message in messages {
         match message {
             // There is no other place to report an error.
-            Message::Line(line) => drop(target.write_all(&line)),
+            Message::Line(line) => {
+                howdah_api::logs::remember(&line);
+                drop(target.write_all(&line));
+            }
             Message::Finish(done) => drop(done.send(())),
         }
     }

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use howdah_cli::args::Format;
 use howdah_cli::output::changes::{self, ChangeView, ExplainView};
-use howdah_cli::output::progress;
 use howdah_cli::output::status::{self, StatusView};
 use howdah_cli::output::{bytes, lsn, render, time};
+use howdah_cli::output::{history, progress};
 use howdah_rpc::control::{
-    Ballot, Change, Check, ClusterStatus, Event, ExplainResponse, Member, PendingSwitchover,
+    Ballot, Change, Check, ClusterStatus, Event, ExplainResponse, HistoryResponse, Member, Outage,
+    PendingSwitchover,
 };
 
 fn golden(name: &str, actual: &str) {
@@ -168,7 +169,22 @@ fn changes() -> Vec<Change> {
 #[test]
 fn history_and_explain_show_leader_changes() {
     let changes = changes();
-    golden("history.txt", &changes::history(&changes));
+    let outage = |from_epoch, began_ms, duration_ms, cause: &str| Outage {
+        began_ms,
+        duration_ms,
+        cause: cause.to_owned(),
+        from_epoch,
+        to_epoch: 2,
+        to: "n2".to_owned(),
+        loss: "nothing was lost".to_owned(),
+        ..Outage::default()
+    };
+    let outages = vec![
+        outage(1, 1_750_000_095_400, 5230, "n1 stopped responding"),
+        outage(2, 1_750_000_200_000, 310, "PostgreSQL on n2 ended"),
+    ];
+    let all = HistoryResponse { changes: changes.clone(), outages, drills: Vec::new() };
+    golden("history.txt", &history::text(&history::entries(&all), true));
     let views: Vec<ChangeView> = changes.iter().map(ChangeView::from).collect();
     golden("history.json", &render(Format::Json, &views, String::new).unwrap());
     let lines =

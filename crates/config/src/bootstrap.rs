@@ -1,13 +1,13 @@
 //! The section `bootstrap`: settings for a new cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use howdah_core::sync::choose::Mode;
 use howdah_core::{Profile, Settings, Timings};
 use howdah_postgres::first_contents::FirstContents;
 
-use super::reader::{Section, boolean};
+use super::reader::{self, Section, boolean};
 use super::{BootstrapConfig, PostgresqlConfig, cluster, hba, options, parameters, slots, units};
 
 /// Maximum size of the cluster-wide settings, as JSON. They must fit into one command of the replicated log.
@@ -42,7 +42,24 @@ pub(super) fn read(
         section.error("database", "is not a valid name", "use 1 to 63 bytes");
     }
     let first_contents = FirstContents { database, scripts: section.get("init_dir") };
-    BootstrapConfig { settings, initdb, first_contents, has_dcs_hba, has_dcs: section.has("dcs") }
+    let (has_dcs, dcs_keys) = (section.has("dcs"), keys_set(&section.section("dcs"), &settings));
+    BootstrapConfig { settings, initdb, first_contents, has_dcs_hba, has_dcs, dcs_keys }
+}
+
+/// A key is set if it is written, or if its value is not the default, which covers the other spellings of a key.
+fn keys_set(dcs: &Section<'_>, settings: &Settings) -> BTreeSet<String> {
+    let defaults = reader::defaults(|top| {
+        read_settings(&top.section("bootstrap").section("dcs"), settings.profile)
+    });
+    let defaults = cluster::values(&cluster::shown(&defaults));
+    let is_written = |key: &str| match key.split_once('.') {
+        Some((section, key)) => dcs.section(section).has(key),
+        None => dcs.has(key),
+    };
+    let own = cluster::values(&cluster::shown(settings)).into_iter();
+    own.filter(|(key, value)| defaults.get(key) != Some(value) || is_written(key))
+        .map(|(key, _)| key)
+        .collect()
 }
 
 pub(super) fn check_size(bootstrap: &Section<'_>, settings: &Settings) {
@@ -65,15 +82,13 @@ impl BootstrapConfig {
         const HBA: &str = "bootstrap.dcs.postgresql.pg_hba";
         let own = cluster::shown(&self.settings);
         let differing = cluster::differing_keys(&own, cluster).into_iter();
-        let mut keys: Vec<String> = differing.map(|key| format!("bootstrap.dcs.{key}")).collect();
-        // Maintenance mode is in the document, but is not a setting.
-        keys.retain(|key| key != "bootstrap.dcs.pause");
-        keys.retain(|key| self.has_dcs || (key == HBA && self.has_settings()));
+        let set = differing.filter(|key| self.dcs_keys.contains(key));
+        let keys = set.map(|key| format!("bootstrap.dcs.{key}"));
         let is_short_key = !self.has_dcs_hba && !self.settings.pg_hba.is_empty();
         let written = |key: String| {
             if key == HBA && is_short_key { "bootstrap.pg_hba".to_owned() } else { key }
         };
-        keys.into_iter().map(written).collect()
+        keys.map(written).collect()
     }
 }
 

@@ -32,6 +32,11 @@ impl Values {
         groups
     }
 
+    /// All values, without passwords.
+    pub fn all_shown(&self) -> BTreeMap<&str, String> {
+        self.0.keys().filter_map(|path| Some((path.as_str(), self.shown(path)?))).collect()
+    }
+
     fn shown(&self, path: &str) -> Option<String> {
         if let Some((section, name)) = path.split_once(PARAMETERS) {
             let value =
@@ -39,7 +44,7 @@ impl Values {
             return Some(shown_parameter(name, value));
         }
         let value = self.0.get(path)?;
-        if keys::is_secret(path) {
+        if keys::is_secret(path) || path == "notifications.url" {
             return Some("(set; not shown)".to_owned());
         }
         Some(value.lines().map(without_secrets).collect::<Vec<_>>().join("\n"))

@@ -23,6 +23,7 @@ mod image;
 pub mod import;
 pub mod keys;
 mod log;
+mod monitoring;
 mod network;
 mod options;
 mod parameters;
@@ -64,6 +65,7 @@ use howdah_postgres::SideFile;
 use howdah_postgres::first_contents::FirstContents;
 use howdah_postgres::hooks::Hooks;
 pub use log::{LogConfig, LogFiles};
+pub use monitoring::Webhook;
 pub use parameters::missing_in;
 pub use pgbouncer::{PgbouncerConfig, parse_address as parse_pgbouncer_address};
 pub use proxy::ProxyConfig;
@@ -106,6 +108,8 @@ pub struct Config {
     pub vip: Option<Vip>,
     pub postgresql: PostgresqlConfig,
     pub backup: Option<backup::BackupConfig>,
+    pub webhook: Option<Webhook>,
+    pub drills: Vec<(howdah_core::journal::DrillKind, backup::Schedule)>,
     pub bootstrap: BootstrapConfig,
     pub tags: Tags,
     /// If root has started howdah, the agent and PostgreSQL run as this OS user.
@@ -215,6 +219,8 @@ pub struct BootstrapConfig {
     pub has_dcs_hba: bool,
     /// The section `bootstrap.dcs` exists. A member that joins a cluster does not need it.
     pub has_dcs: bool,
+    /// The keys of `bootstrap.dcs` that the configuration sets.
+    pub dcs_keys: BTreeSet<String>,
 }
 
 impl Config {

@@ -116,7 +116,7 @@ fn certificates(section: &Section<'_>) -> Option<ServerFiles> {
     Some(ServerFiles { key: key.or(cert.clone())?, cert: cert?, clients })
 }
 
-fn anonymous(section: &Section<'_>) -> Anonymous {
+pub(super) fn anonymous(section: &Section<'_>) -> Anonymous {
     let words: Vec<String> = section.list("anonymous").into_iter().map(|(word, _)| word).collect();
     let known = ["health", "metrics", "questions"];
     for word in words.iter().filter(|word| *word != "none" && !known.contains(&word.as_str())) {

@@ -40,6 +40,8 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
         pgbouncer: pgbouncer::read(&top),
         vip: vip::read(&top, &raft, &postgresql),
         backup: backup::read(&top),
+        webhook: crate::monitoring::read_webhook(&top),
+        drills: crate::monitoring::read_drills(&top),
         extra_hosts: tls::extra_hosts(&top),
         tags: tags::read(&top),
         user: top.value("user"),

@@ -22,6 +22,8 @@ pub struct SeparateProxyConfig {
     pub log: LogConfig,
     pub proxy: ProxyConfig,
     pub rest_listen: SocketAddr,
+    /// Other machines may see the web page.
+    pub has_public_page: bool,
     /// Standbys in this zone are preferred.
     pub zone: String,
 }
@@ -60,6 +62,7 @@ fn read(top: &Section<'_>) -> SeparateProxyConfig {
             (Ipv4Addr::LOCALHOST, rest::PORT).into(),
         )
         .0,
+        has_public_page: rest::anonymous(&top.section("restapi")).questions,
         zone: top.section("tags").text("zone").unwrap_or_default(),
     };
     if config.members.is_empty() {

@@ -15,6 +15,7 @@ pgbouncer: {addresses: ['127.0.0.1:4']}
 vip: {address: '10.0.0.9/24', interface: eth0}
 tls: {ca: /t/ca.crt, cert: /t/tls.crt, key: /t/tls.key, ca_key: /t/ca.key}
 backup: {bootstrap: {}}
+drills: {switchover: '0 10 * * 2'}
 postgresql:
   data_dir: /d
   bin_dir: /b
@@ -53,7 +54,8 @@ fn a_written_default_changes_nothing() {
     let plain = read_all_sections(&[]).unwrap();
     for key in KEYS.iter().filter(|key| !key.path.starts_with("tags.")) {
         let Unset::Fixed(value) = key.unset else { continue };
-        let config = read_all_sections(&[(keys::variable(key.path), value)]).unwrap();
+        let mut config = read_all_sections(&[(keys::variable(key.path), value)]).unwrap();
+        config.bootstrap.dcs_keys.clear();
         assert_eq!(format!("{config:?}"), format!("{plain:?}"), "{}", key.path);
         assert_eq!(config.values.0, plain.values.0, "{}", key.path);
     }

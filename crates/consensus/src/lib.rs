@@ -37,6 +37,7 @@ use howdah_core::{ClusterState, Command, MemberName, Settings, WallTime};
 use howdah_rpc::access::Access;
 use howdah_rpc::channel::BadAddress;
 use howdah_rpc::raft::raft_server::RaftServer;
+use openraft::storage::RaftLogStorage as _;
 use openraft::{Config, Raft, SnapshotPolicy};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -104,6 +105,8 @@ pub type Task = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 pub struct Node {
     core: Arc<NodeCore>,
     tasks: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    /// The index of the last entry that the store had when it was opened; 0 if it had none.
+    pub last_log_at_open: u64,
 }
 
 fn millis(span: Duration) -> u64 {
@@ -162,7 +165,9 @@ impl Node {
         };
         let config =
             config(&options).map_err(|error| io_error(format!("invalid Raft timings: {error}")))?;
-        let opened = open_store(&options).await?;
+        let mut opened = open_store(&options).await?;
+        let stored = opened.log.get_log_state().await.map_err(|it| io_error(it.to_string()))?;
+        let last_log_at_open = stored.last_log_id.map_or(0, |id| id.index);
         let applied = opened.machine.applied();
         // Raft has not applied any log entries yet, so this is the level of the snapshot.
         let snapshot_level = applied.borrow().state.feature_level;
@@ -175,7 +180,7 @@ impl Node {
         // This error is not reported as damage, because opening the store has checked all records.
         let raft = raft.map_err(|error| io_error(format!("Raft cannot start: {error}")))?;
         let core = Arc::new(NodeCore::new(context, raft, applied, reader, snapshot_level));
-        Ok(Node { core, tasks: Arc::default() })
+        Ok(Node { core, tasks: Arc::default(), last_log_at_open })
     }
 
     /// The gRPC service for the other nodes. It must be available before [`Node::start`] is called.

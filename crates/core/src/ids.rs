@@ -196,12 +196,39 @@ impl std::ops::Add<std::time::Duration> for BootInstant {
     }
 }
 
+impl std::ops::Sub<std::time::Duration> for BootInstant {
+    type Output = BootInstant;
+
+    fn sub(self, span: std::time::Duration) -> BootInstant {
+        BootInstant(self.0.saturating_sub(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)))
+    }
+}
+
 /// Milliseconds since 1970, for display and for the expiry of tokens. `apply` and `decide` do not depend on it.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(transparent)]
 pub struct WallTime(pub u64);
+
+impl WallTime {
+    /// Zero if `earlier` is not earlier.
+    pub fn since(self, earlier: WallTime) -> std::time::Duration {
+        std::time::Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
+impl std::ops::Sub<std::time::Duration> for WallTime {
+    type Output = WallTime;
+
+    fn sub(self, span: std::time::Duration) -> WallTime {
+        WallTime(self.0.saturating_sub(millis(span)))
+    }
+}
+
+pub fn millis(span: std::time::Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
 
 #[cfg(test)]
 mod tests {

@@ -23,9 +23,9 @@ pub mod timings;
 
 // The folders arrange the source. Code imports their modules from here.
 pub use cluster::{
-    access_control, backup, command, election, eligibility, event, incident, level, lineage,
-    membership, protection, record, recovery, schedule, settings, settings_history, state, sync,
-    voters,
+    access_control, backup, command, election, eligibility, event, incident, journal, level,
+    lineage, membership, protection, record, recovery, schedule, settings, settings_history, state,
+    sync, voters,
 };
 pub use compat::format1;
 pub use member::decide::{self, decide};

@@ -8,6 +8,7 @@ use crate::eligibility::{Ineligible, Requirement};
 use crate::event::Event;
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, MemberName, WallTime};
+use crate::journal::DrillKind;
 use crate::level::levels;
 use crate::membership::MembershipRefusal;
 use crate::reason::Diagnostic;
@@ -72,6 +73,7 @@ pub enum Operation {
         member: String,
     },
     Provision,
+    Drill(DrillKind),
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -83,7 +85,7 @@ levels!(enum Operation {
         RevokeToken, ReplacePasswords, EditConfig, BackupTask(task), CancelRestore, ExportBackupKey,
         Schedule { operation }, CancelScheduled(operation),
     ],
-    V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision],
+    V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision, Drill(kind)],
 });
 
 impl Operation {
@@ -113,6 +115,7 @@ impl Operation {
             | Self::EditConfig
             | Self::Recover
             | Self::Provision
+            | Self::Drill(_)
             | Self::BackupTask(_)
             | Self::CancelRestore
             | Self::ExportBackupKey => Vec::new(),
@@ -149,6 +152,11 @@ pub enum Step {
         fenced: bool,
     },
     PasswordsRecorded,
+    /// The client of a drill commits on this leader.
+    DrillWrites(MemberName),
+    /// The leader of a drill has killed its PostgreSQL, and is silent.
+    DrillFails(MemberName),
+    DrillAwaitsReturn(MemberName),
 }
 
 /// What a client receives while an operation is carried out.
@@ -230,6 +238,9 @@ pub enum Success {
     Provisioned {
         changes: usize,
     },
+    DrillPassed {
+        outage_ms: u64,
+    },
 }
 
 levels!(enum Success {
@@ -238,7 +249,7 @@ levels!(enum Success {
         Unfenced, TokenCreated, TokenRevoked, PasswordsReplaced, SettingsInForce, Scheduled,
         Cancelled, TaskBegun, RestoreCancelled, KeyExported,
     ],
-    V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned],
+    V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned, DrillPassed],
 });
 
 /// What a reload of the configuration changed: names of settings.
@@ -349,6 +360,12 @@ pub enum OperationError {
         member: MemberName,
         cause: Diagnostic,
     },
+    /// A drill needs a cluster in which all members are running, and nothing else is in progress.
+    NotHealthy,
+    /// A failover drill could lose the commits of other clients.
+    MayLoseCommits,
+    /// The new leader lacks this many acknowledged commits of a drill.
+    CommitsLost(u64),
 }
 
 levels!(enum OperationError {
@@ -361,7 +378,7 @@ levels!(enum OperationError {
         LeaderUnchanged, JobFailed { job }, TimedOut { waiting_for }, ClientDisconnected,
         Interrupted,
     ],
-    V0_3_0: [Membership(refusal), FailedOn],
+    V0_3_0: [Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost],
 });
 
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
@@ -467,6 +484,10 @@ pub enum Precondition {
     StandbysRemain,
     NotInMaintenanceMode,
     BackupsRemain,
+    AcceptsWrites,
+    AllMembersStream,
+    NoBackupTask,
+    NoCommitAtRisk,
     /// Not a condition: states what a failover may lose.
     PossibleLoss,
     /// Not a condition: names the logical slots that stay on the old leader.
@@ -520,7 +541,11 @@ impl OperationError {
             Self::NoSuchMember { .. } => "no_such_member",
             Self::NoCandidate => "no_candidate",
             Self::CandidateNotReady { .. } => "candidate_not_ready",
-            Self::RestartCondition(_) | Self::Membership(_) => "condition",
+            Self::RestartCondition(_)
+            | Self::Membership(_)
+            | Self::NotHealthy
+            | Self::MayLoseCommits => "condition",
+            Self::CommitsLost(_) => "commits_lost",
             Self::MemberUnreachable { .. } => "not_heard",
             Self::PasswordsInConfiguration => "configured",
             Self::NoPasswords => "no_secrets",

@@ -129,6 +129,16 @@ pub struct Timings {
     /// A member remains ready for this time without a majority, or while its PostgreSQL does not serve.
     pub unready_after: Duration,
 
+    // Monitoring
+    /// A leader whose last status is older than this is shown as not responding.
+    pub leader_late: Duration,
+    /// The usual time from the failure of the leader's machine until another member accepts writes.
+    pub takeover: Duration,
+    /// A finding causes a notification when it has lasted, or has been gone, for this time.
+    pub notify_after: Duration,
+    /// In a failover drill, the leader is silent until another one is elected, but at most for this time.
+    pub drill_silence: Duration,
+
     // Bootstrap and elections
     /// How long an unreachable member keeps the permission to provide the first data.
     pub bootstrap_grant: Duration,
@@ -247,6 +257,10 @@ impl Timings {
             leader_liveness: ttl,
             standby_liveness: ttl * 2,
             unready_after: ttl * 3,
+            leader_late: ttl * 3 / 10,
+            takeover: ttl * 6 / 5,
+            notify_after: ttl * 2,
+            drill_silence: ttl * 4,
             bootstrap_grant: ttl,
             window: ttl / 5,
             long_window: ttl,

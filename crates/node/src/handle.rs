@@ -17,7 +17,7 @@ use crate::local_commands::LocalCommands;
 use crate::problems::Problems;
 use crate::statuses::StatusStore;
 use crate::supervisor::Supervisor;
-use crate::{clock, peers};
+use crate::{clock, journal, peers};
 
 /// This member, apart from its PostgreSQL.
 pub struct NodeHandle {
@@ -35,6 +35,7 @@ pub struct NodeHandle {
     pub tasks: Supervisor,
     /// Sends commands to the control loop.
     pub commands: LocalCommands,
+    pub(crate) recorded: journal::Recorded,
 }
 
 /// Why a command is not known to have been applied.
@@ -82,6 +83,7 @@ impl NodeHandle {
             tasks: Supervisor::new(problems.clone()),
             problems,
             commands,
+            recorded: journal::Recorded::default(),
         }
     }
 
@@ -89,6 +91,7 @@ impl NodeHandle {
     pub fn start(self: &Arc<Self>) {
         self.log.start_with(|name, task| self.tasks.spawn(name, task, |task| task()));
         self.tasks.spawn("status of the members", self.clone(), peers::run);
+        self.tasks.spawn("presence of the members", self.clone(), journal::record_presence);
     }
 
     /// The replicated state as this member has applied it.
@@ -127,7 +130,7 @@ impl NodeHandle {
     }
 
     pub fn report(&self) -> ClusterReport {
-        self.with_view(|view| view.report())
+        self.with_view(|view| view.report_at(clock::wall()))
     }
 
     /// Writes a command to the replicated log, and returns its index when the Raft leader has applied it.

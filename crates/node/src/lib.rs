@@ -3,6 +3,7 @@
 
 pub mod clock;
 mod handle;
+mod journal;
 mod local_commands;
 mod peers;
 mod problems;

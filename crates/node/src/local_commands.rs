@@ -17,6 +17,8 @@ pub enum LocalCommand {
     Reinit,
     /// Restart PostgreSQL.
     Restart,
+    /// Kill PostgreSQL, and be silent until another member leads.
+    FailForDrill,
     /// Read the configuration again, and send the result.
     Reload(oneshot::Sender<Result<Reloaded, ReloadError>>),
     /// Check the installed program, send the result, and let the guard start that program as the agent.
@@ -98,6 +100,18 @@ impl NodeHandle {
                 .map_err(OperationError::RefusedByMember);
         }
         self.remote(member)?.restart(self.timings().member_response).await
+    }
+
+    /// Returns when the leader has accepted to fail.
+    pub async fn request_failure(&self, member: &MemberName) -> Result<(), OperationError> {
+        if *member == self.me {
+            return self
+                .commands
+                .send(LocalCommand::FailForDrill)
+                .await
+                .map_err(OperationError::RefusedByMember);
+        }
+        self.remote(member)?.fail_for_drill(self.timings().member_response).await
     }
 
     /// Returns when the member is about to replace its agent.

@@ -27,6 +27,7 @@ pub struct OwnLease {
 #[derive(Debug, Default)]
 pub struct StatusStore {
     own: watch::Sender<Arc<MemberStatus>>,
+    is_silent: watch::Sender<bool>,
     lease: watch::Sender<OwnLease>,
     peers: Mutex<BTreeMap<MemberName, ReceivedStatus>>,
     peer_changed: watch::Sender<()>,
@@ -58,6 +59,16 @@ impl StatusStore {
             }
             has_changed
         });
+    }
+
+    /// During a failover drill, the leader sends no status.
+    pub fn set_silent(&self, is_silent: bool) {
+        self.is_silent.send_replace(is_silent);
+    }
+
+    pub async fn wait_while_silent(&self) {
+        // Fails only if the sender is gone.
+        let _ = self.is_silent.subscribe().wait_for(|is_silent| !is_silent).await;
     }
 
     /// Publishes the lease to this member's proxy.

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use crate::tool::Tool;
 
+/// The cause of a failure, for an event. The output can contain secrets, and all viewers can read events.
+pub(crate) const OUTPUT_IS_IN_LOG: &str = "its output is in the member's log";
+
 /// A program and its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {

@@ -32,5 +32,6 @@ pub use data::{
     SideFile, adopt, clone, control, datadir, first_contents, identity, initdb, layout, lock,
     modes, mounts, restored, rewind, signals, swap,
 };
-pub use server::{local, pgbouncer, problems, procs, provision, roles, session, slots};
+pub use server::server_log::log_tails;
+pub use server::{local, pgbouncer, problems, procs, provision, roles, session, slots, statistics};
 pub use wal::{history, saved_wal, walscan};

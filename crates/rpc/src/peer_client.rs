@@ -64,6 +64,13 @@ impl RemoteMember {
         if answer.accepted { Ok(()) } else { Err(decode_refusal(&answer.refusal)) }
     }
 
+    /// Returns when the member has accepted the request.
+    pub async fn fail_for_drill(&mut self, limit: Duration) -> Result<(), OperationError> {
+        let request = RestartRequest { scope: self.scope.clone(), member: self.name.0.clone() };
+        let answer = response(&self.name, limit, self.client.fail_for_drill(request)).await?;
+        if answer.accepted { Ok(()) } else { Err(decode_refusal(&answer.refusal)) }
+    }
+
     /// Returns when the member has checked the installed program, and is about to replace its agent.
     pub async fn restart_agent(&mut self, limit: Duration) -> Result<TaskResult, OperationError> {
         let request = RestartRequest { scope: self.scope.clone(), member: self.name.0.clone() };

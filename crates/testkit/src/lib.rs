@@ -3,4 +3,5 @@
 pub mod golden;
 pub mod invariant;
 pub mod sim;
+pub mod situations;
 pub mod wal;

@@ -58,6 +58,7 @@ services:
     ports:
       - 127.0.0.1:5000:5000
       - 127.0.0.1:5001:5001
+      - 127.0.0.1:7000:8008 # /ui/ replaces HAProxy's statistics page
     networks:
       default:
         aliases: [haproxy, haproxy-patroni] # for the connection strings of other containers

@@ -8,7 +8,7 @@ use howdah_api::topology::{RecordTimes, create as current_topology};
 use howdah_config::ProxyConfig;
 use howdah_core::message::explain::explain;
 use howdah_core::report::{ClusterReport, MemberStatus};
-use howdah_core::{Epoch, MemberName};
+use howdah_core::{Epoch, MemberName, WallTime};
 use howdah_node::OwnLease;
 use howdah_proxy::route::{Topology, Write, routes};
 use howdah_rpc::control::{ClusterStatus, Event};
@@ -81,6 +81,10 @@ fn check_responses(situation: &Situation) {
         ("since".to_owned(), "7".to_owned()),
         ("epoch".to_owned(), situation.state.epoch().to_string()),
     ]);
+    for now in [0, u64::MAX] {
+        let page = howdah_api::fuzzing::page(&view, WallTime(now));
+        assert_eq!(page.matches("<script").count(), 1, "{page}");
+    }
     for path in PATHS {
         for query in [&BTreeMap::new(), &parameters] {
             let (code, kind, body) = howdah_api::fuzzing::rest_response(&view, path, query);

@@ -51,15 +51,33 @@ pub fn rest(bytes: &[u8]) -> bool {
     // An invalid request is rejected before it reaches the API.
     let Ok(request) = request.body(Body::from(body.to_vec())) else { return false };
     let is_read = matches!(method, "GET" | "HEAD" | "OPTIONS");
+    let is_command = !is_read && request.uri().path() == "/ui/action";
     MEMBER.with(|member| {
         let (runtime, restricted, open) = member.get_or_init(create_member);
         let router = if remote { restricted } else { open };
         runtime.block_on(async {
             let response = router.clone().oneshot(request).await;
             let response = response.unwrap_or_else(|never| match never {});
-            check_response(response, is_read, remote, body.len()).await
+            match response.headers().contains_key("content-security-policy") {
+                true => check_page(response, is_command && remote).await,
+                false => check_response(response, is_read, remote, body.len()).await,
+            }
         })
     })
+}
+
+/// The web page never contains an element from a request; the stored inputs have `<blink>`.
+async fn check_page(response: Response<Body>, must_refuse: bool) -> bool {
+    let code = response.status().as_u16();
+    assert!(code == 303 || STATUS_CODES.contains(&code), "{code}");
+    assert!(code >= 400 || !must_refuse, "a remote action without credentials: {code}");
+    // The stream of updates has no end.
+    if response.headers()["content-type"] != "text/event-stream" {
+        let body = axum::body::to_bytes(response.into_body(), MAX_RESPONSE).await.expect("a body");
+        let text = std::str::from_utf8(&body).expect("text");
+        assert!(!text.contains("<blink"), "{text}");
+    }
+    code == 200
 }
 
 async fn check_response(
@@ -143,6 +161,8 @@ fn create_member() -> (Runtime, Router, Router) {
     let restricted = Rest {
         node,
         metrics: Arc::default(),
+        postgres: None,
+        pages: Arc::default(),
         config,
         insecure: false,
         log_throttle: Arc::default(),

@@ -163,6 +163,7 @@ async fn patroni_with_two_ports() -> Result<()> {
             "docker exec $P-patroni-replica1 pg_basebackup -U postgres -D /backup/base -Ft -z -P -c fast 2>&1",
             "100%",
         ),
+        ("curl -fs http://$HOST:7000/ui/", "Accepting writes"),
         ("docker logs $P-patroni-master 2>&1", "database system is ready to accept connections"),
     ] {
         it.docker.expect(line, part)?;

@@ -17,6 +17,7 @@ impl ControlLoop {
                 return self.member.restart().inspect(|()| context.postgres.forget_damage());
             }
             LocalCommand::Reinit => return self.member.reinit(),
+            LocalCommand::FailForDrill => return self.accept_drill(),
             LocalCommand::Reload(response) => tokio::spawn(reload::run(context, Some(response))),
             LocalCommand::Provision { objects, dry_run, result } => tokio::spawn(async move {
                 let _ = result.send(provision::run(&context, &objects, dry_run).await);

@@ -10,6 +10,7 @@
 //! server.
 
 mod commands;
+mod drill;
 mod incidents;
 mod publish;
 mod requests;
@@ -19,10 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_consensus::{Applied, Fatal};
+use howdah_core::incident::Incident;
 use howdah_core::member::host::{self, Effect, Event, PeerReport, TaskId};
 use howdah_core::member::{Config, Member};
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::{OutageWatch, ProblemKind};
 use howdah_core::view::Job;
 use howdah_core::{BootInstant, ClusterState, Problem, Reason};
 use howdah_guard::wire;
@@ -82,6 +84,9 @@ pub struct ControlLoop {
     requests: BTreeMap<TaskId, AbortHandle>,
     incidents: incidents::Incidents,
     readiness: howdah_core::report::ReadinessHistory,
+    outages: OutageWatch,
+    /// A failover drill has been accepted, and has not ended.
+    must_fail: bool,
     last_reason: Option<Reason>,
     last_sign_of_life: BootInstant,
     /// See `LoopEvent::Replace`.
@@ -127,6 +132,8 @@ impl ControlLoop {
             requests: BTreeMap::new(),
             incidents: incidents::Incidents::default(),
             readiness: Default::default(),
+            outages: OutageWatch::new(context.postgres.wal_written()),
+            must_fail: false,
             last_reason: None,
             last_sign_of_life: now,
             is_to_be_replaced: false,
@@ -142,6 +149,12 @@ impl ControlLoop {
         let mut fatal = self.context.node.log.fatal();
         let mut events = Vec::new();
         loop {
+            if self.must_fail {
+                events.extend(self.fail_for_drill().await);
+                self.must_fail = false;
+                self.turn(std::mem::take(&mut events));
+                self.context.node.statuses.set_silent(false);
+            }
             self.turn(std::mem::take(&mut events));
             if let Some(end) = self.end {
                 return self.finish(end).await;
@@ -273,6 +286,9 @@ impl ControlLoop {
             }
             wire::Event::DeadlineFired { epoch, new_incarnation, .. } => {
                 tracing::error!(%epoch, "the lease has expired: the guard killed PostgreSQL");
+                if self.member.server().is_some() && !self.must_fail {
+                    self.context.node.record_incident(Incident::LeaseExpired, clock::wall());
+                }
                 Event::DeadlineFired { new_incarnation }
             }
             wire::Event::Terminate { fast } => Event::Terminate { fast },
@@ -355,8 +371,7 @@ impl ControlLoop {
     fn update_metrics(&self, state: &ClusterState) {
         let (now, metrics) = (clock::boot(), &self.context.metrics);
         metrics.applied(state, now);
-        let writable = self.context.node.with_view(|view| view.why_not_writable().is_none());
-        metrics.turn(now, self.member.lease().deadline, writable);
+        metrics.turn(now, self.member.lease().deadline);
     }
 
     /// Aborts the pending requests. Kills PostgreSQL if this agent can no longer control it.

@@ -11,9 +11,10 @@ use howdah_core::report::{
     ReplicationState, Reported, WalSender,
 };
 use howdah_core::view::{Job, PgView};
-use howdah_core::{ClusterState, Epoch, Lsn, WallTime, cascade};
+use howdah_core::{ClusterState, Epoch, Lsn, WallTime, cascade, level};
 use howdah_node::{OwnLease, clock};
 use howdah_postgres::session::Replication;
+use howdah_postgres::statistics::Statistics;
 
 use super::ControlLoop;
 
@@ -61,20 +62,37 @@ impl ControlLoop {
             agent: Some(self.context.program.facts.clone()),
             backups: self.context.backups.facts(),
             uses_member_certificate: postgres.uses_member_certificate(),
+            load: postgres.with_statistics(Statistics::load),
             ..own
         };
-        node.with_view(|view| {
-            status.receives = Some(view.received_members());
-            status.readiness = Some(self.readiness.observe(&ClusterView { own: &status, ..*view }));
-        });
+        self.add_observations(&mut status);
         self.context.metrics.observe(LocalFacts {
             replay_paused: details.replay_paused,
             last_replayed: details.last_replayed,
             quorum_seen: raft.quorum.then(clock::wall),
         });
-        let lease = member.lease();
+        let (node, lease) = (&self.context.node, self.member.lease());
         node.statuses.publish_lease(OwnLease { armed: lease.armed, deadline: lease.deadline });
         node.statuses.publish(status);
+    }
+
+    /// Adds what follows from the status of all members, and records an outage that has just ended.
+    fn add_observations(&mut self, status: &mut MemberStatus) {
+        let (node, evidence) = (&self.context.node, self.context.postgres.write_evidence());
+        let ended = node.with_view(|view| {
+            status.receives = Some(view.received_members());
+            status.readiness = Some(self.readiness.observe(&ClusterView { own: status, ..*view }));
+            self.outages.observe(&ClusterView { own: status, ..*view }, &evidence, clock::wall())
+        });
+        status.outage = self.outages.open().cloned();
+        match ended {
+            // The log cannot contain outages yet, so each member counts those that it sees.
+            Some(outage) if node.state().feature_level < level::V0_3_0 && outage.from.is_some() => {
+                self.context.metrics.outages.observe(Duration::from_millis(outage.duration_ms));
+            }
+            Some(outage) if outage.to.leader == node.me => node.record(outage),
+            _ => {}
+        }
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) fn conflict(why: BackupConflict) -> OperationError {
 }
 
 /// Carries out an operation that requires an archive.
-pub(super) async fn run<P: Perform<Error = OperationError>>(
+pub(crate) async fn run<P: Perform<Error = OperationError>>(
     node: &Arc<NodeHandle>,
     caller: &Caller,
     operation: P,
@@ -112,7 +112,7 @@ fn listed(catalog: &Catalog, path: &WalPath, state: &ClusterState) -> Vec<contro
 }
 
 /// Begins a task of an operator.
-pub(super) struct BeginTask {
+pub(crate) struct BeginTask {
     pub task: Task,
     pub runner: MemberName,
     pub epoch: Epoch,

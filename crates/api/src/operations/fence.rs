@@ -8,7 +8,7 @@ use howdah_node::clock;
 
 use crate::runner::{Outcome, Perform, Run};
 
-pub(super) struct Fence {
+pub(crate) struct Fence {
     pub member: MemberName,
     pub fenced: bool,
 }

@@ -55,7 +55,7 @@ pub(super) async fn follow(
 fn result(view: &ClusterView<'_>, epoch: Epoch, candidate: Option<&MemberName>) -> Option<Outcome> {
     let state = view.state;
     if let Some(record) = state.held().filter(|record| record.epoch > epoch)
-        && view.why_not_writable().is_none()
+        && view.why_not_serving().is_none()
     {
         let (leader, epoch) = (record.holder.clone(), record.epoch);
         return Some(match candidate.filter(|candidate| **candidate != leader) {

@@ -4,9 +4,10 @@
 //! the member that they concern. Each operation implements [`Perform`] in a file of its own, and [`runner`] carries it
 //! out. The comment of a method in the `.proto` file names the role that it requires.
 
-mod backups;
+pub(crate) mod backups;
+pub(crate) mod drill;
 mod failover;
-mod fence;
+pub(crate) mod fence;
 mod leader_change;
 mod members;
 mod passwords;
@@ -20,7 +21,7 @@ mod restart_agent;
 mod restore;
 pub(crate) mod schedule;
 pub(crate) mod settings;
-mod switchover;
+pub(crate) mod switchover;
 mod tokens;
 
 use std::pin::Pin;
@@ -29,6 +30,7 @@ use std::sync::Arc;
 use howdah_core::operation::{self, Check, OperationError, Success};
 use howdah_core::{Epoch, MemberName, WallTime};
 use howdah_node::NodeHandle;
+use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::control_server::Control;
 use howdah_rpc::control::*;
@@ -45,8 +47,9 @@ type Answer<T> = Result<Response<T>, Status>;
 type Streaming<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 type Steps = Streaming<Progress>;
 
+/// A witness has no PostgreSQL.
 #[derive(Clone)]
-pub(crate) struct ControlService(pub Arc<NodeHandle>);
+pub(crate) struct ControlService(pub Arc<NodeHandle>, pub Option<Arc<LocalPostgres>>);
 
 impl ControlService {
     /// Starts the operation that `create` makes of the request, and responds with its progress.
@@ -97,6 +100,23 @@ impl Control for ControlService {
 
     async fn history(&self, _: Request<HistoryRequest>) -> Answer<HistoryResponse> {
         Ok(Response::new(queries::history(&self.0.state())))
+    }
+
+    async fn overview(&self, request: Request<OverviewRequest>) -> Answer<OverviewResponse> {
+        queries::overview(&self.0, Epoch(request.into_inner().epoch)).map(Response::new)
+    }
+
+    async fn logs(&self, _: Request<LogsRequest>) -> Answer<LogsResponse> {
+        crate::logs::answer(&self.0).await.map(Response::new)
+    }
+
+    type DrillStream = Steps;
+    async fn drill(&self, request: Request<DrillRequest>) -> Answer<Steps> {
+        let drill = drill::RunDrill::requested(request.get_ref(), self.1.clone())?;
+        if request.get_ref().dry_run {
+            return dry_run(self.0.with_view(|view| drill.checks(view)));
+        }
+        self.start(request, |_| drill)
     }
 
     async fn explain(&self, request: Request<ExplainRequest>) -> Answer<ExplainResponse> {

@@ -17,7 +17,7 @@ use crate::runner::{Outcome, Perform, Run};
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(3);
 
 /// The preconditions, and the candidate.
-pub(super) async fn checks(
+pub(crate) async fn checks(
     node: &NodeHandle,
     request: &SwitchoverRequest,
 ) -> (Vec<Check>, Option<MemberName>) {

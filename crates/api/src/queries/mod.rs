@@ -9,7 +9,9 @@ use std::time::Duration;
 use howdah_core::report::{ClusterReport, ClusterView};
 use howdah_core::{ClusterState, Epoch, message};
 use howdah_node::{NodeHandle, clock};
-use howdah_rpc::control::{Event, ExplainResponse, HistoryResponse, LogResponse, Timeline};
+use howdah_rpc::control::{
+    Event, ExplainResponse, HistoryResponse, LogResponse, OverviewResponse, Timeline,
+};
 use howdah_rpc::convert;
 use howdah_rpc::error_reason::ErrorReason;
 use tokio::sync::mpsc;
@@ -62,7 +64,17 @@ pub(crate) fn events(node: &NodeHandle, follow: bool) -> ReceiverStream<Event> {
 }
 
 pub(crate) fn history(state: &ClusterState) -> HistoryResponse {
-    HistoryResponse { changes: state.changes.iter().map(|it| convert::change(state, it)).collect() }
+    HistoryResponse {
+        changes: state.changes.iter().map(|it| convert::change(state, it)).collect(),
+        outages: state.journal.outages.iter().map(Into::into).collect(),
+        drills: state.journal.drills.iter().map(Into::into).collect(),
+    }
+}
+
+pub(crate) fn overview(node: &NodeHandle, epoch: Epoch) -> Result<OverviewResponse, Status> {
+    let overview = node.with_view(|view| view.overview(clock::wall(), epoch));
+    let json = serde_json::to_string(&overview).map_err(|why| Status::internal(why.to_string()))?;
+    Ok(OverviewResponse { json })
 }
 
 /// Epoch 0 means the present one.
@@ -71,7 +83,7 @@ pub(crate) fn explain(view: &ClusterView<'_>, epoch: Epoch) -> Result<ExplainRes
         let text = format!("epoch {epoch} is not in the history; see `howdah history`");
         ErrorReason::NoSuchEpoch.status(text)
     };
-    let explained = message::explain::explain(view.state, epoch, clock::rfc3339);
+    let explained = message::explain::explain_view(view, epoch, clock::rfc3339);
     let (change, mut lines) = explained.ok_or_else(unknown)?;
     let not_writable = view.why_not_writable().filter(|_| epoch == Epoch(0));
     lines.extend(not_writable.map(|why| format!("The cluster accepts no writes: {why}.")));

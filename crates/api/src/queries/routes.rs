@@ -79,10 +79,7 @@ fn encode(
         version: hasher.finish(),
         epoch,
         lease: leader.map(encode_lease),
-        not_writable_because: view
-            .why_not_writable()
-            .map(|why| why.to_string())
-            .unwrap_or_default(),
+        not_writable_because: view.why_not_serving().map(|why| why.to_string()).unwrap_or_default(),
         servers: topology.members.into_iter().map(encode_server).collect(),
         control_addresses: view
             .state

@@ -24,6 +24,8 @@ pub(super) enum RequestKind {
     Metrics,
     /// Any other GET request.
     Read,
+    /// A request that changes nothing, but always requires credentials.
+    Private,
     Command,
 }
 
@@ -41,7 +43,7 @@ impl RequestKind {
 
     fn required_role(self) -> Role {
         match self {
-            Self::Health | Self::Metrics | Self::Read => Role::Viewer,
+            Self::Health | Self::Metrics | Self::Read | Self::Private => Role::Viewer,
             Self::Command => Role::Operator,
         }
     }
@@ -52,7 +54,7 @@ impl RequestKind {
             Self::Health => anonymous.health,
             Self::Metrics => anonymous.metrics,
             Self::Read => anonymous.questions,
-            Self::Command => false,
+            Self::Private | Self::Command => false,
         }
     }
 }
@@ -112,7 +114,7 @@ impl Authorization<'_> {
         if caller.has_role(kind.required_role()) {
             return Ok(Admitted { caller, brief: false });
         }
-        let is_read = kind != RequestKind::Command;
+        let is_read = !matches!(kind, RequestKind::Private | RequestKind::Command);
         if is_read && (local || kind.needs_no_credentials(self.anonymous)) {
             return Ok(Admitted { brief: !local && kind == RequestKind::Health, caller });
         }
@@ -159,7 +161,7 @@ impl Authorization<'_> {
 
 /// Whether a web page of another site has caused the request. The browser adds the user's password or certificate even
 /// to such a request.
-fn is_cross_site(headers: &HeaderMap) -> bool {
+pub(super) fn is_cross_site(headers: &HeaderMap) -> bool {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => !matches!(site, "same-origin" | "none"),

@@ -44,6 +44,7 @@ fn observe(view: &ClusterView<'_>) -> Health {
     let own = view.own;
     let leads = view.leader() == Some(view.me);
     let me = view.member_report(view.me).unwrap_or_default();
+    let lag = view.last_lag(view.me);
     Health {
         running: own.running && own.state.is_up(),
         leads,
@@ -51,8 +52,8 @@ fn observe(view: &ClusterView<'_>) -> Health {
         standby: own.is_standby(),
         streaming: own.streaming_epoch.is_some(),
         replication_state: own.replication_state.clone(),
-        lag_bytes: me.lag.map(|lag| lag.replay_bytes),
-        receive_lag_bytes: me.lag.map(|lag| lag.receive_bytes),
+        lag_bytes: lag.map(|lag| lag.replay_bytes),
+        receive_lag_bytes: lag.map(|lag| lag.receive_bytes),
         noloadbalance: me.has_tag("noloadbalance"),
         tags: me.tags,
         has_quorum: view.raft.quorum,

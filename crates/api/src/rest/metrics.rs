@@ -1,13 +1,17 @@
 //! `/metrics` in Prometheus's text format: Patroni's metrics and Howdah's own.
-//! docs/monitoring.md describes each of them.
+//! docs/metrics.md describes each of them.
 
 mod backups;
+mod health;
+mod proxy;
+mod server;
 
 use std::fmt::Write as _;
 
 use howdah_core::Lsn;
 use howdah_core::report::{ClusterView, MemberReport, MemberState, ReplicationState};
 use howdah_core::sync::choose::Mode;
+use howdah_postgres::statistics::Statistics;
 use howdah_proxy::ListenerStatus;
 
 use crate::metrics::{Histogram, LocalFacts, Metrics};
@@ -44,6 +48,28 @@ impl Page<'_> {
     fn gauge(&mut self, metric: &str, help: &str, value: f64) {
         self.head(metric, "gauge", help);
         self.sample(metric, &[], value);
+    }
+
+    /// A metric with one sample for each value of a label. It is a counter if its name ends with `_total`.
+    fn labeled<'v>(
+        &mut self,
+        metric: &str,
+        help: &str,
+        label: &str,
+        samples: impl IntoIterator<Item = (&'v str, f64)>,
+    ) {
+        self.head(metric, if metric.ends_with("_total") { "counter" } else { "gauge" }, help);
+        for (text, value) in samples {
+            self.sample(metric, &[(label, text)], value);
+        }
+    }
+
+    /// An unknown value has no sample. The metric is a counter if its name ends with `_total`.
+    fn optional(&mut self, metric: &str, help: &str, value: Option<f64>) {
+        self.labeled(metric, help, "", []);
+        if let Some(value) = value {
+            self.sample(metric, &[], value);
+        }
     }
 
     /// A gauge with one sample for each member that has a value.
@@ -83,19 +109,26 @@ impl Page<'_> {
 /// The page of `howdah proxy`.
 pub(crate) fn of_proxy(scope: &str, name: &str, ports: &[ListenerStatus]) -> String {
     let mut page = Page { text: String::new(), scope, name };
-    proxy(&mut page, ports);
+    proxy::render(&mut page, ports);
     page.text
 }
 
-pub(super) fn render(view: &ClusterView<'_>, counters: &Metrics) -> String {
+pub(super) fn render(
+    view: &ClusterView<'_>,
+    counters: &Metrics,
+    statistics: &Statistics,
+) -> String {
     let mut page = Page { text: String::new(), scope: &view.state.scope, name: view.me.as_str() };
     patroni(&mut page, view);
     patroni_state(&mut page, view, counters.local());
     lease_and_raft(&mut page, view, counters);
-    members(&mut page, view);
+    let report = view.report();
+    members(&mut page, view, &report.members);
+    health::render(&mut page, view, &report);
+    server::render(&mut page, statistics, view.own.running);
     agent(&mut page, counters);
     backups::render(&mut page, view);
-    proxy(&mut page, &counters.proxy_ports());
+    proxy::render(&mut page, &counters.proxy_ports());
     page.text
 }
 
@@ -252,6 +285,8 @@ fn lease_and_raft(page: &mut Page<'_>, view: &ClusterView<'_>, counters: &Metric
     let margin = counters.fence_margin_ms(view.now);
     let help = "Time until the guard would kill PostgreSQL, in milliseconds; -1 without a deadline";
     page.gauge("howdah_fence_margin_ms", help, margin.map_or(-1.0, |ms| ms as f64));
+    let help = "Time until the guard would kill PostgreSQL";
+    page.optional("howdah_fence_margin_seconds", help, margin.map(|ms| ms as f64 / 1000.0));
     page.gauge(
         "howdah_troubles",
         "Number of this member's problems in `howdah list`",
@@ -260,8 +295,7 @@ fn lease_and_raft(page: &mut Page<'_>, view: &ClusterView<'_>, counters: &Metric
 }
 
 /// The state of each member according to this member, and this member's own replay lag in seconds.
-fn members(page: &mut Page<'_>, view: &ClusterView<'_>) {
-    let members = &view.report().members;
+fn members(page: &mut Page<'_>, view: &ClusterView<'_>, members: &[MemberReport]) {
     let help = "WAL that the standby has not received yet, in bytes";
     page.member_gauge("howdah_replication_receive_lag_bytes", help, members, |member| {
         Some(member.lag?.receive_bytes)
@@ -274,10 +308,16 @@ fn members(page: &mut Page<'_>, view: &ClusterView<'_>) {
     page.member_gauge("howdah_member_up", help, members, |member| {
         Some(u64::from(member.state.is_up()))
     });
-    let own = &view.own;
-    let lag = own.replay_lag_ms as f64 / 1000.0;
+    let help = "1 if an operator keeps the member's PostgreSQL stopped";
+    page.member_gauge("howdah_member_fenced", help, members, |member| {
+        Some(u64::from(member.fenced))
+    });
+    // A standby that gets no WAL cannot know how far it is behind.
+    let own = view.own;
+    let is_known = own.is_primary() || own.streaming_epoch.is_some() || own.replay_lag_ms > 0;
+    let lag = is_known.then(|| own.replay_lag_ms as f64 / 1000.0);
     let help = "Age of the last replayed commit in seconds, while there is WAL left to replay";
-    page.gauge("howdah_replication_replay_lag_seconds", help, lag);
+    page.optional("howdah_replication_replay_lag_seconds", help, lag);
 }
 
 /// Counters and histograms since the start of the agent, the virtual address, and the expiry of the
@@ -313,88 +353,6 @@ fn agent(page: &mut Page<'_>, counters: &Metrics) {
     page.histogram("howdah_lease_renew_seconds", renewals, &counters.renewals);
     let elections = "Duration of elections, in seconds";
     page.histogram("howdah_election_seconds", elections, &counters.elections);
-    let outages = "How long writes were impossible, according to this member, in seconds";
+    let outages = "How long writes were impossible, in seconds";
     page.histogram("howdah_outage_seconds", outages, &counters.outages);
-}
-
-/// Name without prefix, type, help text, and value.
-type ProxyMetric = (&'static str, &'static str, &'static str, fn(&ListenerStatus) -> u64);
-
-const PROXY_METRICS: [ProxyMetric; 13] = [
-    ("connections", "gauge", "Open connections", |port| port.connections as u64),
-    ("sessions", "gauge", "Open connections that a server has accepted", |port| {
-        port.sessions as u64
-    }),
-    ("waiting", "gauge", "Open connections that wait for a server", |port| port.waiting as u64),
-    ("accepted_total", "counter", "Connections that the proxy has accepted", |port| {
-        port.counts.accepted
-    }),
-    ("sessions_total", "counter", "Connections that a server has accepted", |port| {
-        port.counts.begun
-    }),
-    ("waited_total", "counter", "Connections that had to wait for a server", |port| {
-        port.counts.waited
-    }),
-    ("refused_total", "counter", "Connections that were refused", |port| port.counts.refused),
-    (
-        "cut_total",
-        "counter",
-        "Sessions that were reset because their server had stopped being the primary, or had become it",
-        |port| port.counts.reset,
-    ),
-    (
-        "repeated_total",
-        "counter",
-        "Retries after a server temporarily rejected a connection or did not answer",
-        |port| port.counts.retried,
-    ),
-    ("cancels_total", "counter", "Forwarded cancel requests", |port| port.counts.cancels),
-    ("traps_total", "counter", "Commits whose wait for standbys was canceled", |port| {
-        port.counts.cancelled_waits
-    }),
-    ("received_bytes_total", "counter", "Bytes from clients", |port| port.counts.up),
-    ("sent_bytes_total", "counter", "Bytes to clients", |port| port.counts.down),
-];
-
-/// The prefix of the proxy's metrics, and the label for the port.
-const PROXY_NAMES: (&str, &str) = ("howdah_proxy", "port");
-/// Aliases: the older prefix and label, which existing dashboards use.
-const PROXY_ALIASES: (&str, &str) = ("howdah_door", "door");
-
-/// The metrics of the proxy, with one sample for each port.
-fn proxy(page: &mut Page<'_>, ports: &[ListenerStatus]) {
-    for (prefix, label) in [PROXY_NAMES, PROXY_ALIASES] {
-        for (name, kind, help, value) in PROXY_METRICS {
-            let metric = format!("{prefix}_{name}");
-            page.head(&metric, kind, help);
-            for port in ports {
-                page.sample(&metric, &[(label, port.kind.name())], value(port) as f64);
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn proxy_metrics_are_also_exported_under_their_older_names() {
-        let port = ListenerStatus {
-            kind: howdah_proxy::Kind::Write,
-            address: "127.0.0.1:5000".parse().unwrap(),
-            connections: 7,
-            sessions: 6,
-            waiting: 1,
-            counts: howdah_proxy::Counts::default(),
-        };
-        let mut page = Page { text: String::new(), scope: "demo", name: "n1" };
-        proxy(&mut page, &[port]);
-        for sample in [
-            "howdah_proxy_connections{scope=\"demo\",name=\"n1\",port=\"read_write\"} 7\n",
-            "howdah_door_connections{scope=\"demo\",name=\"n1\",door=\"read_write\"} 7\n",
-        ] {
-            assert!(page.text.contains(sample), "{sample}: {}", page.text);
-        }
-    }
 }

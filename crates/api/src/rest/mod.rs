@@ -15,27 +15,33 @@ pub(crate) mod metrics;
 mod restrictions;
 pub mod serve;
 mod shapes;
+mod ui;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::{Body, Bytes};
 use axum::extract::{Query, Request, State};
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use howdah_config::RestConfig;
 use howdah_core::report::ClusterView;
 use howdah_core::text::plain;
 use howdah_node::NodeHandle;
+use howdah_postgres::local::LocalPostgres;
+use howdah_postgres::statistics::Statistics;
 use howdah_rpc::access::{Caller, Principal};
 use howdah_rpc::log_throttle::LogThrottle;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 
 use crate::metrics::Metrics;
 use crate::tokens::TokenStore;
+use crate::ui::serve::OpenPages;
 use answer::Answer;
-use authorization::{Authorization, RequestKind};
+use authorization::{Admitted, Authorization, Rejected, RequestKind};
 
 /// Maximum size of a body, in bytes.
 const MAX_BODY: usize = 64 << 10;
@@ -60,6 +66,9 @@ const GUESS_DELAY: Duration = Duration::from_millis(500);
 pub struct Rest {
     pub node: Arc<NodeHandle>,
     pub metrics: Arc<Metrics>,
+    /// A witness has none.
+    pub postgres: Option<Arc<LocalPostgres>>,
+    pub pages: Arc<OpenPages>,
     pub config: Arc<RestConfig>,
     /// Every client may do everything.
     pub insecure: bool,
@@ -69,7 +78,48 @@ pub struct Rest {
 
 impl Rest {
     fn get(&self, path: &str, query: &BTreeMap<String, String>) -> Answer {
-        self.node.with_view(|view| respond_to_get(view, &self.metrics, path, query))
+        let respond = |statistics: &Statistics| {
+            self.node
+                .with_view(|view| respond_to_get(view, (&self.metrics, statistics), path, query))
+        };
+        match &self.postgres {
+            Some(postgres) => postgres.with_statistics(respond),
+            None => respond(&Statistics::default()),
+        }
+    }
+
+    fn authorize(&self, parts: &Parts, kind: RequestKind) -> Result<Admitted, Rejected> {
+        let caller = parts.extensions.get::<Caller>().cloned();
+        let mut caller = caller.unwrap_or(Caller { principal: Principal::Anonymous, from: None });
+        let certificate = parts.extensions.get::<restrictions::ClientCertificate>();
+        certificate.inspect(|certificate| certificate.authenticate(self, &mut caller));
+        if self.insecure {
+            caller.principal = Principal::Unrestricted;
+        }
+        let authorization = Authorization {
+            tokens: &TokenStore(self.node.clone()),
+            password: self.config.authentication.as_ref(),
+            anonymous: self.config.anonymous,
+            encrypted: self.config.is_encrypted(),
+        };
+        authorization.admit(caller, kind, &parts.headers)
+    }
+
+    /// Like [`Self::authorize`], but logs a rejection, and delays it if the credentials were wrong.
+    async fn admit(&self, parts: &Parts, kind: RequestKind) -> Result<Admitted, Answer> {
+        let rejected = match self.authorize(parts, kind) {
+            Ok(admitted) => return Ok(admitted),
+            Err(rejected) => rejected,
+        };
+        let client = parts.extensions.get::<Caller>().map(Caller::address).unwrap_or_default();
+        let (method, path, code) =
+            (&parts.method, plain(parts.uri.path().trim_matches('/')), rejected.answer.code);
+        self.log_throttle
+            .warn(&format!("rejected REST request from {client}: {method} /{path}: {code}"));
+        if rejected.guessed {
+            tokio::time::sleep(GUESS_DELAY).await;
+        }
+        Err(rejected.answer)
     }
 }
 
@@ -78,39 +128,20 @@ pub fn router(rest: Rest) -> Router {
 }
 
 async fn handle(State(rest): State<Rest>, request: Request) -> Response {
-    answer(&rest, request).await.unwrap_or_else(|rejected| rejected).into_response()
+    let (parts, body) = request.into_parts();
+    match crate::ui::serve::route(&parts.uri.clone()) {
+        Some(Ok(name)) => ui::answer(&rest, name, parts, body).await,
+        Some(Err(response)) => response,
+        None => {
+            answer(&rest, &parts, body).await.unwrap_or_else(|rejected| rejected).into_response()
+        }
+    }
 }
 
-async fn answer(rest: &Rest, request: Request) -> Result<Answer, Answer> {
-    let (parts, body) = request.into_parts();
+async fn answer(rest: &Rest, parts: &Parts, body: Body) -> Result<Answer, Answer> {
     let path = parts.uri.path().trim_matches('/');
-    let caller = parts.extensions.get::<Caller>().cloned();
-    let mut caller = caller.unwrap_or(Caller { principal: Principal::Anonymous, from: None });
-    let certificate = parts.extensions.get::<restrictions::ClientCertificate>();
-    certificate.inspect(|certificate| certificate.authenticate(rest, &mut caller));
-    if rest.insecure {
-        caller.principal = Principal::Unrestricted;
-    }
-    let authorization = Authorization {
-        tokens: &TokenStore(rest.node.clone()),
-        password: rest.config.authentication.as_ref(),
-        anonymous: rest.config.anonymous,
-        encrypted: rest.config.is_encrypted(),
-    };
-    let client = caller.address();
     let kind = RequestKind::of(&parts.method, path);
-    let admitted = match authorization.admit(caller, kind, &parts.headers) {
-        Ok(admitted) => admitted,
-        Err(rejected) => {
-            let (method, path, code) = (&parts.method, plain(path), rejected.answer.code);
-            rest.log_throttle
-                .warn(&format!("rejected REST request from {client}: {method} /{path}: {code}"));
-            if rejected.guessed {
-                tokio::time::sleep(GUESS_DELAY).await;
-            }
-            return Err(rejected.answer);
-        }
-    };
+    let admitted = rest.admit(parts, kind).await?;
     let query = Query::<BTreeMap<String, String>>::try_from_uri(&parts.uri);
     let Query(query) = query
         .map_err(|_| Answer::bad("invalid query parameters", "write ?name=value&name=value"))?;
@@ -118,22 +149,27 @@ async fn answer(rest: &Rest, request: Request) -> Result<Answer, Answer> {
         let answer = rest.get(path, &query);
         return Ok(if admitted.brief { answer.briefly() } else { answer });
     }
-    restrictions::check(rest, &admitted.caller, certificate.is_some()).await?;
+    let has_certificate = parts.extensions.get::<restrictions::ClientCertificate>().is_some();
+    restrictions::check(rest, &admitted.caller, has_certificate).await?;
+    Ok(commands::execute(rest, &admitted.caller, &parts.method, path, &read_body(body).await?)
+        .await)
+}
+
+async fn read_body(body: Body) -> Result<Bytes, Answer> {
     let body = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY).collect()).await;
     let body = body.map_err(|_| {
         Answer::error(408, "the body did not arrive in time", "send the request again")
     })?;
-    let body = body.map_err(|why| match why.is::<LengthLimitError>() {
+    body.map(|it| it.to_bytes()).map_err(|why| match why.is::<LengthLimitError>() {
         true => Answer::too_large(MAX_BODY),
         false => Answer::bad(&why.to_string(), "send the request again"),
-    })?;
-    Ok(commands::execute(rest, &admitted.caller, &parts.method, path, &body.to_bytes()).await)
+    })
 }
 
-/// Returns the response to a GET request. This function performs no I/O.
+/// Returns the response to a GET request. It contacts neither PostgreSQL nor another member.
 pub(crate) fn respond_to_get(
     view: &ClusterView<'_>,
-    counters: &Metrics,
+    (counters, statistics): (&Metrics, &Statistics),
     path: &str,
     query: &BTreeMap<String, String>,
 ) -> Answer {
@@ -144,7 +180,7 @@ pub(crate) fn respond_to_get(
         "config" => Answer::json(200, howdah_config::cluster::to_json(view.state)),
         "events" => shapes::events(view.state, query),
         "explain" => shapes::explain(view, query),
-        "metrics" => Answer::metrics(metrics::render(view, counters)),
+        "metrics" => Answer::metrics(metrics::render(view, counters, statistics)),
         "failsafe" => {
             Answer::error(502, "failsafe mode is off", "it is not needed without an external store")
         }

@@ -99,7 +99,7 @@ fn tags(tags: &BTreeMap<String, String>) -> Value {
 
 /// The cluster, as in Patroni's `GET /cluster`.
 pub(super) fn cluster(view: &ClusterView<'_>) -> Value {
-    let report = view.report();
+    let report = view.report_at(howdah_node::clock::wall());
     let members: Vec<Value> =
         report.members.iter().map(|it| listed_member(view.state, it)).collect();
     let mut body = json!({ "members": members, "scope": report.scope });
@@ -111,6 +111,7 @@ pub(super) fn cluster(view: &ClusterView<'_>) -> Value {
     }
     let slots = view.last_status_of_leader().into_iter().flat_map(|status| &status.slot_positions);
     body["slots"] = slots.map(|(name, position)| (name, position.to_string())).collect();
+    body["howdah"] = json!({ "epoch": report.epoch, "candidates": report.candidates, "summary": report.summary });
     body
 }
 
@@ -235,7 +236,7 @@ pub(super) fn explain(view: &ClusterView<'_>, query: &BTreeMap<String, String>) 
     let Ok(epoch) = epoch else {
         return Answer::bad("`epoch` is not a number", "omit it for the current epoch");
     };
-    let Some((_, lines)) = message::explain::explain(view.state, Epoch(epoch), rfc3339) else {
+    let Some((_, lines)) = message::explain::explain_view(view, Epoch(epoch), rfc3339) else {
         let error = format!("epoch {epoch} is not in the history");
         return Answer::error(404, &error, "see GET /history");
     };

@@ -146,7 +146,7 @@ fn respond(
 ) -> Answer {
     let me = MemberName::from("n1");
     let now = BootInstant(1) + loop_age;
-    metrics.turn(BootInstant(1), None, true);
+    metrics.turn(BootInstant(1), None);
     let mut peers = BTreeMap::new();
     let peer = Status {
         state: "running".into(),
@@ -162,7 +162,7 @@ fn respond(
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     let query = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-    respond_to_get(&view, metrics, path.trim_matches('/'), &query)
+    respond_to_get(&view, (metrics, &Default::default()), path.trim_matches('/'), &query)
 }
 
 /// The table of docs/rest.md: the path, and its status code in each of `STATES`.
@@ -250,7 +250,7 @@ fn liveness_fails_if_the_control_loop_hangs() {
 #[test]
 fn metrics_match_the_documentation() {
     let page = get(MemberState::Replica, "/metrics", Duration::ZERO).body;
-    let documentation = include_str!("../../../../docs/monitoring.md");
+    let documentation = include_str!("../../../../docs/metrics.md");
     let documented: Vec<&str> = documentation
         .lines()
         .filter_map(|line| line.strip_prefix("| `")?.split('`').next())
@@ -259,7 +259,7 @@ fn metrics_match_the_documentation() {
     // The aliases of the proxy's metrics are not listed.
     let exported: Vec<&str> = exported.filter(|name| !name.starts_with("howdah_door_")).collect();
     for metric in &exported {
-        assert!(documented.contains(metric), "docs/monitoring.md does not contain {metric}");
+        assert!(documented.contains(metric), "docs/metrics.md does not contain {metric}");
         assert!(page.contains(&format!("# HELP {metric} ")), "{metric} has no help text");
     }
     for metric in &documented {

@@ -60,12 +60,21 @@ impl Answers {
         (!has_ended).then(|| leader.clone())
     }
 
-    /// The best answer about the servers. The leader's is preferred, so that the routes do not alternate.
+    /// The leader's answer is preferred, so that the routes do not alternate.
+    fn rank((it, at): &(RoutesResponse, BootInstant), now: BootInstant) -> impl Ord + use<> {
+        (it.epoch, now.since(*at) <= RECENT, it.lease.is_some(), it.quorum, *at)
+    }
+
+    /// The best answer about the servers.
     fn best(&self, now: BootInstant) -> Option<&RoutesResponse> {
-        let rank = |(it, at): &&(RoutesResponse, BootInstant)| {
-            (it.epoch, now.since(*at) <= RECENT, it.lease.is_some(), it.quorum, *at)
-        };
-        self.last.values().max_by_key(rank).map(|(response, _)| response)
+        self.last.values().max_by_key(|it| Self::rank(it, now)).map(|(response, _)| response)
+    }
+
+    /// The addresses of the members that have answered. Those with a majority come first, and then the best.
+    pub fn by_quality(&self, now: BootInstant) -> Vec<String> {
+        let mut all: Vec<_> = self.last.iter().collect();
+        all.sort_by_key(|(_, it)| (it.0.quorum && now.since(it.1) <= RECENT, Self::rank(it, now)));
+        all.into_iter().rev().map(|(address, _)| address.clone()).collect()
     }
 
     pub fn control_addresses(&self, now: BootInstant) -> &[String] {

@@ -2,6 +2,7 @@
 //! the routes.
 
 mod answers;
+mod page;
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -53,7 +54,7 @@ pub async fn run(
     }
     let answers = watch::Sender::new(Answers::default());
     let serve = async {
-        let router = router(config, proxy.clone(), answers.subscribe());
+        let router = router(config, access.clone(), proxy.clone(), answers.subscribe());
         tokio::select! {
             () = rest::serve::serve(listener, Access::Insecure, None, router) => {}
             () = stop => {}
@@ -70,22 +71,25 @@ pub async fn run(
 
 fn router(
     config: &SeparateProxyConfig,
+    access: Access,
     proxy: Arc<Proxy>,
     answers: watch::Receiver<Answers>,
 ) -> Router {
+    let web_page = Arc::new(page::Page {
+        scope: config.scope.clone(),
+        is_public: config.has_public_page,
+        access,
+        answers: answers.clone(),
+        channels: Default::default(),
+        open: Default::default(),
+    });
     let (scope, name) = (config.scope.clone(), config.name.clone());
     let why_not = move || answers.borrow().why_not_ready(clock::boot()).map(str::to_owned);
     let page = move || rest::metrics::of_proxy(&scope, &name, &proxy.status());
     Router::new()
         .route("/ready", get(move || ready(Answer::readiness(why_not()))))
         .route("/metrics", get(move || ready(Answer::metrics(page()))))
-        .fallback(|| {
-            ready(Answer::error(
-                404,
-                "a proxy has no such path",
-                "use /ready or /metrics, or ask a member",
-            ))
-        })
+        .fallback(move |request| web_page.clone().answer(request))
 }
 
 /// Asks each member that is configured or that the others name, and passes the topology to the proxy.

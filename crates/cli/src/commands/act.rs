@@ -12,6 +12,9 @@ use crate::client::Reached;
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output::{self, progress, status};
 
+const LOST_CONNECTION: &str = "lost the connection to the member before the command ended; the operation may \
+                               continue; `howdah list` shows the current state";
+
 /// How the user confirms a command.
 pub(super) enum Confirm<'a> {
     /// By answering y or yes.
@@ -83,6 +86,16 @@ pub(super) fn say(format: Format, line: &str) -> Result<(), Failure> {
     if format == Format::Table { output::print(&format!("{}\n", plain(line))) } else { Ok(()) }
 }
 
+/// Returns the last step, and prints none.
+pub(super) async fn result(mut stream: Streaming<Progress>) -> Result<Progress, Failure> {
+    while let Some(step) = stream.message().await? {
+        if step.finished {
+            return Ok(step);
+        }
+    }
+    Err(Failure::Error(LOST_CONNECTION.to_owned()))
+}
+
 /// Prints the steps until the last one. Returns `REFUSED` if the command was not completed.
 pub(super) async fn follow(
     format: Format,
@@ -109,11 +122,7 @@ pub(super) async fn follow(
     }
     output::print(&output::render_one_of_several(format, &view, String::new)?)?;
     if !finished {
-        return Err(Failure::Error(
-            "lost the connection to the member before the command ended; the operation may continue; \
-             `howdah list` shows the current state"
-                .to_owned(),
-        ));
+        return Err(Failure::Error(LOST_CONNECTION.to_owned()));
     }
     Ok(if view.done() { DONE } else { REFUSED })
 }

@@ -212,7 +212,7 @@ async fn findings(
 
 /// Asks a member for the cluster-wide settings in the replicated log.
 async fn cluster_settings(endpoints: &Endpoints) -> Result<serde_json::Value, Failure> {
-    let Reached { mut client, status } = client::reach(endpoints).await?;
+    let Reached { mut client, status, .. } = client::reach(endpoints).await?;
     if status.members.is_empty() {
         return Err(Failure::Refused("the cluster has no members yet".to_owned()));
     }

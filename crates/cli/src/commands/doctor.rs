@@ -1,7 +1,7 @@
 //! `howdah doctor`: lists the problems of the cluster and, on a member, of its configuration.
 
 use howdah_config::{Config, ConfigError, default_path};
-use howdah_core::report::{AppliedLog, ClusterReport, Severity, different_states};
+use howdah_core::report::{AppliedLog, ClusterReport, Severity, Summary, different_states};
 use howdah_rpc::control::{ConfigHistoryRequest, LogRequest};
 use serde::Serialize;
 
@@ -18,13 +18,32 @@ pub struct DoctorView {
     /// There are no findings.
     pub healthy: bool,
     pub findings: Vec<Finding>,
+    /// `None` if no member has answered, and before version 0.3.0.
+    pub summary: Option<Summary>,
+}
+
+impl DoctorView {
+    pub fn text(&self) -> String {
+        let summary = self.summary.clone().map(|it| match it.command.as_str() {
+            "howdah doctor" => Summary { command: String::new(), ..it },
+            _ => it,
+        });
+        doctor::for_people(&self.findings) + &output::summary::text(summary.as_ref())
+    }
 }
 
 pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
-    let (config, mut findings) = local_findings(global);
+    let view = examine(global).await?;
+    output::print(&output::render(global.output, &view, || view.text())?)?;
+    Ok(if view.healthy { DONE } else { REFUSED })
+}
+
+pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
+    let ((config, mut findings), mut summary) = (local_findings(global), None);
     match client::endpoints(global) {
         Ok(endpoints) => match client::reach(&endpoints).await {
             Ok(mut reached) => {
+                summary = reached.status.summary.clone();
                 findings.extend(reached.status.findings().iter().map(Finding::from));
                 let is_older = |config: &&Config| {
                     reached
@@ -57,9 +76,7 @@ pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
         Err(why) => return Err(why),
     }
     findings.sort_by_key(|finding| finding.severity);
-    let view = DoctorView { healthy: findings.is_empty(), findings };
-    output::print(&output::render(global.output, &view, || doctor::for_people(&view.findings))?)?;
-    Ok(if view.healthy { DONE } else { REFUSED })
+    Ok(DoctorView { healthy: findings.is_empty(), findings, summary })
 }
 
 /// An upgrade of the package does not restart the member. Members of version 0.3.0 or later report this themselves.
@@ -114,7 +131,7 @@ async fn logs(status: &ClusterReport, endpoints: &Endpoints) -> Vec<AppliedLog> 
 }
 
 /// Checks the configuration on this machine, if there is one. With `--endpoint`, only the file that `--config` names.
-fn local_findings(global: &Global) -> (Option<Config>, Vec<Finding>) {
+pub(super) fn local_findings(global: &Global) -> (Option<Config>, Vec<Finding>) {
     let default = default_path().filter(|_| global.endpoint.is_none());
     let Some(file) = global.config.as_deref().or(default) else { return (None, Vec::new()) };
     let (config, severity, local): (_, _, Vec<FindingView>) = match Config::load(file) {

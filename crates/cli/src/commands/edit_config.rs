@@ -85,7 +85,7 @@ pub(super) async fn review(
     request: EditConfigRequest,
 ) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
-    let Reached { mut client, status } = client::reach(&endpoints).await?;
+    let Reached { mut client, status, .. } = client::reach(&endpoints).await?;
     let check = EditConfigRequest { dry_run: true, ..request.clone() };
     let mut answer = client.edit_config(check).await?.into_inner();
     let mut warnings = std::mem::take(&mut answer.warnings);

@@ -1,17 +1,23 @@
-//! `howdah history`: lists past leader changes, or the transactions that they lost.
+//! `howdah history`: lists changes of leader, outages and drills, or the transactions that were lost.
 
 use howdah_rpc::control::{HistoryRequest, LostRequest};
 
+use crate::args::FormatOfPatronictl;
 use crate::args::Global;
 use crate::client::{self, Client};
 use crate::failure::{DONE, Failure};
-use crate::output::{self, changes, lost};
+use crate::output::{self, history, lost};
 
 #[derive(Debug, clap::Args)]
 pub struct HistoryArgs {
     /// Show transactions that were lost in a failover; this asks every member
     #[arg(long)]
     pub lost: bool,
+    /// Also show the steps of each outage, and what it has lost; in JSON, also drills and outages without a new leader
+    #[arg(short, long, conflicts_with = "lost")]
+    pub extended: bool,
+    #[command(flatten)]
+    pub format: FormatOfPatronictl,
 }
 
 pub(super) async fn run(global: &Global, args: &HistoryArgs) -> Result<u8, Failure> {
@@ -31,9 +37,11 @@ pub(super) async fn run(global: &Global, args: &HistoryArgs) -> Result<u8, Failu
         return Ok(DONE);
     }
     let answer = reached.client.history(HistoryRequest {}).await?.into_inner();
-    let view: Vec<changes::ChangeView> =
-        answer.changes.iter().map(changes::ChangeView::from).collect();
-    let text = output::render(global.output, &view, || changes::history(&answer.changes))?;
+    let entries = history::entries(&answer);
+    // Programs for earlier versions expect only changes of leader.
+    let shown = entries.iter().filter(|it| args.extended || it.is_change());
+    let view: Vec<_> = shown.map(history::EntryView::from).collect();
+    let text = output::render(global.output, &view, || history::text(&entries, args.extended))?;
     output::print(&text)?;
     Ok(DONE)
 }

@@ -5,10 +5,11 @@ use std::time::Duration;
 use howdah_core::report::ClusterReport;
 use howdah_rpc::control::StatusRequest;
 
+use crate::args::FormatOfPatronictl;
 use crate::args::{Global, seconds};
 use crate::client;
 use crate::failure::{DONE, Failure};
-use crate::output::{self, status};
+use crate::output::{self, status, summary};
 
 #[derive(Debug, clap::Args)]
 pub struct ListArgs {
@@ -21,6 +22,8 @@ pub struct ListArgs {
     /// Also show what each member is doing, its tags and pending restarts
     #[arg(short = 'e', long, visible_short_alias = 'v', visible_alias = "verbose")]
     pub extended: bool,
+    #[command(flatten)]
+    pub format: FormatOfPatronictl,
 }
 
 /// Minimum interval between two requests of `-w`.
@@ -31,11 +34,8 @@ pub(super) async fn run(global: &Global, args: &ListArgs, tree: bool) -> Result<
     let show = |cluster: &ClusterReport, is_stream: bool| -> Result<(), Failure> {
         let view = status::StatusView::from(cluster);
         let table = || {
-            if tree {
-                status::topology(cluster, args.extended)
-            } else {
-                status::list(cluster, args.extended)
-            }
+            let members = if tree { status::topology } else { status::list };
+            members(cluster, args.extended) + &summary::text(cluster.summary.as_ref())
         };
         let text = if is_stream {
             output::render_next(global.output, &view, table)?

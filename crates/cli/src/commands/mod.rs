@@ -9,6 +9,7 @@ pub(crate) mod apply;
 mod backup;
 pub mod config;
 pub(crate) mod doctor;
+mod drill;
 pub(crate) mod dsn;
 pub(crate) mod edit_config;
 mod events;
@@ -29,6 +30,7 @@ mod ready;
 pub(crate) mod recover;
 mod reinit;
 pub(crate) mod reload;
+mod report;
 mod restart;
 mod restore;
 mod restore_to_dir;
@@ -98,9 +100,12 @@ pub enum Command {
     /// Show the members as a tree, with the standbys below the leader
     #[command(after_long_help = "Examples:\n  howdah topology")]
     Topology(list::ListArgs),
-    /// List past leader changes or, with --lost, the transactions that they lost
+    /// Watch the cluster in the terminal, with keys for the everyday commands
+    #[command(after_long_help = "Examples:\n  howdah top")]
+    Top,
+    /// List changes of leader, outages and drills or, with --lost, the transactions that were lost
     #[command(
-        after_long_help = "Examples:\n  howdah history -o json\n  howdah history --lost      # transactions that were lost in a failover"
+        after_long_help = "Examples:\n  howdah history -e          # with the steps of each outage\n  howdah history -o json\n  howdah history --lost      # transactions that were lost in a failover"
     )]
     History(history::HistoryArgs),
     /// Explain the current leader, or why there is none
@@ -111,6 +116,17 @@ pub enum Command {
     /// List the events of the cluster
     #[command(after_long_help = "Examples:\n  howdah events --follow -o json")]
     Events(events::EventsArgs),
+    /// Print the last lines of a member's logs, without passwords and SQL statements
+    #[command(after_long_help = "Examples:\n  howdah logs n2 -n 100")]
+    Logs(report::LogsArgs),
+    /// Write an archive for a bug report: status, history, events, settings and logs, without passwords
+    #[command(after_long_help = "Examples:\n  howdah report")]
+    Report(report::ReportArgs),
+    /// Cause a switchover or a failover, and measure it with a client
+    #[command(
+        after_long_help = "Examples:\n  howdah drill switchover\n  howdah drill failover --dry-run"
+    )]
+    Drill(drill::DrillArgs),
     /// Make another member the leader, without losing a write
     #[command(
         after_long_help = "Examples:\n  howdah switchover --dry-run\n  howdah switchover --candidate n2 --yes"
@@ -246,9 +262,15 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Ready(args) => block_on(ready::run(&global, &args)),
         Command::Init(args) => init::run(&global, &args),
         Command::Demo(args) => block_on(demo::run(&args, global.output)),
-        Command::List(args) => block_on(list::run(&global, &args, false)),
-        Command::Topology(args) => block_on(list::run(&global, &args, true)),
-        Command::History(args) => block_on(history::run(&global, &args)),
+        Command::List(args) => block_on(list::run(&args.format.applied_to(global), &args, false)),
+        Command::Topology(args) => {
+            block_on(list::run(&args.format.applied_to(global), &args, true))
+        }
+        Command::History(args) => block_on(history::run(&args.format.applied_to(global), &args)),
+        Command::Top => block_on(crate::top::run(&global)),
+        Command::Logs(args) => block_on(report::logs(&global, &args)),
+        Command::Report(args) => block_on(report::run(&global, &args)),
+        Command::Drill(args) => block_on(drill::run(&global, &args)),
         Command::Explain(args) => block_on(explain::run(&global, &args)),
         Command::Events(args) => block_on(events::run(&global, &args)),
         Command::Switchover(args) => block_on(switchover::run(&global, &args)),
@@ -283,13 +305,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
             external_proxies::pgbouncer(&global, &args)
         }
         Command::Pki(command) => run_pki(&global, &command),
-        Command::Token(TokenCommand::Create(args)) => {
-            block_on(access_control::create(&global, &args))
-        }
-        Command::Token(TokenCommand::List) => block_on(access_control::list(&global)),
-        Command::Token(TokenCommand::Revoke(args)) => {
-            block_on(access_control::revoke(&global, &args.name))
-        }
+        Command::Token(command) => block_on(run_token(&global, &command)),
         Command::Audit => block_on(access_control::audit(&global)),
         Command::RotatePasswords => block_on(access_control::rotate(&global)),
         Command::Doctor => block_on(doctor::run(&global)),
@@ -306,6 +322,14 @@ pub fn dispatch(cli: Cli) -> ExitCode {
             }
             ExitCode::from(failure.exit_code())
         }
+    }
+}
+
+async fn run_token(global: &Global, command: &TokenCommand) -> Result<u8, Failure> {
+    match command {
+        TokenCommand::Create(args) => access_control::create(global, args).await,
+        TokenCommand::List => access_control::list(global).await,
+        TokenCommand::Revoke(args) => access_control::revoke(global, &args.name).await,
     }
 }
 

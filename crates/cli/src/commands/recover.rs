@@ -55,7 +55,7 @@ pub struct RecoverView {
 
 pub(super) async fn run(global: &Global, args: &RecoverArgs) -> Result<u8, Failure> {
     let (endpoints, format) = (client::endpoints(global)?, global.output);
-    let Reached { mut client, status } = client::reach(&endpoints).await?;
+    let Reached { mut client, status, .. } = client::reach(&endpoints).await?;
     let (allow_async, holder_is_stopped) = (args.allow_async, args.holder_is_stopped);
     let request =
         RecoverRequest { lost: args.lost.clone(), dry_run: true, allow_async, holder_is_stopped };
@@ -130,7 +130,7 @@ fn has_recovered(status: &ClusterReport, plan: &RecoverResponse) -> bool {
             && it.state == MemberState::Running
             && it.replication_state.is_none()
     });
-    let accepts_writes = status.not_writable.is_none() || plan.commits_wait;
+    let accepts_writes = status.not_serving().is_none() || plan.commits_wait;
     status.epoch.0 > plan.epoch && status.voters.has_quorum && is_primary && accepts_writes
 }
 

@@ -90,7 +90,8 @@ fn action(args: &RestoreArgs) -> Action {
 async fn until_writable(global: &Global) -> Result<(), Failure> {
     let (endpoints, deadline) = (client::endpoints(global)?, Instant::now() + OPEN_LIMIT);
     loop {
-        let Some(why) = client::reach(&endpoints).await?.status.not_writable else { return Ok(()) };
+        let status = client::reach(&endpoints).await?.status;
+        let Some(why) = status.not_serving() else { return Ok(()) };
         if Instant::now() >= deadline {
             return Err(Failure::Refused(format!(
                 "the cluster accepts no writes yet: {why}; see `howdah list`"

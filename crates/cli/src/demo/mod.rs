@@ -58,6 +58,8 @@ struct ConnectionInfo {
     dsn: String,
     write_dsn: String,
     read_dsn: String,
+    /// The address of the web page.
+    page: String,
     members: Vec<MemberFiles>,
 }
 
@@ -197,11 +199,16 @@ fn print_connection_info(
 ) -> Result<(), Failure> {
     let (endpoint, keys) = (layout.endpoints().addresses.join(","), layout.keys());
     let keys = keys.display();
+    let page = layout
+        .members
+        .last()
+        .map(|it| format!("http://127.0.0.1:{}/ui/", it.rest_port))
+        .unwrap_or_default();
     if console.format == Format::Table {
         output::print(&status::list(status, false))?;
         return console.say(&format!(
             "\nexport HOWDAH_ENDPOINT={endpoint} HOWDAH_KEYS={keys}\npsql '{}'    # the primary\n\
-             psql '{}'    # a standby\nLogs: {}/n*/howdah.log   Ctrl-C stops the demo",
+             psql '{}'    # a standby\nWeb page: {page}\nLogs: {}/n*/howdah.log   Ctrl-C stops the demo",
             layout.write_dsn(),
             layout.read_dsn(),
             layout.dir.display()
@@ -212,6 +219,7 @@ fn print_connection_info(
         endpoint,
         keys: keys.to_string(),
         rest: layout.members.iter().map(|m| format!("http://127.0.0.1:{}", m.rest_port)).collect(),
+        page,
         dsn: layout.dsn(),
         write_dsn: layout.write_dsn(),
         read_dsn: layout.read_dsn(),

@@ -1,10 +1,10 @@
-//! Output of `history`, `explain` and `events`.
+//! Output of `explain` and `events`.
 
 use howdah_core::text::plain;
 use howdah_rpc::control::{Change, Event, ExplainResponse};
 use serde::Serialize;
 
-use super::{lsn, push_line, table, time};
+use super::{aligned_time, lsn, push_line, table, time};
 
 /// A change of the leader, for programs.
 #[derive(Debug, Serialize)]
@@ -85,27 +85,6 @@ impl From<&ExplainResponse> for ExplainView {
     }
 }
 
-/// The table of `history`. It has Patroni's columns, and more.
-pub fn history(changes: &[Change]) -> String {
-    let rows: Vec<Vec<String>> = changes
-        .iter()
-        .map(|change| {
-            let timeline =
-                if change.timeline == 0 { String::new() } else { change.timeline.to_string() };
-            vec![
-                change.epoch.to_string(),
-                timeline,
-                lsn(change.fork_lsn),
-                change.kind.clone(),
-                time(change.at_ms),
-                change.to.clone(),
-                change.reason.clone(),
-            ]
-        })
-        .collect();
-    table(&["Epoch", "TL", "LSN", "Kind", "Timestamp", "New Leader", "Reason"], &rows, &[0, 1, 2])
-}
-
 /// The explanation of a change, and a table of the ballots.
 pub fn explain(answer: &ExplainResponse) -> String {
     let mut text = String::new();
@@ -160,5 +139,5 @@ impl From<&Event> for EventView {
 /// An event as a line of text.
 pub fn event(event: &Event) -> String {
     let text = plain(&event.text);
-    format!("{:24} {:>6}  {:16} {text}\n", time(event.at_ms), event.index, event.kind)
+    format!("{:24} {:>6}  {:16} {text}\n", aligned_time(event.at_ms), event.index, event.kind)
 }

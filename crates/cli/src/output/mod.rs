@@ -7,10 +7,12 @@ pub mod changes;
 pub mod doctor;
 pub mod dsn;
 pub mod external_proxies;
+pub mod history;
 pub mod lost;
 pub mod progress;
 pub mod settings;
 pub mod status;
+pub mod summary;
 
 use std::io::{self, Write};
 
@@ -120,6 +122,13 @@ pub fn time(ms_since_1970: u64) -> String {
     }
     let ms = i64::try_from(ms_since_1970).unwrap_or(i64::MAX);
     jiff::Timestamp::from_millisecond(ms).map(|at| at.to_string()).unwrap_or_default()
+}
+
+/// Like [`time`], but always with three decimals, for columns.
+pub fn aligned_time(ms_since_1970: u64) -> String {
+    let at =
+        i64::try_from(ms_since_1970).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    at.filter(|_| ms_since_1970 != 0).map(|at| format!("{at:.3}")).unwrap_or_default()
 }
 
 /// Formats a number of bytes: in bytes below 1 MB, else in MB.

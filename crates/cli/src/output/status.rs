@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use howdah_core::report::{ClusterReport, MemberReport, ScheduledKind, ScheduledOperation};
+use howdah_core::MemberName;
+use howdah_core::report::{
+    ClusterReport, MemberReport, ScheduledKind, ScheduledOperation, Summary,
+};
 use serde::Serialize;
 
 use super::{bytes, push_line, table, time};
@@ -36,6 +39,9 @@ pub struct StatusView {
     reason: String,
     members: Vec<MemberView>,
     witnesses: Vec<MemberView>,
+    /// The members that could take over now.
+    candidates: Option<Vec<MemberName>>,
+    summary: Option<Summary>,
 }
 
 #[derive(Debug, Serialize)]
@@ -123,6 +129,8 @@ impl From<&ClusterReport> for StatusView {
             reason: report.reason.to_string(),
             members: report.members.iter().map(MemberView::from).collect(),
             witnesses: report.witnesses.iter().map(MemberView::from).collect(),
+            candidates: report.candidates.clone(),
+            summary: report.summary.clone(),
         }
     }
 }

@@ -101,3 +101,5 @@ members:
   upstream: null
   troubles: []
 witnesses: []
+candidates: null
+summary: null

@@ -99,3 +99,5 @@ members:
   upstream: null
   troubles: []
 witnesses: []
+candidates: null
+summary: null

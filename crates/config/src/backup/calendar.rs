@@ -60,6 +60,14 @@ impl Calendar {
 }
 
 impl Schedule {
+    /// Reads a key of a section that has the key `time_zone`, and reports invalid values.
+    pub(crate) fn read(section: &Section<'_>, key: &str) -> Option<Self> {
+        let (text, zone) = (section.text(key)?, section.value::<String>("time_zone"));
+        check(section, key, &text);
+        check(section, "time_zone", &zone);
+        Self::parse(&text, &TimeZone::get(&zone).unwrap_or(TimeZone::UTC))
+    }
+
     fn parse(text: &str, zone: &TimeZone) -> Option<Self> {
         let schedule = Self { cron: text.parse().ok()?, zone: zone.clone() };
         // A schedule such as February 30 never applies.
@@ -105,24 +113,27 @@ fn texts(section: &Section<'_>) -> Texts {
     let read = |key: &str| Some((key.to_owned(), section.text(key)?));
     let texts: Texts = KEYS.into_iter().filter_map(read).collect();
     for (key, text) in texts.iter().filter(|(key, _)| section.has(key)) {
-        let (what, remedy) = match key.as_str() {
-            "time_zone" if TimeZone::get(text).is_ok() => continue,
-            "time_zone" => (
-                "this machine does not know the time zone".to_owned(),
-                "correct it, or install tzdata",
-            ),
-            "retention_policy" if retention(text).is_some() => continue,
-            "retention_policy" => {
-                (format!("invalid period `{text}`"), "write days, weeks or months, for example 30d")
-            }
-            "full_schedule" | "drill" if text == NEVER => continue,
-            _ if Schedule::parse(text, &TimeZone::UTC).is_some() => continue,
-            _ => (
-                format!("invalid schedule `{text}`"),
-                "write MINUTE HOUR DAY MONTH WEEKDAY in quotes, for example '0 2 * * *'",
-            ),
-        };
-        section.error(key, what, remedy);
+        check(section, key, text);
     }
     texts
+}
+
+fn check(section: &Section<'_>, key: &str, text: &str) {
+    let (what, remedy) = match key {
+        "time_zone" if TimeZone::get(text).is_ok() || !section.has(key) => return,
+        "time_zone" => {
+            ("this machine does not know the time zone".to_owned(), "correct it, or install tzdata")
+        }
+        "retention_policy" if retention(text).is_some() => return,
+        "retention_policy" => {
+            (format!("invalid period `{text}`"), "write days, weeks or months, for example 30d")
+        }
+        "full_schedule" | "drill" if text == NEVER => return,
+        _ if Schedule::parse(text, &TimeZone::UTC).is_some() => return,
+        _ => (
+            format!("invalid schedule `{text}`"),
+            "write MINUTE HOUR DAY MONTH WEEKDAY in quotes, for example '0 2 * * *'",
+        ),
+    };
+    section.error(key, what, remedy);
 }

@@ -259,14 +259,14 @@ fn bootstrap_settings_that_differ_from_the_cluster_are_reported() {
     let cluster = serde_json::json!({
         "ttl": 5, "maximum_lag_on_failover": 1_048_576, "primary_start_timeout": 300,
         "synchronous_mode": "on", "synchronous_mode_strict": false, "synchronous_node_count": 1,
-        "postgresql": { "use_pg_rewind": true, "use_slots": true, "parameters": {} },
+        "postgresql": { "use_pg_rewind": true, "use_slots": true, "parameters": { "c.d": "e" } },
         "pause": true,
     });
     let cases: [(&str, &[&str]); 6] = [
         ("", &[]),
         ("bootstrap: {dcs: {synchronous_mode: true, ttl: 5000ms}}", &[]),
-        ("bootstrap: {dcs: {synchronous_mode: quorum}}", &["bootstrap.dcs.synchronous_mode"]),
-        ("bootstrap: {dcs: {ttl: 6}}", &["bootstrap.dcs.synchronous_mode", "bootstrap.dcs.ttl"]),
+        ("bootstrap: {dcs: {synchronous_mode: off}}", &["bootstrap.dcs.synchronous_mode"]),
+        ("bootstrap: {dcs: {ttl: 6}}", &["bootstrap.dcs.ttl"]),
         (
             "bootstrap: {dcs: {synchronous_mode: on, postgresql: {parameters: {a.b: c}}}}",
             &["bootstrap.dcs.postgresql.parameters.a.b"],

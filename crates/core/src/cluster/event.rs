@@ -11,6 +11,7 @@ use crate::eligibility::Ineligible;
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, Lsn, MemberName, NodeId, Position, Timeline, WallTime};
 use crate::incident::Incident;
+use crate::journal::{Drill, OutageCause};
 use crate::level::levels;
 use crate::lineage::LogPosition;
 use crate::operation::{AuditEnd, Operation};
@@ -168,6 +169,13 @@ pub enum EventDetail {
         from: Lsn,
         to: Lsn,
     },
+    /// The member accepts writes again. `former` was the leader when the outage began.
+    OutageEnded {
+        duration_ms: u64,
+        cause: OutageCause,
+        former: MemberName,
+    },
+    DrillEnded(Box<Drill>),
     PasswordsReplaced,
     TokenCreated {
         name: String,
@@ -231,6 +239,8 @@ impl EventDetail {
                 EventKind::Backup
             }
             Self::OperationEnded { .. } => EventKind::Order,
+            Self::OutageEnded { .. } => EventKind::Outage,
+            Self::DrillEnded(_) => EventKind::Drill,
             Self::Format1 { kind, .. } => *kind,
         }
     }
@@ -255,6 +265,8 @@ pub enum EventKind {
     Order,
     Config,
     Backup,
+    Outage,
+    Drill,
 }
 
 impl std::fmt::Display for EventKind {
@@ -276,6 +288,8 @@ impl std::fmt::Display for EventKind {
             EventKind::Order => "order",
             EventKind::Config => "config",
             EventKind::Backup => "backup",
+            EventKind::Outage => "outage",
+            EventKind::Drill => "drill",
         })
     }
 }

@@ -18,10 +18,23 @@ pub enum Incident {
         from: MemberName,
         why: CopyReason,
     },
+    /// The leader has received no status from the member for `ttl`.
+    Unreachable,
+    Returned,
+    /// The guard has killed PostgreSQL at the deadline of the lease.
+    LeaseExpired,
+    /// The agent has killed PostgreSQL, for this reason.
+    Killed(Diagnostic),
+    ScriptFailed {
+        /// The last part of its key in the configuration.
+        script: String,
+        cause: Diagnostic,
+    },
 }
 
 levels!(enum Incident {
     V0_2_0: [ServerEnded, Rewound, Copied { why }],
+    V0_3_0: [Unreachable, Returned, LeaseExpired, Killed, ScriptFailed],
 });
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +68,12 @@ impl Incident {
     /// The incident with PostgreSQL's words escaped and shortened.
     #[must_use]
     pub fn clipped(mut self) -> Self {
+        if let Self::ScriptFailed { script, .. } = &mut self {
+            clip(script);
+        }
         if let Self::ServerEnded(cause)
+        | Self::Killed(cause)
+        | Self::ScriptFailed { cause, .. }
         | Self::Copied {
             why: CopyReason::Unusable(CloneCause::Damaged(cause) | CloneCause::WalDoesNotFit(cause)),
             ..

@@ -8,6 +8,7 @@ pub mod election;
 pub mod eligibility;
 pub mod event;
 pub mod incident;
+pub mod journal;
 pub mod level;
 pub mod lineage;
 pub mod membership;

@@ -16,6 +16,7 @@ use crate::backup::Backups;
 use crate::event::{Event, EventDetail};
 use crate::format1::{self, TYPED_FACTS};
 use crate::ids::{ClusterId, Epoch, MemberName, NodeId, WallTime};
+use crate::journal::Journal;
 use crate::lineage::{LogPosition, Timelines};
 use crate::membership::Membership;
 use crate::record::{
@@ -149,6 +150,8 @@ pub struct ClusterState {
     pub audits: VecDeque<Audit>,
     /// Oldest first.
     pub events: VecDeque<Event>,
+    #[serde(skip_serializing_if = "Journal::is_empty")]
+    pub journal: Journal,
 }
 
 impl ClusterState {

@@ -159,6 +159,8 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         E::MemberChanged => format!("{member} changed its addresses, tags or version"),
         // The commands that record them are newer than format 1.
         E::Incident(_)
+        | E::OutageEnded { .. }
+        | E::DrillEnded(_)
         | E::WitnessJoined
         | E::MemberLeaves
         | E::MemberRemoved

@@ -38,7 +38,7 @@ impl Display for Done {
                     position.lsn, position.timeline
                 )
             }
-            Self::Discarded => f.write_str("the data was deleted"),
+            Self::Discarded => f.write_str("its space is free"),
         }
     }
 }

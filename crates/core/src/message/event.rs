@@ -1,6 +1,6 @@
 use std::fmt::{Display, Formatter, Result};
 
-use super::list;
+use super::{list, precise_duration};
 use crate::event::{
     AsyncReason, CancelReason, ChangeReason, Choice, ChosenBy, Event, EventDetail, Quorum,
     ReleaseReason,
@@ -11,6 +11,14 @@ use crate::record::{Change, OpenReason};
 /// The new election quorum, as the continuation of a sentence.
 fn requires(elections: &Quorum) -> String {
     format!("; a failover now requires the ballots of {elections}")
+}
+
+/// `admin admin (certificate)` has the role and the name; one of them is enough.
+fn principal(who: &str) -> &str {
+    match who.split_once(' ') {
+        Some((role, rest)) if rest.split(' ').next() == Some(role) => rest,
+        _ => who,
+    }
 }
 
 impl Event {
@@ -79,6 +87,11 @@ impl Event {
             E::BackupTaskBegun(_) | E::BackupTaskEnded { .. } | E::ArchiveGap { .. } => {
                 self.backups()
             }
+            E::OutageEnded { duration_ms, cause, former } => {
+                let (duration, cause) = (precise_duration(*duration_ms), cause.text(former));
+                format!("{member} accepts writes after an outage of {duration}: {cause}")
+            }
+            E::DrillEnded(drill) => drill.to_string(),
             E::Format1 { text, .. } => text.to_string(),
         }
     }
@@ -177,6 +190,7 @@ impl Event {
             E::TokenRevoked { name } => format!("token {name} revoked"),
             E::OperationEnded { who, from, operation, end } => {
                 let outcome = if end.done { "done" } else { "not done" };
+                let (who, operation) = (principal(who), operation.request());
                 format!("{who} from {from} requested \"{operation}\" ({outcome}): {}", end.result)
             }
             _ => "the passwords for replication and pg_rewind were replaced".to_owned(),
@@ -304,6 +318,13 @@ impl Display for Incident {
             Self::ServerEnded(cause) => write!(f, "found that its PostgreSQL had ended: {cause}"),
             Self::Rewound { fork } => write!(f, "rewound its data to {fork}"),
             Self::Copied { from, why } => write!(f, "copied the data of {from}: {why}"),
+            Self::Unreachable => f.write_str("became unreachable"),
+            Self::Returned => f.write_str("is reachable again"),
+            Self::LeaseExpired => {
+                f.write_str("could not renew its lease, so the guard killed its PostgreSQL")
+            }
+            Self::Killed(reason) => write!(f, "killed its PostgreSQL: {reason}"),
+            Self::ScriptFailed { script, cause } => write!(f, "ran the script {script}: {cause}"),
         }
     }
 }

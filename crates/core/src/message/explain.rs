@@ -3,6 +3,7 @@
 use super::list;
 use crate::event::Event;
 use crate::protection::Protection;
+use crate::report::{ClusterView, NotWritable};
 use crate::sync::Standby;
 use crate::sync::choose::Mode;
 use crate::{Change, ChangeKind, ClusterState, Epoch, EventKind, LeaseState, MemberName, WallTime};
@@ -66,6 +67,21 @@ pub fn explain(
     Some((found, lines))
 }
 
+/// Like [`explain`]. Without a majority, this member's log may be out of date, and no lease can be renewed.
+pub fn explain_view<'a>(
+    view: &ClusterView<'a>,
+    epoch: Epoch,
+    time: fn(WallTime) -> String,
+) -> Option<(Option<&'a Change>, Vec<String>)> {
+    let has_no_majority = matches!(view.why_not_serving(), Some(NotWritable::NoMajority(_)));
+    let Some(record) = view.state.held().filter(|_| has_no_majority && epoch == Epoch(0)) else {
+        return explain(view.state, epoch, time);
+    };
+    let (change, mut lines) = explain(view.state, record.epoch, time).unwrap_or_default();
+    lines.push(format!("{} was the last leader that {} knows of.", record.holder, view.me));
+    Some((change, lines))
+}
+
 /// The release of the lease that led to this election.
 fn release_before(state: &ClusterState, change: &Change) -> Option<String> {
     let released = state.events.iter().rev().find(|event| {
@@ -112,7 +128,19 @@ fn describe_change(
     if let Some((timeline, fork)) = change.timeline {
         lines.push(format!("  PostgreSQL started timeline {timeline} at {fork}."));
     }
-    lines.extend(loss(state, change).map(|loss| format!("  Possible loss: {loss}.")));
+    let is_protected = change.synchronous && change.kind == ChangeKind::Election;
+    let protected =
+        if is_protected { "No commit that waited for a standby was lost. " } else { "" };
+    lines.extend(loss(state, change).map(|loss| format!("  {protected}Possible loss: {loss}.")));
+    let outage = state
+        .journal
+        .outages
+        .iter()
+        .rfind(|it| it.from.epoch < change.epoch && change.epoch <= it.to.epoch);
+    lines
+        .extend(outage.map(|it| {
+            format!("  Writes stopped for {}: {}.", it.duration_text(), it.cause_text())
+        }));
     lines
 }
 
@@ -129,8 +157,13 @@ fn synchronous(state: &ClusterState) -> Option<String> {
     };
     let (quorum, complete) = (&sync.elections, names(&sync.complete));
     let one_of = if sync.complete.len() > 1 { "one of " } else { "" };
+    let standbys: Vec<_> = quorum.voters.iter().map(|standby| standby.member.clone()).collect();
+    let voters = match quorum.votes == standbys.len() {
+        true => super::units::joined(&standbys, "and"),
+        false => quorum.to_string(),
+    };
     let failover =
-        format!("the next election needs a vote from {quorum}, or from {one_of}{complete} alone");
+        format!("the next election needs a vote from {voters}, or from {one_of}{complete} alone");
     Some(if state.barrier_pending() {
         let epoch = state.epoch();
         format!(

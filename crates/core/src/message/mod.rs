@@ -6,18 +6,30 @@
 mod backup;
 mod event;
 pub mod explain;
+mod journal;
 mod membership;
 mod operation;
+mod overview;
 mod problem;
 mod reason;
 mod rejection;
 mod report;
+mod summary;
+mod units;
 
 pub use report::{FindingText, postgres_version};
 pub(crate) use report::{answers_as_other_node, no_status_for};
+pub(crate) use summary::summary;
+pub use units::{duration, precise_duration, size};
 
 use crate::event::Quorum;
 use crate::ids::MemberName;
+
+/// The name in a principal of the audit log, such as `operator alice (token)`.
+fn user_name(who: &str) -> &str {
+    let without_role = who.split_once(' ').map_or(who, |(_, rest)| rest);
+    without_role.rsplit_once(" (").map_or(who, |(name, _)| name)
+}
 
 /// `n1, n2`
 pub fn list<'a>(members: impl IntoIterator<Item = &'a MemberName>) -> String {

@@ -1,6 +1,6 @@
 use std::fmt::{Display, Formatter, Result};
 
-use super::{list, postgres_version};
+use super::{list, postgres_version, precise_duration};
 use crate::eligibility::Requirement;
 use crate::operation::{
     AuditResult, Check, Found, LocalRefusal, Operation, OperationError, PossibleLoss, Precondition,
@@ -33,6 +33,7 @@ impl Display for Operation {
             Self::Recover => f.write_str("recover from the loss of the majority"),
             Self::RestartAgent { member } => write!(f, "restart the agent of {member}"),
             Self::Provision => f.write_str("change roles and databases"),
+            Self::Drill(kind) => write!(f, "run a {} drill", kind.name()),
             Self::CancelRestore => f.write_str("cancel the restore"),
             Self::ExportBackupKey => f.write_str("export the key of the backups"),
             Self::EditConfig => f.write_str("edit the cluster-wide settings"),
@@ -42,6 +43,18 @@ impl Display for Operation {
                 f.write_str("replace the passwords of replication and rewinding")
             }
             Self::Format1(text) => text.fmt(f),
+        }
+    }
+}
+
+impl Operation {
+    /// The text for people.
+    pub fn request(&self) -> String {
+        match self {
+            Self::Switchover { candidate: None } | Self::Failover { candidate: None, .. } => {
+                self.to_string().replacen("the best", "the best candidate", 1)
+            }
+            _ => self.to_string(),
         }
     }
 }
@@ -71,6 +84,11 @@ impl Display for Step {
             Self::FenceRequested { member, fenced: false } => {
                 write!(f, "{member} starts its PostgreSQL")
             }
+            Self::DrillWrites(leader) => write!(f, "a client commits on {leader}"),
+            Self::DrillFails(leader) => {
+                write!(f, "{leader} has killed its PostgreSQL, and is silent")
+            }
+            Self::DrillAwaitsReturn(member) => write!(f, "waiting until {member} streams again"),
             Self::PasswordsRecorded => {
                 f.write_str("recorded the new passwords; waiting for the leader to set them")
             }
@@ -105,6 +123,13 @@ impl Display for Success {
                 write!(f, "{member} runs Howdah {version}")
             }
             Self::Provisioned { changes } => write!(f, "changes made: {changes}"),
+            Self::DrillPassed { outage_ms } => {
+                write!(
+                    f,
+                    "the drill has passed; writes stopped for {}",
+                    precise_duration(*outage_ms)
+                )
+            }
             Self::KeyExported => f.write_str("the key was shown"),
             Self::Cancelled => f.write_str("the scheduled operation was cancelled"),
             Self::PasswordsReplaced => {
@@ -219,6 +244,11 @@ impl Display for OperationError {
             }
             Self::Membership(refusal) => write!(f, "refused: {refusal}"),
             Self::FailedOn { member, cause } => write!(f, "{member}: {cause}"),
+            Self::NotHealthy => f.write_str("refused: a drill needs a healthy cluster that takes no backup; --dry-run lists the conditions"),
+            Self::MayLoseCommits => f.write_str(
+                "refused: not all commits wait for a standby, so a failover can lose some; turn on synchronous_mode and synchronous_commit, or use --allow-data-loss",
+            ),
+            Self::CommitsLost(count) => write!(f, "the new leader lacks acknowledged commits: {count}"),
             Self::ClientDisconnected => f.write_str("the client disconnected before the end"),
             Self::Interrupted => f.write_str("ended without a result; see the member's log"),
         }
@@ -316,6 +346,10 @@ impl Display for Precondition {
             Self::StandbysRemain => "enough standbys remain for strict mode",
             Self::NotInMaintenanceMode => "maintenance mode is off",
             Self::BackupsRemain => "the member does not have the directory of the backups",
+            Self::AcceptsWrites => "the cluster accepts writes",
+            Self::NoBackupTask => "no backup or restore is running",
+            Self::AllMembersStream => "all other members are running",
+            Self::NoCommitAtRisk => "commits wait for a standby, or their loss is allowed",
             Self::PossibleLoss => "possible loss of data",
             Self::LogicalSlots => "logical slots",
             Self::Candidate(requirement) => match requirement {

@@ -2,7 +2,8 @@ use std::fmt::{Display, Formatter, Result};
 
 use super::list;
 use crate::problem::{
-    Problem, Refusals, SyncCommitOverride, Validity, Volume, VolumeState, WaitingCommits,
+    Problem, Refusals, SyncCommitOverride, VacuumObstacle, Validity, Volume, VolumeState,
+    WaitingCommits,
 };
 
 /// The problem, then a hint after `: `, which `howdah doctor` shows separately.
@@ -26,7 +27,8 @@ impl Display for Problem {
             Self::UnguardedServer => f.write_str(
                 "PostgreSQL was started outside Howdah, and can become a second primary: stop it with `pg_ctl stop`",
             ),
-            Self::CommandRefused(_) | Self::TaskEnded { .. } | Self::WeakPassword => agent(self, f),
+            Self::CommandRefused(_) | Self::TaskEnded { .. } | Self::WeakPassword | Self::NotificationsFail(_) => agent(self, f),
+            Self::Wraparound { .. } | Self::ReadOnlyDefault(_) => writes(self, f),
             Self::CertificatesNotLoaded(_)
             | Self::CertificateEnds(_)
             | Self::CertificateNotRenewed { .. }
@@ -80,6 +82,39 @@ impl Display for Problem {
     }
 }
 
+fn writes(problem: &Problem, f: &mut Formatter<'_>) -> Result {
+    match problem {
+        Problem::Wraparound { database, is_multixact, ids_left, held_by } => {
+            let ids = if *is_multixact { "multixact IDs" } else { "transaction IDs" };
+            match ids_left {
+                0 => write!(f, "PostgreSQL assigns no more {ids}, to avoid wraparound: ")?,
+                _ => write!(
+                    f,
+                    "PostgreSQL stops writes after about {ids_left} more {ids}, to avoid wraparound: "
+                )?,
+            }
+            match held_by {
+                Some(VacuumObstacle::Slot(slot)) => {
+                    write!(f, "drop the replication slot {slot}, then ")?
+                }
+                Some(VacuumObstacle::PreparedTransaction(gid)) => {
+                    write!(f, "commit or roll back the prepared transaction {gid}, then ")?;
+                }
+                Some(VacuumObstacle::Session { pid }) => {
+                    write!(f, "end the session with process ID {pid}, then ")?
+                }
+                None => {}
+            }
+            write!(f, "run VACUUM in all databases, first in {database}")
+        }
+        Problem::ReadOnlyDefault(place) => write!(
+            f,
+            "default_transaction_read_only is on for all clients: if this is not intended, remove it ({place})"
+        ),
+        _ => Ok(()),
+    }
+}
+
 fn installed(problem: &Problem, f: &mut Formatter<'_>) -> Result {
     match problem {
         Problem::OtherCollation { database, collation, recorded, actual } => write!(
@@ -126,6 +161,10 @@ fn agent(problem: &Problem, f: &mut Formatter<'_>) -> Result {
         Problem::CommandRefused(cause) => write!(
             f,
             "the replicated log refuses a command of this member: correct the cause ({cause})"
+        ),
+        Problem::NotificationsFail(cause) => write!(
+            f,
+            "the webhook does not accept notifications: correct the cause ({cause})"
         ),
         Problem::WeakPassword => f.write_str(
             "raft.password is so weak that anyone who can connect may guess it and control the cluster: give all \

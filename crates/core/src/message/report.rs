@@ -1,8 +1,9 @@
 use std::fmt::{Display, Formatter, Result};
 use std::time::Duration;
 
-use crate::report::{Finding, MemberFinding, NotWritable, Readiness, Synchrony};
-use crate::{MemberName, Rejection};
+use super::list;
+use crate::report::{Finding, MemberFinding, NotWritable, Readiness, Reported, Synchrony};
+use crate::{MemberName, Reason, Rejection};
 
 const CHECK_LOG: &str = "check its log: journalctl -u howdah";
 
@@ -61,6 +62,10 @@ impl Display for NotWritable {
                 write!(f, "a volume of the leader {leader} does not complete writes")
             }
             Self::CommitsWait { why, waited } => write!(f, "{why} (for {} s)", waited.as_secs()),
+            Self::StandbysSilent(standbys) => {
+                write!(f, "commits are waiting for standbys that do not confirm them ({})", list(standbys))
+            }
+            Self::Refused { leader, why } => write!(f, "PostgreSQL on {leader} refuses writes, because {why}"),
         }
     }
 }
@@ -121,7 +126,8 @@ impl Finding {
             ),
             Self::NoCandidate => text(
                 "no standby is ready to take over",
-                "a standby must be streaming, and must not have the tag nofailover",
+                "a standby must be streaming and up to date, must not be fenced or have the tag nofailover, and must \
+                 reach a majority without the leader; with synchronous_mode, the synchronous standbys must be running",
             ),
             Self::TwoVoters => text(
                 "the cluster has only two voters; the loss of either one stops it",
@@ -177,6 +183,9 @@ fn member_text(name: &MemberName, finding: &MemberFinding) -> FindingText {
             format!("being copied from the leader ({percent}%)"),
             "wait until the copy is complete",
         ),
+        MemberFinding::NotReplicating { reason: Reported::Known(Reason::Stopped), .. } => {
+            text("Howdah was stopped", "start it: systemctl start howdah")
+        }
         MemberFinding::NotReplicating { state, reason } => text(
             format!("not replicating ({state}): {reason}"),
             format!("Howdah is retrying. If this takes longer than a minute, {CHECK_LOG}"),

@@ -6,8 +6,9 @@ use std::time::Duration;
 use super::problem::{Problem, WaitingCommits};
 use super::{
     ClusterView, Lease, MemberRole, MemberState, RaftRole, Readiness, ReplicationState, Reported,
-    ScheduledKind, Voters,
+    ScheduledKind, Summary, Voters,
 };
+use crate::journal::WriteRefusal;
 use crate::operation::CopyProgress;
 use crate::schedule::{Plan, Scheduled};
 use crate::sync::CommitQuorum;
@@ -31,6 +32,8 @@ pub struct ClusterReport {
     pub ttl_ms: u64,
     /// `None` if the cluster accepts writes.
     pub not_writable: Option<Reported<NotWritable>>,
+    /// A primary serves clients, but PostgreSQL refuses their writes.
+    pub refuses_writes: bool,
     pub raft_leader: Option<MemberName>,
     pub voters: Voters,
     /// The member whose point of view this is.
@@ -50,6 +53,10 @@ pub struct ClusterReport {
     pub members: Vec<MemberReport>,
     /// The members without PostgreSQL, in alphabetical order.
     pub witnesses: Vec<MemberReport>,
+    /// The members that could take over now. `None` before version 0.3.0.
+    pub candidates: Option<Vec<MemberName>>,
+    /// `None` before version 0.3.0, and in the result of [`ClusterView::report`], which does not know the time.
+    pub summary: Option<Summary>,
 }
 
 /// One member of a [`ClusterReport`]. The positions of an unreachable member are the last ones that it has reported.
@@ -147,9 +154,20 @@ pub enum NotWritable {
         why: Reported<WaitingCommits>,
         waited: Duration,
     },
+    /// These synchronous standbys are connected, but confirm no WAL.
+    StandbysSilent(Vec<MemberName>),
+    Refused {
+        leader: MemberName,
+        why: WriteRefusal,
+    },
 }
 
 impl ClusterReport {
+    /// Why no primary serves clients. Unlike a refusal of writes by PostgreSQL, Howdah can end this.
+    pub fn not_serving(&self) -> Option<&Reported<NotWritable>> {
+        self.not_writable.as_ref().filter(|_| !self.refuses_writes)
+    }
+
     pub fn member(&self, name: &str) -> Option<&MemberReport> {
         self.members.iter().find(|member| member.name.0 == name)
     }
@@ -205,6 +223,7 @@ impl ClusterView<'_> {
                 None => Lease::None,
             },
             ttl_ms: record.map_or(state.settings.ttl_ms, |record| record.ttl_ms),
+            refuses_writes: matches!(self.why_not_writable(), Some(NotWritable::Refused { .. })),
             not_writable: self.why_not_writable().map(Reported::Known),
             raft_leader: self.raft.leader_name.clone().map(MemberName),
             voters: self.voters(),
@@ -218,6 +237,8 @@ impl ClusterView<'_> {
             pause_wanted: state.pause_wanted,
             members: state.members.keys().filter_map(|name| self.member_report(name)).collect(),
             witnesses: witnesses.filter_map(|name| self.member_report(name)).collect(),
+            candidates: Some(self.failover_candidates()),
+            summary: None,
         }
     }
 
@@ -262,7 +283,6 @@ impl ClusterView<'_> {
             timeline: Some(status.position.timeline).filter(|it| *it != Timeline(0)),
             receive_lsn,
             replay_lsn: status.replay_lsn,
-            lag: self.lag(receive_lsn, status.replay_lsn).filter(|_| !unreachable.leads()),
             uses_member_certificate: status.uses_member_certificate,
             server_version: status.server_version,
             started_at: status.started_at,
@@ -275,6 +295,7 @@ impl ClusterView<'_> {
             return Some(MemberReport { reason, ..last_known });
         }
         Some(MemberReport {
+            lag: self.leader().and_then(|it| self.recent_status(it)).and(self.last_lag(name)),
             state: status.state.clone(),
             reason: status.reason.clone(),
             problems: status.problems.clone(),
@@ -292,11 +313,14 @@ impl ClusterView<'_> {
         })
     }
 
-    fn lag(&self, received: Option<Lsn>, replayed: Option<Lsn>) -> Option<Lag> {
-        let end = self.leader_lsn()?;
+    /// The lag behind the leader's last known position, however old that is. Health checks use it, so that the standbys
+    /// continue to serve reads while the leader's agent is down.
+    pub fn last_lag(&self, name: &MemberName) -> Option<Lag> {
+        let (status, _) = self.status_of(name).filter(|_| self.leader() != Some(name))?;
+        let (end, received) = (self.leader_lsn()?, Some(status.position.lsn));
         Some(Lag {
-            receive_bytes: end.bytes_since(received?),
-            replay_bytes: end.bytes_since(replayed?),
+            receive_bytes: end.bytes_since(received.filter(|lsn| *lsn != Lsn(0))?),
+            replay_bytes: end.bytes_since(status.replay_lsn?),
         })
     }
 

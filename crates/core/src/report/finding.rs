@@ -130,10 +130,12 @@ impl ClusterReport {
                 && member.state == MemberState::Streaming
                 && !member.has_tag("nofailover")
         };
-        if self.members.len() > 1
-            && self.not_writable.is_none()
-            && !self.members.iter().any(may_take_over)
-        {
+        // The findings about too few voters have a remedy that fits.
+        let has_candidate = match self.candidates.as_ref().filter(|_| voters.total > 2) {
+            Some(candidates) => !candidates.is_empty(),
+            None => self.members.iter().any(may_take_over),
+        };
+        if self.members.len() > 1 && self.not_serving().is_none() && !has_candidate {
             found.push(Finding::NoCandidate);
         }
         if voters.total == 2 {
@@ -152,12 +154,16 @@ impl ClusterReport {
         let leads = member.leads();
         let problems = member.problems.iter().cloned();
         let finding = |problem| {
-            // A pending upgrade endangers no writes.
-            let is_upgrade = matches!(
+            // These endanger no writes.
+            let is_harmless = matches!(
                 problem,
-                Reported::Known(Problem::NewHowdah | Problem::NewPostgres { .. })
+                Reported::Known(
+                    Problem::NewHowdah
+                        | Problem::NewPostgres { .. }
+                        | Problem::NotificationsFail(_)
+                )
             );
-            MemberFinding::Problem { problem, is_urgent: leads && !is_upgrade }
+            MemberFinding::Problem { problem, is_urgent: leads && !is_harmless }
         };
         let mut found: Vec<_> = problems.map(finding).collect();
         if member.is_witness() {
@@ -165,8 +171,8 @@ impl ClusterReport {
         }
         if member.fenced {
             found.push(MemberFinding::Fenced);
-        } else if !leads && !member.gets_wal() && self.not_writable.is_none() {
-            // Only while writes are possible: otherwise, the leader is usually the cause.
+        } else if !leads && !member.gets_wal() && self.not_serving().is_none() {
+            // Only while a primary serves clients: otherwise, the leader is usually the cause.
             found.push(match member.state.clone() {
                 MemberState::Copying => {
                     MemberFinding::Copying { percent: member.progress.map_or(0, |it| it.percent) }

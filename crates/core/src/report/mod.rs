@@ -7,6 +7,8 @@
 mod cluster;
 mod finding;
 mod names;
+mod outage_watch;
+pub mod overview;
 mod preconditions;
 pub mod problem;
 mod problem_kind;
@@ -15,6 +17,7 @@ mod readiness;
 mod removal;
 mod restart;
 mod status;
+mod summary;
 mod view;
 
 pub use cluster::{
@@ -22,12 +25,16 @@ pub use cluster::{
 };
 pub use finding::{AppliedLog, Finding, MemberFinding, Severity, different_states};
 pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
+pub use outage_watch::{LocalEvidence, OpenOutage, OutageWatch};
 pub use preconditions::{first_unmet, may_catch_up};
 pub use problem_kind::{ProblemKind, ProblemStore};
 pub use raft::{GroupNode, RaftStatus, Voters};
 pub use readiness::{Readiness, ReadinessHistory};
 pub use restart::{RestartConditions, RestartOrder};
-pub use status::{AgentFacts, BackupFacts, MemberStatus, ProxyReport, ReceivedStatus, WalSender};
+pub use status::{
+    AgentFacts, BackupFacts, Load, MemberStatus, ProxyReport, ReceivedStatus, Usage, WalSender,
+};
+pub use summary::{Level, Situation, Summary};
 pub use view::ClusterView;
 
 /// A fact that another process has reported.

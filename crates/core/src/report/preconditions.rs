@@ -1,8 +1,9 @@
-//! The preconditions of a switchover and of a failover, as `--dry-run` lists them.
+//! The preconditions of a switchover, a failover and a drill, as `--dry-run` lists them.
 
-use super::ClusterView;
+use super::{ClusterView, MemberReport};
 use crate::MemberName;
 use crate::eligibility::{Evidence, Ineligible, Requirement, preferred_candidate};
+use crate::journal::DrillKind;
 use crate::operation::{Check, Found, OperationError, PossibleLoss, Precondition};
 use crate::protection::Protection;
 
@@ -101,6 +102,51 @@ impl ClusterView<'_> {
             checks.push(check(Precondition::HasCandidate, Found::Members(candidates), unmet));
         }
         checks.push(check(Precondition::PossibleLoss, loss, None));
+        checks
+    }
+
+    /// A drill must not make a cluster worse that already has a fault.
+    pub fn drill_checks(&self, kind: DrillKind, allow_data_loss: bool) -> Vec<Check> {
+        let state = self.state;
+        let healthy = |precondition, found, is_met: bool| {
+            check(precondition, found, (!is_met).then_some(OperationError::NotHealthy))
+        };
+        let report = self.report();
+        let is_up = |it: &MemberReport| {
+            it.state.is_up() && (it.leads() || it.is_witness() || it.gets_wal())
+        };
+        let down: Vec<_> =
+            report.all_members().filter(|it| !is_up(it)).map(|it| it.name.clone()).collect();
+        let why_not = report.not_writable.as_ref().map(ToString::to_string);
+        let mut checks = vec![
+            healthy(
+                Precondition::AcceptsWrites,
+                why_not.clone().map_or(Found::Nothing, Found::State),
+                why_not.is_none(),
+            ),
+            healthy(Precondition::NotInMaintenanceMode, Found::Nothing, !state.pause_wanted),
+            healthy(Precondition::NoBackupTask, Found::Nothing, state.backups.running.is_none()),
+            match down.is_empty() {
+                true => healthy(Precondition::AllMembersStream, Found::Nothing, true),
+                false => healthy(Precondition::AllMembersStream, Found::Members(down), false),
+            },
+        ];
+        if kind == DrillKind::Switchover {
+            checks.extend(self.switchover_checks(None, None).0);
+            return checks;
+        }
+        let candidates = self.failover_candidates();
+        let no_candidate = candidates.is_empty().then_some(OperationError::NoCandidate);
+        let is_safe = allow_data_loss
+            || matches!(state.protection(), Protection::Quorum(_)) && !self.has_bypassing_commits();
+        let may_lose = (!is_safe).then_some(OperationError::MayLoseCommits);
+        checks.extend([
+            self.has_majority(),
+            healthy(Precondition::NoSwitchoverPending, Found::Nothing, state.switchover.is_none()),
+            check(Precondition::HasCandidate, Found::Members(candidates), no_candidate),
+            check(Precondition::NoCommitAtRisk, Found::Nothing, may_lose),
+        ]);
+        checks.extend(self.slots_left_behind());
         checks
     }
 

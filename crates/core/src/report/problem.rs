@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::BackupProblem;
 use crate::ids::MemberName;
+use crate::journal::WriteRefusal;
 use crate::reason::Diagnostic;
 use crate::text::clip;
 use crate::view::Job;
@@ -147,6 +148,17 @@ pub enum Problem {
         installed: u32,
         running: u32,
     },
+    /// The oldest unfrozen transaction ID or multixact ID is dangerously old.
+    Wraparound {
+        database: String,
+        is_multixact: bool,
+        /// How many more IDs PostgreSQL assigns, rounded down to two digits.
+        ids_left: u64,
+        held_by: Option<VacuumObstacle>,
+    },
+    /// `default_transaction_read_only` is on for all roles and databases. The text says where it is set.
+    ReadOnlyDefault(String),
+    NotificationsFail(Diagnostic),
     /// The replicated state does not accept this member's record.
     RecordRejected(crate::Rejection),
     /// A background task has panicked or returned, and was started again.
@@ -157,7 +169,31 @@ pub enum Problem {
     },
 }
 
+/// What keeps vacuum from freezing rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VacuumObstacle {
+    Slot(String),
+    PreparedTransaction(String),
+    Session { pid: i32 },
+}
+
 impl Problem {
+    /// Whether a primary with this problem refuses the writes of its clients.
+    pub fn refuses_writes(&self) -> Option<WriteRefusal> {
+        match self {
+            Self::Wraparound { ids_left: 0, is_multixact: false, .. } => {
+                Some(WriteRefusal::Wraparound)
+            }
+            Self::ReadOnlyDefault(_) => Some(WriteRefusal::ReadOnlyDefault),
+            Self::Volume { volume: Volume::Data | Volume::Wal, state, .. } => match state {
+                VolumeState::NearlyFull { free_mb: 0, .. } => Some(WriteRefusal::VolumeFull),
+                VolumeState::ReadOnly => Some(WriteRefusal::VolumeReadOnly),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
     /// `None` if there is no override. Only the first three are listed, because users can create any number of roles, and
     /// each status of the member contains its problems.
     pub fn sync_commit_bypassed(

@@ -98,6 +98,10 @@ pub enum ProblemKind {
     NewHowdah,
     /// The same for PostgreSQL.
     NewPostgres,
+    Wraparound,
+    ReadOnlyDefault,
+    /// The webhook does not accept notifications.
+    Notifications,
     /// The background task with this name has ended.
     Task(String),
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::problem::{Problem, WaitingCommits};
-use super::{MemberState, PendingChange, Readiness, ReplicationState, Reported};
+use super::{MemberState, OpenOutage, PendingChange, Readiness, ReplicationState, Reported};
 use crate::operation::CopyProgress;
 use crate::reason::{Diagnostic, Reason};
 use crate::sync::Standby;
@@ -89,6 +89,31 @@ pub struct MemberStatus {
     pub proxy: ProxyReport,
     /// `None` if the member has no section `backup`.
     pub backups: Option<BackupFacts>,
+    /// The outage that this member is observing.
+    pub outage: Option<OpenOutage>,
+    pub load: Load,
+}
+
+/// How much of its connections and of its fullest volume a member uses. `None` means unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Load {
+    pub connections: Option<Usage>,
+    /// In bytes, rounded to a thousandth of the volume.
+    pub volume: Option<Usage>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    pub used: u64,
+    pub limit: u64,
+}
+
+impl Usage {
+    pub fn percent(self) -> u64 {
+        let percent = (u128::from(self.used) * 100).checked_div(u128::from(self.limit));
+        percent.map_or(100, |percent| percent.min(100) as u64)
+    }
 }
 
 /// The process that sends a status.

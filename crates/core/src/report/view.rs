@@ -7,6 +7,9 @@ use super::{
     BackupFacts, GroupNode, MemberState, MemberStatus, NotWritable, RaftStatus, ReceivedStatus,
     Voters,
 };
+use crate::eligibility::{Evidence, why_ineligible};
+use crate::journal::{OutageCause, WriteRefusal};
+use crate::protection::Protection;
 use crate::sync::Standby;
 use crate::view::PeerView;
 use crate::{BootInstant, ClusterState, Incarnation, Lsn, MemberName};
@@ -81,8 +84,36 @@ impl<'a> ClusterView<'a> {
         Some(primary.map_or(record.wal_lsn, |status| status.position.lsn))
     }
 
-    /// Why the cluster cannot accept writes, as far as this member knows; `None` if it can.
+    /// Why a client cannot write, as far as this member knows; `None` if it can.
     pub fn why_not_writable(&self) -> Option<NotWritable> {
+        self.why_not_serving().or_else(|| {
+            let leader = self.leader()?.clone();
+            if let Some(why) = self.write_refusal() {
+                return Some(NotWritable::Refused { leader, why });
+            }
+            match &self.recent_status(&leader)?.outage.as_ref()?.cause {
+                OutageCause::StandbysSilent(standbys) => {
+                    Some(NotWritable::StandbysSilent(standbys.clone()))
+                }
+                _ => None,
+            }
+        })
+    }
+
+    pub(super) fn write_refusal(&self) -> Option<WriteRefusal> {
+        let problems = &self.last_status_of_leader()?.problems;
+        problems.iter().find_map(|problem| problem.known()?.refuses_writes())
+    }
+
+    /// Whether the leader has found sessions or subscriptions whose commits wait for no standby.
+    pub(crate) fn has_bypassing_commits(&self) -> bool {
+        let mut problems = self.last_status_of_leader().into_iter().flat_map(|it| &it.problems);
+        problems.any(|it| matches!(it.known(), Some(crate::Problem::SyncCommitBypassed { .. })))
+    }
+
+    /// Why no primary serves clients; `None` if one does. It may refuse their writes nevertheless, which must not keep
+    /// proxies and operations from using it.
+    pub fn why_not_serving(&self) -> Option<NotWritable> {
         let (why, voters) = (self.why_no_primary()?, self.voters());
         let is_minority = !voters.has_quorum && voters.reachable * 2 <= voters.total;
         let has_data = why != NotWritable::NoData;
@@ -122,6 +153,38 @@ impl<'a> ClusterView<'a> {
         }
         let (why, waited) = status.waiting_commits.clone()?;
         Some(NotWritable::CommitsWait { why, waited })
+    }
+
+    /// The members that could become the leader without an operator, if the leader's machine failed now.
+    pub fn failover_candidates(&self) -> Vec<MemberName> {
+        let state = self.state;
+        let Some(record) = state.held() else { return Vec::new() };
+        let remains =
+            |name: &MemberName| *name != record.holder && self.recent_status(name).is_some();
+        let voters = self.raft.voters.iter().filter(|it| remains(&it.member.as_str().into()));
+        let (has_ballots, written) = match state.protection() {
+            Protection::None => (true, Some(record.wal_lsn)),
+            Protection::LeaderOnly => (false, None),
+            Protection::Quorum(sync) => {
+                let votes = |it: &&Standby| {
+                    remains(&it.member)
+                        && !state.fenced.contains(&it.member)
+                        && self
+                            .recent_status(&it.member)
+                            .is_some_and(|now| now.data_id == it.data_id)
+                };
+                (sync.elections.voters.iter().filter(votes).count() >= sync.elections.votes, None)
+            }
+        };
+        if !has_ballots || voters.count() * 2 <= self.raft.voters.len() {
+            return Vec::new();
+        }
+        let is_eligible = |name: &&MemberName| {
+            let status = self.recent_peer(name);
+            let evidence = Evidence::Replacement { status: status.as_ref(), written };
+            remains(name) && why_ineligible(state, name, &evidence).is_none()
+        };
+        state.members.keys().filter(is_eligible).cloned().collect()
     }
 
     pub fn voters(&self) -> Voters {

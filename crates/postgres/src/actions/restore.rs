@@ -7,7 +7,7 @@ use crate::data::datadir::Marker;
 use crate::data::initdb::NEW_DATA;
 use crate::data::restored;
 use crate::files;
-use crate::hooks::Method;
+use crate::hooks::{Method, OUTPUT_IS_IN_LOG};
 use crate::server::local::{LocalPostgres, RequestError};
 
 fn common_params(postgres: &LocalPostgres) -> Vec<String> {
@@ -58,7 +58,10 @@ pub(super) async fn standby(
             Ok(()) => return Ok(true),
             // What the method has written could not be removed.
             Err(why) if Marker::Restoring.is_set(&postgres.data_dir())? => return Err(why),
-            Err(why) => tracing::warn!(%why, "trying the next way to create this standby"),
+            Err(why) => {
+                tracing::warn!(%why, "trying the next way to create this standby");
+                postgres.script_failed(&method.name, OUTPUT_IS_IN_LOG);
+            }
         }
     }
     Ok(false)

@@ -70,8 +70,10 @@ pub async fn stop(
         && let Err(why) = script.run(&[], idle_limit / 2).await
     {
         tracing::warn!("before_stop: {why}");
+        postgres.script_failed("before_stop", why);
     }
     postgres.signal(pid, libc::SIGINT, None).await?;
+    postgres.note_shutdown();
     let (mut activity, mut due) = (Activity::new(), Instant::now() + GRACE);
     // If the guard does not answer, the server may still be running.
     while !postgres.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {

@@ -9,3 +9,4 @@ pub mod roles;
 pub mod server_log;
 pub mod session;
 pub mod slots;
+pub mod statistics;

@@ -10,6 +10,7 @@ pub(crate) mod replication;
 mod server;
 mod volumes;
 mod watch;
+mod writes;
 
 pub(crate) use howdah_core::report::ProblemKind;
 pub use watch::watch;

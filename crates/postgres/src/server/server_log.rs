@@ -130,6 +130,29 @@ pub(super) fn log_files(data_dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
+/// The name of each current log file, and the complete lines at its end.
+pub fn log_tails(data_dir: &Path) -> Vec<(String, String)> {
+    let tail = |path: PathBuf| {
+        let (text, is_cut) = read_end(&path, 0)?;
+        let lines = if is_cut { text.split_once('\n')?.1 } else { &text };
+        Some((path.file_name()?.to_string_lossy().into_owned(), lines.to_owned()))
+    };
+    log_files(data_dir).into_iter().filter_map(tail).collect()
+}
+
+/// What follows the first `known` bytes, and whether its beginning was left out.
+fn read_end(path: &Path, known: u64) -> Option<(String, bool)> {
+    let mut file = File::open(path).ok()?;
+    let size = file.metadata().ok()?.len();
+    // A rotation can truncate the file.
+    let known = if known <= size { known } else { 0 };
+    let start = known.max(size.saturating_sub(TAIL_BYTES));
+    file.seek(SeekFrom::Start(start)).ok()?;
+    let mut bytes = Vec::new();
+    file.take(TAIL_BYTES).read_to_end(&mut bytes).ok()?;
+    Some((String::from_utf8_lossy(&bytes).into_owned(), start > known))
+}
+
 impl LogEnd {
     pub fn now(data_dir: &Path) -> Self {
         let size = |path: PathBuf| Some((path.clone(), fs::metadata(path).ok()?.len()));
@@ -137,16 +160,8 @@ impl LogEnd {
     }
 
     pub fn later_messages(&self, data_dir: &Path) -> Messages {
-        let read = |path: PathBuf| {
-            let mut file = File::open(&path).ok()?;
-            let size = file.metadata().ok()?.len();
-            // A rotation can truncate the file.
-            let known = self.0.get(&path).copied().filter(|known| *known <= size).unwrap_or(0);
-            file.seek(SeekFrom::Start(known.max(size.saturating_sub(TAIL_BYTES)))).ok()?;
-            let mut bytes = Vec::new();
-            file.take(TAIL_BYTES).read_to_end(&mut bytes).ok()?;
-            Some(String::from_utf8_lossy(&bytes).into_owned())
-        };
+        let read =
+            |path: PathBuf| Some(read_end(&path, self.0.get(&path).copied().unwrap_or(0))?.0);
         Messages::parse(&log_files(data_dir).into_iter().filter_map(read).collect::<String>())
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use howdah_core::report::problem::WaitingCommits;
-use howdah_core::report::{AgentFacts, BackupFacts, MemberStatus, Readiness, Reported};
+use howdah_core::report::{
+    AgentFacts, BackupFacts, Load, MemberStatus, OpenOutage, Readiness, Reported,
+};
 use howdah_core::{Epoch, Incarnation, Lsn, MemberName, Problem, Reason};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -30,6 +32,9 @@ struct Sent<'a> {
     candidacy: Option<Epoch>,
     #[serde(skip_serializing_if = "Option::is_none")]
     agent: Option<&'a AgentFacts>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outage: Option<&'a OpenOutage>,
+    load: Load,
 }
 
 pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
@@ -47,6 +52,8 @@ pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
         inspected_in: status.inspected_in,
         candidacy: status.candidacy,
         agent: status.agent.as_ref(),
+        outage: status.outage.as_ref(),
+        load: status.load,
     };
     serde_json::to_vec(&facts).unwrap_or_default()
 }
@@ -68,6 +75,8 @@ pub(super) struct Received {
     pub inspected_in: Option<u64>,
     pub candidacy: Option<Epoch>,
     pub agent: Option<AgentFacts>,
+    pub outage: Value,
+    pub load: Load,
 }
 
 /// `None` for `null`. If this version does not know the fact, the text contains only its name.

@@ -1,5 +1,6 @@
-//! What has happened: changes of leader, events, and the audit log.
+//! What has happened: changes of leader, outages, drills, events, and the audit log.
 
+use howdah_core::journal::{Drill, Outage};
 use howdah_core::{Audit, Change, ClusterState, Event, Verdict};
 
 use super::text_or_empty;
@@ -47,6 +48,41 @@ impl From<&Event> for control::Event {
             text: event.text(),
             epoch: event.epoch.0,
             member: event.member.0.clone(),
+        }
+    }
+}
+
+impl From<&Outage> for control::Outage {
+    fn from(outage: &Outage) -> Self {
+        Self {
+            began_ms: outage.began.0,
+            duration_ms: outage.duration_ms,
+            estimate: outage.is_estimate,
+            cause: outage.cause_text(),
+            from: outage.from.leader.0.clone(),
+            from_epoch: outage.from.epoch.0,
+            to: outage.to.leader.0.clone(),
+            to_epoch: outage.to.epoch.0,
+            steps: outage.steps.iter().map(control::Event::from).collect(),
+            loss: outage.loss.to_string(),
+        }
+    }
+}
+
+impl From<&Drill> for control::DrillResult {
+    fn from(drill: &Drill) -> Self {
+        Self {
+            kind: drill.kind.name().to_owned(),
+            began_ms: drill.began.0,
+            from: drill.from.leader.0.clone(),
+            to: text_or_empty(drill.to.as_ref().map(|term| &term.leader)),
+            epoch: drill.to.as_ref().unwrap_or(&drill.from).epoch.0,
+            outage_ms: drill.outage_ms,
+            commits: drill.commits,
+            lost: drill.lost,
+            rejoin_ms: drill.rejoin_ms.unwrap_or(0),
+            failure: text_or_empty(drill.failure.as_ref()),
+            text: drill.to_string(),
         }
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use howdah_core::operation::CopyProgress;
 use howdah_core::report::{
-    AppliedLog, ClusterReport, Lag, MemberReport, ReplicationState, Reported, ScheduledOperation,
-    Voters,
+    AppliedLog, ClusterReport, Lag, Level, MemberReport, ReplicationState, Reported,
+    ScheduledOperation, Summary, Voters,
 };
 use howdah_core::{Epoch, Lsn, MemberName, Timeline, WallTime};
 
@@ -18,7 +18,13 @@ const ASYNCHRONOUS: &str = "off";
 impl From<ClusterReport> for ClusterStatus {
     fn from(report: ClusterReport) -> Self {
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+        let candidates = report.candidates.into_iter().flatten().map(|name| name.0).collect();
         Self {
+            summary: report.summary.map(|it| {
+                let Summary { state, level, headline, details, outlook, command } = it;
+                let level = level.name().to_owned();
+                control::Summary { state, level, headline, details, outlook, command, candidates }
+            }),
             scope: report.scope,
             system_identifier: report.system_identifier.unwrap_or(0),
             epoch: report.epoch.0,
@@ -40,6 +46,7 @@ impl From<ClusterReport> for ClusterStatus {
             reason: report.reason.to_string(),
             synchronous_mode: report.synchrony.map_or(ASYNCHRONOUS.to_owned(), |it| it.to_string()),
             paused: report.paused,
+            refuses_writes: report.refuses_writes,
             not_writable_because: text_or_empty(report.not_writable),
             pause_wanted: report.pause_wanted,
             scheduled: report.scheduled.into_iter().map(Into::into).collect(),
@@ -50,7 +57,15 @@ impl From<ClusterReport> for ClusterStatus {
 impl From<ClusterStatus> for ClusterReport {
     fn from(status: ClusterStatus) -> Self {
         let synchrony = present(status.synchronous_mode).filter(|mode| mode != ASYNCHRONOUS);
+        let names = |it: &control::Summary| it.candidates.iter().cloned().map(MemberName).collect();
         Self {
+            candidates: status.summary.as_ref().map(names),
+            summary: status.summary.map(|it| {
+                let control::Summary { state, level, headline, details, outlook, command, .. } = it;
+                let level =
+                    Level::ALL.into_iter().find(|it| it.name() == level).unwrap_or(Level::Warning);
+                Summary { state, level, headline, details, outlook, command }
+            }),
             scope: status.scope,
             system_identifier: present(status.system_identifier),
             epoch: Epoch(status.epoch),
@@ -58,6 +73,7 @@ impl From<ClusterStatus> for ClusterReport {
             leader: named(&status.leader),
             lease: status.lease.as_str().into(),
             ttl_ms: status.ttl_ms,
+            refuses_writes: status.refuses_writes,
             not_writable: present(status.not_writable_because).map(Reported::Text),
             raft_leader: named(&status.raft_leader),
             voters: Voters {
@@ -195,10 +211,8 @@ impl From<LogResponse> for AppliedLog {
 mod tests {
     use super::*;
 
-    /// No field has its default value, so that a field that a conversion forgets is noticed.
-    #[test]
-    fn report_is_sent_as_it_was_received() {
-        let member = Member {
+    fn full_member() -> Member {
+        Member {
             name: "n1".into(),
             host: "a:1".into(),
             control_address: "a:2".into(),
@@ -232,12 +246,26 @@ mod tests {
             troubles: vec!["full".into()],
             replication_state: "streaming".into(),
             upstream: "n2".into(),
-        };
+        }
+    }
+
+    /// No field has its default value, so that a field that a conversion forgets is noticed.
+    #[test]
+    fn report_is_sent_as_it_was_received() {
         let (operation, candidate) = ("restart".into(), "n3".into());
         let scheduled =
             control::ScheduledOperation { operation, at_ms: 1, member: "n1".into(), candidate };
         let status = ClusterStatus {
             witnesses: Vec::new(),
+            summary: Some(control::Summary {
+                state: "election".into(),
+                level: "error".into(),
+                headline: "a".into(),
+                details: vec!["b".into()],
+                outlook: "c".into(),
+                command: "d".into(),
+                candidates: vec!["n2".into()],
+            }),
             scope: "demo".into(),
             system_identifier: 1,
             epoch: 2,
@@ -250,12 +278,13 @@ mod tests {
             lease: "held".into(),
             ttl_ms: 6,
             answered_by: "n4".into(),
-            members: vec![member],
+            members: vec![full_member()],
             open_election: 7,
             switchover: Some(PendingSwitchover { from: "n1".into(), to: "n2".into() }),
             reason: "leads".into(),
             synchronous_mode: "on: n2".into(),
             paused: true,
+            refuses_writes: true,
             not_writable_because: "no leader".into(),
             pause_wanted: true,
             scheduled: vec![scheduled],

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use howdah_core::operation::CopyProgress;
 use howdah_core::report::{
-    BackupFacts, MemberStatus, ProxyReport, Readiness, ReplicationState, Reported, WalSender,
+    BackupFacts, MemberStatus, OpenOutage, ProxyReport, Readiness, ReplicationState, Reported,
+    WalSender,
 };
 use howdah_core::view::PeerData;
 use howdah_core::{
@@ -67,6 +68,7 @@ pub fn encode_status(status: &MemberStatus, with_texts: bool) -> Status {
 
 impl From<Status> for MemberStatus {
     fn from(status: Status) -> Self {
+        let proxy = decode_proxy(&status);
         let typed = serde_json::from_slice::<facts::Received>(&status.facts).ok();
         let (reason, problems, waiting_commits) = match &typed {
             Some(facts) => (
@@ -106,6 +108,8 @@ impl From<Status> for MemberStatus {
             inspected_in: facts.inspected_in,
             candidacy: facts.candidacy,
             agent: facts.agent,
+            outage: OpenOutage::deserialize(facts.outage).ok(),
+            load: facts.load,
             progress: status.in_progress.then_some(progress),
             running: status.running,
             in_recovery: status.in_recovery,
@@ -126,16 +130,20 @@ impl From<Status> for MemberStatus {
             waiting_commits: waiting_commits.map(|why| (why, waited)),
             slot_positions: facts.slot_positions,
             secrets_version: status.secrets_version,
-            proxy: ProxyReport {
-                epoch: present(Epoch(status.doors_epoch)),
-                hold_epoch: present(Epoch(status.doors_hold_epoch)),
-                handing_over: status.closing,
-            },
+            proxy,
             backups: BackupFacts::deserialize(facts.backups).ok(),
             receives: facts.receives,
             readiness: Readiness::deserialize(facts.readiness).ok(),
             uses_member_certificate: facts.uses_member_certificate,
         }
+    }
+}
+
+fn decode_proxy(status: &Status) -> ProxyReport {
+    ProxyReport {
+        epoch: present(Epoch(status.doors_epoch)),
+        hold_epoch: present(Epoch(status.doors_hold_epoch)),
+        handing_over: status.closing,
     }
 }
 
@@ -193,7 +201,17 @@ mod tests {
             version: "0.3.0".into(),
             started_at: howdah_core::WallTime(7),
         };
+        let (began, cause) = (WallTime(32), howdah_core::journal::OutageCause::ServerHung);
+        let volume = Some(howdah_core::report::Usage { used: 34, limit: 35 });
         MemberStatus {
+            outage: Some(OpenOutage {
+                began,
+                noticed_after_ms: 33,
+                is_estimate: true,
+                cause,
+                from: None,
+            }),
+            load: howdah_core::report::Load { connections: None, volume },
             agent: Some(agent),
             member: "n1".into(),
             node_id: NodeId(1),

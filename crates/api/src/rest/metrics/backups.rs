@@ -68,4 +68,11 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "Duration of the recovery in the last drill that has succeeded",
         recovery_ms as f64 / 1000.0,
     );
+    let stored = match backups.last_success(&BACKUP).map(|it| &it.result) {
+        Some(Ok(Done::BackedUp { stored_bytes, .. })) if is_configured => {
+            Some(*stored_bytes as f64)
+        }
+        _ => None,
+    };
+    page.optional("howdah_backup_size_bytes", "Size of the last backup in the store", stored);
 }

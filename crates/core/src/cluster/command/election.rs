@@ -160,7 +160,7 @@ pub struct CloseElection {
     /// Members without a ballot.
     #[serde(rename = "not_heard")]
     pub missing: Vec<MemberName>,
-    /// The winner for whom the proposer has decided not to wait any longer. Feature level 3.
+    /// The winner that the proposer saw when it decided not to wait any longer. Feature level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected: Option<MemberName>,
     pub at: WallTime,

@@ -13,6 +13,7 @@ mod backup;
 mod bootstrap;
 mod election;
 mod incident;
+mod journal;
 mod lease;
 mod maintenance;
 mod membership;
@@ -32,6 +33,7 @@ pub use audit::*;
 pub use bootstrap::*;
 pub use election::*;
 pub use incident::*;
+pub use journal::*;
 pub use lease::*;
 pub use maintenance::*;
 pub use membership::*;
@@ -82,4 +84,7 @@ commands! {
     RemoveMember(RemoveMember),
     AdmitMember(AdmitMember),
     RecordVoters(RecordVoters),
+    RecordOutage(RecordOutage),
+    RecordDrill(RecordDrill),
+    RecordPresence(RecordPresence),
 }

@@ -101,3 +101,43 @@ fn a_recovery_keeps_the_archive_and_other_data_gets_a_new_one() {
     let refounded = recovered.for_other_data(group(3, 6));
     assert_eq!((refounded.archive_group(), refounded.system_identifier()), (ClusterId(3), None));
 }
+
+#[test]
+fn a_survivor_on_a_timeline_that_its_log_lacks_wins_without_an_operator() {
+    use crate::command::{CastBallot, CloseElection};
+    use crate::lineage::TimelineRecord;
+    use crate::{Ballot, HistoryEntry, Ineligible, Lsn, Position};
+    let mut old = cluster();
+    old.timelines.recorded.insert(Timeline(1), TimelineRecord { epoch: Epoch(1), parent: None });
+    let mut both = plan("n2", &["n1"]);
+    both.survivors.push(Survivor { name: "n3".into(), data_id: Some(DataId(8)) });
+    let mut state = old.recovered(&both, group(2, 5));
+    let at = WallTime(0);
+    for (node, name) in [(4, "n2"), (5, "n3")] {
+        state.apply(10, UpsertMember { name: name.into(), member: member(node), at }.into());
+    }
+    let LeaderRecord { epoch, renewals, .. } = state.leader.clone().unwrap();
+    let (reason, by) = (OpenReason::Operator, "n2".into());
+    state.apply(
+        11,
+        OpenElection { observed_epoch: epoch, observed_renewals: renewals, reason, by, at }.into(),
+    );
+    let fork = |timeline, lsn| HistoryEntry { timeline: Timeline(timeline), end: Lsn(lsn) };
+    let position = |timeline, lsn| Position { timeline: Timeline(timeline), lsn: Lsn(lsn) };
+    let ahead = Ballot {
+        position: position(3, 900),
+        history: vec![fork(1, 700), fork(2, 800)],
+        ineligible: Some(Ineligible::UnknownTimeline(Timeline(3))),
+        ..Ballot::default()
+    };
+    let epoch = epoch.next();
+    for (name, ballot) in
+        [("n2", Ballot { position: position(1, 600), ..Ballot::default() }), ("n3", ahead)]
+    {
+        state.apply(12, CastBallot { epoch, member: name.into(), ballot, at }.into());
+    }
+    let close =
+        CloseElection { epoch, waited_ms: 0, missing: Vec::new(), expected: Some("n3".into()), at };
+    assert_eq!(state.apply(13, close.into()), Outcome::Applied);
+    assert!(state.timelines.is_known(Timeline(2)) && state.timelines.is_known(Timeline(3)));
+}

@@ -76,4 +76,6 @@ pub trait Cluster: Send + Sync {
     fn streamed_to(&self, member: &MemberName) -> Option<Lsn>;
     /// The positions of the slots of another member, a primary; `None` if unknown.
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>>;
+    /// Records an event of this member, in the background.
+    fn record(&self, incident: howdah_core::incident::Incident);
 }

@@ -6,6 +6,7 @@ use super::{LocalPostgres, RequestError};
 use crate::conf::settings::conninfo_value;
 use crate::data::initdb::NEW_DATA;
 use crate::files;
+use crate::hooks::OUTPUT_IS_IN_LOG;
 use crate::server::roles::{self, Login};
 use crate::server::session::Session;
 
@@ -38,6 +39,7 @@ impl LocalPostgres {
                 }
             };
             if let Some(cause) = cause {
+                self.script_failed("post_bootstrap", OUTPUT_IS_IN_LOG);
                 return Err(RequestError::Failed(format!(
                     "bootstrap.post_bootstrap failed ({cause}); correct the script, or delete {} to skip it",
                     marker.display()

@@ -30,6 +30,7 @@ mod spare_database;
 mod start;
 mod watch;
 mod watch_disk;
+mod write_evidence;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -37,7 +38,9 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, AtomicUsize
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use howdah_core::incident::Incident;
 use howdah_core::member::Identity;
+use howdah_core::reason::Diagnostic;
 use howdah_core::report::ProblemStore;
 use howdah_core::{ClusterState, Lsn, Timeline, Timings};
 use howdah_guard::client::GuardClient;
@@ -48,6 +51,7 @@ use crate::conf::settings::{Dynamic, MemberAddresses};
 use crate::data::control::ControlData;
 use crate::install::Install;
 use crate::server::session::{Session, SessionError};
+use crate::server::statistics::Statistics;
 pub(crate) use activity::Activity;
 pub use config::{Cluster, LocalConfig, Role};
 pub use details::{Progress, ServerDetails};
@@ -99,6 +103,8 @@ pub struct LocalPostgres {
     pub(crate) cluster: Box<dyn Cluster>,
     /// The part of the last status that decisions do not use.
     details: Mutex<ServerDetails>,
+    write_evidence: Mutex<write_evidence::WriteEvidence>,
+    pub(crate) statistics: tokio::sync::watch::Sender<Statistics>,
     /// See [`Progress`].
     percent: AtomicU32,
     bytes: AtomicU64,
@@ -168,6 +174,8 @@ impl LocalPostgres {
             clients_blocked: AtomicI32::new(0),
             cluster,
             details: Mutex::default(),
+            write_evidence: Mutex::default(),
+            statistics: tokio::sync::watch::Sender::default(),
             percent: AtomicU32::new(0),
             bytes: AtomicU64::new(0),
             problems,
@@ -198,6 +206,17 @@ impl LocalPostgres {
     /// The part of the server's last status that decisions do not use.
     pub fn details(&self) -> ServerDetails {
         lock(&self.details).clone()
+    }
+
+    /// Calls `read` with the latest statistics.
+    pub fn with_statistics<T>(&self, read: impl FnOnce(&Statistics) -> T) -> T {
+        read(&self.statistics.borrow())
+    }
+
+    /// Records the failure of a script as an event. `script` is the last part of its key.
+    pub(crate) fn script_failed(&self, script: &str, cause: impl ToString) {
+        let (script, cause) = (script.to_owned(), Diagnostic(cause.to_string()));
+        self.cluster.record(Incident::ScriptFailed { script, cause });
     }
 
     /// The configuration, with the changes of all reloads.

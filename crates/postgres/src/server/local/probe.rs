@@ -99,6 +99,7 @@ impl LocalPostgres {
         }
         let mut seen = self.status_from(&probe);
         self.correct_timeline(&probe, &mut seen).await;
+        self.note_writes(session, &probe, &seen).await;
         self.server_is_ready();
         // PostgreSQL pauses the replay when the primary has raised a limit, and has then updated the control file.
         if probe.replay_paused

@@ -23,6 +23,8 @@ use crate::server::session::{DATABASES, Session, SessionError};
 /// The pause between probes while a decision, here or on another member, waits for the results, and
 /// after a failed probe.
 const SHORT_PAUSE: Duration = Duration::from_millis(15);
+/// The pause while commits wait, so that the end of this outage is measured precisely.
+const WAITING_PAUSE: Duration = Duration::from_millis(100);
 /// Each further failed probe extends the pause by `SHORT_PAUSE`, up to this many times, because
 /// PostgreSQL logs failed connections.
 const MAX_PAUSE_FACTOR: u32 = 16;
@@ -79,6 +81,9 @@ impl LocalPostgres {
                 if let ProbeResult::Answer(seen) = &result {
                     if last.as_ref() == Some(seen) && !probe_often {
                         pause = every * 2;
+                    }
+                    if self.commits_wait() {
+                        pause = pause.min(WAITING_PAUSE);
                     }
                     last = Some(seen.clone());
                 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use howdah_core::Problem;
 use howdah_core::problem::{Volume, VolumeState};
 use howdah_core::reason::Diagnostic;
+use howdah_core::report::Usage;
 use nix::sys::stat::futimens;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::sys::time::TimeSpec;
@@ -37,6 +38,7 @@ pub(super) async fn check(postgres: &LocalPostgres) {
         postgres.problems.set(ProblemKind::RaftVolume, found.raft);
         postgres.problems.set(ProblemKind::Permissions, found.permissions);
         postgres.problems.set(ProblemKind::OldData, found.old_data);
+        postgres.statistics.send_modify(|it| it.volumes = found.usage);
     }
 }
 
@@ -85,6 +87,7 @@ struct VolumeProblems {
     raft: Option<Problem>,
     permissions: Option<Problem>,
     old_data: Option<Problem>,
+    usage: Vec<(Volume, Usage)>,
 }
 
 impl VolumeProblems {
@@ -95,16 +98,33 @@ impl VolumeProblems {
         let wal = std::fs::canonicalize(data_dir.join("pg_wal"));
         let own_wal = wal.ok().filter(|wal| device(wal) != device(existing));
         let kept = any_kept_data(data_dir).ok().flatten();
+        let own_raft = Some(raft_dir).filter(|dir| device(dir) != device(existing));
+        let paths = [
+            (Volume::Data, Some(existing)),
+            (Volume::Wal, own_wal.as_deref()),
+            (Volume::RaftLog, own_raft),
+        ];
+        let [data, wal, raft] = paths.map(|(kind, path)| volume(kind, path?));
         Self {
-            data: volume(Volume::Data, existing),
-            wal: own_wal.and_then(|wal| volume(Volume::Wal, &wal)),
-            raft: (device(raft_dir) != device(existing))
-                .then(|| volume(Volume::RaftLog, raft_dir))
-                .flatten(),
+            data,
+            wal,
+            raft,
+            usage: paths
+                .into_iter()
+                .filter_map(|(kind, path)| Some((kind, usage(path?)?)))
+                .collect(),
             permissions: permissions(data_dir),
             old_data: kept.map(|kept| Problem::OldDataKept(kept.display().to_string())),
         }
     }
+}
+
+/// As in `df`, the space that is reserved for root does not count.
+fn usage(path: &Path) -> Option<Usage> {
+    let stat = statvfs(path).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
+    let used = bytes(stat.blocks().saturating_sub(stat.blocks_free()));
+    Some(Usage { used, limit: used.saturating_add(bytes(stat.blocks_available())) })
 }
 
 /// The problem of the volume that contains `path`, if any.

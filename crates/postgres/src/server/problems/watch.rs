@@ -6,9 +6,10 @@ use std::time::Duration;
 use howdah_core::Problem;
 
 use super::libraries::Libraries;
-use super::{ProblemKind, archive, replication, server, volumes};
+use super::{ProblemKind, archive, replication, server, volumes, writes};
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::server_log::LogEnd;
+use crate::server::statistics;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for test writes of a leader, if only they can show that its commits hang.
@@ -16,7 +17,9 @@ const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
-const OF_RUNNING_SERVER: [ProblemKind; 14] = [
+const OF_RUNNING_SERVER: [ProblemKind; 16] = [
+    ProblemKind::Wraparound,
+    ProblemKind::ReadOnlyDefault,
     ProblemKind::NewPostgres,
     ProblemKind::Connections,
     ProblemKind::Archive,
@@ -74,7 +77,7 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
             log_failure(libraries.check(&postgres).await);
         }
     };
-    tokio::join!(checks, writes, archiving, logical_slots, libraries);
+    tokio::join!(checks, writes, archiving, logical_slots, libraries, statistics::watch(&postgres));
 }
 
 async fn check(postgres: &LocalPostgres, not_streaming_since: &mut Option<LogEnd>) {
@@ -125,6 +128,13 @@ async fn check_server(
     set(ProblemKind::Archive, archive::failure(session).await);
     let overrides = if primary { server::sync_commit_overrides(session).await } else { Ok(None) };
     set(ProblemKind::SyncCommitBypassed, overrides);
+    set(
+        ProblemKind::Wraparound,
+        if primary { writes::wraparound(session).await } else { Ok(None) },
+    );
+    let read_only =
+        if primary { writes::read_only_default(postgres, session).await } else { Ok(None) };
+    set(ProblemKind::ReadOnlyDefault, read_only);
     log_failure(postgres.restore_parameters(session, primary).await);
     set(ProblemKind::FileErrors, server::file_errors(session).await);
     log_failure(postgres.update_pending_restart(session).await.map_err(Into::into));

@@ -64,6 +64,8 @@ pub struct WalReceiver {
     /// End of the upstream server's WAL, as last received.
     pub latest_end: Option<Lsn>,
     pub slot: Option<String>,
+    /// When the last message arrived, by the local clock.
+    pub last_message: Option<WallTime>,
 }
 
 impl WalReceiver {
@@ -139,7 +141,8 @@ FROM (SELECT pg_is_in_recovery() AS r) AS role";
 const RECEIVER: &str = "SELECT pid, status, sender_host, sender_port,
   coalesce(received_tli, receive_start_tli, 0), flushed_lsn::text, latest_end_lsn::text, slot_name,
   coalesce(last_msg_send_time <> last_msg_receipt_time
-           OR last_msg_receipt_time < clock_timestamp() - interval '1 s', false)
+           OR last_msg_receipt_time < clock_timestamp() - interval '1 s', false),
+  (extract(epoch FROM last_msg_receipt_time) * 1000)::int8
 FROM pg_stat_wal_receiver WHERE pid IS NOT NULL";
 
 const SENDERS: &str = "SELECT pid, coalesce(usename::text, ''), coalesce(application_name, ''),
@@ -228,6 +231,7 @@ fn receiver_row(row: &TextRow) -> Result<WalReceiver, SessionError> {
         latest_end: lsn(row, 6)?,
         slot: row.maybe(7, WHAT)?,
         receiving: row.flag(8, WHAT)?,
+        last_message: row.maybe(9, WHAT)?.map(wall),
     })
 }
 

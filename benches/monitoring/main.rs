@@ -1,0 +1,121 @@
+//! Measures what monitoring costs a member: an open web page, and a scrape of a server with many databases and slots.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use howdah_benches::usage::{self, Groups};
+use howdah_benches::{is_started_by_cargo_bench, number_from_env};
+use howdah_tests::test_env::wait_for;
+use howdah_tests::{Cluster, Member, Options};
+
+const MAX_PAGE_PERCENT: f64 = 0.3;
+const MAX_SCRAPE_RATIO: f64 = 10.0;
+const SCRAPES: usize = 301;
+/// The sizes of the databases are read every five minutes.
+const SIZES_LIMIT: Duration = Duration::from_secs(400);
+
+fn get(member: &Member, path: &str) -> Result<TcpStream> {
+    let mut stream = TcpStream::connect((member.host.as_str(), member.rest_port))?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+    Ok(stream)
+}
+
+fn scrape(member: &Member) -> Result<String> {
+    let mut page = String::new();
+    get(member, "/metrics")?.read_to_string(&mut page)?;
+    Ok(page)
+}
+
+fn median_scrape(member: &Member) -> Result<Duration> {
+    let time = |_| {
+        let began = Instant::now();
+        scrape(member).map(|_| began.elapsed())
+    };
+    let mut times = (0..SCRAPES).map(time).collect::<Result<Vec<_>>>()?;
+    times.sort();
+    Ok(times[SCRAPES / 2])
+}
+
+/// The additional share of a core, in percent.
+async fn page_cost(time: Duration) -> Result<f64> {
+    let cluster = Cluster::healthy("bench-page", Options::default()).await?;
+    // The page has more to show after some changes of leader.
+    for _ in 0..6 {
+        cluster.howdah(&["switchover", "--yes"])?;
+        cluster.settle_quietly(Duration::from_secs(60)).await?;
+    }
+    let member = &cluster.members[0];
+    let groups = Groups::from([((), vec![member.agent()?])]);
+    let measure = || {
+        Ok::<_, anyhow::Error>(
+            usage::measure(&groups, time)?.get(&()).context("no usage")?.cpu_percent,
+        )
+    };
+    let before = measure()?;
+    let stream = get(member, "/ui/live")?;
+    let mut reader = stream.try_clone()?;
+    let reading = std::thread::spawn(move || std::io::copy(&mut reader, &mut std::io::sink()));
+    let with_page = measure()?;
+    stream.shutdown(std::net::Shutdown::Both)?;
+    let bytes = reading.join().ok().and_then(Result::ok).unwrap_or(0);
+    ensure!(bytes > 5000, "the page has received only {bytes} bytes");
+    let after = measure()?;
+    println!(
+        "agent without a page: {before:.2} % and {after:.2} % of a core; with one: {with_page:.2} %"
+    );
+    cluster.passed();
+    Ok(with_page - f64::midpoint(before, after))
+}
+
+async fn scrape_ratio() -> Result<f64> {
+    let mut cluster = Cluster::new("bench-scrape", Options { members: 1, ..Options::default() })?;
+    cluster.members[0].parameters = "    max_replication_slots: 120\n".to_owned();
+    cluster.configure()?;
+    cluster.start_all().await?;
+    let member = &cluster.members[0];
+    let shows = async |sample: &str| {
+        let found =
+            || async { scrape(member)?.contains(sample).then_some(()).context("no such sample") };
+        wait_for(sample, SIZES_LIMIT, found).await
+    };
+    shows("howdah_database_size_bytes{").await?;
+    let small = median_scrape(member)?;
+    member.psql(
+        "SELECT pg_create_physical_replication_slot('s' || n, true) FROM generate_series(1, 100) n",
+    )?;
+    for number in 1..1000 {
+        member.psql(&format!("CREATE DATABASE d{number}"))?;
+    }
+    shows("database=\"\"").await?;
+    let (large, samples) = (
+        median_scrape(member)?,
+        scrape(member)?
+            .lines()
+            .filter(|it| it.ends_with(char::is_numeric) && it.contains('{'))
+            .count(),
+    );
+    println!(
+        "scrape with one database: {small:.2?}; with 1000 databases and 100 slots: {large:.2?}, {samples} samples"
+    );
+    cluster.passed();
+    Ok(large.as_secs_f64() / small.as_secs_f64())
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    if !is_started_by_cargo_bench() {
+        return Ok(());
+    }
+    let page = page_cost(Duration::from_secs(number_from_env("SECONDS_EACH", 60)?)).await?;
+    let ratio = scrape_ratio().await?;
+    println!(
+        "an open page costs {page:.2} % of a core; the larger scrape takes {ratio:.1} times as long"
+    );
+    ensure!(
+        page <= MAX_PAGE_PERCENT && ratio <= MAX_SCRAPE_RATIO,
+        "the limits are {MAX_PAGE_PERCENT} % and {MAX_SCRAPE_RATIO} times"
+    );
+    Ok(())
+}

@@ -1,0 +1,189 @@
+//! Causes a change of leader, and measures it with a client (docs/drills.md).
+
+mod client;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_core::command::RecordDrill;
+use howdah_core::journal::{Drill, DrillKind, Term};
+use howdah_core::operation::{Check, Operation, OperationError, Step, Success, WaitingFor};
+use howdah_core::reason::Diagnostic;
+use howdah_core::report::{ClusterView, MemberReport, MemberState, first_unmet};
+use howdah_core::{ClusterState, level, millis};
+use howdah_node::{Seen, clock};
+use howdah_postgres::local::LocalPostgres;
+use howdah_rpc::control::{DrillRequest, SwitchoverRequest};
+use howdah_rpc::error_reason::ErrorReason;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+use super::leader_change::EventReporter;
+use crate::runner::{Outcome, Perform, Run};
+use client::{Client, Commit};
+
+/// How long the client may take for its first commit on a leader.
+const COMMIT_LIMIT: Duration = Duration::from_secs(10);
+/// How long the former leader may take to stream again, unless it is rewinding or copying.
+const REJOIN_LIMIT: Duration = Duration::from_secs(300);
+
+pub(crate) struct RunDrill {
+    pub kind: DrillKind,
+    pub allow_data_loss: bool,
+    pub postgres: Arc<LocalPostgres>,
+}
+
+impl RunDrill {
+    pub fn requested(
+        request: &DrillRequest,
+        postgres: Option<Arc<LocalPostgres>>,
+    ) -> Result<Self, Status> {
+        let kind = DrillKind::ALL.into_iter().find(|kind| kind.name() == request.kind);
+        let kind = kind
+            .ok_or_else(|| Status::invalid_argument("the drill must be switchover or failover"))?;
+        let postgres = postgres.ok_or_else(|| {
+            ErrorReason::Refused.status("a witness cannot run a drill; ask another member")
+        })?;
+        Ok(Self { kind, allow_data_loss: request.allow_data_loss, postgres })
+    }
+
+    pub fn checks(&self, view: &ClusterView<'_>) -> Vec<Check> {
+        view.drill_checks(self.kind, self.allow_data_loss)
+    }
+
+    /// The first checks have used statuses of members that may have failed since then.
+    async fn check_with_new_statuses(&self, run: &Run, from: &Term) -> Result<(), OperationError> {
+        let since = clock::boot();
+        let look = |view: &ClusterView<'_>| {
+            let is_new = |it: &MemberReport| it.state.is_up() && it.age <= view.now.since(since);
+            if serving(view).as_ref() != Some(from) {
+                Seen::Result(Err(OperationError::NotHealthy))
+            } else if view.report().all_members().all(is_new) {
+                Seen::Result(self.check(view))
+            } else {
+                Seen::Nothing
+            }
+        };
+        let checked = run.node.follow(run.node.state().settings.ttl(), look).await;
+        checked.unwrap_or(Err(OperationError::NotHealthy))
+    }
+
+    /// Returns when another member accepts writes.
+    async fn change_leader(&self, run: &Run, from: &Term) -> Outcome {
+        if self.kind == DrillKind::Switchover {
+            return SwitchoverRequest { leader: from.leader.0.clone(), ..Default::default() }
+                .perform(run)
+                .await;
+        }
+        let mut events = EventReporter::new(run);
+        run.node.request_failure(&from.leader).await?;
+        run.step(Step::DrillFails(from.leader.clone()));
+        let limit = run.node.timings().failover_result
+            + run.node.state().settings.failover_delay.duration();
+        let look = |view: &ClusterView<'_>| {
+            events.report(view);
+            match serving(view).filter(|term| term.epoch > from.epoch) {
+                Some(term) if term.leader == from.leader => {
+                    Seen::Result(Err(OperationError::LeaderUnchanged))
+                }
+                Some(Term { leader, epoch }) => {
+                    Seen::Result(Ok(Success::LeaderChanged { leader, epoch }))
+                }
+                None => Seen::Nothing,
+            }
+        };
+        run.follow(WaitingFor::NewLeader, limit, look).await
+    }
+}
+
+/// The leader to which a proxy would lead a new connection.
+fn serving(view: &ClusterView<'_>) -> Option<Term> {
+    let record = view.state.held().filter(|_| view.why_not_serving().is_none())?;
+    Some(Term { leader: record.holder.clone(), epoch: record.epoch })
+}
+
+/// The acknowledged commits that are beyond the point at which the next timeline began.
+fn lost(commits: &[Commit], state: &ClusterState) -> u64 {
+    let is_lost = |commit: &&Commit| {
+        let later = state.changes.iter().filter(|change| change.epoch > commit.term.epoch);
+        later
+            .filter_map(|change| change.timeline)
+            .next()
+            .is_some_and(|(_, fork)| commit.lsn >= fork)
+    };
+    commits.iter().filter(is_lost).count() as u64
+}
+
+async fn wait_for_return(run: &Run, former: &Term) -> Result<(), OperationError> {
+    let member = former.leader.clone();
+    run.step(Step::DrillAwaitsReturn(member.clone()));
+    let look = |view: &ClusterView<'_>| match view.member_report(&member) {
+        Some(it) if it.gets_wal() => Seen::Result(()),
+        Some(it)
+            if matches!(it.state, MemberState::Copying | MemberState::Rewinding)
+                && it.problems.is_empty() =>
+        {
+            Seen::Progress
+        }
+        _ => Seen::Nothing,
+    };
+    let returned = run.node.follow(REJOIN_LIMIT, look).await;
+    returned.ok_or(OperationError::TimedOut {
+        waiting_for: WaitingFor::Restart { member },
+        seconds: REJOIN_LIMIT.as_secs(),
+    })
+}
+
+impl Perform for RunDrill {
+    const LEVEL: u32 = level::V0_3_0;
+    type Done = Success;
+    type Error = OperationError;
+
+    fn for_audit(&self) -> Option<Operation> {
+        Some(Operation::Drill(self.kind))
+    }
+
+    fn check(&self, view: &ClusterView<'_>) -> Result<(), OperationError> {
+        first_unmet(&self.checks(view)).map_or(Ok(()), Err)
+    }
+
+    async fn perform(self, run: &Run) -> Outcome {
+        let from = run.node.with_view(serving).ok_or(OperationError::NoLeader)?;
+        let client = Client::start(run.node.clone(), self.postgres.clone());
+        let commit_after = async |epoch| {
+            let cause = |_| {
+                Diagnostic(format!("the drill's client cannot commit: {}", client.last_error()))
+            };
+            let committed = timeout(COMMIT_LIMIT, client.commit_in_or_after(epoch)).await;
+            committed
+                .map_err(cause)
+                .map_err(|cause| OperationError::FailedOn { member: run.node.me.clone(), cause })
+        };
+        commit_after(from.epoch).await?;
+        run.step(Step::DrillWrites(from.leader.clone()));
+        self.check_with_new_statuses(run, &from).await?;
+        let (began, started) = (clock::wall(), Instant::now());
+        let changed = async {
+            self.change_leader(run, &from).await?;
+            let to = commit_after(from.epoch.next()).await?;
+            run.step(Step::DrillWrites(to.leader.clone()));
+            Ok::<_, OperationError>(to)
+        };
+        let to = changed.await;
+        let (commits, outage) = client.finish();
+        let returned = match &to {
+            // Nothing was tested.
+            Err(refusal @ OperationError::RefusedByMember(_)) => return Err(refusal.clone()),
+            Ok(_) => wait_for_return(run, &from).await.map(|()| millis(started.elapsed())),
+            Err(why) => Err(why.clone()),
+        };
+        let (lost, outage_ms) = (lost(&commits, &run.node.state()), millis(outage));
+        let failure =
+            returned.clone().err().or((lost > 0).then_some(OperationError::CommitsLost(lost)));
+        let (kind, commits, rejoin_ms) = (self.kind, commits.len() as u64, returned.ok());
+        let drill =
+            Drill { kind, began, from, to: to.ok(), outage_ms, commits, lost, rejoin_ms, failure };
+        let recorded = run.apply(RecordDrill(drill.clone())).await;
+        drill.failure.map_or(recorded, Err).map(|()| Success::DrillPassed { outage_ms })
+    }
+}

@@ -1,0 +1,116 @@
+//! The summary, outages and drills, and the agent's process.
+
+use howdah_core::WallTime;
+use howdah_core::journal::{Drill, DrillKind};
+use howdah_core::report::{ClusterReport, ClusterView, Level};
+
+use super::Page;
+
+/// The unit of the times in `/proc`, on all architectures of Linux.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+pub(super) fn seconds(at: WallTime) -> f64 {
+    at.0 as f64 / 1000.0
+}
+
+pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>, report: &ClusterReport) {
+    let situation = view.situation(report);
+    page.labeled(
+        "howdah_state",
+        "1 for the state in the summary",
+        "state",
+        [(situation.name(), 1.0)],
+    );
+    let levels = Level::ALL.map(|it| (it.name(), f64::from(u8::from(it == situation.level()))));
+    page.labeled(
+        "howdah_level",
+        "1 for the level of the summary, 0 for the others",
+        "level",
+        levels,
+    );
+    page.gauge("howdah_members", "Number of members with PostgreSQL", report.members.len() as f64);
+    // Without a leader that this member hears from, it cannot know who could replace it.
+    let has_leader = view.leader().is_some_and(|leader| view.recent_status(leader).is_some());
+    let candidates = report.candidates.as_ref().filter(|_| has_leader).map(|it| it.len() as f64);
+    page.optional("howdah_failover_candidates", "Members that could take over now", candidates);
+    let help = "1 if the witness can be reached";
+    page.member_gauge("howdah_witness_up", help, &report.witnesses, |it| {
+        Some(u64::from(it.state.is_up()))
+    });
+    journal(page, view);
+    process(page);
+}
+
+fn journal(page: &mut Page<'_>, view: &ClusterView<'_>) {
+    let journal = &view.state.journal;
+    let last = journal.outages.back();
+    page.optional(
+        "howdah_last_outage_seconds",
+        "Duration of the last outage",
+        last.map(|it| it.duration_ms as f64 / 1000.0),
+    );
+    page.optional(
+        "howdah_last_outage_end_timestamp_seconds",
+        "End of the last outage",
+        last.map(|it| seconds(it.ended())),
+    );
+    let mut drills = |metric: &str, help: &str, has_passed: bool, value: fn(&Drill) -> f64| {
+        let last = |kind: DrillKind| {
+            let drill = journal
+                .drills
+                .iter()
+                .rfind(|it| it.kind == kind && it.failure.is_none() == has_passed);
+            Some((kind.name(), value(drill?)))
+        };
+        page.labeled(metric, help, "drill", DrillKind::ALL.into_iter().filter_map(last));
+    };
+    drills(
+        "howdah_leader_drill_last_success_timestamp_seconds",
+        "Beginning of the last drill that has passed",
+        true,
+        |it| seconds(it.began),
+    );
+    drills(
+        "howdah_leader_drill_last_failure_timestamp_seconds",
+        "Beginning of the last drill that has failed",
+        false,
+        |it| seconds(it.began),
+    );
+    drills(
+        "howdah_leader_drill_outage_seconds",
+        "Outage in the last drill that has passed",
+        true,
+        |it| it.outage_ms as f64 / 1000.0,
+    );
+}
+
+fn process(page: &mut Page<'_>) {
+    page.labeled(
+        "howdah_build_info",
+        "Always 1; the label is the version of Howdah",
+        "version",
+        [(env!("CARGO_PKG_VERSION"), 1.0)],
+    );
+    let read =
+        |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
+    let (stat, status) = (read("stat"), read("status"));
+    // The name of the program ends with the last parenthesis. The times are the 12th and 13th field after it.
+    let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+    let ticks = times
+        .map(|ticks| ticks.parse::<f64>().ok())
+        .reduce(|user, system| Some(user? + system?))
+        .flatten();
+    page.optional(
+        "process_cpu_seconds_total",
+        "CPU time of the agent",
+        ticks.map(|ticks| ticks / TICKS_PER_SECOND),
+    );
+    let resident =
+        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
+    let resident_kb = resident.and_then(|kb| kb.parse::<f64>().ok());
+    page.optional(
+        "process_resident_memory_bytes",
+        "Resident memory of the agent",
+        resident_kb.map(|kb| kb * 1024.0),
+    );
+}

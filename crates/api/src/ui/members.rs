@@ -1,0 +1,91 @@
+//! The table of members.
+
+use howdah_core::message::size;
+use howdah_core::report::Usage;
+use howdah_core::report::overview::{MemberRow, Overview};
+use maud::{Markup, html};
+
+use super::{Visitor, action_url, with_code};
+
+/// As in the alert rules.
+const HIGH_PERCENT: u64 = 80;
+
+pub(super) fn table(overview: &Overview, visitor: &Visitor) -> Markup {
+    let (pause, label) = if overview.paused { ("resume", "Resume") } else { ("pause", "Pause") };
+    html! {
+        section #members aria-labelledby="members-title" {
+            div.heading {
+                h2 #members-title { "Members " small { "as seen by " (overview.seen_from) } }
+                @if visitor.may_operate {
+                    a.button href=(action_url("switchover", "")) { "Switch over" }
+                    a.button href=(action_url(pause, "")) { (label) }
+                }
+            }
+            table {
+                thead { tr {
+                    th scope="col" { "Member" } th scope="col" { "Role" } th scope="col" { "State" }
+                    th.number scope="col" { "Lag" } th scope="col" { "Clients" } th scope="col" { "Disk" }
+                    @if visitor.may_operate { th scope="col" { span.unseen { "Actions" } } }
+                } }
+                @for member in &overview.members { (rows(member, visitor)) }
+            }
+        }
+    }
+}
+
+fn rows(member: &MemberRow, visitor: &Visitor) -> Markup {
+    let clients = |it: Usage| (it.used.to_string(), format!("of {}", it.limit));
+    let disk = |it: Usage| (format!("{} %", it.percent()), format!("of {}", size(it.limit)));
+    html! {
+        tbody class=(member.level.name()) {
+            tr {
+                th scope="row" { span.mark aria-hidden="true" {} (member.name) small { (member.host) } }
+                td.role {
+                    span.label.leader[member.leads] { (member.role) }
+                    @if !member.tags.is_empty() { small { (member.tags.join(", ")) } }
+                }
+                td.state { span { (member.state) } small { (with_code(&member.activity)) } }
+                td.number.lag data-label="Lag" { @if member.lag.is_empty() { (nothing()) } @else { (member.lag) } }
+                td.usage data-label="Clients" { (gauge(member.load.connections, clients)) }
+                td.usage data-label="Disk" { (gauge(member.load.volume, disk)) }
+                @if visitor.may_operate { td.actions { @if !member.is_witness { (actions(member)) } } }
+            }
+            @for problem in &member.problems {
+                tr.problem { td colspan=(6 + u8::from(visitor.may_operate)) {
+                    p class=(problem.level.name()) { strong { (with_code(&problem.what)) } " " span { (with_code(&problem.remedy)) } }
+                } }
+            }
+        }
+    }
+}
+
+fn nothing() -> Markup {
+    html! { span.nothing { "–" } }
+}
+
+/// The Content-Security-Policy forbids styles in attributes, so the bar is an image.
+fn gauge(usage: Option<Usage>, text: impl Fn(Usage) -> (String, String)) -> Markup {
+    let Some(usage) = usage else { return nothing() };
+    let (value, limit) = text(usage);
+    html! {
+        div.gauge.high[usage.percent() > HIGH_PERCENT] {
+            span { (value) } " " span.limit { (limit) }
+            svg aria-hidden="true" { rect width={ (usage.percent()) "%" } height="100%" {} }
+        }
+    }
+}
+
+fn actions(member: &MemberRow) -> Markup {
+    let link = |action: &str, label: &str| {
+        html! {
+            a href=(action_url(action, &member.name)) aria-label={ (label) ": " (member.name) } { (label) }
+        }
+    };
+    html! {
+        @if member.fenced { (link("unfence", "Unfence")) } @else {
+            @if !member.leads { (link("switchover", "Make leader")) }
+            (link("restart", "Restart"))
+            (link("fence", "Fence"))
+        }
+    }
+}

@@ -1,0 +1,90 @@
+// Keeps the page up to date. The server renders all text; this script replaces what has changed, and says when the
+// server stops responding.
+'use strict';
+
+const SILENCE_LIMIT_S = 5;
+const find = (query) => document.querySelector(query);
+let lastMessage = Date.now();
+let stream = null;
+
+/** Makes `old` equal to `fresh`. Nodes are kept where possible, and with them the focus, a selection and open details. */
+function morph(old, fresh) {
+  if (old.isEqualNode(fresh)) return;
+  if (old.nodeName !== fresh.nodeName) {
+    old.replaceWith(fresh);
+    return;
+  }
+  if (old.nodeType === Node.TEXT_NODE) {
+    old.data = fresh.data;
+    return;
+  }
+  for (const { name } of [...old.attributes]) {
+    if (!fresh.hasAttribute(name) && name !== 'open') old.removeAttribute(name);
+  }
+  for (const { name, value } of fresh.attributes) {
+    if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  }
+  morphChildren(old, [...fresh.childNodes]);
+}
+
+/** A child with an id is matched by it, and any other child by its position. */
+function morphChildren(parent, children) {
+  const ids = new Set(children.map((child) => child.id));
+  for (const child of [...parent.children]) {
+    if (child.id && !ids.has(child.id)) child.remove();
+  }
+  children.forEach((child, index) => {
+    const present = parent.childNodes[index];
+    if (present && (present.id || '') === (child.id || '')) morph(present, child);
+    else parent.insertBefore(child, present ?? null);
+  });
+  while (parent.childNodes.length > children.length) parent.lastChild.remove();
+}
+
+function update(text) {
+  const before = find('main').dataset.state;
+  const fresh = new DOMParser().parseFromString(text, 'text/html');
+  for (const part of ['header', 'main']) morph(find(part), fresh.querySelector(part));
+  const { state, level, title } = find('main').dataset;
+  document.title = title;
+  const icon = find('link[rel=icon]');
+  if (!icon.href.endsWith(`/icon-${level}.svg`)) icon.href = `icon-${level}.svg`;
+  // A screen reader announces a new state, but not each second of its duration.
+  if (state !== before) find('#announcement').textContent = find('#headline').textContent;
+}
+
+function connect() {
+  if (stream) stream.close();
+  else lastMessage = Date.now();
+  stream = new EventSource(`live${location.search}`);
+  stream.onmessage = ({ data }) => {
+    lastMessage = Date.now();
+    if (data) update(data);
+    showSilence();
+    // A browser has only six connections to a server, so a hidden tab asks at intervals, for its title and icon.
+    if (document.hidden) {
+      stream.close();
+      stream = null;
+    }
+  };
+}
+
+function showSilence() {
+  const seconds = Math.floor((Date.now() - lastMessage) / 1000);
+  const isSilent = seconds >= SILENCE_LIMIT_S;
+  if (!stream) {
+    if (isSilent || !document.hidden) connect();
+    return;
+  }
+  find('#disconnected').hidden = !isSilent;
+  document.body.classList.toggle('outdated', isSilent);
+  if (!isSilent) return;
+  find('#silence').textContent = seconds < 120 ? `${seconds} s` : `${Math.floor(seconds / 60)} min`;
+  document.title = `no response · ${find('.brand').textContent}`;
+  // A connection to a machine that has failed can stay open for minutes.
+  if (seconds % SILENCE_LIMIT_S === 0) connect();
+}
+
+find('#silence').setAttribute('aria-hidden', 'true');
+setInterval(showSilence, 1000);
+connect();

@@ -1,0 +1,225 @@
+//! Outages, drills, and members that leave and return. No decision depends on them.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::apply::Entry;
+use crate::event::{ChangeReason, Event, EventDetail, EventKind};
+use crate::ids::{Epoch, MemberName, WallTime};
+use crate::incident::Incident;
+use crate::journal::{Drill, Outage, OutageCause, OutageLoss, Term, append};
+use crate::level::{V0_3_0, Versioned};
+use crate::record::{Change, ChangeKind, OpenReason};
+use crate::state::ClusterState;
+
+/// Of more steps, the first and the last ones are kept.
+const MAX_STEPS: usize = 12;
+/// The clocks of two members are assumed to differ by less. This affects only the choice of steps.
+const CLOCK_ERROR_MS: u64 = 1000;
+
+/// An outage, as the leader that has ended it has measured it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordOutage {
+    pub began: WallTime,
+    pub duration_ms: u64,
+    pub is_estimate: bool,
+    /// What the members have observed. The log may know more.
+    pub cause: OutageCause,
+    /// `None` for the last leader that has accepted writes before `to`.
+    pub from: Option<Term>,
+    pub to: Term,
+}
+
+impl Apply for RecordOutage {
+    const LEVEL: u32 = V0_3_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { began, duration_ms, is_estimate, cause, from, to } = self;
+        let is_repeated = state.journal.outages.iter().any(|it| it.began == began && it.to == to);
+        // The time before the first leader is no outage.
+        let Some(from) = from.or_else(|| last_writer(state, to.epoch)).filter(|_| !is_repeated)
+        else {
+            return Ok(());
+        };
+        let between = |change: &&Change| from.epoch < change.epoch && change.epoch <= to.epoch;
+        let changes: Vec<&Change> = state.changes.iter().filter(between).collect();
+        let loss = changes.iter().map(|it| loss(it)).max().unwrap_or(OutageLoss::Nothing);
+        let index = entry.index;
+        let mut outage = Outage {
+            index,
+            began,
+            duration_ms,
+            is_estimate,
+            cause,
+            from,
+            to,
+            steps: Vec::new(),
+            loss,
+        };
+        outage.steps = steps(state, &outage);
+        outage.cause = cause_in_log(&outage, &changes).unwrap_or(outage.cause);
+        let (ended, leader, cause) =
+            (outage.ended(), outage.to.leader.clone(), outage.cause.clone());
+        let former = outage.from.leader.clone();
+        entry.record(
+            state,
+            ended,
+            &leader,
+            EventDetail::OutageEnded { duration_ms, cause, former },
+        );
+        state.journal.edit().add_outage(outage);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.cause
+    }
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        format!("outage of {} ms", self.duration_ms)
+    }
+}
+
+fn last_writer(state: &ClusterState, before: Epoch) -> Option<Term> {
+    let change = state.changes.iter().rfind(|it| it.epoch < before && it.timeline.is_some())?;
+    Some(Term { leader: change.to.clone(), epoch: change.epoch })
+}
+
+fn loss(change: &Change) -> OutageLoss {
+    let bytes = change.timeline.map_or(0, |(_, fork)| change.former_wal_lsn.bytes_since(fork));
+    let is_same = change.from.as_ref() == Some(&change.to) && bytes == 0;
+    match change.kind {
+        ChangeKind::Restore => OutageLoss::AfterRestoreTarget,
+        ChangeKind::Election if is_same => OutageLoss::Nothing,
+        ChangeKind::Election if change.synchronous => OutageLoss::NoSynchronousCommit,
+        ChangeKind::Election => OutageLoss::LastWrites { bytes },
+        ChangeKind::Bootstrap | ChangeKind::Switchover | ChangeKind::Reclaim => OutageLoss::Nothing,
+    }
+}
+
+/// The events of the changes of leader, and those of other kinds that occurred during the outage.
+fn steps(state: &ClusterState, outage: &Outage) -> Vec<Event> {
+    use EventKind as K;
+    let (from, to) = (outage.from.epoch, outage.to.epoch);
+    let is_during = |at: WallTime| {
+        outage.began.0.saturating_sub(CLOCK_ERROR_MS) <= at.0
+            && at.0 <= outage.ended().0.saturating_add(CLOCK_ERROR_MS)
+    };
+    let is_step = |event: &&Event| match event.detail.kind() {
+        K::Released | K::Failover | K::ElectionOpened | K::Ballot => {
+            (from..to).contains(&event.epoch)
+        }
+        K::Elected | K::Timeline => from < event.epoch && event.epoch <= to,
+        K::Member | K::Switchover | K::Sync | K::Fence | K::Pause | K::Backup => {
+            is_during(event.at)
+        }
+        K::Bootstrap | K::Rights | K::Order | K::Config | K::Outage | K::Drill => false,
+    };
+    let mut steps: Vec<Event> = state.events.iter().filter(is_step).cloned().collect();
+    let surplus = steps.len().saturating_sub(MAX_STEPS);
+    steps.drain((MAX_STEPS / 2).min(steps.len())..(MAX_STEPS / 2 + surplus).min(steps.len()));
+    steps
+}
+
+/// A more precise cause than the observed one.
+fn cause_in_log(outage: &Outage, changes: &[&Change]) -> Option<OutageCause> {
+    let details = || outage.steps.iter().map(|event| &event.detail);
+    if changes.iter().any(|change| change.kind == ChangeKind::Restore) {
+        return Some(OutageCause::Restore);
+    }
+    if details().any(|detail| matches!(detail, EventDetail::Recovered { .. })) {
+        return Some(OutageCause::NoMajority);
+    }
+    if matches!(outage.cause, OutageCause::NoMajority | OutageCause::AllStopped) {
+        return None;
+    }
+    // A request that came during the outage is its repair.
+    let is_late_request = |event: &Event| {
+        matches!(
+            event.detail,
+            EventDetail::SwitchoverRequested { .. } | EventDetail::FailoverRequested { .. }
+        ) && event.at.0 > outage.began.0.saturating_add(CLOCK_ERROR_MS)
+    };
+    let is_repair =
+        outage.cause != OutageCause::ServerStopped && outage.steps.iter().any(is_late_request);
+    match changes.first()?.reason {
+        ChangeReason::Switchover { .. } if is_repair => None,
+        ChangeReason::Switchover { .. } => Some(OutageCause::Switchover),
+        ChangeReason::Election { opened: OpenReason::Operator, .. } if is_repair => None,
+        ChangeReason::Election { opened: OpenReason::Operator, .. } => {
+            Some(OutageCause::FailoverRequested)
+        }
+        _ => details().find_map(|detail| match detail {
+            EventDetail::LeaseReleased { reason } => Some(OutageCause::Released(reason.clone())),
+            _ => None,
+        }),
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordDrill(pub Drill);
+
+impl Apply for RecordDrill {
+    const LEVEL: u32 = V0_3_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self(drill) = self;
+        if !state.journal.drills.contains(&drill) {
+            let ended = WallTime(drill.began.0.saturating_add(drill.rejoin_ms.unwrap_or(0)));
+            let event = EventDetail::DrillEnded(Box::new(drill.clone()));
+            entry.record(state, ended, &drill.from.leader, event);
+            append(&mut state.journal.edit().drills, drill, |it| it.began);
+        }
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        &self.0
+    }
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        format!("{} drill", self.0.kind.name())
+    }
+}
+
+/// The leader has lost contact with a member, or has it again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordPresence {
+    pub member: MemberName,
+    pub is_present: bool,
+    /// The time of the last or first status.
+    pub at: WallTime,
+}
+
+impl Apply for RecordPresence {
+    const LEVEL: u32 = V0_3_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { member, is_present, at } = self;
+        if state.any_member(&member).is_none() {
+            return Err(Rejection::UnknownMember(member));
+        }
+        let absent = &mut state.journal.edit().absent;
+        if is_present && absent.remove(&member) {
+            entry.record(state, at, &member, EventDetail::Incident(Incident::Returned));
+        } else if !is_present && absent.insert(member.clone()) {
+            entry.record(state, at, &member, EventDetail::Incident(Incident::Unreachable));
+        }
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        format!("presence of {}", self.member)
+    }
+}

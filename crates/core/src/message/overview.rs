@@ -1,0 +1,275 @@
+//! The texts of the overview.
+
+mod entries;
+
+use super::units::sentence;
+use super::{duration, explain, postgres_version, precise_duration, size};
+use crate::backup::{BACKUP, Done, Task};
+use crate::journal::DrillKind;
+use crate::report::overview::{
+    Advice, Fact, Leadership, MemberRow, OutageSpan, Overview, TermSpan,
+};
+use crate::report::{
+    ClusterReport, ClusterView, Finding, Level, MemberFinding, MemberReport, MemberState, Reported,
+    Severity,
+};
+use crate::text::{clip, plain};
+use crate::{Change, ChangeKind, ClusterState, Epoch, WallTime};
+
+/// The history of leaders covers at most this time and this number of terms.
+const HISTORY_MS: u64 = 7 * 86_400_000;
+const MAX_TERMS: usize = 50;
+const MAX_TAGS: usize = 8;
+
+fn fact(name: &str, value: impl AsRef<str>, level: Level) -> Fact {
+    Fact { name: name.to_owned(), value: plain(value.as_ref()), level }
+}
+
+impl ClusterView<'_> {
+    /// It explains the leader of `epoch`; for epoch 0, the present one.
+    pub fn overview(&self, now: WallTime, epoch: Epoch) -> Overview {
+        let (state, report) = (self.state, self.report_at(now));
+        let (findings, terms) = (report.findings(), terms(state, now));
+        let since = terms.first().map_or(now, |term| term.from);
+        let outages = state.journal.outages.iter().rev().take_while(|it| it.ended() >= since);
+        let change = state.changes.iter().rfind(|it| epoch == Epoch(0) || it.epoch == epoch);
+        Overview {
+            scope: plain(&report.scope),
+            seen_from: plain(report.answered_by.as_str()),
+            now,
+            facts: facts(&report),
+            members: report.all_members().map(|it| self.member_row(it, &findings)).collect(),
+            outages: outages
+                .map(|it| OutageSpan { began: it.began, duration_ms: it.duration_ms })
+                .collect(),
+            terms,
+            leadership: change.map(|change| leadership(state, change)),
+            safeguards: self.safeguards(now),
+            entries: entries::entries(state),
+            paused: report.pause_wanted,
+            has_backups: state.backups.archive.is_some(),
+            summary: report.summary.unwrap_or_default(),
+        }
+    }
+
+    fn member_row(&self, member: &MemberReport, findings: &[Finding]) -> MemberRow {
+        // The state shows the other findings.
+        let problems = findings.iter().filter(|finding| match finding {
+            Finding::Member(name, finding) if *name == member.name => matches!(
+                finding,
+                MemberFinding::Problem { .. }
+                    | MemberFinding::PendingRestart(_)
+                    | MemberFinding::ReplayBehind { .. }
+            ),
+            _ => false,
+        });
+        let advice = |finding: &Finding| {
+            let text = finding.text();
+            let level =
+                if finding.severity() == Severity::Error { Level::Error } else { Level::Warning };
+            Advice { level, what: plain(&text.what), remedy: plain(&text.remedy) }
+        };
+        let problems: Vec<Advice> = problems.map(advice).collect();
+        let is_late = member.age > self.state.settings.timings().leader_late;
+        let is_second_primary = self.leader().is_some_and(|leader| *leader != member.name)
+            && self.recent_status(&member.name).is_some_and(|status| status.is_primary());
+        let (level, state) = match &member.state {
+            state if member.fenced && *state != MemberState::Unreachable => {
+                (Level::Info, "fenced".to_owned())
+            }
+            MemberState::Stopped if self.state.system_identifier().is_none() => {
+                (Level::Info, "waiting for data".to_owned())
+            }
+            state @ (MemberState::Unreachable
+            | MemberState::Stopped
+            | MemberState::Hung
+            | MemberState::Stalled) => (Level::Error, state.to_string()),
+            _ if is_late => (Level::Warning, "not responding".to_owned()),
+            _ if is_second_primary => (Level::Error, "running as a primary".to_owned()),
+            MemberState::Unknown => (Level::Info, "starting".to_owned()),
+            state if !state.is_up() => {
+                let progress = member.progress.map(|it| format!(" {} %", it.percent));
+                (Level::Info, format!("{state}{}", progress.unwrap_or_default()))
+            }
+            state if !problems.is_empty() => (Level::Warning, state.to_string()),
+            state => (Level::Ok, state.to_string()),
+        };
+        let tag = |(name, value): (&String, &String)| {
+            let mut tag = format!("{name}={value}");
+            clip(&mut tag);
+            tag
+        };
+        let has_lag = !member.leads() && !member.is_witness();
+        let lag = member
+            .lag
+            .filter(|_| !is_late)
+            .map_or("unknown".to_owned(), |it| size(it.replay_bytes));
+        MemberRow {
+            name: plain(member.name.as_str()),
+            host: plain(if member.is_witness() { &member.control_address } else { &member.host }),
+            page: page(&member.api_url),
+            role: member.role.to_string(),
+            leads: member.leads(),
+            is_witness: member.is_witness(),
+            fenced: member.fenced,
+            level,
+            state: plain(&state),
+            activity: match member.state == MemberState::Unreachable && !member.age.is_zero()
+                || is_late
+            {
+                true => format!("no status for {}", duration(member.age)),
+                false => plain(&member.reason.to_string()),
+            },
+            lag: if has_lag { lag } else { String::new() },
+            load: self.recent_status(&member.name).map(|status| status.load).unwrap_or_default(),
+            tags: member.tags.iter().take(MAX_TAGS).map(tag).collect(),
+            problems,
+        }
+    }
+
+    fn safeguards(&self, now: WallTime) -> Vec<Fact> {
+        let (backups, mut facts) = (&self.state.backups, Vec::new());
+        let ago = |at: WallTime| format!("{} ago", duration(now.since(at)));
+        let last = |task: &Task| match backups.results_of(task).next() {
+            None => ("none yet".to_owned(), Level::Ok),
+            Some(ended) => match &ended.result {
+                Err(why) => (format!("failed {}: {why}", ago(ended.at)), Level::Warning),
+                Ok(Done::BackedUp { stored_bytes, .. }) => {
+                    let (size, runner) = (size(*stored_bytes), &ended.run.runner);
+                    (format!("{}, {size}, taken on {runner}", ago(ended.at)), Level::Ok)
+                }
+                Ok(_) => (format!("passed {}", ago(ended.at)), Level::Ok),
+            },
+        };
+        if let Some(archive) = &backups.archive {
+            let (backup, drill) = (last(&BACKUP), last(&Task::Drill));
+            facts.push(fact("Last backup", backup.0, backup.1));
+            facts.extend(backups.running.as_ref().map(|run| {
+                fact(
+                    "Running",
+                    format!("{} on {}, begun {}", run.task, run.runner, ago(run.at)),
+                    Level::Info,
+                )
+            }));
+            facts.extend(archive.recoverable_since.map(|since| {
+                fact(
+                    "Recoverable",
+                    format!("any moment of the last {}", duration(now.since(since))),
+                    Level::Ok,
+                )
+            }));
+            facts.push(fact("Restore drill", drill.0, drill.1));
+        } else {
+            facts.push(fact("Backups", "none are configured in Howdah", Level::Ok));
+        }
+        for (kind, name) in DrillKind::ALL.into_iter().zip(["Switchover drill", "Failover drill"]) {
+            facts.push(match self.state.journal.drills.iter().rfind(|drill| drill.kind == kind) {
+                None => fact(name, "none yet", Level::Ok),
+                Some(drill) => match &drill.failure {
+                    Some(why) => {
+                        fact(name, format!("failed {}: {why}", ago(drill.began)), Level::Warning)
+                    }
+                    None => {
+                        let outage = precise_duration(drill.outage_ms);
+                        fact(
+                            name,
+                            format!("passed {}, {outage} without writes", ago(drill.began)),
+                            Level::Ok,
+                        )
+                    }
+                },
+            });
+        }
+        facts
+    }
+}
+
+/// The address of a member's web page. It becomes a link, so it must not have another scheme.
+fn page(api_url: &str) -> String {
+    let is_web = api_url.starts_with("http://") || api_url.starts_with("https://");
+    if is_web {
+        plain(&format!("{}/ui/", api_url.trim_end_matches("/patroni")))
+    } else {
+        "./".to_owned()
+    }
+}
+
+fn facts(report: &ClusterReport) -> Vec<String> {
+    let Some(timeline) = report.timeline else { return Vec::new() };
+    let version = report.members.iter().max_by_key(|it| (it.server_version.is_some(), it.leads()));
+    let commits =
+        report.synchrony.as_ref().and_then(Reported::known).and_then(|it| it.commits.as_ref());
+    let mut facts = vec![format!("epoch {}", report.epoch), format!("timeline {timeline}")];
+    facts.extend(
+        version
+            .and_then(|it| it.server_version)
+            .map(|it| format!("PostgreSQL {}", postgres_version(it))),
+    );
+    facts
+        .push(plain(&commits.map_or("asynchronous".to_owned(), |it| format!("synchronous: {it}"))));
+    facts
+}
+
+fn terms(state: &ClusterState, now: WallTime) -> Vec<TermSpan> {
+    let (oldest, mut end) = (WallTime(now.0.saturating_sub(HISTORY_MS)), now);
+    let mut terms = Vec::new();
+    for change in state.changes.iter().rev().take(MAX_TERMS) {
+        let from = change.at.clamp(oldest.min(end), end);
+        terms.push(TermSpan {
+            leader: plain(change.to.as_str()),
+            epoch: change.epoch,
+            from,
+            to: end,
+        });
+        end = from;
+        if from <= oldest {
+            break;
+        }
+    }
+    terms.reverse();
+    terms
+}
+
+fn leadership(state: &ClusterState, change: &Change) -> Leadership {
+    let ballots = change.verdicts.iter().map(|verdict| {
+        let result = match (&verdict.ineligible, verdict.chosen) {
+            (Some(why), _) => why.to_string(),
+            (None, true) => "elected".to_owned(),
+            (None, false) => "eligible".to_owned(),
+        };
+        [verdict.member.to_string(), verdict.position.lsn.to_string(), result]
+    });
+    let missing = change
+        .missing
+        .iter()
+        .map(|name| [name.to_string(), "–".to_owned(), "did not vote".to_owned()]);
+    let is_election = change.kind == ChangeKind::Election;
+    let outage = state
+        .journal
+        .outages
+        .iter()
+        .rfind(|it| it.from.epoch < change.epoch && change.epoch <= it.to.epoch);
+    let loss = outage.map(|it| it.loss.to_string()).or_else(|| explain::loss(state, change));
+    let facts = [
+        ("Outage", outage.map(|it| format!("{}: {}", it.duration_text(), it.cause_text()))),
+        ("Decided after", is_election.then(|| precise_duration(change.waited_ms))),
+        ("Timeline", change.timeline.map(|(timeline, fork)| format!("{timeline}, from {fork}"))),
+        ("Data loss", loss),
+    ];
+    let verb = if state.held().is_some_and(|it| it.epoch == change.epoch) { "is" } else { "was" };
+    Leadership {
+        title: plain(&format!("Why {} {verb} the leader", change.to)),
+        epoch: change.epoch,
+        at: change.at,
+        reason: plain(&sentence(&change.reason_text(), state.members.keys().chain(&change.from))),
+        ballots: ballots
+            .chain(missing)
+            .filter(|_| is_election)
+            .map(|row| row.map(|it| plain(&it)))
+            .collect(),
+        facts: facts
+            .into_iter()
+            .filter_map(|(name, value)| Some(fact(name, value?, Level::Ok)))
+            .collect(),
+    }
+}

@@ -1,0 +1,401 @@
+//! The sentences of the summary.
+
+use std::time::Duration;
+
+use super::units::{joined, sentence};
+use super::{duration, size};
+use crate::event::{Event, EventDetail};
+use crate::operation::Operation;
+use crate::protection::Protection;
+use crate::report::{
+    ClusterReport, ClusterView, Finding, MemberReport, MemberState, NotWritable, Situation, Summary,
+};
+use crate::text::plain;
+use crate::{Bootstrap, MemberName, WallTime};
+
+const NO_WRITES: &str = "Not accepting writes";
+
+struct Writer<'a> {
+    view: &'a ClusterView<'a>,
+    report: &'a ClusterReport,
+    now: WallTime,
+}
+
+/// Headline, details, outlook and command.
+type Parts = (String, Vec<String>, String, String);
+
+fn parts(
+    headline: impl Into<String>,
+    details: Vec<String>,
+    outlook: impl Into<String>,
+    command: impl Into<String>,
+) -> Parts {
+    (headline.into(), details, outlook.into(), command.into())
+}
+
+pub(crate) fn summary(
+    view: &ClusterView<'_>,
+    report: &ClusterReport,
+    situation: &Situation,
+    now: WallTime,
+) -> Summary {
+    let (headline, details, outlook, command) = Writer { view, report, now }.parts(situation);
+    Summary {
+        state: situation.name().to_owned(),
+        level: situation.level(),
+        headline: plain(&headline),
+        details: details.iter().map(|detail| plain(detail)).collect(),
+        outlook: plain(&outlook),
+        command: plain(&command),
+    }
+}
+
+/// `n2 is`, `n2 and n3 are`
+fn are(members: &[MemberName]) -> String {
+    format!("{} {}", joined(members, "and"), if members.len() == 1 { "is" } else { "are" })
+}
+
+impl Writer<'_> {
+    fn parts(&self, situation: &Situation) -> Parts {
+        match situation {
+            Situation::TwoPrimaries(names) => self.two_primaries(names),
+            Situation::Initializing => self.initializing(),
+            Situation::NoMajority => self.no_majority(),
+            Situation::Restoring(runner) => parts(
+                "Restoring a backup",
+                vec![format!(
+                    "{runner} restores the data; the cluster accepts no writes until then."
+                )],
+                "The other members follow when the restore is complete.",
+                "howdah backup list",
+            ),
+            Situation::Switchover { from, to } => parts(
+                format!("Switching over from {from} to {to}"),
+                vec!["Writes pause briefly; new connections through the proxy wait.".to_owned()],
+                format!("{to} takes over when it has all WAL of {from}; no write is lost."),
+                "",
+            ),
+            Situation::CommitsWait(standbys) => self.commits_wait(standbys),
+            Situation::Election => self.election(),
+            Situation::NotWritable(why) => self.not_writable(why),
+            Situation::LeaderLate { leader, age } => self.leader_late(leader, *age),
+            Situation::Paused => self.paused(),
+            Situation::NoCandidate => self.no_candidate(),
+            Situation::MembersDown(names) => {
+                let details = names.iter().filter_map(|it| self.report.any_member(it.as_str()));
+                let details = details.map(|member| self.obstacle(member)).collect();
+                parts(
+                    format!("Accepting writes; {} down", are(names)),
+                    details,
+                    self.takeover(),
+                    "howdah doctor",
+                )
+            }
+            Situation::BackupOverdue => {
+                let details =
+                    self.report.findings().iter().take(1).map(|it| self.finding(it)).collect();
+                parts(
+                    "Accepting writes; the last backup is too old",
+                    details,
+                    self.takeover(),
+                    "howdah backup run",
+                )
+            }
+            Situation::Problems(findings) => {
+                let count = match findings.len() {
+                    1 => "1 problem needs".to_owned(),
+                    count => format!("{count} problems need"),
+                };
+                let details = findings.iter().take(2).map(|it| self.finding(it)).collect();
+                parts(
+                    format!("Accepting writes; {count} attention"),
+                    details,
+                    self.takeover(),
+                    "howdah doctor",
+                )
+            }
+            Situation::Healthy => {
+                parts("Accepting writes", vec![self.tenure()], self.takeover(), "")
+            }
+        }
+    }
+
+    fn sentence(&self, text: impl ToString) -> String {
+        sentence(&text.to_string(), self.report.all_members().map(|member| &member.name))
+    }
+
+    fn finding(&self, finding: &Finding) -> String {
+        let what = finding.text().what;
+        finding.member().map_or_else(|| self.sentence(&what), |name| format!("{name}: {what}."))
+    }
+
+    fn leader(&self) -> MemberName {
+        self.view.state.leader.as_ref().map(|record| record.holder.clone()).unwrap_or_default()
+    }
+
+    fn since(&self, at: WallTime) -> String {
+        duration(self.now.since(at))
+    }
+
+    /// ` for 3 s`, if this member knows when the outage began.
+    fn outage(&self) -> String {
+        let open = self.view.own.outage.as_ref().filter(|open| !open.is_estimate);
+        open.map(|open| format!(" for {}", self.since(open.began))).unwrap_or_default()
+    }
+
+    fn tenure(&self) -> String {
+        let (leader, changes) = (self.leader(), &self.view.state.changes);
+        match changes.iter().rev().take_while(|change| change.to == leader).last() {
+            Some(first) => format!("{leader} has been the leader for {}.", self.since(first.at)),
+            None => format!("{leader} is the leader."),
+        }
+    }
+
+    /// `failover_delay` counts only as far as it lengthens the lease.
+    fn takeover_time(&self) -> Duration {
+        let settings = &self.view.state.settings;
+        settings.timings().takeover
+            + settings.failover_delay.duration().saturating_sub(settings.ttl())
+    }
+
+    /// Who takes over if the leader fails now, how fast, and what is lost.
+    fn takeover(&self) -> String {
+        let leader = self.leader();
+        let candidates = self.report.candidates.as_deref().unwrap_or_default();
+        if candidates.is_empty() {
+            return format!("If {leader} fails now, no member can take over.");
+        }
+        let lags = candidates.iter().filter_map(|it| self.report.member(it.as_str())?.lag);
+        let loss = match (self.view.state.protection(), lags.map(|lag| lag.receive_bytes).min()) {
+            (Protection::Quorum(_), _) if self.view.has_bypassing_commits() => {
+                "commits that wait for no standby may be lost".to_owned()
+            }
+            (Protection::Quorum(_), _) => "no acknowledged write is lost".to_owned(),
+            (_, Some(bytes)) if bytes >= 1 << 16 => format!("{} of WAL may be lost", size(bytes)),
+            _ => "the most recent writes may be lost".to_owned(),
+        };
+        let time = duration(self.takeover_time());
+        format!(
+            "If {leader} fails now, {} takes over within about {time}; {loss}.",
+            joined(candidates, "or")
+        )
+    }
+
+    fn two_primaries(&self, names: &[MemberName]) -> Parts {
+        let routed = match self.view.leader() {
+            Some(leader) => format!("Howdah's proxies lead clients only to {leader}."),
+            None => "Howdah's proxies lead clients to neither.".to_owned(),
+        };
+        let outlook = "Writes on a primary that does not lead will be lost. Stop its clients now.";
+        parts(
+            format!("Two primaries: {}", joined(names, "and")),
+            vec![routed],
+            outlook,
+            "howdah explain",
+        )
+    }
+
+    fn initializing(&self) -> Parts {
+        let detail = match &self.view.state.bootstrap {
+            Bootstrap::Granted { member, .. } => format!("{member} is providing the first data."),
+            _ => format!("{}: {}.", self.report.answered_by, self.report.reason),
+        };
+        parts(
+            "Initializing the cluster",
+            vec![detail],
+            "The other members then copy this data.",
+            "",
+        )
+    }
+
+    fn no_majority(&self) -> Parts {
+        let (me, voters) = (&self.report.answered_by, self.report.voters);
+        let silent = self.report.all_members().filter(|it| it.state == MemberState::Unreachable);
+        let silent: Vec<_> = silent.map(|member| member.name.clone()).collect();
+        let (reached, total, needed) = (voters.reachable, voters.total, voters.total / 2 + 1);
+        parts(
+            format!("{NO_WRITES}{}, according to {me}", self.outage()),
+            vec![format!("{me} can reach {reached} of {total} voters; a leader needs {needed}.")],
+            format!(
+                "Start {}, or repair the network. If the majority is lost for good, continue without it.",
+                if silent.is_empty() {
+                    "the other members".to_owned()
+                } else {
+                    joined(&silent, "or")
+                }
+            ),
+            "howdah recover --dry-run",
+        )
+    }
+
+    fn commits_wait(&self, standbys: &[MemberName]) -> Parts {
+        let detail = match standbys {
+            [] => "No standby can be synchronous.".to_owned(),
+            _ => format!("{} not confirming WAL.", are(standbys)),
+        };
+        let missing =
+            if standbys.is_empty() { "a standby".to_owned() } else { joined(standbys, "or") };
+        let outlook = match self.view.state.settings.synchronous_mode_strict {
+            true => format!(
+                "The commits are acknowledged when {missing} is back, or another standby can be synchronous."
+            ),
+            false => "In a few seconds, Howdah chooses another standby, or continues without one."
+                .to_owned(),
+        };
+        parts(
+            format!("Commits have been waiting{}", self.outage()),
+            vec![detail],
+            outlook,
+            "howdah doctor",
+        )
+    }
+
+    fn election(&self) -> Parts {
+        let state = self.view.state;
+        let headline = format!("{NO_WRITES}{}", self.outage());
+        let Some(open) = &state.election else { return parts(headline, Vec::new(), "", "") };
+        let mut details =
+            vec![format!("An election for epoch {} is open: {}.", open.epoch, open.reason)];
+        let (voted, missing): (Vec<_>, Vec<_>) =
+            state.members.keys().cloned().partition(|name| open.ballots.contains_key(name));
+        let have = |names: &[MemberName]| {
+            format!("{} {}", joined(names, "and"), if names.len() == 1 { "has" } else { "have" })
+        };
+        if !voted.is_empty() && !missing.is_empty() {
+            details.push(format!("{} voted; {} not.", have(&voted), have(&missing)));
+        }
+        match crate::election::count(state, open).winner {
+            Ok(winner) => parts(
+                headline,
+                details,
+                format!("If the election closed now, {winner} would win."),
+                "",
+            ),
+            Err(_) if voted.is_empty() => {
+                parts(headline, details, "No member has voted yet.", "howdah explain")
+            }
+            Err(why) => parts(
+                headline,
+                details,
+                format!("It cannot be closed yet: {why}."),
+                "howdah explain",
+            ),
+        }
+    }
+
+    fn not_writable(&self, why: &NotWritable) -> Parts {
+        let delay = self.view.state.settings.failover_delay.duration();
+        let (outlook, command) = match why {
+            NotWritable::Refused { .. } => (
+                "A failover may not help, so Howdah does not start one.".to_owned(),
+                "howdah doctor",
+            ),
+            _ if self.report.paused => {
+                ("Maintenance mode prevents a failover.".to_owned(), "howdah resume")
+            }
+            NotWritable::LeaderUnreachable(_) | NotWritable::NoLeader { .. }
+                if !delay.is_zero() =>
+            {
+                (
+                    format!("An election begins after failover_delay, {}.", duration(delay)),
+                    "howdah failover",
+                )
+            }
+            NotWritable::LeaderUnreachable(_) | NotWritable::NoLeader { .. } => {
+                ("An election begins when the lease has ended.".to_owned(), "howdah explain")
+            }
+            _ => (String::new(), "howdah explain"),
+        };
+        let detail = match why {
+            NotWritable::LeaderNotReady { leader, reason } => {
+                format!("{leader}, the leader, is not ready: {reason}.")
+            }
+            _ => self.sentence(why),
+        };
+        parts(format!("{NO_WRITES}{}", self.outage()), vec![detail], outlook, command)
+    }
+
+    fn leader_late(&self, leader: &MemberName, age: Duration) -> Parts {
+        let left = self.takeover_time().saturating_sub(age);
+        let may_lead = |it: &MemberReport| {
+            !it.leads()
+                && !it.fenced
+                && !it.has_tag("nofailover")
+                && it.state != MemberState::Unreachable
+        };
+        let outlook = match self.report.paused {
+            true => "Maintenance mode prevents a failover.".to_owned(),
+            false if !self.report.members.iter().any(may_lead) => {
+                "If it does not recover, no member can take over.".to_owned()
+            }
+            false => format!(
+                "If it does not recover, a new leader is elected in about {}.",
+                duration(left)
+            ),
+        };
+        let detail =
+            format!("Its last status is {:.1} s old; writes may have stopped.", age.as_secs_f64());
+        parts(format!("{leader} is not responding"), vec![detail], outlook, "")
+    }
+
+    fn paused(&self) -> Parts {
+        let state = self.view.state;
+        let began = |event: &&Event| event.detail == EventDetail::MaintenanceMode { on: true };
+        let since =
+            state.events.iter().rfind(began).map(|it| format!(" for {}", self.since(it.at)));
+        let by = state.audits.iter().rfind(|audit| audit.operation == Operation::Pause);
+        let by = by.map(|audit| format!(", at the request of {}", super::user_name(&audit.who)));
+        parts(
+            "Accepting writes; maintenance mode is on",
+            vec![format!(
+                "Automatic failover has been off{}{}.",
+                since.unwrap_or_default(),
+                by.unwrap_or_default()
+            )],
+            format!("If {} fails now, no standby takes over.", self.leader()),
+            "howdah resume",
+        )
+    }
+
+    fn no_candidate(&self) -> Parts {
+        let others = self.report.all_members().filter(|member| !member.leads());
+        let relevant =
+            |it: &&MemberReport| !it.is_witness() || it.state == MemberState::Unreachable;
+        let mut members: Vec<_> = others.clone().filter(relevant).collect();
+        // A member that is down is the cause of the obstacles of the others.
+        members.sort_by_key(|it| it.state.is_up());
+        let details = members.into_iter().take(3).map(|it| self.obstacle(it)).collect();
+        let fenced = others.clone().find(|member| member.fenced);
+        let command =
+            fenced.map_or("howdah doctor".to_owned(), |it| format!("howdah unfence {}", it.name));
+        parts("Accepting writes; no member could take over", details, self.takeover(), command)
+    }
+
+    /// Why this member is down, or could not take over.
+    fn obstacle(&self, member: &MemberReport) -> String {
+        let (name, voters) = (&member.name, self.report.voters);
+        let limit = self.view.state.settings.maximum_lag_on_failover_bytes;
+        let is_async = self.view.state.protection() == Protection::None;
+        match member.lag.map(|lag| lag.receive_bytes) {
+            _ if member.fenced => format!("{name} is fenced."),
+            _ if member.state == MemberState::Unreachable && member.age.is_zero() => {
+                format!("{name} is unreachable.")
+            }
+            _ if member.state == MemberState::Unreachable => {
+                format!("{name} has not responded for {}.", duration(member.age))
+            }
+            _ if member.state != MemberState::Streaming => {
+                format!("{name} is not streaming ({}).", member.state)
+            }
+            _ if member.has_tag("nofailover") => format!("{name} has the tag nofailover."),
+            _ if voters.reachable.saturating_sub(1) * 2 <= voters.total => {
+                format!("{name} would have no majority without the leader.")
+            }
+            Some(bytes) if is_async && bytes > limit => {
+                format!("{name} is {} behind.", size(bytes))
+            }
+            _ if !is_async => format!("{name} may lack acknowledged commits."),
+            _ => format!("{name} is not ready to lead."),
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! The state of the cluster in a few sentences. `list`, `doctor`, `top`, the web page and the metrics show the same
+//! summary; `message` has its texts.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::problem::Problem;
+use super::{
+    ClusterReport, ClusterView, Finding, MemberFinding, MemberState, NotWritable, Reported,
+};
+use crate::backup::BackupProblem;
+use crate::{MemberName, WallTime};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    #[default]
+    Ok,
+    /// An operator has requested this state, or it passes.
+    Info,
+    Warning,
+    Error,
+}
+
+impl Level {
+    pub const ALL: [Self; 4] = [Self::Ok, Self::Info, Self::Warning, Self::Error];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Info => "info",
+            Self::Warning => "warning",
+            Self::Error => "error",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Summary {
+    /// See [`Situation::name`].
+    pub state: String,
+    pub level: Level,
+    pub headline: String,
+    /// Complete sentences: why, and since when.
+    pub details: Vec<String>,
+    /// What happens next, or if the leader fails now. It can be empty.
+    pub outlook: String,
+    /// The command that helps; empty if none is needed.
+    pub command: String,
+}
+
+/// The most important fact about the cluster. The first variant that applies is used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Situation {
+    TwoPrimaries(Vec<MemberName>),
+    Initializing,
+    NoMajority,
+    Restoring(MemberName),
+    Switchover {
+        from: MemberName,
+        to: MemberName,
+    },
+    CommitsWait(Vec<MemberName>),
+    Election,
+    NotWritable(NotWritable),
+    LeaderLate {
+        leader: MemberName,
+        age: Duration,
+    },
+    Paused,
+    NoCandidate,
+    MembersDown(Vec<MemberName>),
+    BackupOverdue,
+    /// The findings of `howdah doctor`, errors first.
+    Problems(Vec<Finding>),
+    Healthy,
+}
+
+impl Situation {
+    /// Programs compare these names, so they never change.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::TwoPrimaries(_) => "two_primaries",
+            Self::Initializing => "initializing",
+            Self::NoMajority => "no_majority",
+            Self::Restoring(_) => "restoring",
+            Self::Switchover { .. } => "switchover",
+            Self::CommitsWait(_) => "commits_wait",
+            Self::Election => "election",
+            Self::NotWritable(_) => "not_writable",
+            Self::LeaderLate { .. } => "leader_not_responding",
+            Self::Paused => "maintenance",
+            Self::NoCandidate => "no_candidate",
+            Self::MembersDown(_) => "member_down",
+            Self::BackupOverdue => "backup_overdue",
+            Self::Problems(_) => "problem",
+            Self::Healthy => "healthy",
+        }
+    }
+
+    pub fn level(&self) -> Level {
+        match self {
+            Self::TwoPrimaries(_)
+            | Self::NoMajority
+            | Self::CommitsWait(_)
+            | Self::Election
+            | Self::NotWritable(_) => Level::Error,
+            Self::LeaderLate { .. }
+            | Self::NoCandidate
+            | Self::MembersDown(_)
+            | Self::BackupOverdue
+            | Self::Problems(_) => Level::Warning,
+            Self::Initializing | Self::Restoring(_) | Self::Switchover { .. } | Self::Paused => {
+                Level::Info
+            }
+            Self::Healthy => Level::Ok,
+        }
+    }
+}
+
+impl ClusterView<'_> {
+    /// The report with its summary.
+    pub fn report_at(&self, now: WallTime) -> ClusterReport {
+        let report = self.report();
+        let summary = crate::message::summary(self, &report, &self.situation(&report), now);
+        ClusterReport { summary: Some(summary), ..report }
+    }
+
+    pub fn situation(&self, report: &ClusterReport) -> Situation {
+        let late = self.state.settings.timings().leader_late;
+        let serves = |name: &&MemberName| {
+            self.status_of(name)
+                .is_some_and(|(it, age)| it.is_primary() && it.admits_clients && age <= late)
+        };
+        let primaries: Vec<_> = self.state.members.keys().filter(serves).cloned().collect();
+        if primaries.len() > 1 {
+            return Situation::TwoPrimaries(primaries);
+        }
+        let why = report.not_writable.as_ref().and_then(Reported::known);
+        let leader = self.leader().and_then(|name| Some((name.clone(), self.status_of(name)?.1)));
+        let leader = leader.filter(|(_, age)| *age > late);
+        match (why, self.state.backups.restore(), self.switchover().filter(|_| leader.is_none())) {
+            (Some(NotWritable::NoData), ..) => Situation::Initializing,
+            (Some(NotWritable::NoMajority(_)), ..) => Situation::NoMajority,
+            (_, Some(run), _) => Situation::Restoring(run.runner.clone()),
+            (.., Some((from, to))) => Situation::Switchover { from, to },
+            (Some(NotWritable::CommitsWait { why, .. }), ..) => {
+                Situation::CommitsWait(why.known().map(|it| it.missing.clone()).unwrap_or_default())
+            }
+            (Some(NotWritable::StandbysSilent(standbys)), ..) => {
+                Situation::CommitsWait(standbys.clone())
+            }
+            (Some(NotWritable::ElectionOpen(_)), ..) => Situation::Election,
+            (Some(why), ..) => Situation::NotWritable(why.clone()),
+            (None, ..) => match leader {
+                Some((leader, age)) => Situation::LeaderLate { leader, age },
+                None => while_writable(report),
+            },
+        }
+    }
+
+    /// A switchover lasts until its target accepts writes, or is late.
+    fn switchover(&self) -> Option<(MemberName, MemberName)> {
+        let pending = self.state.switchover.as_ref().map(|it| (it.from.clone(), it.to.clone()));
+        pending.or_else(|| {
+            let change =
+                self.state.changes.back().filter(|it| it.kind == crate::ChangeKind::Switchover)?;
+            let is_open = self.own.outage.as_ref()?.from.as_ref()?.epoch < change.epoch
+                && self.state.held().is_some_and(|record| record.renewals < 5)
+                && self.why_not_serving().is_some();
+            change.from.clone().filter(|_| is_open).map(|from| (from, change.to.clone()))
+        })
+    }
+}
+
+fn while_writable(report: &ClusterReport) -> Situation {
+    let is_down = |state: &MemberState| {
+        matches!(state, MemberState::Unreachable | MemberState::Stopped | MemberState::Hung)
+    };
+    let down = report.all_members().filter(|it| is_down(&it.state) && !it.fenced);
+    let down: Vec<_> = down.map(|member| member.name.clone()).collect();
+    let findings = report.findings();
+    let is_overdue = |finding: &Finding| {
+        let Finding::Member(_, MemberFinding::Problem { problem, .. }) = finding else {
+            return false;
+        };
+        matches!(problem.known(), Some(Problem::Backup(BackupProblem::Overdue { .. })))
+    };
+    if report.paused {
+        Situation::Paused
+    } else if report.members.len() > 1 && report.candidates.as_ref().is_some_and(Vec::is_empty) {
+        Situation::NoCandidate
+    } else if !down.is_empty() {
+        Situation::MembersDown(down)
+    } else if findings.first().is_some_and(is_overdue) {
+        Situation::BackupOverdue
+    } else if !findings.is_empty() {
+        Situation::Problems(findings)
+    } else {
+        Situation::Healthy
+    }
+}

@@ -1,0 +1,200 @@
+//! The summary in each situation, and the measurement of outages.
+
+use std::time::Duration;
+
+use howdah_core::command::{Failover, RecordOutage, RecordPresence};
+use howdah_core::journal::{DrillKind, KEPT_AT_MOST, OutageCause, OutageLoss};
+use howdah_core::report::{AgentFacts, LocalEvidence, MemberState, OutageWatch, Reported};
+use howdah_core::{MemberName, OperationError, Problem, WallTime};
+use howdah_testkit::situations::{self, Situation, assert_golden};
+
+#[test]
+fn each_situation_has_its_summary() {
+    let mut text = String::new();
+    for (name, situation) in situations::all() {
+        let summary = situation.overview().summary;
+        assert!(name.starts_with(&summary.state), "{name}: {summary:?}");
+        text += &format!("{name} ({})\n", summary.level.name());
+        let lines = [&summary.headline]
+            .into_iter()
+            .chain(&summary.details)
+            .chain([&summary.outlook, &summary.command]);
+        text.extend(lines.filter(|line| !line.is_empty()).map(|line| format!("  {line}\n")));
+    }
+    assert_golden(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/summary.txt"), &text);
+}
+
+#[test]
+fn a_candidate_needs_a_majority_and_the_ballots_of_the_synchronous_standbys() {
+    let candidates = |it: &Situation| howdah_core::message::list(&it.view().failover_candidates());
+    let mut it = Situation::healthy();
+    assert_eq!(candidates(&it), "n2, n3");
+    it.state.members.entry("n3".into()).and_modify(|member| member.tags.nofailover = true);
+    assert_eq!(candidates(&it), "n2");
+    it.state.fenced.insert("n3".into());
+    assert_eq!(candidates(&it), "");
+    (it.state.sync, it.state.settings.synchronous_mode) = Default::default();
+    assert_eq!(candidates(&it), "n2");
+    it.silence("n3", 6000);
+    assert_eq!(candidates(&it), "");
+}
+
+#[test]
+fn lag_is_unknown_without_a_recent_status_of_both_members() {
+    for (silent, expected) in [("", [true, true]), ("n3", [true, false]), ("n1", [false, false])] {
+        let mut it = Situation::healthy();
+        it.silence(silent, 6000);
+        let report = it.view().report();
+        assert_eq!(["n2", "n3"].map(|name| report.member(name).unwrap().lag.is_some()), expected);
+        assert!(it.view().last_lag(&"n2".into()).is_some());
+    }
+}
+
+fn observe(watch: &mut OutageWatch, it: &Situation, local: &LocalEvidence) -> Option<RecordOutage> {
+    watch.observe(&it.view(), local, it.wall)
+}
+
+/// n2 becomes the leader, and accepts writes.
+fn take_over(it: &mut Situation) {
+    it.open_election(it.wall, &["n2", "n3"]);
+    it.close_election(it.wall);
+    it.status("n3", |_| {});
+    it.status("n2", |status| (status.in_recovery, status.state) = (false, MemberState::Running));
+}
+
+#[test]
+fn an_outage_begins_with_the_last_evidence_and_not_when_it_is_noticed() {
+    for (wal_after_ms, expected_ms) in [(None, 5400), (Some(700), 4700)] {
+        let (mut it, mut watch) = (Situation::healthy(), OutageWatch::default());
+        let wal_received = wal_after_ms.map(|ms| it.now + Duration::from_millis(ms));
+        let local = LocalEvidence { wal_received, stopped: None };
+        for ms in [0, 4000, 1100] {
+            it.pass(ms);
+            it.status("n3", |_| {});
+            assert_eq!(observe(&mut watch, &it, &local), None);
+        }
+        it.pass(300);
+        take_over(&mut it);
+        let outage = observe(&mut watch, &it, &local).unwrap();
+        assert_eq!((outage.duration_ms, &outage.cause), (expected_ms, &OutageCause::LeaderSilent));
+        (0..2).for_each(|_| it.apply(outage.clone()));
+        let recorded = it.state.journal.outages.back().unwrap();
+        assert_eq!((it.state.journal.outages.len(), recorded.steps.len()), (3, 4));
+        assert_eq!(recorded.loss, OutageLoss::NoSynchronousCommit);
+    }
+}
+
+#[test]
+fn commits_that_wait_are_an_outage_unless_the_standbys_only_change() {
+    for (ms, expected) in [(100, None), (3000, Some(3000))] {
+        let (mut it, mut watch) =
+            (Situation { me: "n1".into(), ..Situation::healthy() }, OutageWatch::default());
+        observe(&mut watch, &it, &LocalEvidence::default());
+        let stopped = Some((it.now, OutageCause::StandbysMissing(Vec::new())));
+        it.pass(ms);
+        observe(&mut watch, &it, &LocalEvidence { wal_received: None, stopped });
+        assert_eq!(
+            observe(&mut watch, &it, &LocalEvidence::default()).map(|it| it.duration_ms),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_new_agent_estimates_an_outage_only_if_the_server_was_down_too() {
+    for (server_started, expected) in [(1, None), (3, Some((60_000, true)))] {
+        let mut it = Situation { me: "n1".into(), ..Situation::healthy() };
+        let agent = Some(AgentFacts { started_at: WallTime(2), ..AgentFacts::default() });
+        it.status("n1", |status| {
+            (status.agent, status.started_at) = (agent, Some(WallTime(server_started)))
+        });
+        let outage =
+            observe(&mut OutageWatch::new(Some(it.ago(60_000))), &it, &LocalEvidence::default());
+        assert_eq!(outage.map(|it| (it.duration_ms, it.is_estimate)), expected);
+    }
+}
+
+#[test]
+fn an_outage_outlasts_the_restart_of_the_agent() {
+    let mut it = Situation { me: "n1".into(), ..Situation::healthy() };
+    let agent = Some(AgentFacts { started_at: WallTime(2), ..AgentFacts::default() });
+    it.status("n1", |status| (status.agent, status.started_at) = (agent, Some(WallTime(1))));
+    let (mut watch, cause) =
+        (OutageWatch::new(Some(it.ago(60_000))), OutageCause::StandbysMissing(Vec::new()));
+    let stopped = Some((it.now, cause.clone()));
+    observe(&mut watch, &it, &LocalEvidence { wal_received: None, stopped });
+    let outage = observe(&mut watch, &it, &LocalEvidence::default()).unwrap();
+    assert_eq!((outage.duration_ms, outage.cause), (60_000, cause));
+}
+
+#[test]
+fn a_failover_that_repairs_an_outage_is_not_its_cause() {
+    let observed = OutageCause::ServerEnded;
+    for (before_ms, expected) in [(0, OutageCause::FailoverRequested), (60_000, observed.clone())] {
+        let mut it = Situation::healthy();
+        let (from, epoch, at) = (Some(it.term()), it.state.epoch(), it.wall);
+        it.apply(Failover {
+            epoch,
+            candidate: None,
+            allow_data_loss: false,
+            holder_is_stopped: false,
+            at,
+        });
+        take_over(&mut it);
+        let (began, duration_ms, cause) = (it.ago(before_ms), before_ms + 500, observed.clone());
+        it.apply(RecordOutage {
+            began,
+            duration_ms,
+            is_estimate: false,
+            cause,
+            from,
+            to: it.term(),
+        });
+        assert_eq!(it.state.journal.outages.back().unwrap().cause, expected);
+    }
+}
+
+#[test]
+fn each_change_of_presence_is_one_event() {
+    let mut it = Situation::healthy();
+    it.state.events.clear();
+    for is_present in [true, false, false, true, true] {
+        it.apply(RecordPresence { member: MemberName::from("n3"), is_present, at: it.wall });
+    }
+    let texts: Vec<_> = it.state.events.iter().map(howdah_core::Event::text).collect();
+    assert_eq!(texts, ["n3 became unreachable", "n3 is reachable again"]);
+}
+
+#[test]
+fn many_stalls_displace_no_failover() {
+    let mut it = Situation::healthy();
+    let first = it.state.journal.outages[0].began;
+    for nth in 0..=KEPT_AT_MOST as u64 {
+        let (began, cause) = (WallTime(it.wall.0 + nth), OutageCause::StandbysSilent(Vec::new()));
+        let (from, to) = (Some(it.term()), it.term());
+        it.apply(RecordOutage { began, duration_ms: 9000, is_estimate: false, cause, from, to });
+    }
+    let outages = &it.state.journal.outages;
+    assert_eq!((outages.len(), outages[0].began, outages[0].steps.len()), (KEPT_AT_MOST, first, 0));
+}
+
+#[test]
+fn commits_that_bypass_the_standbys_are_at_risk() {
+    let (mut it, problem) =
+        (Situation::healthy(), Problem::SyncCommitBypassed { first: Vec::new(), others: 1 });
+    let unmet = |it: &Situation| {
+        it.view().drill_checks(DrillKind::Failover, false).into_iter().find_map(|check| check.unmet)
+    };
+    assert_eq!(unmet(&it), None);
+    it.status("n1", |status| status.problems.push(Reported::Known(problem)));
+    assert_eq!(unmet(&it), Some(OperationError::MayLoseCommits));
+    assert!(it.overview().summary.outlook.ends_with("may be lost."));
+}
+
+#[test]
+fn refused_writes_hide_no_other_finding() {
+    let (mut it, problem) = (Situation::healthy(), Problem::ReadOnlyDefault(String::new()));
+    it.status("n1", |status| status.problems.push(Reported::Known(problem)));
+    it.state.fenced.insert("n3".into());
+    assert!(it.view().report().findings().contains(&howdah_core::report::Finding::NoCandidate));
+}

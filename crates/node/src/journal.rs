@@ -1,0 +1,112 @@
+//! Records events and outages in the replicated log. Nothing waits for this, and a failure affects no decision.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_core::command::{RecordIncident, RecordPresence};
+use howdah_core::incident::Incident;
+use howdah_core::report::ClusterView;
+use howdah_core::{BootInstant, Command, WallTime, level};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use crate::clock;
+use crate::handle::{NodeHandle, NotApplied, Proposer};
+
+/// A fault that occurs again and again is recorded only this often, because the log keeps a limited number of events.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
+const PROPOSAL_LIMIT: Duration = Duration::from_secs(10);
+/// A member that has no contact with a majority keeps an entry for this time.
+const WAIT_LIMIT: Duration = Duration::from_secs(3600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// When each kind of fault was last recorded.
+#[derive(Debug, Default)]
+pub(crate) struct Recorded(Mutex<BTreeMap<String, BootInstant>>);
+
+impl Recorded {
+    fn is_repeated(&self, incident: &Incident, now: BootInstant) -> bool {
+        let kind = match incident {
+            Incident::ServerEnded(_) => "end".to_owned(),
+            Incident::Killed(_) | Incident::LeaseExpired => "kill".to_owned(),
+            Incident::ScriptFailed { script, .. } => format!("script {script}"),
+            _ => return false,
+        };
+        let mut recorded = self.0.lock();
+        let is_repeated = recorded.get(&kind).is_some_and(|last| now.since(*last) < REPEAT_AFTER);
+        if !is_repeated {
+            recorded.insert(kind, now);
+        }
+        is_repeated
+    }
+}
+
+impl NodeHandle {
+    pub fn record_incident(self: &Arc<Self>, incident: Incident, at: WallTime) {
+        if !self.recorded.is_repeated(&incident, clock::boot()) {
+            self.record(RecordIncident {
+                member: self.me.clone(),
+                incident: incident.clipped(),
+                at,
+            });
+        }
+    }
+
+    /// Proposes the command as soon as a majority is reachable, unless members of an older version could not apply it.
+    pub fn record(self: &Arc<Self>, command: impl Into<Command>) {
+        let (node, command) = (self.clone(), command.into());
+        if command.required_level() > self.state().feature_level {
+            return;
+        }
+        // Only incidents would be recorded twice.
+        let may_repeat = !matches!(command, Command::RecordIncident(_));
+        tokio::spawn(timeout(WAIT_LIMIT, async move {
+            loop {
+                node.until(|view| view.raft.quorum.then_some(())).await;
+                match node.propose(command.clone(), Proposer::Member, PROPOSAL_LIMIT).await {
+                    Err(NotApplied::Log(_)) if may_repeat => sleep(CHECK_INTERVAL).await,
+                    Err(why) => return tracing::debug!(%why, "cannot record an event"),
+                    Ok(_) => return,
+                }
+            }
+        }));
+    }
+}
+
+/// While this member leads, it keeps the list of absent members in the log equal to what it sees.
+pub(crate) async fn record_presence(node: Arc<NodeHandle>) {
+    let started = clock::boot();
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let state = node.state();
+        let leads = state.held().is_some_and(|record| record.holder == node.me);
+        if !leads || state.feature_level < level::V0_3_0 {
+            continue;
+        }
+        let is_new = clock::boot().since(started) < node.timings().new_agent;
+        if let Some(change) = node.with_view(|view| presence_change(view, is_new))
+            && let Err(why) = node.propose(change, Proposer::Member, PROPOSAL_LIMIT).await
+        {
+            tracing::debug!(%why, "cannot record an event");
+        }
+    }
+}
+
+/// A new agent may lack the status of reachable members, and so may any agent that of a member that is just joining.
+fn presence_change(view: &ClusterView<'_>, is_new: bool) -> Option<RecordPresence> {
+    let (now, state) = (clock::wall(), view.state);
+    state.all_members().filter(|_| view.raft.quorum).find_map(|(name, _)| {
+        let (is_present, age) =
+            (view.recent_status(name).is_some(), view.status_of(name).map(|(_, age)| age));
+        let is_recent =
+            |it: &howdah_core::Event| it.member == *name && now.since(it.at) < REPEAT_AFTER;
+        let is_unknown = || age.is_none() && (is_new || state.events.iter().any(is_recent));
+        let differs = is_present == state.journal.absent.contains(name) && !is_unknown();
+        differs.then(|| RecordPresence {
+            member: name.clone(),
+            is_present,
+            at: now - age.unwrap_or_default(),
+        })
+    })
+}

@@ -1,0 +1,235 @@
+//! A cluster in each state that the summary distinguishes, for the golden files of all front ends.
+
+mod cluster;
+
+use std::time::Duration;
+
+use howdah_core::backup::{Archive, BACKUP, BackupProblem, Done, Ended, Run};
+use howdah_core::command::{SetFence, SetPause};
+use howdah_core::journal::OutageCause;
+use howdah_core::problem::{VacuumObstacle, Volume, VolumeState, WaitingCommits};
+use howdah_core::reason::Diagnostic;
+use howdah_core::report::{MemberState, Reported, Usage};
+use howdah_core::{
+    Bootstrap, ClusterState, Epoch, Incarnation, Operation, Position, Problem, Reason, Switchover,
+    Timeline, WallTime,
+};
+
+pub use cluster::Situation;
+
+/// A text that must be shown, not interpreted.
+pub const HOSTILE: &str = "<img src=x onerror=alert(1)>\"'&\u{1b}[2J\r\n\u{202e}";
+
+/// Compares a text with a file. With `UPDATE_GOLDENFILES=1`, it writes the file instead.
+#[allow(clippy::disallowed_methods, reason = "only tests call it")]
+pub fn assert_golden(path: &str, text: &str) {
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+        let dir = std::path::Path::new(path).parent().expect("the file is in a directory");
+        return std::fs::create_dir_all(dir)
+            .and_then(|()| std::fs::write(path, text))
+            .expect("the file can be written");
+    }
+    let expected = std::fs::read_to_string(path).unwrap_or_default();
+    let difference = expected.lines().zip(text.lines()).find(|(old, new)| old != new);
+    assert!(
+        expected == text,
+        "{path} differs, first in {difference:#?}; UPDATE_GOLDENFILES=1 updates it"
+    );
+}
+
+type Change = fn(&mut Situation);
+
+/// Each name begins with that of the state in the summary.
+const ALL: [(&str, Change); 16] = [
+    ("two_primaries", |it| {
+        it.stop_streaming("n3");
+        it.status("n3", |status| {
+            (status.in_recovery, status.reason) = (false, Reported::Text(String::new()))
+        });
+    }),
+    ("no_majority", no_majority),
+    ("commits_wait", commits_wait),
+    ("election", election),
+    ("not_writable_promotion", promotion),
+    ("not_writable_wraparound", wraparound),
+    ("leader_not_responding", |it| it.silence("n1", 2700)),
+    ("switchover", |it| {
+        it.state.switchover =
+            Some(Switchover { from: "n1".into(), epoch: it.state.epoch(), to: "n2".into() })
+    }),
+    ("maintenance", maintenance),
+    ("no_candidate", no_candidate),
+    ("no_candidate_without_majority", |it| it.silence("n3", 250_000)),
+    ("member_down", |it| {
+        it.stop_streaming("n3");
+        it.status("n3", |status| {
+            (status.state, status.running, status.in_recovery) =
+                (MemberState::Stopped, false, false)
+        });
+    }),
+    ("backup_overdue", backup_overdue),
+    ("problem", full_volume),
+    ("initializing", initializing),
+    ("healthy", |it| back_up(it, 3)),
+];
+
+pub fn all() -> Vec<(&'static str, Situation)> {
+    ALL.iter().map(|(name, _)| (*name, named(name))).collect()
+}
+
+/// One of [`all`], or `hostile_texts`.
+pub fn named(name: &str) -> Situation {
+    let mut situation = Situation::healthy();
+    let change = ALL.iter().find(|(known, _)| *known == name).map(|(_, change)| *change);
+    change.or((name == "hostile_texts").then_some(hostile_texts)).expect("the situation exists")(
+        &mut situation,
+    );
+    situation
+}
+
+fn no_majority(it: &mut Situation) {
+    ["n1", "n3"].into_iter().for_each(|name| it.silence(name, 21_000));
+    it.raft.quorum = false;
+    it.open_outage(21_000, OutageCause::NoMajority);
+    it.stop_streaming("n2");
+}
+
+fn commits_wait(it: &mut Situation) {
+    let waiting = WaitingCommits { missing: vec!["n2".into(), "n3".into()] };
+    it.state.settings.synchronous_mode_strict = true;
+    it.open_outage(41_000, OutageCause::StandbysMissing(waiting.missing.clone()));
+    it.status("n1", |status| {
+        status.waiting_commits = Some((Reported::Known(waiting), Duration::from_secs(41)))
+    });
+    ["n2", "n3"].into_iter().for_each(|name| it.stop_streaming(name));
+}
+
+fn lose_leader(it: &mut Situation) {
+    it.silence("n1", 5400);
+    it.open_outage(5400, OutageCause::LeaderSilent);
+    ["n2", "n3"].into_iter().for_each(|name| it.stop_streaming(name));
+}
+
+fn election(it: &mut Situation) {
+    lose_leader(it);
+    it.open_election(it.ago(400), &["n2"]);
+}
+
+fn promotion(it: &mut Situation) {
+    lose_leader(it);
+    it.open_election(it.ago(400), &["n2", "n3"]);
+    it.close_election(it.ago(200));
+    it.status("n2", |status| status.reason = Reported::Known(Reason::Promotes(Epoch(4))));
+}
+
+fn wraparound(it: &mut Situation) {
+    let held_by = Some(VacuumObstacle::Slot("forgotten".into()));
+    it.problem(
+        "n1",
+        Problem::Wraparound { database: "shop".into(), is_multixact: false, ids_left: 0, held_by },
+    );
+}
+
+fn maintenance(it: &mut Situation) {
+    let at = it.ago(3 * 3_600_000 - 60_000);
+    it.requested(at, Operation::Pause, SetPause { paused: true, at });
+    it.state.leader.iter_mut().for_each(|record| record.paused = true);
+}
+
+fn no_candidate(it: &mut Situation) {
+    it.state.settings.synchronous_mode = Default::default();
+    it.state.sync = Default::default();
+    for (name, ms) in [("n2", 480_000), ("n3", 420_000)] {
+        let at = it.ago(ms);
+        it.requested(
+            at,
+            Operation::Fence { member: name.into() },
+            SetFence { member: name.into(), fenced: true, at },
+        );
+        it.stop_streaming(name);
+        it.status(name, |status| {
+            (status.state, status.running, status.replay_lsn) = (MemberState::Stopped, false, None);
+            (status.reason, status.load.connections) = (Reported::Known(Reason::Fenced), None);
+        });
+    }
+}
+
+fn back_up(it: &mut Situation, hours_ago: u64) {
+    let at = it.ago(hours_ago * 3_600_000);
+    let run = Run {
+        id: 1,
+        task: BACKUP,
+        runner: "n3".into(),
+        epoch: Epoch(1),
+        at,
+        slot: None,
+        attempt: 1,
+    };
+    let result = Ok(Done::BackedUp { label: "F".into(), stored_bytes: 12 << 30 });
+    it.state.backups.results.push_back(Ended { run, at, result });
+    it.state.backups.archive = Some(Archive {
+        destination: "s3://backups".into(),
+        segment_size: 16 << 20,
+        opened_at: at,
+        first_timeline: Timeline(1),
+        next: Position::default(),
+        archived_at: at,
+        leader_lacks_next: false,
+        gap: None,
+        needs_backup: false,
+        flushes_asked: 0,
+        flushes_done: 0,
+        recoverable_since: Some(it.ago(14 * 86_400_000)),
+        backup_slot: at,
+        drill_slot: WallTime(0),
+    });
+}
+
+fn backup_overdue(it: &mut Situation) {
+    back_up(it, 31);
+    it.problem("n1", Problem::Backup(BackupProblem::Overdue { hours: 31 }));
+}
+
+fn full_volume(it: &mut Situation) {
+    let state = VolumeState::NearlyFull { free_mb: 900, total_mb: 200 << 10 };
+    it.problem(
+        "n3",
+        Problem::Volume { volume: Volume::Data, path: "/var/lib/howdah/data".into(), state },
+    );
+    it.status("n3", |status| {
+        status.load.volume = Some(Usage { used: 199 << 30, limit: 200 << 30 })
+    });
+}
+
+fn initializing(it: &mut Situation) {
+    let bootstrap =
+        Bootstrap::Granted { attempt: 1, member: "n1".into(), incarnation: Incarnation(0) };
+    let ClusterState { scope, members, settings, .. } = std::mem::take(&mut it.state);
+    it.state = ClusterState { scope, members, settings, bootstrap, ..ClusterState::default() };
+    for (name, state) in [
+        ("n1", MemberState::Initializing),
+        ("n2", MemberState::Stopped),
+        ("n3", MemberState::Stopped),
+    ] {
+        it.status(name, |status| {
+            let (member, node_id) = (status.member.clone(), status.node_id);
+            *status =
+                howdah_core::report::MemberStatus { member, node_id, state, ..Default::default() };
+        });
+    }
+}
+
+fn hostile_texts(it: &mut Situation) {
+    it.state.scope = HOSTILE.into();
+    for member in it.state.members.values_mut() {
+        member.tags.other.insert(HOSTILE.into(), HOSTILE.into());
+        (member.postgres_address, member.api_url) =
+            (HOSTILE.into(), format!("javascript:{HOSTILE}"));
+    }
+    it.problem("n1", Problem::NotStreaming(Diagnostic(HOSTILE.into())));
+    it.status("n3", |status| {
+        (status.reason, status.state) = (Reported::Text(HOSTILE.into()), HOSTILE.into())
+    });
+    maintenance(it);
+    it.state.audits.iter_mut().for_each(|audit| audit.who = format!("operator {HOSTILE} (token)"));
+}
