@@ -1,4 +1,4 @@
-# PostgreSQL, pgBackRest and Howdah. `make image` builds it, with the program `howdah` in the context.
+# PostgreSQL, pgBackRest, PgBouncer and Howdah. `make image` builds it, with the program `howdah` in the context.
 #
 # It is not derived from the image `postgres`, whose stop signal would skip the switchover, and whose VOLUME would hide a
 # missing mount.
@@ -20,7 +20,7 @@ RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
         add ca-certificates gnupg postgresql-common; \
         /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y; \
     fi; \
-    add "postgresql-$PG_MAJOR" pgbackrest ca-certificates libnss-wrapper locales tzdata xz-utils zstd; \
+    add "postgresql-$PG_MAJOR" pgbackrest pgbouncer ca-certificates libnss-wrapper locales tzdata xz-utils zstd; \
     localedef --inputfile en_US --charmap UTF-8 en_US.UTF-8; \
     apt-get clean; \
     rm -rf /var/lib/apt/lists/* /etc/ssl/private/ssl-cert-snakeoil.key; \

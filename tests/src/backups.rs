@@ -14,7 +14,7 @@ use crate::process::KillOnDrop;
 use crate::{Cluster, keys, wait_for};
 
 pub const PGBACKREST: &str = "/var/tmp/howdah-backups/pgbackrest";
-const RCLONE: &str = "/var/tmp/howdah-backups/rclone/bin/rclone";
+pub const RCLONE: &str = "/var/tmp/howdah-backups/rclone/bin/rclone";
 /// In `Options::extra`, this stands for a port of each member.
 pub const BACKUP_PORT: &str = "BACKUP_PORT";
 pub const SECRET: &str = "s3-secret-for-tests-only";

@@ -1,5 +1,6 @@
 //! Clients that connect through the proxy for each write, and record its outcome.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -168,6 +169,17 @@ pub fn writes(attempts: &[Attempt]) -> Vec<AcknowledgedWrite> {
         _ => None,
     };
     attempts.iter().filter_map(write).collect()
+}
+
+/// Fails if the server lacks an acknowledged write.
+pub async fn check_rows(config: &Config, attempts: &[Attempt]) -> Result<()> {
+    let rows = session(config).await?.query("SELECT id FROM t", &[]).await?;
+    let present: BTreeSet<i64> = rows.iter().map(|row| row.get(0)).collect();
+    let is_lost =
+        |it: &&Attempt| matches!(it.outcome, Outcome::Wrote { id, .. } if !present.contains(&id));
+    let lost = attempts.iter().filter(is_lost).count();
+    ensure!(lost == 0, "{lost} of {} acknowledged rows are lost", writes(attempts).len());
+    Ok(())
 }
 
 /// The errors of attempts in which the client could not connect.

@@ -225,6 +225,7 @@ impl Agent {
         if end == End::Orderly {
             // First, because a container can be killed while sessions remain.
             context.node.log.transfer_leadership().await;
+            tokio::time::sleep(context.node.config.proxy.stop_delay).await;
             client_access.drain(context.node.config.proxy.drain_timeout).await;
             callbacks.finish().await;
         }

@@ -3,6 +3,8 @@
 
 #[doc(hidden)]
 pub mod fuzzing;
+mod http_client;
+pub mod kubernetes;
 pub mod logs;
 pub mod metrics;
 mod notifications;

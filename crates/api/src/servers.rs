@@ -23,7 +23,7 @@ use crate::peer_service::PeerService;
 use crate::rest::serve::OwnCertificates;
 use crate::rest::{self, Rest};
 use crate::tokens::TokenStore;
-use crate::{notifications, scheduler};
+use crate::{kubernetes, notifications, scheduler};
 
 /// Concurrent calls on one connection. A member needs only a few.
 const MAX_STREAMS: u32 = 256;
@@ -86,6 +86,9 @@ pub async fn serve(
     node.tasks.spawn("scheduled operations", node.clone(), scheduler::run);
     if let Some(postgres) = postgres {
         node.tasks.spawn("scheduled drills", (node.clone(), postgres), scheduler::run_drills);
+    }
+    if node.config.labels_pods && !node.config.is_witness {
+        node.tasks.spawn("labels of the pods", node.clone(), kubernetes::labels::run);
     }
     if let Some(webhook) = node.config.webhook.clone() {
         node.tasks.spawn("notifications", (node.clone(), webhook), notifications::run);

@@ -28,7 +28,7 @@ impl Config {
     }
 
     /// Checks the parameters in these cluster-wide settings with this machine's PostgreSQL.
-    pub(super) fn check_parameters(&self, settings: &howdah_core::Settings) -> Vec<Finding> {
+    pub fn check_parameters(&self, settings: &howdah_core::Settings) -> Vec<Finding> {
         let mut config = self.clone();
         config.bootstrap.settings = settings.clone();
         config.postgresql.parameters.clear();

@@ -90,6 +90,8 @@ pub struct Config {
     pub name: MemberName,
     /// The member has no PostgreSQL. Of `postgresql`, only `data_dir` is used, for the files beside it.
     pub is_witness: bool,
+    /// As the leader, this member labels the pods in Kubernetes.
+    pub labels_pods: bool,
     /// The timers of Raft, and the default `ttl` of a new cluster.
     pub profile: Profile,
     pub log: LogConfig,

@@ -15,6 +15,8 @@ pub struct ProxyConfig {
     pub limits: Limits,
     /// `None` means one per core, but at most four.
     pub threads: Option<usize>,
+    /// How long a stop keeps the ports open.
+    pub stop_delay: Duration,
     /// How long a stop waits for the sessions with the servers of other members.
     pub drain_timeout: Duration,
     /// Standbys with a larger lag get no read-only connections.
@@ -64,6 +66,7 @@ pub(super) fn read(top: &Section<'_>) -> ProxyConfig {
             send_proxy_protocol: section.value("send_proxy_protocol"),
         },
         threads: threads.map(|count| section.resolved("threads", count.min(64))),
+        stop_delay: section.value("stop_delay"),
         drain_timeout: section.value("drain_timeout"),
         max_lag_bytes: section.value("max_lag"),
         primary_reads: match section.value::<String>("primary_reads").as_str() {

@@ -33,6 +33,7 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
         scope,
         name,
         is_witness: top.value("witness"),
+        labels_pods: top.value("label_pods"),
         profile,
         log: log::read(&top),
         restapi: rest::read(&top, &raft, tls.is_some()),

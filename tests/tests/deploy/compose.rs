@@ -1,11 +1,10 @@
 //! Each file in deploy/compose: the commands of its users, a stop of the leader's container, and `down` and `up`.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::ProxyClients;
-use howdah_tests::proxy_clients::{Attempt, Outcome, longest_gaps, session};
+use howdah_tests::proxy_clients::{check_rows, longest_gaps, session};
 use tokio_postgres::Config;
 
 use super::docker::Docker;
@@ -87,18 +86,10 @@ impl Deployment {
             }
             ensure!(round < ROUNDS, "a stop interrupts writes much longer than a switchover");
         }
-        let acknowledged = acknowledged(clients).await;
+        let attempts = clients.finish().await;
         self.docker.run("compose down; compose up -d")?;
         self.docker.healthy(4).await?;
-        self.check_rows(&acknowledged).await
-    }
-
-    async fn check_rows(&self, acknowledged: &BTreeSet<i64>) -> Result<()> {
-        let rows = session(&self.client).await?.query("SELECT id FROM t", &[]).await?;
-        let lost = acknowledged.difference(&rows.iter().map(|row| row.get(0)).collect()).count();
-        println!("rows lost: {lost} of {}", acknowledged.len());
-        ensure!(lost == 0, "{lost} rows are lost");
-        Ok(())
+        check_rows(&self.client, &attempts).await
     }
 
     async fn has_backup(&self, member: &str) -> Result<()> {
@@ -111,11 +102,6 @@ impl Deployment {
             )
             .await
     }
-}
-
-async fn acknowledged(clients: ProxyClients) -> BTreeSet<i64> {
-    let id = |it: Attempt| if let Outcome::Wrote { id, .. } = it.outcome { Some(id) } else { None };
-    clients.finish().await.into_iter().filter_map(id).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +123,7 @@ async fn the_short_file_survives_a_killed_leader_and_a_failure_of_dns() -> Resul
     let clients = it.clients();
     let outage = it.interruption(&clients, &format!("docker kill $P-{}", it.leader("n1")?)).await?;
     println!("without writes: docker kill {:.2} s", outage.as_secs_f64());
-    it.check_rows(&acknowledged(clients).await).await?;
+    check_rows(&it.client, &clients.finish().await).await?;
     docker.passed()
 }
 
@@ -163,7 +149,7 @@ async fn patroni_with_two_ports() -> Result<()> {
             "docker exec $P-patroni-replica1 pg_basebackup -U postgres -D /backup/base -Ft -z -P -c fast 2>&1",
             "100%",
         ),
-        ("curl -fs http://$HOST:7000/ui/", "Accepting writes"),
+        ("curl -fsL http://$HOST:7000/stats", "Accepting writes"),
         ("docker logs $P-patroni-master 2>&1", "database system is ready to accept connections"),
     ] {
         it.docker.expect(line, part)?;

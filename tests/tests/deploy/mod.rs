@@ -1,8 +1,9 @@
-//! The image, the Compose files and the packages, used with the command lines that users type.
+//! The image, the Compose files, the Helm chart and the packages, used with the command lines that users type.
 
 mod compose;
 mod docker;
 mod image;
+mod kubernetes;
 mod package;
 
 use std::collections::BTreeMap;

@@ -59,6 +59,7 @@ pub async fn run(
             () = rest::serve::serve(listener, Access::Insecure, None, router) => {}
             () = stop => {}
         }
+        tokio::time::sleep(config.proxy.stop_delay).await;
         proxy.drain(config.proxy.drain_timeout).await;
     };
     tokio::select! {

@@ -56,6 +56,8 @@ impl Page {
         let name = match serve::route(&parts.uri) {
             Some(Ok(name)) => name,
             Some(Err(response)) => return response,
+            // Where HAProxy usually has its page.
+            None if parts.uri.path() == "/stats" => return serve::redirect("ui/"),
             None => {
                 let remedy = "use /ready, /metrics or /ui/, or ask a member";
                 return Answer::error(404, "a proxy has no such path", remedy).into_response();

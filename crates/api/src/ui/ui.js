@@ -3,19 +3,25 @@
 'use strict';
 
 const SILENCE_LIMIT_S = 5;
-const find = (query) => document.querySelector(query);
+/** @param {string} query An element that each page has. */
+const part = (query) => /** @type {HTMLElement} */ (document.querySelector(query));
 let lastMessage = Date.now();
+/** @type {EventSource | null} */
 let stream = null;
 
-/** Makes `old` equal to `fresh`. Nodes are kept where possible, and with them the focus, a selection and open details. */
+/**
+ * Makes `old` equal to `fresh`. Nodes are kept where possible, and with them the focus, a selection and open details.
+ * @param {ChildNode} old
+ * @param {ChildNode} fresh
+ */
 function morph(old, fresh) {
   if (old.isEqualNode(fresh)) return;
   if (old.nodeName !== fresh.nodeName) {
     old.replaceWith(fresh);
     return;
   }
-  if (old.nodeType === Node.TEXT_NODE) {
-    old.data = fresh.data;
+  if (!(old instanceof Element && fresh instanceof Element)) {
+    old.nodeValue = fresh.nodeValue;
     return;
   }
   for (const { name } of [...old.attributes]) {
@@ -27,30 +33,38 @@ function morph(old, fresh) {
   morphChildren(old, [...fresh.childNodes]);
 }
 
-/** A child with an id is matched by it, and any other child by its position. */
+/** @param {ChildNode} node */
+const idOf = (node) => (node instanceof Element ? node.id : '');
+
+/**
+ * A child with an id is matched by it, and any other child by its position.
+ * @param {Element} parent
+ * @param {ChildNode[]} children
+ */
 function morphChildren(parent, children) {
-  const ids = new Set(children.map((child) => child.id));
+  const ids = new Set(children.map(idOf));
   for (const child of [...parent.children]) {
     if (child.id && !ids.has(child.id)) child.remove();
   }
   children.forEach((child, index) => {
     const present = parent.childNodes[index];
-    if (present && (present.id || '') === (child.id || '')) morph(present, child);
-    else parent.insertBefore(child, present ?? null);
+    if (present && idOf(present) === idOf(child)) morph(present, child);
+    else parent.insertBefore(child, present || null);
   });
-  while (parent.childNodes.length > children.length) parent.lastChild.remove();
+  while (parent.childNodes.length > children.length) parent.childNodes[children.length].remove();
 }
 
+/** @param {string} text */
 function update(text) {
-  const before = find('main').dataset.state;
+  const before = part('main').dataset.state;
   const fresh = new DOMParser().parseFromString(text, 'text/html');
-  for (const part of ['header', 'main']) morph(find(part), fresh.querySelector(part));
-  const { state, level, title } = find('main').dataset;
+  for (const element of fresh.querySelectorAll('body > header, main')) morph(part(element.localName), element);
+  const { state, level, title = '' } = part('main').dataset;
   document.title = title;
-  const icon = find('link[rel=icon]');
-  if (!icon.href.endsWith(`/icon-${level}.svg`)) icon.href = `icon-${level}.svg`;
+  const icon = part('link[rel=icon]');
+  if (icon.getAttribute('href') !== `icon-${level}.svg`) icon.setAttribute('href', `icon-${level}.svg`);
   // A screen reader announces a new state, but not each second of its duration.
-  if (state !== before) find('#announcement').textContent = find('#headline').textContent;
+  if (state !== before) part('#announcement').textContent = part('#headline').textContent;
 }
 
 function connect() {
@@ -62,7 +76,7 @@ function connect() {
     if (data) update(data);
     showSilence();
     // A browser has only six connections to a server, so a hidden tab asks at intervals, for its title and icon.
-    if (document.hidden) {
+    if (document.hidden && stream) {
       stream.close();
       stream = null;
     }
@@ -76,15 +90,15 @@ function showSilence() {
     if (isSilent || !document.hidden) connect();
     return;
   }
-  find('#disconnected').hidden = !isSilent;
+  part('#disconnected').hidden = !isSilent;
   document.body.classList.toggle('outdated', isSilent);
   if (!isSilent) return;
-  find('#silence').textContent = seconds < 120 ? `${seconds} s` : `${Math.floor(seconds / 60)} min`;
-  document.title = `no response · ${find('.brand').textContent}`;
+  part('#silence').textContent = seconds < 120 ? `${seconds} s` : `${Math.floor(seconds / 60)} min`;
+  document.title = `no response · ${part('.brand').textContent}`;
   // A connection to a machine that has failed can stay open for minutes.
   if (seconds % SILENCE_LIMIT_S === 0) connect();
 }
 
-find('#silence').setAttribute('aria-hidden', 'true');
+part('#silence').setAttribute('aria-hidden', 'true');
 setInterval(showSilence, 1000);
 connect();

@@ -31,6 +31,9 @@ pub struct ApplyArgs {
     /// Maximum time for new members to become ready, in seconds
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "600")]
     pub wait: Duration,
+    /// Leave restarts that parameters need to `howdah restart --pending --rolling`
+    #[arg(long)]
+    pub no_restart: bool,
     /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force")]
     pub yes: bool,
@@ -60,10 +63,15 @@ struct Apply<'a> {
 }
 
 pub(super) async fn run(global: &Global, args: &ApplyArgs) -> Result<u8, Failure> {
-    let dir = args.file.parent().unwrap_or(Path::new(""));
-    let desired = Desired::read(&edit_config::read(&args.file)?, dir);
-    let desired =
-        desired.map_err(|why| Failure::Usage(format!("{}: {why}", args.file.display())))?;
+    to(read(&args.file)?, global, args).await
+}
+
+pub(super) fn read(file: &Path) -> Result<Desired, Failure> {
+    let desired = Desired::read(&edit_config::read(file)?, file.parent().unwrap_or(Path::new("")));
+    desired.map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))
+}
+
+pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> Result<u8, Failure> {
     let apply = Apply { global, args, endpoints: client::endpoints(global)?, desired };
     let (view, settings) = apply.difference().await?;
     if global.output == Format::Table {
@@ -108,8 +116,8 @@ impl Apply<'_> {
         view.settings = settings.changes.iter().map(Into::into).collect();
         view.warnings.clone_from(&settings.warnings);
         view.objects = self.provision(true).await?;
-        view.restart =
-            has_pending_restart(&status) || settings.changes.iter().any(|it| it.needs_restart);
+        view.restart = !self.args.no_restart
+            && (has_pending_restart(&status) || settings.changes.iter().any(|it| it.needs_restart));
         let lists = [&view.added_members, &view.removed_members, &view.objects];
         view.changed =
             view.restart || !view.settings.is_empty() || lists.iter().any(|it| !it.is_empty());
@@ -157,7 +165,8 @@ impl Apply<'_> {
         let (status, removed) = (self.reach().await?.status, &view.removed_members);
         let code =
             member::remove_all(self.global, &self.endpoints, &status, removed, false).await?;
-        if code != DONE || !has_pending_restart(&self.reach().await?.status) {
+        if code != DONE || self.args.no_restart || !has_pending_restart(&self.reach().await?.status)
+        {
             return Ok(code);
         }
         let rolling =

@@ -7,6 +7,7 @@ mod adopt;
 mod agent;
 pub(crate) mod apply;
 mod backup;
+mod chart;
 pub mod config;
 pub(crate) mod doctor;
 mod drill;
@@ -76,6 +77,9 @@ pub enum Command {
     /// The agent, started by the guard
     #[command(hide = true)]
     Agent(agent::StartedAgentArgs),
+    /// A step of the Helm chart, started by its Jobs
+    #[command(hide = true)]
+    Chart(chart::ChartArgs),
     /// Run only the proxy, without PostgreSQL and without a vote
     #[command(after_long_help = "Examples:\n  howdah proxy -c /etc/howdah/proxy.yml")]
     Proxy(agent::AgentArgs),
@@ -258,6 +262,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
     let result = match cli.command {
         Command::Run(args) => run::run(&global, &args),
         Command::Agent(args) => agent::run(&global, &args),
+        Command::Chart(args) => block_on(chart::run(&global, &args)),
         Command::Proxy(args) => block_on(proxy::run(&global, &args)),
         Command::Ready(args) => block_on(ready::run(&global, &args)),
         Command::Init(args) => init::run(&global, &args),

@@ -175,10 +175,7 @@ impl Restarts<'_> {
     }
 
     async fn switch_over(&self, leader: &str, candidate: &str) -> Result<(), Failure> {
-        let (leader, candidate) = (leader.to_owned(), candidate.to_owned());
-        let request = SwitchoverRequest { leader, candidate, ..Default::default() };
-        let stream = client::reach(&self.endpoints).await?.client.switchover(request).await?;
-        match follow(self.global.output, false, stream.into_inner()).await? {
+        match super::switchover::to(self.global.output, &self.endpoints, leader, candidate).await? {
             DONE => Ok(()),
             _ => Err(stopped("the switchover was not completed")),
         }

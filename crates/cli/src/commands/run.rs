@@ -66,7 +66,7 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
         agent_restart: !args.no_agent_restart,
         drop_to: drop_to(&config)?,
         use_cgroup: CgroupMode::Auto,
-        stop_grace: config.stop_timeout + config.handover_timeout + GRACE,
+        stop_grace: config.stop_timeout + config.handover_timeout + config.proxy.stop_delay + GRACE,
         parent_death: args.die_with_parent,
         vip: config.vip.clone().filter(|_| !config.is_witness),
         ..GuardOptions::default()

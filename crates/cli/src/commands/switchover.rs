@@ -6,8 +6,8 @@ use howdah_rpc::convert::named;
 
 use super::act::{Confirm, confirm, follow, show_cluster};
 use super::schedule;
-use crate::args::{Global, When};
-use crate::client;
+use crate::args::{Format, Global, When};
+use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure};
 
 #[derive(Debug, clap::Args)]
@@ -65,4 +65,17 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
         show_cluster(global.output, &client::reach(&endpoints).await?)?;
     }
     Ok(code)
+}
+
+/// A switchover as a step of another command. An empty name means any member.
+pub(super) async fn to(
+    format: Format,
+    endpoints: &Endpoints,
+    leader: &str,
+    candidate: &str,
+) -> Result<u8, Failure> {
+    let (leader, candidate) = (leader.to_owned(), candidate.to_owned());
+    let request = SwitchoverRequest { leader, candidate, ..Default::default() };
+    let stream = client::reach(endpoints).await?.client.switchover(request).await?;
+    follow(format, false, stream.into_inner()).await
 }

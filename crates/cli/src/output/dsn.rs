@@ -93,7 +93,7 @@ fn libpq(target: &Target) -> String {
 }
 
 /// Percent-encodes characters that are special in a URI.
-fn encoded(value: &str) -> String {
+pub fn encoded(value: &str) -> String {
     let mut text = String::new();
     for byte in value.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {

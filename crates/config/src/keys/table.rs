@@ -44,6 +44,7 @@ pub const KEYS: &[Key] = &[
     // PostgreSQL truncates application_name to 63 bytes. Standbys append a dash and a data id to the member's name.
     key("name", Name(46), Required("write this member's name, for example `name: n1`"), Restart, "Name of this member, unique in the cluster."),
     own("witness", Boolean, Fixed("false"), Restart, "This member is a [witness](members.md#witness): it votes, but has no PostgreSQL and no proxy. It needs no section `postgresql`."),
+    own("label_pods", Boolean, Fixed("false"), Restart, "In Kubernetes, the leader [labels the pods](kubernetes.md#services) of the members, which must have their names."),
     own("profile", Choice(&["default", "fast"]), Fixed("default"), Restart, "Timers of Raft, and the default `ttl` of a new cluster: 5 s or 2 s."),
     own("user", Text("name"), Fixed("postgres"), Restart, "If root starts Howdah, the agent and PostgreSQL run as this OS user."),
     own("insecure", Boolean, Fixed("false"), Restart, "Allows access without authentication: to REST and, if `tls` is not set, also to gRPC. Anyone who can connect can then control the cluster."),
@@ -84,6 +85,7 @@ pub const KEYS: &[Key] = &[
     own("proxy.hold_limit", Number(0, i64::MAX), Fixed("1000"), Restart, "Maximum number of waiting connections, for each port."),
     own("proxy.max_connections", Number(1, i64::MAX), Fixed("10000"), Restart, "Maximum number of connections, for each port. Each needs two open files."),
     own("proxy.idle_timeout", at_least(0), Fixed("0"), Restart, "Ends sessions without any traffic for this time. 0 means never."),
+    own("proxy.stop_delay", Millis(0, 10_000), Fixed("0"), Restart, "When Howdah stops, the proxy accepts connections for this time after PostgreSQL has stopped, so that a load balancer can notice. With 0, its ports close at once."),
     own("proxy.drain_timeout", Millis(0, 10_000), Fixed("5s"), Restart, "When Howdah stops, sessions with the servers of other members can continue for this time."),
     own("proxy.max_lag", Size, Fixed("16MB"), Restart, "A standby with a larger lag gets no new connections from the read-only port."),
     own("proxy.primary_reads", Choice(&["never", "fallback", "always"]), Fixed("never"), Restart, "Whether the read-only port may lead to the primary: never, only if no standby is suitable, or in the same way as to a standby."),

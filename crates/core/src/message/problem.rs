@@ -27,7 +27,8 @@ impl Display for Problem {
             Self::UnguardedServer => f.write_str(
                 "PostgreSQL was started outside Howdah, and can become a second primary: stop it with `pg_ctl stop`",
             ),
-            Self::CommandRefused(_) | Self::TaskEnded { .. } | Self::WeakPassword | Self::NotificationsFail(_) => agent(self, f),
+            Self::CommandRefused(_) | Self::TaskEnded { .. } | Self::WeakPassword | Self::NotificationsFail(_)
+            | Self::PodsNotLabeled(_) => agent(self, f),
             Self::Wraparound { .. } | Self::ReadOnlyDefault(_) => writes(self, f),
             Self::CertificatesNotLoaded(_)
             | Self::CertificateEnds(_)
@@ -161,6 +162,10 @@ fn agent(problem: &Problem, f: &mut Formatter<'_>) -> Result {
         Problem::CommandRefused(cause) => write!(
             f,
             "the replicated log refuses a command of this member: correct the cause ({cause})"
+        ),
+        Problem::PodsNotLabeled(cause) => write!(
+            f,
+            "the pods cannot be labeled, so a Service may lead to one that has failed: correct the cause ({cause})"
         ),
         Problem::NotificationsFail(cause) => write!(
             f,

@@ -159,6 +159,7 @@ pub enum Problem {
     /// `default_transaction_read_only` is on for all roles and databases. The text says where it is set.
     ReadOnlyDefault(String),
     NotificationsFail(Diagnostic),
+    PodsNotLabeled(Diagnostic),
     /// The replicated state does not accept this member's record.
     RecordRejected(crate::Rejection),
     /// A background task has panicked or returned, and was started again.

@@ -102,6 +102,8 @@ pub enum ProblemKind {
     ReadOnlyDefault,
     /// The webhook does not accept notifications.
     Notifications,
+    /// The leader cannot set the labels of the pods in Kubernetes.
+    PodLabels,
     /// The background task with this name has ended.
     Task(String),
 }

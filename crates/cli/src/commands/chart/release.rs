@@ -1,0 +1,176 @@
+//! What the chart tells its Jobs, and which changes of it a cluster can survive.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use howdah_core::report::{ClusterReport, MemberReport};
+use serde::Deserialize;
+
+use super::secrets::Login;
+use crate::failure::Failure;
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Release {
+    pub scope: String,
+    /// In the order of their ordinals.
+    pub servers: Vec<String>,
+    pub witness: Option<String>,
+    /// A hash of the pod templates. Each member has that of its pod in the tag `revision`.
+    pub revision: String,
+    /// Neither Kubernetes nor a Job restarts a member.
+    pub supervised: bool,
+    pub hibernates: bool,
+    /// The Secrets that get a generated password.
+    pub secrets: BTreeMap<String, Option<Login>>,
+    pub raft_secret: String,
+    pub ca_secret: String,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "{0} cannot be removed while the cluster hibernates or has no majority; start it with its present members first"
+    )]
+    RemovalWhileDown(String),
+    #[error(
+        "the image has PostgreSQL {image}, but the data is of version {data}; use an image of that version, or move the \
+         data to a new release"
+    )]
+    OtherMajor { image: u32, data: u32 },
+    #[error(
+        "{down} is not ready, and the update would stop {next}, too; repair {down} first, or set \
+         primaryUpdateStrategy=supervised and delete its pod"
+    )]
+    MemberDown { down: String, next: String },
+}
+
+impl Release {
+    /// `None` if the directory has no release.
+    pub fn read(dir: &Path) -> Result<Option<Self>, Failure> {
+        let file = dir.join("release.json");
+        let bytes = match std::fs::read(&file) {
+            Err(why) if why.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(Failure::io(file.display()))?,
+        };
+        serde_json::from_slice(&bytes)
+            .map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))
+    }
+
+    /// In the reverse order of an update.
+    pub fn members(&self) -> impl DoubleEndedIterator<Item = &String> {
+        self.witness.iter().chain(&self.servers)
+    }
+
+    pub fn surplus<'a>(&self, names: impl Iterator<Item = &'a String>) -> Vec<String> {
+        names.filter(|name| self.members().all(|own| own != *name)).cloned().collect()
+    }
+
+    fn is_current(&self, member: &MemberReport) -> bool {
+        member.tags.get("revision") == Some(&self.revision)
+    }
+
+    /// `status` is `None` if the cluster has no majority. `major` is the version of PostgreSQL in the new image.
+    pub fn check(
+        &self,
+        installed: &Self,
+        status: Option<&ClusterReport>,
+        major: Option<u32>,
+    ) -> Result<(), Refusal> {
+        let Some(status) = status else {
+            let surplus = self.surplus(installed.members());
+            return if surplus.is_empty() {
+                Ok(())
+            } else {
+                Err(Refusal::RemovalWhileDown(surplus.join(", ")))
+            };
+        };
+        let data = status.members.iter().find_map(|it| it.server_version).map(|it| it / 10_000);
+        if let Some((image, data)) = major.zip(data).filter(|(image, data)| image != data) {
+            return Err(Refusal::OtherMajor { image, data });
+        }
+        if self.supervised || self.hibernates || status.leader.is_none() {
+            return Ok(());
+        }
+        // A StatefulSet waits only for the pods that it has replaced already.
+        let mut in_order = self.members().rev().filter_map(|name| status.any_member(name));
+        let next = in_order.find(|it| it.is_ready && !self.is_current(it));
+        match next.zip(in_order.find(|it| !it.is_ready)) {
+            Some((next, down)) => {
+                Err(Refusal::MemberDown { down: down.name.0.clone(), next: next.name.0.clone() })
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// What one of these members still lacks.
+    pub fn awaited(
+        &self,
+        status: &ClusterReport,
+        names: &[String],
+        needs_revision: bool,
+    ) -> Option<String> {
+        names.iter().rev().find_map(|name| match status.any_member(name) {
+            None => Some(format!("{name} has not joined")),
+            Some(it) if needs_revision && !self.is_current(it) => {
+                Some(format!("{name} has not been updated"))
+            }
+            // The new values may be its repair, which is then up to the operator.
+            Some(it) if self.supervised && !self.is_current(it) => None,
+            Some(it) => (!it.is_ready).then(|| format!("{name} is not ready: {}", it.reason)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use howdah_testkit::situations::Situation;
+
+    use super::*;
+
+    fn release(servers: usize, revision: &str) -> Release {
+        let servers = (1..=servers).map(|number| format!("n{number}")).collect();
+        Release { servers, revision: revision.to_owned(), ..Release::default() }
+    }
+
+    fn status(down: &str) -> ClusterReport {
+        let mut status = Situation::healthy().view().report();
+        for member in &mut status.members {
+            (member.is_ready, member.server_version) = (member.name.0 != down, Some(170_004));
+            member.tags.insert("revision".to_owned(), "old".to_owned());
+        }
+        status
+    }
+
+    #[test]
+    fn an_update_stops_no_second_member() {
+        let (old, new) = (release(3, "old"), release(3, "new"));
+        let check = |it: &Release, down| it.check(&old, Some(&status(down)), Some(17));
+        assert_eq!(
+            check(&new, "n2"),
+            Err(Refusal::MemberDown { down: "n2".into(), next: "n3".into() })
+        );
+        let supervised = Release { supervised: true, ..new.clone() };
+        for (release, down) in [(&new, ""), (&new, "n3"), (&old, "n1"), (&supervised, "n1")] {
+            assert_eq!(check(release, down), Ok(()), "{down}");
+        }
+        assert_eq!(
+            new.awaited(&status(""), &new.servers, true).unwrap(),
+            "n3 has not been updated"
+        );
+        assert_eq!(supervised.awaited(&status("n1"), &new.servers, false), None);
+    }
+
+    #[test]
+    fn a_cluster_that_is_down_accepts_everything_but_a_removal() {
+        let check = |servers| release(servers, "new").check(&release(5, "old"), None, None);
+        assert_eq!(check(3), Err(Refusal::RemovalWhileDown("n4, n5".into())));
+        assert_eq!((check(5), check(6)), (Ok(()), Ok(())));
+    }
+
+    #[test]
+    fn another_major_version_is_refused() {
+        let checked = release(3, "new").check(&release(3, "old"), Some(&status("")), Some(18));
+        assert_eq!(checked, Err(Refusal::OtherMajor { image: 18, data: 17 }));
+    }
+}

@@ -1,0 +1,99 @@
+{{- define "howdah.selector" -}}
+app.kubernetes.io/name: howdah
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* The servers and the witness, but not the Jobs. */}}
+{{- define "howdah.memberSelector" -}}
+matchLabels: {{- include "howdah.selector" . | nindent 2 }}
+matchExpressions: [{ key: app.kubernetes.io/component, operator: In, values: [server, witness] }]
+{{- end }}
+
+{{/* Arguments: the root, and what follows the release's name. The result ends within the labels. */}}
+{{- define "howdah.metadata" -}}
+{{- $ := first . -}}
+name: {{ print $.Release.Name (last .) | quote }}
+namespace: {{ $.Release.Namespace | quote }}
+labels: {{- include "howdah.selector" $ | nindent 2 }}
+{{- end }}
+
+{{/* This and the other templates that compute values return JSON or YAML. */}}
+{{- define "howdah.servers" -}}
+{{- range until (int .Values.instances) }}
+- {{ $.Release.Name }}-{{ add1 . }}
+{{- end }}
+{{- end }}
+
+{{- define "howdah.witness" -}}
+{{ if .Values.witness.enabled }}{{ .Release.Name }}-witness-1{{ end }}
+{{- end }}
+
+{{- define "howdah.members" -}}
+{{ append (include "howdah.servers" . | fromYamlArray) (include "howdah.witness" .) | compact | toJson }}
+{{- end }}
+
+{{- define "howdah.domain" -}}
+{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The Services for clients. Each leads to a proxy, which finds the right server even if a label is out of date. */}}
+{{- define "howdah.services" -}}
+rw: { port: 5000, labels: { howdah/role: primary } }
+ro: { port: 5001, labels: { howdah/role: replica } }
+r: { port: 5002, labels: { howdah/reachable: "true" } }
+{{- if .Values.pooler.enabled }}
+pooler-rw: { port: 6432, labels: { howdah/role: primary }, pools: rw }
+{{- if .Values.pooler.readOnly }}
+pooler-ro: { port: 6433, labels: { howdah/role: replica }, pools: ro }
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+The keys of Secrets that the release uses, by the names of their files. `value` says where the values name the Secret.
+Only the Jobs read those with a `role`.
+*/}}
+{{- define "howdah.secrets" -}}
+{{- $v := .Values }}
+{{- $all := dict
+  "raft" (dict "value" "raft" "name" $v.raft.existingSecret)
+  "superuser" (dict "value" "superuser" "name" $v.superuser.existingSecret "user" "postgres")
+  "app" (dict "value" "app" "name" $v.app.existingSecret "user" $v.app.owner "role" $v.app.owner) }}
+{{- if $v.pooler.enabled }}
+  {{- $_ := set $all "pooler" (dict "value" "pooler" "name" $v.pooler.existingSecret) }}
+{{- end }}
+{{- range $name, $role := $v.roles }}
+  {{- if and (dig "login" true $role) (ne $name $v.app.owner) }}
+    {{- $file := print "role-" (regexReplaceAll "[^a-z0-9]+" (lower $name) "-") | trimAll "-" }}
+    {{- if hasKey $all $file }}
+      {{- fail (printf "the roles %s and %s would share a Secret; rename one of them" (get $all $file).role $name) }}
+    {{- end }}
+    {{- $_ := set $all $file (dict "value" (print "roles." $name) "name" $role.existingSecret "user" $name "role" $name) }}
+  {{- end }}
+{{- end }}
+{{- range $file, $it := $all }}
+  {{- $_ := mergeOverwrite $it (dict "key" "password" "generated" (empty $it.name) "value" (print $it.value ".existingSecret")) }}
+  {{- $_ := set $it "name" ($it.name | default (printf "%s-%s" $.Release.Name $file)) }}
+{{- end }}
+{{- if $v.backup.destinationPath }}
+  {{- $s3 := $v.backup.s3Credentials }}
+  {{- range $file, $it := dict "endpointCA" $v.backup.endpointCA "encryptionKey" $v.backup.encryptionKey
+    "s3Credentials.accessKeyId" $s3.accessKeyId "s3Credentials.secretAccessKey" $s3.secretAccessKey }}
+    {{- if $it }}{{ $_ := set $all $file (merge (dict "value" (print "backup." $file)) $it) }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- toJson $all }}
+{{- end }}
+
+{{/* The volumes of each StatefulSet, by what follows the release's name. */}}
+{{- define "howdah.volumes" -}}
+"":
+  data: {{ merge (dict "value" "storage") .Values.storage | toJson }}
+  {{- if .Values.walStorage.enabled }}
+  wal: {{ merge (dict "value" "walStorage") .Values.walStorage | toJson }}
+  {{- end }}
+{{- if .Values.witness.enabled }}
+"-witness":
+  data: {{ merge (dict "value" "witness.storage") .Values.witness.storage | toJson }}
+{{- end }}
+{{- end }}

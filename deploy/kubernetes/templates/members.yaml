@@ -1,0 +1,69 @@
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
+data:
+  {{- include "howdah.files" . | nindent 2 }}
+  {{- include "howdah.poolerFiles" . | nindent 2 }}
+{{- range $suffix, $volumes := include "howdah.volumes" . | fromYaml }}
+{{- $component := empty $suffix | ternary "server" "witness" }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {{- include "howdah.metadata" (list $ $suffix) | nindent 2 }}
+spec:
+  serviceName: {{ $.Release.Name | quote }}
+  replicas: {{ if $.Values.hibernate }}0{{ else if $suffix }}1{{ else }}{{ int $.Values.instances }}{{ end }}
+  ordinals: { start: 1 }
+  # A new cluster waits for all its members, and a stopped one for a majority.
+  podManagementPolicy: Parallel
+  # A Job replaces the witness after the servers.
+  updateStrategy:
+    type: {{ if or $suffix (eq $.Values.primaryUpdateStrategy "supervised") }}OnDelete{{ else }}RollingUpdate{{ end }}
+  selector:
+    matchLabels:
+      {{- include "howdah.selector" $ | nindent 6 }}
+      app.kubernetes.io/component: {{ $component }}
+  template: {{- include "howdah.memberPod" (list $ $component (include "howdah.revision" $)) | nindent 4 }}
+  volumeClaimTemplates:
+    {{- range $name, $it := $volumes }}
+    - metadata: { name: {{ $name }} }
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: { requests: { storage: {{ $it.size }} } }
+        {{- with $it.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+    {{- end }}
+{{- end }}
+{{- if and .Values.podDisruptionBudget.enabled (gt (int .Values.instances) 1) }}
+---
+# The primary has no budget of its own, which would block a drain: it hands over when it is evicted.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  selector: {{- include "howdah.memberSelector" . | nindent 4 }}
+{{- end }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
+  annotations: {{ toJson .Values.serviceAccount.annotations }}
+{{- if .Values.rbac.create }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, patch]
+    resourceNames: {{- include "howdah.servers" . | indent 6 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .Release.Name | quote }} }
+subjects: [{ kind: ServiceAccount, name: {{ .Release.Name | quote }} }]
+{{- end }}

@@ -1,0 +1,64 @@
+{{- $services := include "howdah.services" . | fromYaml -}}
+apiVersion: v1
+kind: Service
+metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "howdah.selector" . | nindent 4 }}
+  ports: [{ name: rest, port: 8008, targetPort: rest }]
+{{- range include "howdah.members" . | fromJsonArray }}
+---
+# The address of a member. The name of its pod would lead to the previous pod for as long as it is cached.
+apiVersion: v1
+kind: Service
+metadata: {{- include "howdah.metadata" (list $ (trimPrefix $.Release.Name .)) | nindent 2 }}
+spec:
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: {{ . }} }
+  ports:
+    - { name: postgres, port: 5432 }
+    - { name: tls-control, port: 7432 }
+    - { name: rest, port: 8008 }
+    - { name: tls-backup, port: 8432 }
+{{- end }}
+{{- range $suffix, $it := $services }}
+---
+apiVersion: v1
+kind: Service
+metadata: {{- include "howdah.metadata" (list $ (print "-" $suffix)) | nindent 2 }}
+  annotations: {{ toJson $.Values.service.annotations }}
+spec:
+  type: {{ $.Values.service.type }}
+  selector:
+    {{- include "howdah.selector" $ | nindent 4 }}
+    app.kubernetes.io/component: server
+    {{- if $.Values.rbac.create }}
+    {{- toYaml $it.labels | nindent 4 }}
+    {{- end }}
+  ports: [{ name: postgres, port: 5432, targetPort: {{ $it.port }} }]
+{{- end }}
+{{- if .Values.networkPolicy.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
+spec:
+  podSelector: {{- include "howdah.memberSelector" . | nindent 4 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {{- include "howdah.selector" . | nindent 14 }}
+    {{- with .Values.networkPolicy.clients }}
+    - from: {{ toJson . }}
+      ports:
+        {{- range $services }}
+        - port: {{ .port }}
+        {{- end }}
+    {{- end }}
+    {{- with .Values.networkPolicy.monitoring }}
+    - from: {{ toJson . }}
+      ports: [{ port: 8008 }]
+    {{- end }}
+{{- end }}

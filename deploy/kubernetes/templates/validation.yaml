@@ -1,0 +1,76 @@
+{{/* Refuses values before anything changes. `lookup` finds nothing in `helm template`. */}}
+
+{{- define "howdah.bytes" -}}
+{{- $factors := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- mulf (regexFind "^[0-9.]+" .) (get $factors (regexFind "[A-Za-z]*$" .)) | int64 }}
+{{- end }}
+
+{{- $v := .Values }}
+{{- $name := .Release.Name }}
+{{- $namespace := .Release.Namespace }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,35}$" $name) }}
+  {{- fail "the name of the release begins those of Services and members; use up to 36 letters, digits and dashes, beginning with a letter" }}
+{{- end }}
+{{- if and (eq (int $v.instances) 2) (not $v.witness.enabled) }}
+  {{- fail "two instances cannot fail over without a witness; set witness.enabled=true, or instances=3" }}
+{{- end }}
+{{- if and (eq (int $v.instances) 1) $v.witness.enabled }}
+  {{- fail "a witness is of no use to one instance; set witness.enabled=false, or instances=2" }}
+{{- end }}
+{{- if and $v.settings.synchronous_mode_strict (not (has $v.settings.synchronous_mode (list "off" false nil)))
+  (le (int $v.instances) (int ($v.settings.synchronous_node_count | default 1))) }}
+  {{- fail "commits would wait for more standbys than exist; raise instances, or turn settings.synchronous_mode_strict off" }}
+{{- end }}
+{{- range concat (keys $v.roles) (list $v.app.owner) }}
+  {{- if has . (list "postgres" "replicator" "rewinder" "howdah_pooler") }}
+    {{- fail (printf "Howdah manages the role %s itself; choose another name in app.owner or roles" .) }}
+  {{- end }}
+{{- end }}
+{{- with $v.backup }}
+  {{- $hasKey := and .s3Credentials.accessKeyId .s3Credentials.secretAccessKey }}
+  {{- if and (hasPrefix "s3://" .destinationPath) (eq (empty $hasKey) (not .s3Credentials.inheritFromIAMRole)) }}
+    {{- fail "backup.s3Credentials needs either accessKeyId and secretAccessKey, or inheritFromIAMRole" }}
+  {{- end }}
+  {{- if and .bootstrap.archive (not .destinationPath) }}
+    {{- fail "backup.bootstrap needs the backup.destinationPath that contains the archive" }}
+  {{- end }}
+  {{- if and .bootstrap.archive (ne .encryption "none") (not .encryptionKey) }}
+    {{- fail "an encrypted archive needs its key; put the output of `howdah backup key` into a Secret, and set backup.encryptionKey" }}
+  {{- end }}
+{{- end }}
+
+{{- $isConnected := lookup "v1" "ServiceAccount" $namespace "default" }}
+{{- $isRunning := dig "status" "replicas" 0 (lookup "apps/v1" "StatefulSet" $namespace $name) }}
+{{- range $file, $it := include "howdah.secrets" . | fromJson }}
+  {{- $exists := dig "data" $it.key "" (lookup "v1" "Secret" $namespace $it.name) }}
+  {{- if and $it.generated (not $v.rbac.create) }}
+    {{- fail (printf "without rbac.create, the chart cannot generate Secrets; create one with the key `password`, and set %s" $it.value) }}
+  {{- else if and $isConnected (not $it.generated) (not $exists) }}
+    {{- fail (printf "%s: the Secret %s does not exist in the namespace %s, or has no key `%s`; create it" $it.value $it.name $namespace $it.key) }}
+  {{- else if and $isRunning (eq $file "raft") (not $exists) }}
+    {{- fail (printf "the Secret %[1]s is missing, and a new password would lock the members out; restore it:\n  kubectl -n %[2]s exec %[3]s-1 -- cat /run/secrets/howdah/raft | kubectl -n %[2]s create secret generic %[1]s --from-file=password=/dev/stdin" $it.name $namespace $name) }}
+  {{- end }}
+{{- end }}
+
+{{- range $suffix, $volumes := include "howdah.volumes" . | fromYaml }}
+  {{- $set := print $name $suffix }}
+  {{- $templates := dict }}
+  {{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" $namespace $set) }}
+    {{- $_ := set $templates .metadata.name . }}
+  {{- end }}
+  {{- if and $templates (ne (len $templates) (len $volumes)) }}
+    {{- fail "walStorage.enabled cannot be changed; keep it, or create a new release from a backup" }}
+  {{- end }}
+  {{- range $volume, $it := $volumes }}
+    {{- $template := get $templates $volume }}
+    {{- with $template | default (lookup "v1" "PersistentVolumeClaim" $namespace (printf "%s-%s-1" $volume $set)) }}
+      {{- $size := .spec.resources.requests.storage }}
+      {{- $growth := sub (include "howdah.bytes" $it.size) (include "howdah.bytes" $size) }}
+      {{- if lt $growth 0 }}
+        {{- fail (printf "%s.size: a volume cannot shrink from %s to %s; keep the size, or create a new release from a backup" $it.value $size $it.size) }}
+      {{- else if and $template (or (gt $growth 0) (ne (.spec.storageClassName | default "") $it.storageClass)) }}
+        {{- fail (printf "%s: Kubernetes cannot change the volumes of the StatefulSet %s; follow \"Larger volumes\" in docs/kubernetes.md" $it.value $set) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,143 @@
+# docs/kubernetes.md explains the chart. NAME stands for the name of the release.
+
+# The number of PostgreSQL servers. Two need a witness.
+instances: 3
+
+# Build it with `make image`, and push it to your registry. It determines the version of PostgreSQL.
+image: howdah:17
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# A member without PostgreSQL, which only votes.
+witness:
+  enabled: false
+  storage: { size: 1Gi, storageClass: "" }
+  resources:
+    requests: { cpu: 20m, memory: 96Mi }
+
+storage: { size: 10Gi, storageClass: "" }
+# A second volume for the WAL. This cannot be changed later.
+walStorage: { enabled: false, size: 4Gi, storageClass: "" }
+resources:
+  requests: { cpu: 250m, memory: 512Mi }
+
+# The cluster-wide settings, as `howdah show-config` prints them. Each upgrade replaces what `howdah edit-config` has set.
+settings:
+  synchronous_mode: quorum
+  postgresql:
+    parameters: {}
+    pg_hba:
+      - local all all trust
+      - host all all all scram-sha-256
+
+# Further keys of each member's configuration, such as `drills`, `notifications` or `bootstrap.initdb`.
+config: {}
+
+# Each existingSecret has the key `password`. Without it, the chart generates the Secret once, and never deletes it.
+app: { database: app, owner: app, existingSecret: "" } # NAME-app
+superuser: { existingSecret: "" } # NAME-superuser; only a new cluster reads it
+raft: { existingSecret: "" } # NAME-raft; the members derive their certificates from it
+
+# Further roles and databases, as for `howdah apply`. A role that can log in gets the Secret NAME-role-ROLE.
+#   roles:
+#     reports: { in_roles: [pg_read_all_data], existingSecret: reports }
+#   databases:
+#     shop: { owner: app }
+roles: {}
+databases: {}
+
+# With `supervised`, an upgrade restarts no member; you delete the pods, or run `howdah restart --pending --rolling`.
+primaryUpdateStrategy: unsupervised
+# Stops all members, and keeps their volumes.
+hibernate: false
+
+# PgBouncer beside each server, behind the Services NAME-pooler-rw and NAME-pooler-ro.
+pooler:
+  enabled: false
+  # A second PgBouncer, for the standbys.
+  readOnly: false
+  existingSecret: "" # NAME-pooler
+  parameters: { pool_mode: transaction, default_pool_size: 20, max_client_conn: 1000 }
+  resources:
+    requests: { cpu: 20m, memory: 32Mi }
+
+backup:
+  # s3://BUCKET/PATH turns backups on. For other stores, add their credentials with `config.backup` and `extraVolumes`.
+  destinationPath: ""
+  endpointURL: ""
+  region: ""
+  # Each of these is a key of a Secret: { name: s3-creds, key: ACCESS_KEY_ID }
+  endpointCA: {}
+  s3Credentials:
+    accessKeyId: {}
+    secretAccessKey: {}
+    # Uses the role of the service account or of the node instead.
+    inheritFromIAMRole: false
+  schedule: "0 2 * * *"
+  fullSchedule: ""
+  drill: ""
+  retentionPolicy: 30d
+  compression: zstd
+  # With AES256, the cluster generates a key, unless encryptionKey names one. `howdah backup key` prints it.
+  encryption: none
+  encryptionKey: {}
+  # A new release begins with the data of this archive, which `howdah backup list` names.
+  bootstrap: { archive: "", time: latest }
+
+monitoring:
+  # These two need the Prometheus Operator.
+  podMonitor: { enabled: false, interval: 15s, labels: {} }
+  rules:
+    enabled: false
+    labels: {}
+    # For example: HowdahHighConnectionUsage: { threshold: 0.9, for: 1m, severity: critical }, or { enabled: false }
+    overrides: {}
+  # A ConfigMap for Grafana's sidecar. One dashboard shows all clusters.
+  dashboard:
+    enabled: false
+    labels: { grafana_dashboard: "1" }
+
+# Only the pods of the release reach the servers directly. The lists are peers of a NetworkPolicy.
+networkPolicy:
+  enabled: false
+  clients: [{ podSelector: {} }]
+  monitoring: [{ namespaceSelector: {} }]
+
+# With false, no pod has access to the API: the pods get no role labels, and you create all Secrets.
+rbac: { create: true }
+serviceAccount: { annotations: {} }
+# Applies to the Services for clients.
+service: { type: ClusterIP, annotations: {} }
+clusterDomain: cluster.local
+
+# The members are spread evenly over the available nodes and, if possible, over zones. With onePerNode, a member rather
+# waits than shares a node.
+spread: { onePerNode: false }
+podDisruptionBudget: { enabled: true }
+nodeSelector: {}
+tolerations: []
+nodeAffinity: {}
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+# Set the three ids to null if the platform assigns them.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 999
+  runAsGroup: 999
+  fsGroup: 999
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+# For the switchover and the last checkpoint.
+terminationGracePeriodSeconds: 180
+env: []
+extraVolumes: []
+extraVolumeMounts: []
+
+jobs:
+  # Includes the time for copying or restoring the data.
+  activeDeadlineSeconds: 86400
+  # The sidecar of a service mesh would keep a Job from ending.
+  podAnnotations: { linkerd.io/inject: disabled, sidecar.istio.io/inject: "false" }
+  resources:
+    requests: { cpu: 20m, memory: 64Mi }

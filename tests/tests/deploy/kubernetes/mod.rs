@@ -1,0 +1,114 @@
+//! The Helm chart, on the real Kubernetes of tests/kubernetes/cluster.
+
+mod backups;
+mod failures;
+mod operations;
+mod release;
+mod templates;
+mod variants;
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Stdio};
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail};
+use nix::sched::{CloneFlags, setns};
+
+use super::Shell;
+use release::Release;
+
+const TOOLS: &str = "/var/tmp/howdah-kubernetes/conda/bin";
+const SHORT: &str = "wrong_values,delete_leader,cut_leader,parameter";
+const ALL: &str = "wrong_values,delete_leader,kill_leader,cut_leader,cut_standby,drain,lost_node,\
+    rolling_update,parameter,scale,hibernate,supervised,larger_volumes,without_api,witness,no_rights,backups";
+
+/// A shell with Helm and kubectl, in which `$CHART` is the chart.
+fn shell(test: &str) -> Result<Shell> {
+    let mut shell = Shell::new(test)?;
+    shell.prelude += &format!(
+        r#"export PATH=$PATH:{TOOLS} STATE=$PWD/k KUBECONFIG=$PWD/k/kubeconfig no_proxy='*' NO_PROXY='*'
+        export KUBECACHEDIR=$PWD/cache HELM_CACHE_HOME=$PWD/cache CHART=$CHECKOUT/deploy/kubernetes
+        cluster() {{ "$CHECKOUT/tests/kubernetes/cluster" "$@"; }}
+        "#
+    );
+    Ok(shell)
+}
+
+/// It ends when its standard input is closed, so also if the test is killed.
+struct Kubernetes(Child);
+
+impl Kubernetes {
+    /// Moves this thread, and what it starts later, into the network of the control plane.
+    fn start(shell: &Shell, images: &str) -> Result<Self> {
+        let mut command = shell.command(&format!("cluster up {images}"));
+        let mut it = Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        let line = BufReader::new(it.0.stdout.take().context("no output")?).lines().next();
+        setns(File::open(line.context("Kubernetes has not started")??)?, CloneFlags::CLONE_NEWNET)?;
+        shell.run(
+            "kubectl create namespace db
+             kubectl label namespace db pod-security.kubernetes.io/enforce=restricted
+             kubectl config set-context --current --namespace db",
+        )?;
+        Ok(it)
+    }
+}
+
+impl Drop for Kubernetes {
+    fn drop(&mut self) {
+        let _ = self.0.wait();
+    }
+}
+
+/// These scenarios share a release, and leave it with three members on three nodes.
+async fn on_release(it: &Release, scenario: &str) -> Result<()> {
+    match scenario {
+        "wrong_values" => operations::wrong_values(it),
+        "delete_leader" => operations::delete_leader(it).await,
+        "drain" => operations::drain(it).await,
+        "rolling_update" => operations::rolling_update(it).await,
+        "parameter" => operations::parameter(it).await,
+        "scale" => operations::scale(it).await,
+        "hibernate" => operations::hibernate(it).await,
+        "supervised" => operations::supervised(it).await,
+        "larger_volumes" => operations::larger_volumes(it).await,
+        "kill_leader" => failures::kill_leader(it).await,
+        "cut_leader" => failures::cut_leader(it).await,
+        "cut_standby" => failures::cut_standby(it).await,
+        "without_api" => failures::without_api(it).await,
+        "lost_node" => failures::lost_node(it).await,
+        _ => bail!("unknown scenario; these exist: {ALL}"),
+    }
+}
+
+async fn run(shell: &Shell, scenario: &str, shared: &mut Option<Release>) -> Result<()> {
+    let mut alone = || shared.take().map_or(Ok(()), |it| it.uninstall()).map(|()| shell);
+    match scenario {
+        "witness" => variants::witness(alone()?).await,
+        "no_rights" => variants::no_rights(alone()?).await,
+        "backups" => backups::backups(alone()?).await,
+        _ => match shared {
+            Some(release) => on_release(release, scenario).await,
+            None => on_release(shared.insert(operations::install(shell).await?), scenario).await,
+        },
+    }
+}
+
+#[test]
+fn scenarios() -> Result<()> {
+    let shell = shell("k8s")?;
+    let Some(images) = shell.system("kubernetes \"$PROGRAM\"")? else { return shell.passed() };
+    let kubernetes = Kubernetes::start(&shell, &images)?;
+    let (runtime, mut shared) = (tokio::runtime::Runtime::new()?, None);
+    let wanted = std::env::var("SCENARIOS").unwrap_or(SHORT.to_owned());
+    for scenario in if wanted == "all" { ALL } else { &wanted }.split(',') {
+        let began = Instant::now();
+        if let Err(why) = runtime.block_on(Box::pin(run(&shell, scenario, &mut shared))) {
+            let state = "kubectl get pods -o wide -L howdah/role; kubectl events | tail -n 20";
+            bail!("{scenario}: {why:#}\n{}", shell.run(state).unwrap_or_default());
+        }
+        println!("{scenario} has passed in {} s", began.elapsed().as_secs());
+    }
+    drop(kubernetes);
+    shell.passed()
+}

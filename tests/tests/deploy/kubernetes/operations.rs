@@ -1,0 +1,135 @@
+//! What an operator does on purpose.
+
+use anyhow::{Result, ensure};
+
+use super::Release;
+use crate::deploy::Shell;
+
+pub(super) const LAST_CHANGE: &str = "howdah history -o json | jq -r '.[-1].kind'";
+
+pub(super) async fn install(shell: &Shell) -> Result<Release> {
+    let it = Release::install(shell, "pg", "")?;
+    it.settle().await?;
+    it.eventually("sql rw 'CREATE TABLE t (id bigint)'", "").await?;
+    it.eventually("sql ro 'SELECT pg_is_in_recovery()::text'", "true").await?;
+    it.run(
+        r#"secret pg-ca ca.crt >ca.crt; (umask 077; secret pg-app pgpass | sed s/pg-rw/pg-r.db.svc/ >pgpass)
+        psql "host=pg-r.db.svc hostaddr=$(address pg-r) user=app passfile=pgpass sslmode=verify-full sslrootcert=ca.crt" -wc ''"#,
+    )?;
+    it.expect("howdah psql -- -Atc 'SELECT current_user'", "postgres")?;
+    let rights = r#"for right in "patch pod/pg-1" "patch pod/other" "delete pod/pg-1" "get secret/pg-app"; do
+        kubectl auth can-i --as system:serviceaccount:db:pg $right || true; done | xargs"#;
+    it.expect(rights, "yes no no no")?;
+    Ok(it)
+}
+
+pub(super) fn wrong_values(it: &Release) -> Result<()> {
+    let state = "kubectl get statefulset/pg configmap/pg -o json | jq '.items[] | .spec // .data'; howdah show-config";
+    let before = it.run(state)?;
+    for (values, cause) in [
+        ("instances=2", "without a witness"),
+        ("app.existingSecret=absent", "the Secret absent does not exist"),
+        ("storage.size=9000Mi", "cannot shrink from 10Gi"),
+        ("storage.size=20Gi", "Larger volumes"),
+        ("walStorage.enabled=true", "cannot be changed"),
+        ("instances=1,settings.postgresql.parameters.work_mem=much", "work_mem"),
+    ] {
+        it.expect(&format!("! upgrade --set {values}"), cause)?;
+    }
+    let restore = r#"old=$(secret pg-raft password); kubectl delete secret pg-raft
+        (! upgrade) | grep '^  kubectl' | bash; [ "$(secret pg-raft password)" = "$old" ]"#;
+    it.run(restore)?;
+    ensure!(it.run(state)? == before, "a refused upgrade has changed something");
+    Ok(())
+}
+
+pub(super) async fn delete_leader(it: &Release) -> Result<()> {
+    it.planned("the leader's pod is deleted", "kubectl delete pod $(leader)").await?;
+    it.expect(LAST_CHANGE, "switchover")
+}
+
+/// The budget lets the leader go, but no second member.
+pub(super) async fn drain(it: &Release) -> Result<()> {
+    let (pod, node) = (it.run("leader")?, it.run("node_of $(leader)")?);
+    let drain = format!(
+        "other=$(node_of $(standby))
+         kubectl drain {node} --delete-emptydir-data --timeout 120s & drain=$!
+         kubectl wait pdb/pg --for jsonpath={{.status.disruptionsAllowed}}=0
+         (! kubectl drain $other --delete-emptydir-data --dry-run=server --timeout 3s 2>&1) | grep 'disruption budget'
+         wait $drain"
+    );
+    it.planned("the leader's node is drained", &drain).await?;
+    it.expect(LAST_CHANGE, "switchover")?;
+    let back = format!("kubectl uncordon {node}; kubectl delete pod {pod}");
+    it.planned("a standby's pod is deleted", &back).await
+}
+
+/// With this policy, the kubelet changes the modes of all files at each start. No password may change.
+pub(super) async fn rolling_update(it: &Release) -> Result<()> {
+    let secrets = "kubectl get secret pg-raft pg-app pg-superuser -o jsonpath='{..data}' | cksum";
+    let (before, pod) = (it.run(secrets)?, it.run("uids pg-1")?);
+    it.planned("rolling update", "upgrade --set podSecurityContext.fsGroupChangePolicy=Always")
+        .await?;
+    ensure!(it.run(secrets)? == before && it.run("uids pg-1")? != pod);
+    Ok(())
+}
+
+pub(super) async fn parameter(it: &Release) -> Result<()> {
+    let (pods, line) = (
+        it.run("uids pg-{1,2,3}")?,
+        "upgrade --set settings.postgresql.parameters.max_connections=150",
+    );
+    it.planned("a parameter needs a restart", line).await?;
+    it.expect("for n in 1 2 3; do sql $n 'SHOW max_connections'; done | xargs", "150 150 150")?;
+    it.expect("uids pg-{1,2,3}", &pods)
+}
+
+/// The second time, the new members find the volumes of the removed ones.
+pub(super) async fn scale(it: &Release) -> Result<()> {
+    let pods = it.run("uids pg-{1,2,3}")?;
+    for shrink in
+        ["upgrade --set instances=3", "howdah switchover --candidate pg-5 --yes; helm rollback pg"]
+    {
+        it.planned("3 to 5 members", "upgrade --set instances=5").await?;
+        it.eventually("howdah list", "quorum 5/5").await?;
+        it.planned(&format!("5 to 3 members ({shrink})"), shrink).await?;
+        it.expect("howdah list", "quorum 3/3")?;
+    }
+    it.expect("uids pg-{1,2,3}", &pods)
+}
+
+pub(super) async fn hibernate(it: &Release) -> Result<()> {
+    let action = async |_: &_| {
+        it.run(
+            "upgrade --set hibernate=true; kubectl wait --for delete pod pg-{1,2,3} --timeout 100s",
+        )?;
+        it.expect("! upgrade --set instances=1", "pg-2, pg-3 cannot be removed")?;
+        let began = std::time::Instant::now();
+        it.run("upgrade --set hibernate=false")?;
+        println!("resumed in {} s", began.elapsed().as_secs());
+        Ok(())
+    };
+    it.observe("hibernation", action).await.map(drop)
+}
+
+pub(super) async fn supervised(it: &Release) -> Result<()> {
+    let started = "for n in 1 2 3; do sql $n 'SELECT pg_postmaster_start_time()'; done";
+    let before = it.run(started)?;
+    it.run("upgrade --set primaryUpdateStrategy=supervised,podLabels.new=a,settings.postgresql.parameters.shared_buffers=64MB")?;
+    it.expect(started, &before)?;
+    let by_hand = "for pod in $(pods howdah/role=replica) $(leader); do
+            kubectl delete pod $pod
+            kubectl wait pod/$pod --for create; kubectl wait pod/$pod --for condition=Ready --timeout 5m
+        done
+        upgrade --set primaryUpdateStrategy=unsupervised";
+    it.planned("supervised update", by_hand).await?;
+    it.expect("echo $(pods new=a) $(sql rw 'SHOW shared_buffers')", "pg-1 pg-2 pg-3 64MB")
+}
+
+/// The claims themselves cannot grow without a CSI driver.
+pub(super) async fn larger_volumes(it: &Release) -> Result<()> {
+    let pods = it.run("uids pg-{1,2,3}")?;
+    let line = "kubectl delete statefulset pg --cascade=orphan; upgrade --set storage.size=20Gi";
+    it.planned("larger volumes", line).await?;
+    it.expect("uids pg-{1,2,3}", &pods)
+}

@@ -1,0 +1,36 @@
+//! The chart without a cluster.
+
+use anyhow::Result;
+
+use super::{TOOLS, shell};
+
+#[test]
+fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
+    if !std::path::Path::new(TOOLS).exists() {
+        return howdah_tests::skip("Helm is not installed; run tools/needs kubernetes");
+    }
+    let it = shell("chart")?;
+    it.run(r#"for file in "$CHART"/{values,examples/*}.yaml; do helm lint --strict --kube-version 1.29.0 "$CHART" -f "$file"; done"#)?;
+    it.expect("helm show chart \"$CHART\"", &format!("\nversion: {}", env!("CARGO_PKG_VERSION")))?;
+    for (values, cause) in [
+        ("instances=2", "without a witness"),
+        ("instances=0", "instances"),
+        ("instnaces=3", "instnaces"),
+        ("storage.size=10", "storage/size"),
+        ("rbac.create=false", "set app.existingSecret"),
+        ("instances=1,settings.synchronous_mode_strict=true", "more standbys than exist"),
+        ("app.owner=postgres", "manages the role postgres"),
+        ("roles.a_b.login=true,roles.A-b.login=true", "would share a Secret"),
+        ("backup.destinationPath=s3://a", "s3Credentials"),
+        ("monitoring.rules.enabled=true,monitoring.rules.overrides.None.for=1m", "no alert None"),
+    ] {
+        it.expect(&format!("! helm template pg \"$CHART\" --set {values} 2>&1"), cause)?;
+    }
+    // The rules of a release work for its own samples only, with its thresholds.
+    it.run(
+        r#"helm template pg "$CHART" -n db -f "$CHART/examples/small.yaml" -s templates/monitoring.yaml |
+            sed -n '/^  groups:/,/^---/s/^  //p' >rules.yml
+        cp "$CHECKOUT/tests/kubernetes/rules.test.yml" .; promtool test rules rules.test.yml"#,
+    )?;
+    it.passed()
+}

@@ -1,0 +1,54 @@
+//! Releases with other values.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use howdah_tests::ProxyClients;
+use howdah_tests::proxy_clients::writes;
+
+use super::backups::{LOCAL, start_s3};
+use super::{Release, failures, operations};
+use crate::deploy::Shell;
+
+/// The small example with two servers, and a volume for the WAL.
+pub(super) async fn witness(shell: &Shell) -> Result<()> {
+    let _s3 = start_s3(shell, "homelab-backups", "s3-creds")?;
+    let values = "instances=2,witness.enabled=true,walStorage.enabled=true,storage.storageClass=";
+    let it = Release::install(
+        shell,
+        "two",
+        &format!("-f \"$CHART/examples/small.yaml\" {LOCAL} --set {values}"),
+    )?;
+    it.settle().await?;
+    it.eventually("sql pooler-rw 'CREATE TABLE t (id bigint); SHOW shared_buffers'", "256MB")
+        .await?;
+    it.expect("kubectl exec two-2 -- readlink /var/lib/postgresql/data/pg_wal", "postgresql-wal")?;
+    it.eventually("howdah backup list -o json | jq '.backups[].type'", "full").await?;
+    let pooled =
+        ProxyClients::with_configs([it.client("two-pooler-rw")?], Duration::from_millis(50));
+    it.planned("switchover", "howdah switchover --yes").await?;
+    let attempts = pooled.finish().await;
+    ensure!(!attempts.is_empty() && writes(&attempts).len() == attempts.len(), "{attempts:?}");
+    it.planned("rolling update with a witness", "upgrade --set podLabels.new=a").await?;
+    it.expect("pods new=a | xargs", "two-1 two-2 two-witness-1")?;
+    failures::cut_leader(&it).await?;
+    it.planned("a server replaces the witness", "upgrade --set instances=3,witness.enabled=false")
+        .await?;
+    it.uninstall()
+}
+
+pub(super) async fn no_rights(shell: &Shell) -> Result<()> {
+    shell.run("for name in raft app; do kubectl create secret generic own-$name --from-literal password=$(openssl rand -hex 16); done")?;
+    let secrets =
+        "raft.existingSecret=own-raft,app.existingSecret=own-app,superuser.existingSecret=own-app";
+    let it =
+        Release::install(shell, "own", &format!("--set rbac.create=false,instances=1,{secrets}"))?;
+    it.run(
+        "kubectl exec own-1 -- psql -U app -c 'CREATE TABLE t (id bigint)'; ! kubectl get pdb own",
+    )?;
+    it.run("upgrade --set instances=3; kubectl exec own-1 -- test ! -e /var/run/secrets/kubernetes.io; ! kubectl get role own")?;
+    it.settle().await?;
+    it.planned("the leader's pod is deleted, without labels", "kubectl delete pod own-1").await?;
+    it.expect(operations::LAST_CHANGE, "switchover")?;
+    it.uninstall()
+}
