@@ -1,5 +1,7 @@
 //! Checks the stream of a standby, and the replication slots.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::reason::Diagnostic;
@@ -103,20 +105,24 @@ pub(super) fn logical_slot(postgres: &LocalPostgres, probe: &Probe) -> Option<Pr
     Some(Problem::LogicalSlotUnusable { slot: slot.name.clone(), on_standby: probe.in_recovery })
 }
 
-/// Start of the oldest segment in pg_wal.
+/// From where on pg_wal is complete.
 pub(crate) async fn oldest_wal(postgres: &LocalPostgres) -> Option<Lsn> {
     let segment_size = postgres.segment_size().await?;
     let dir = postgres.data_dir().join("pg_wal");
     let oldest = tokio::task::spawn_blocking(move || {
         let names = std::fs::read_dir(dir).ok()?.filter_map(Result::ok);
-        names.filter_map(|entry| segment_start(entry.file_name().to_str()?, segment_size)).min()
+        complete_from(names.filter_map(|entry| entry.file_name().into_string().ok()), segment_size)
     });
     oldest.await.ok().flatten()
 }
 
-/// Start of the segment with this file name, regardless of its timeline.
-fn segment_start(name: &str, segment_size: u64) -> Option<Lsn> {
-    let (_, number) = segment_of(name, segment_size)?;
+/// A restore or a rewind can leave single segments of earlier timelines, from which no standby can continue.
+fn complete_from(names: impl Iterator<Item = String>, segment_size: u64) -> Option<Lsn> {
+    let segments: Vec<_> = names.filter_map(|name| segment_of(&name, segment_size)).collect();
+    let (_, first) =
+        segments.iter().min_by_key(|(timeline, number)| (Reverse(*timeline), *number))?;
+    let present: BTreeSet<u64> = segments.iter().map(|(_, number)| *number).collect();
+    let number = (0..=*first).rev().take_while(|number| present.contains(number)).last()?;
     number.checked_mul(segment_size).map(Lsn)
 }
 
@@ -125,7 +131,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn segments_before_a_gap_do_not_count() {
+        let from = |segments: &[(u32, u64)]| {
+            complete_from(
+                segments.iter().map(|(timeline, number)| format!("{timeline:08X}{number:016X}")),
+                16 << 20,
+            )
+        };
+        assert_eq!(from(&[(1, 0xB), (1, 0xD), (3, 0xD), (3, 0xE)]), Some(Lsn(0xD00_0000)));
+        assert_eq!(from(&[(1, 0xB), (1, 0xC), (3, 0xD), (1, 0x20)]), Some(Lsn(0xB00_0000)));
+    }
+
+    #[test]
     fn segment_name_determines_its_start() {
+        let segment_start = |name: &str, size| complete_from([name.to_owned()].into_iter(), size);
         let size = 16 << 20;
         assert_eq!(segment_start("000000010000000000000003", size), Some(Lsn(0x300_0000)));
         assert_eq!(segment_start("00000002000000A1000000FF", size), Some(Lsn(0xA1_FF00_0000)));
