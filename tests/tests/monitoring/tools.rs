@@ -27,7 +27,7 @@ async fn receive(listener: TcpListener, accepted: Arc<Mutex<String>>) -> Result<
             )
             .await?;
         if is_repeated {
-            accepted.lock().unwrap().push_str(&request);
+            accepted.lock().expect("no holder panics").push_str(&request);
         }
         seen.push(request);
     }

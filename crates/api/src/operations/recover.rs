@@ -37,7 +37,7 @@ impl Perform for RecoverRequest {
             member: run.node.me.clone(),
             cause: Diagnostic(why.to_string()),
         };
-        let survey = run.node.log.survey().await.map_err(failed)?;
+        let survey = settled_survey(run).await.map_err(failed)?;
         let (plan, response) = run.node.with_view(|view| plan(view, &survey, &self))?;
         if self.dry_run {
             return Ok(response);
@@ -53,6 +53,25 @@ impl Perform for RecoverRequest {
         run.node.log.found_successor(state, index).map_err(failed)?;
         Ok(response)
     }
+}
+
+/// Just after the loss, a survivor still counts on its last contact with the majority.
+async fn settled_survey(run: &Run) -> std::io::Result<Survey> {
+    let survey = run.node.log.survey().await?;
+    let is_undecided = |view: &ClusterView<'_>| {
+        !majority_answers(view, &survey) && survey.copies.values().any(|copy| copy.has_quorum)
+    };
+    if !run.node.with_view(is_undecided) {
+        return Ok(survey);
+    }
+    tokio::time::sleep(run.node.timings().status_valid).await;
+    run.node.log.survey().await
+}
+
+fn majority_answers(view: &ClusterView<'_>, survey: &Survey) -> bool {
+    let voters = &view.raft.voters;
+    let answers = |id| survey.copies.values().any(|copy| copy.node_id == id);
+    voters.iter().filter(|voter| answers(voter.node_id)).count() * 2 > voters.len()
 }
 
 fn plan(
@@ -112,12 +131,9 @@ fn plan(
 }
 
 fn check_group(view: &ClusterView<'_>, survey: &Survey) -> Result<(), OperationError> {
-    let voters = &view.raft.voters;
-    let answers = |id| survey.copies.values().any(|copy| copy.node_id == id);
-    let answering = voters.iter().filter(|voter| answers(voter.node_id)).count();
     if survey.has_old_node {
         Err(OperationError::MembersTooOld)
-    } else if answering * 2 > voters.len() || survey.copies.values().any(|copy| copy.has_quorum) {
+    } else if majority_answers(view, survey) || survey.copies.values().any(|copy| copy.has_quorum) {
         Err(OperationError::Membership(MembershipRefusal::HasMajority))
     } else {
         Ok(())

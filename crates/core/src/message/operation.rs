@@ -200,8 +200,8 @@ impl Display for OperationError {
                 write!(f, "refused: a switchover from {from} to {to} is pending")
             }
             Self::IsLeader { member } => write!(f, "refused: {member} is the leader"),
-            Self::NoSuchMember { member } => write!(f, "refused: member {member} does not exist"),
-            Self::NoCandidate => f.write_str("refused: no member can take over; --dry-run --candidate MEMBER shows why MEMBER cannot"),
+            Self::NoSuchMember { member } => write!(f, "refused: member {member} does not exist, or has no PostgreSQL"),
+            Self::NoCandidate => f.write_str("refused: no member can take over; `howdah switchover --dry-run --candidate MEMBER` shows why"),
             Self::CandidateNotReady { member, reason } => {
                 write!(f, "refused: {member} cannot lead: {reason}")
             }

@@ -25,6 +25,26 @@ fn fact(name: &str, value: impl AsRef<str>, level: Level) -> Fact {
     Fact { name: name.to_owned(), value: plain(value.as_ref()), level }
 }
 
+fn advice_for(member: &MemberReport, findings: &[Finding]) -> Vec<Advice> {
+    // The state shows the other findings.
+    let problems = findings.iter().filter(|finding| match finding {
+        Finding::Member(name, finding) if *name == member.name => matches!(
+            finding,
+            MemberFinding::Problem { .. }
+                | MemberFinding::PendingRestart(_)
+                | MemberFinding::ReplayBehind { .. }
+        ),
+        _ => false,
+    });
+    let advice = |finding: &Finding| {
+        let text = finding.text();
+        let level =
+            if finding.severity() == Severity::Error { Level::Error } else { Level::Warning };
+        Advice { level, what: plain(&text.what), remedy: plain(&text.remedy) }
+    };
+    problems.map(advice).collect()
+}
+
 impl ClusterView<'_> {
     /// It explains the leader of `epoch`; for epoch 0, the present one.
     pub fn overview(&self, now: WallTime, epoch: Epoch) -> Overview {
@@ -53,23 +73,7 @@ impl ClusterView<'_> {
     }
 
     fn member_row(&self, member: &MemberReport, findings: &[Finding]) -> MemberRow {
-        // The state shows the other findings.
-        let problems = findings.iter().filter(|finding| match finding {
-            Finding::Member(name, finding) if *name == member.name => matches!(
-                finding,
-                MemberFinding::Problem { .. }
-                    | MemberFinding::PendingRestart(_)
-                    | MemberFinding::ReplayBehind { .. }
-            ),
-            _ => false,
-        });
-        let advice = |finding: &Finding| {
-            let text = finding.text();
-            let level =
-                if finding.severity() == Severity::Error { Level::Error } else { Level::Warning };
-            Advice { level, what: plain(&text.what), remedy: plain(&text.remedy) }
-        };
-        let problems: Vec<Advice> = problems.map(advice).collect();
+        let problems = advice_for(member, findings);
         let is_late = member.age > self.state.settings.timings().leader_late;
         let is_second_primary = self.leader().is_some_and(|leader| *leader != member.name)
             && self.recent_status(&member.name).is_some_and(|status| status.is_primary());
