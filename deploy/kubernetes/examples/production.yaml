@@ -33,7 +33,6 @@ config:
 pooler:
   enabled: true
   readOnly: true
-  parameters: { client_tls_sslmode: require }
 
 backup:
   destinationPath: s3://link-app-backups-production/howdah

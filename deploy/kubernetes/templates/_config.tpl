@@ -60,11 +60,10 @@ backup:
       "full_schedule" (.fullSchedule | default "never") "drill" (.drill | default "never") "retention_policy" .retentionPolicy)) }}
   {{- end }}
 {{- end }}
-{{- if .Values.pooler.enabled }}
-  {{- /* This role can read everything, in order to look up passwords, so it gets into one database only. */}}
-  {{- $own := list "hostssl postgres howdah_pooler all scram-sha-256" "host all howdah_pooler all reject" }}
-  {{- $_ := set $settings.postgresql "pg_hba" (concat $own $settings.postgresql.pg_hba) }}
-{{- end }}
+{{- /* This role can read everything, in order to look up passwords. It remains when the pooler is turned off. */}}
+{{- $own := list "host all howdah_pooler all reject" }}
+{{- if .Values.pooler.enabled }}{{ $own = prepend $own "hostssl postgres howdah_pooler all scram-sha-256" }}{{ end }}
+{{- $_ := set $settings.postgresql "pg_hba" (concat $own $settings.postgresql.pg_hba) }}
 {{- toJson $settings }}
 {{- end }}
 
@@ -96,15 +95,9 @@ backup:
 {{- end }}
 {{- if .Values.pooler.enabled }}
   {{- $_ := set $roles "howdah_pooler" (dict "password_file" "/run/secrets/howdah/pooler" "in_roles" (list "pg_read_all_data")) }}
-{{- else if include "howdah.hadPooler" . }}
-  {{- $_ := set $roles "howdah_pooler" (dict "login" false) }}
 {{- end }}
 {{- $databases := merge (dict .Values.app.database (dict "owner" .Values.app.owner)) .Values.databases }}
 {{- toPrettyJson (dict "settings" (include "howdah.settings" . | fromJson) "roles" $roles "databases" $databases) }}
-{{- end }}
-
-{{- define "howdah.hadPooler" -}}
-{{ if dig "data" "cluster.yml" "" (lookup "v1" "ConfigMap" .Release.Namespace .Release.Name) | contains "howdah_pooler" }}true{{ end }}
 {{- end }}
 
 {{/* crates/cli/src/commands/chart/release.rs describes the keys. */}}
@@ -150,7 +143,7 @@ pooler-{{ .pools }}.ini: |
   auth_file = /run/postgresql/pooler-{{ .pools }}.users
   auth_user = howdah_pooler
   auth_dbname = postgres
-  client_tls_sslmode = prefer
+  client_tls_sslmode = {{ if regexMatch "(?m)^\\s*host(nossl)?\\s" (join "\n" $.Values.settings.postgresql.pg_hba) }}prefer{{ else }}require{{ end }}
   client_tls_cert_file = /var/lib/postgresql/data.tls/tls.crt
   client_tls_key_file = /var/lib/postgresql/data.tls/tls.key
   server_tls_sslmode = verify-ca

@@ -9,7 +9,6 @@ r{{ toJson $parts | sha256sum | trunc 7 }}
 
 {{/* What the pods of members and of Jobs have in common. */}}
 {{- define "howdah.pod" -}}
-automountServiceAccountToken: {{ .Values.rbac.create }}
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
 # The names of the members are complete, so no search domain must delay their lookup.
@@ -67,6 +66,7 @@ metadata:
   annotations: {{ merge (dict "howdah/revision" $revision "kubectl.kubernetes.io/default-container" "postgres") $v.podAnnotations | toJson }}
 spec:
   {{- include "howdah.pod" $ | nindent 2 }}
+  automountServiceAccountToken: {{ and $isServer $v.rbac.create }}
   serviceAccountName: {{ $.Release.Name | quote }}
   terminationGracePeriodSeconds: {{ int $v.terminationGracePeriodSeconds }}
   topologySpreadConstraints:

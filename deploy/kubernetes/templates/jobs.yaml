@@ -76,6 +76,7 @@ spec:
       serviceAccountName: {{ $.Release.Name }}-jobs
       {{- end }}
       affinity: { nodeAffinity: {{ toJson $.Values.nodeAffinity }} }
+      automountServiceAccountToken: {{ $.Values.rbac.create }}
       restartPolicy: Never
       terminationGracePeriodSeconds: 1
       containers:

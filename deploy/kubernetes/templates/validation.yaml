@@ -49,6 +49,11 @@
     {{- fail (printf "%s: the Secret %s does not exist in the namespace %s, or has no key `%s`; create it" $it.value $it.name $namespace $it.key) }}
   {{- else if and $isRunning (eq $file "raft") (not $exists) }}
     {{- fail (printf "the Secret %[1]s is missing, and a new password would lock the members out; restore it:\n  kubectl -n %[2]s exec %[3]s-1 -- cat /run/secrets/howdah/raft | kubectl -n %[2]s create secret generic %[1]s --from-file=password=/dev/stdin" $it.name $namespace $name) }}
+  {{- else if and $isRunning (eq $file "raft") }}
+    {{- $installed := dig "data" "release.json" "{}" (lookup "v1" "ConfigMap" $namespace $name) | fromJson }}
+    {{- if ne $exists (dig "data" "password" $exists (lookup "v1" "Secret" $namespace ($installed.raft_secret | default $it.name))) }}
+      {{- fail "raft.existingSecret: another password would lock the members out; upgrade with hibernate=true first" }}
+    {{- end }}
   {{- end }}
 {{- end }}
 
@@ -58,7 +63,9 @@
   {{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" $namespace $set) }}
     {{- $_ := set $templates .metadata.name . }}
   {{- end }}
-  {{- if and $templates (ne (len $templates) (len $volumes)) }}
+  {{- $hasData := lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-1" $set) }}
+  {{- $hasWal := lookup "v1" "PersistentVolumeClaim" $namespace (printf "wal-%s-1" $set) }}
+  {{- if or (and $templates (ne (len $templates) (len $volumes))) (and $hasData (ne (empty $hasWal) (empty $volumes.wal))) }}
     {{- fail "walStorage.enabled cannot be changed; keep it, or create a new release from a backup" }}
   {{- end }}
   {{- range $volume, $it := $volumes }}
@@ -68,7 +75,7 @@
       {{- $growth := sub (include "howdah.bytes" $it.size) (include "howdah.bytes" $size) }}
       {{- if lt $growth 0 }}
         {{- fail (printf "%s.size: a volume cannot shrink from %s to %s; keep the size, or create a new release from a backup" $it.value $size $it.size) }}
-      {{- else if and $template (or (gt $growth 0) (ne (.spec.storageClassName | default "") $it.storageClass)) }}
+      {{- else if and $template (or (gt $growth 0) (ne (.spec.storageClassName | default "") ($it.storageClass | default ""))) }}
         {{- fail (printf "%s: Kubernetes cannot change the volumes of the StatefulSet %s; follow \"Larger volumes\" in docs/kubernetes.md" $it.value $set) }}
       {{- end }}
     {{- end }}

@@ -69,9 +69,26 @@ pub(super) async fn run(global: &Global, args: &ChartArgs) -> Result<u8, Failure
     match args.step {
         Step::Secrets => secrets::ensure(&release).await?,
         Step::Prepare => Job::new(global, &args.dir, release)?.prepare(installed).await?,
-        Step::Finish => Job::new(global, &args.dir, release)?.finish().await?,
+        Step::Finish => {
+            let job = Job::new(global, &args.dir, release)?;
+            tokio::select! {
+                result = job.finish() => result?,
+                () = until_superseded(args) => report("the release has been changed or uninstalled since")?,
+            }
+        }
     }
     Ok(DONE)
+}
+
+/// A Job continues when Helm stops waiting for it, and must not apply its values after the next upgrade.
+async fn until_superseded(args: &ChartArgs) {
+    let values =
+        |dir: &Path| ["release.json", "cluster.yml"].map(|name| std::fs::read(dir.join(name)).ok());
+    // The kubelet can still show the previous values at first.
+    let known = [values(&args.dir), values(&args.installed)];
+    while known.contains(&values(&args.installed)) {
+        sleep(PAUSE).await;
+    }
 }
 
 struct Job {

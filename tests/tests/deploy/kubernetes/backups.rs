@@ -59,6 +59,8 @@ pub(super) async fn backups(shell: &Shell) -> Result<()> {
         "kubectl exec $NAME-1 -- psql -U linkuser -d linkdb -c 'SHOW shared_buffers'",
         "512MB",
     )?;
+    it.expect("sql rw 'SHOW max_connections; SHOW wal_level' | xargs", "200 replica")?;
+    it.expect("howdah show-config", "synchronous_mode_strict: true")?;
     let login = r#"kubectl exec $NAME-1 -- psql "$(secret $NAME-role-chat-svc uri)?sslmode=$mode" -c 'SELECT user' 2>&1"#;
     it.expect(&format!("mode=require; {login}"), "chat_svc")?;
     it.expect(&format!("mode=disable; ! {login}"), "no encryption")?;
@@ -66,7 +68,7 @@ pub(super) async fn backups(shell: &Shell) -> Result<()> {
     insert(&it, 1)?;
     let scheduled = back_up(
         &it,
-        r#"upgrade --set backup.schedule="$(date -ud '40 seconds' +'%-S %-M %-H') * * *""#,
+        r#"upgrade --set backup.schedule="$(date -ud '50 seconds' +'%-S %-M %-H') * * *""#,
     )
     .await?;
     let second = insert(&it, 2)?;

@@ -24,11 +24,13 @@ pub(super) async fn install(shell: &Shell) -> Result<Release> {
 }
 
 pub(super) fn wrong_values(it: &Release) -> Result<()> {
-    let state = "kubectl get statefulset/pg configmap/pg -o json | jq '.items[] | .spec // .data'; howdah show-config";
+    let state = "kubectl get statefulset/pg configmap/pg -o json | jq '.items[] | .spec // .data'; howdah show-config
+        howdah list -o json | jq .members[].name";
     let before = it.run(state)?;
     for (values, cause) in [
         ("instances=2", "without a witness"),
         ("app.existingSecret=absent", "the Secret absent does not exist"),
+        ("raft.existingSecret=pg-app", "would lock the members out"),
         ("storage.size=9000Mi", "cannot shrink from 10Gi"),
         ("storage.size=20Gi", "Larger volumes"),
         ("walStorage.enabled=true", "cannot be changed"),

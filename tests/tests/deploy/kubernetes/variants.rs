@@ -32,8 +32,11 @@ pub(super) async fn witness(shell: &Shell) -> Result<()> {
     it.planned("rolling update with a witness", "upgrade --set podLabels.new=a").await?;
     it.expect("pods new=a | xargs", "two-1 two-2 two-witness-1")?;
     failures::cut_leader(&it).await?;
-    it.planned("a server replaces the witness", "upgrade --set instances=3,witness.enabled=false")
-        .await?;
+    it.planned(
+        "a server replaces the witness",
+        "upgrade --set instances=3; upgrade --set witness.enabled=false",
+    )
+    .await?;
     it.uninstall()
 }
 

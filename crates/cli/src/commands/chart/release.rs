@@ -34,6 +34,10 @@ pub(super) enum Refusal {
     )]
     RemovalWhileDown(String),
     #[error(
+        "{removed} would be removed before {added} exists; add members in one upgrade, and remove others in the next"
+    )]
+    Exchange { added: String, removed: String },
+    #[error(
         "the image has PostgreSQL {image}, but the data is of version {data}; use an image of that version, or move the \
          data to a new release"
     )]
@@ -77,8 +81,12 @@ impl Release {
         status: Option<&ClusterReport>,
         major: Option<u32>,
     ) -> Result<(), Refusal> {
+        let (added, surplus) =
+            (installed.surplus(self.members()), self.surplus(installed.members()));
+        if !added.is_empty() && !surplus.is_empty() {
+            return Err(Refusal::Exchange { added: added.join(", "), removed: surplus.join(", ") });
+        }
         let Some(status) = status else {
-            let surplus = self.surplus(installed.members());
             return if surplus.is_empty() {
                 Ok(())
             } else {
@@ -166,6 +174,13 @@ mod tests {
         let check = |servers| release(servers, "new").check(&release(5, "old"), None, None);
         assert_eq!(check(3), Err(Refusal::RemovalWhileDown("n4, n5".into())));
         assert_eq!((check(5), check(6)), (Ok(()), Ok(())));
+    }
+
+    #[test]
+    fn a_witness_is_not_removed_before_its_replacement_exists() {
+        let old = Release { witness: Some("w".into()), ..release(2, "old") };
+        let checked = release(3, "old").check(&old, Some(&status("")), None);
+        assert_eq!(checked, Err(Refusal::Exchange { added: "n3".into(), removed: "w".into() }));
     }
 
     #[test]
