@@ -312,12 +312,12 @@ fn members(page: &mut Page<'_>, view: &ClusterView<'_>, members: &[MemberReport]
     page.member_gauge("howdah_member_fenced", help, members, |member| {
         Some(u64::from(member.fenced))
     });
-    // A standby that gets no WAL cannot know how far it is behind.
+    // A standby that gets no WAL cannot know how far it is behind. Released versions always have this sample.
     let own = view.own;
     let is_known = own.is_primary() || own.streaming_epoch.is_some() || own.replay_lag_ms > 0;
-    let lag = is_known.then(|| own.replay_lag_ms as f64 / 1000.0);
+    let lag = if is_known { own.replay_lag_ms as f64 / 1000.0 } else { f64::NAN };
     let help = "Age of the last replayed commit in seconds, while there is WAL left to replay";
-    page.optional("howdah_replication_replay_lag_seconds", help, lag);
+    page.gauge("howdah_replication_replay_lag_seconds", help, lag);
 }
 
 /// Counters and histograms since the start of the agent, the virtual address, and the expiry of the
