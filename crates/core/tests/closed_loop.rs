@@ -185,6 +185,12 @@ fn membership_in_mode_off() {
     members_come_and_go(Mode::Off, false);
 }
 
+/// In this run, a standby whose guard hangs receives the last commits after its last status.
+#[test]
+fn a_standby_that_is_slow_to_promise_is_awaited() {
+    Sim::with(10151, Settings::default()).with_membership().run().unwrap();
+}
+
 #[test]
 fn membership_in_mode_quorum() {
     members_come_and_go(Mode::Quorum, false);

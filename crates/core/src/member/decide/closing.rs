@@ -146,18 +146,22 @@ fn awaited_for_its_wal<'a>(
     }
     let (state, window) = (view.state, view.timings.window);
     let best = count.verdicts.iter().find(|verdict| verdict.chosen)?.reach;
-    let patience = |peer: &PeerView| {
+    let patience = |peer: &PeerView, is_former: bool| {
         if peer.candidacy? < open.epoch || peer.data.is_none() {
             return Some(window + peer.age);
         }
         let has_more = state.timelines.reach(peer.position, &[]).is_none_or(|it| Some(it) > best);
-        has_more.then(|| Duration::from_millis(state.settings.primary_start_timeout_ms).max(window))
+        let start_limit = Duration::from_millis(state.settings.primary_start_timeout_ms);
+        // Until its promise is proven, a standby can receive WAL that its status does not show.
+        let may_get_more =
+            (peer.running && peer.in_recovery && !is_former).then_some(view.timings.long_window);
+        has_more.then_some(start_limit.max(window)).max(may_get_more)
     };
     without_ballot(view, open).find_map(|name| {
         let is_deposed = open.reason == OpenReason::Operator && open.former.as_ref() == Some(name);
         let peer = view.recent_peer(name).filter(|_| !is_deposed)?;
         let evidence = Evidence::Failover { status: Some(peer), written: None };
-        let until = view.lease.election_seen + patience(peer)?;
+        let until = view.lease.election_seen + patience(peer, open.former.as_ref() == Some(name))?;
         let is_awaited = why_ineligible(state, name, &evidence).is_none() && view.now < until;
         // The status can become outdated before the time limit.
         is_awaited.then(|| (name, until.min(view.now + window)))
