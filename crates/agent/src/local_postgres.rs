@@ -1,6 +1,6 @@
 //! Gives `howdah_postgres` its part of the configuration, and what this member knows of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use howdah_backup::worker;
@@ -59,6 +59,17 @@ impl Cluster for KnownCluster {
 
     fn record(&self, incident: howdah_core::incident::Incident) {
         self.0.record_incident(incident, howdah_node::clock::wall());
+    }
+
+    fn record_slot(&self, command: howdah_core::command::RecordSlot) {
+        // The regular check repeats it, so it need not wait for a majority.
+        if self.0.log.status().quorum {
+            self.0.record(command);
+        }
+    }
+
+    fn copied_slots(&self, member: &MemberName) -> Option<BTreeSet<String>> {
+        self.0.statuses.peer(member).filter(|it| it.is_primary())?.copied_slots.clone()
     }
 
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use howdah_core::Settings;
+use howdah_core::{Settings, level};
 use howdah_postgres::local::RequestError;
 
 use crate::context::Context;
@@ -45,7 +45,9 @@ async fn apply(context: &Context, old: &Settings, new: &Settings) -> Result<(), 
     postgres.reconfigure(config).await?;
     // Runs the callback for reloads.
     context.node.current_config.send_modify(|_| ());
-    for name in old.slots.keys().filter(|name| !new.slots.contains_key(*name)) {
+    // While members of version 0.2.0 remain, the log does not record that a slot must be dropped.
+    let is_recorded = context.node.state().feature_level >= level::V0_3_0;
+    for name in old.slots.keys().filter(|name| !is_recorded && !new.slots.contains_key(*name)) {
         if let Err(why) = postgres.drop_slot(name).await {
             tracing::warn!(slot = name, %why, "cannot drop a slot that is no longer permanent");
         }

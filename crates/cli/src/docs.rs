@@ -209,6 +209,7 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
             (
                 one,
                 json(&DoctorView {
+                    left_behind: Vec::new(),
                     healthy: false,
                     findings: vec![finding],
                     summary: Some(Summary::default()),

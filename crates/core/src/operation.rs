@@ -1,10 +1,13 @@
 //! Operators' commands as typed facts: what was requested, and how it ended.
 
+mod check;
+
+pub use check::{Check, Found, PossibleLoss, Precondition};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::Task;
 use crate::command::Rejection;
-use crate::eligibility::{Ineligible, Requirement};
+use crate::eligibility::Ineligible;
 use crate::event::Event;
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, MemberName, WallTime};
@@ -460,74 +463,6 @@ levels!(enum WaitingFor {
     V0_2_0: [NewLeader, Status, Restart, Pause, Resume, Stop, Start, Passwords],
     V0_3_0: [Removal],
 });
-
-/// One precondition of an operation, as `--dry-run` lists it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Check {
-    pub precondition: Precondition,
-    /// Why it is not met; `None` if it is met.
-    pub unmet: Option<OperationError>,
-    pub found: Found,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Precondition {
-    HasMajority,
-    HasLeader,
-    LeaderMatches,
-    NoSwitchoverPending,
-    HasCandidate,
-    Candidate(Requirement),
-    MemberExists,
-    ServerRemains,
-    MajorityRemains,
-    StandbysRemain,
-    NotInMaintenanceMode,
-    BackupsRemain,
-    AcceptsWrites,
-    AllMembersStream,
-    NoBackupTask,
-    NoCommitAtRisk,
-    /// Not a condition: states what a failover may lose.
-    PossibleLoss,
-    /// Not a condition: names the logical slots that stay on the old leader.
-    LogicalSlots,
-}
-
-/// What a check found.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
-    Nothing,
-    Voters {
-        reachable: usize,
-        total: usize,
-    },
-    /// A majority of the voters has sent a status recently, but the log cannot be written.
-    NoRaftLeader,
-    Members(Vec<MemberName>),
-    State(String),
-    Ineligible(Ineligible),
-    Loss(PossibleLoss),
-    SlotsLeftBehind(Vec<String>),
-}
-
-/// What an unplanned change of leader may lose.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PossibleLoss {
-    /// Synchronous replication, and enough synchronous standbys must vote.
-    Nothing,
-    /// Synchronous replication, but the operator allows an election without the synchronous standbys.
-    AcknowledgedCommits,
-    /// Asynchronous replication, and the operator allows any loss.
-    AllMissingWal,
-    /// The operator allows a loss, and `candidate` has the most WAL of the reachable candidates. It lacks this much of
-    /// the WAL that is known to exist.
-    Known { candidate: MemberName, bytes: u64 },
-    /// No standby is synchronous, so the election waits for the leader's ballot.
-    NothingWithLeader,
-    /// Asynchronous replication.
-    Asynchronous { allowed_bytes: u64 },
-}
 
 impl OperationError {
     /// The word that programs read in the field `error` of the last progress message.

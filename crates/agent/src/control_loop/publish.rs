@@ -48,6 +48,8 @@ impl ControlLoop {
             settings_version: self.context.settings_version.load(Ordering::Relaxed),
             wal_senders: details.replication.into_iter().map(wal_sender).collect(),
             logical_slots: details.logical_slots,
+            copied_slots: details.copied_slots,
+            unlogged: postgres.unlogged_tables().filter(|_| own.is_primary()),
             replication_state: seen.and_then(replication_state),
             replay_lsn: seen.map(|seen| seen.replayed).filter(|lsn| *lsn != Lsn(0)),
             replay_lag_ms: details.replay_lag_ms,
@@ -81,6 +83,8 @@ impl ControlLoop {
         let (node, evidence) = (&self.context.node, self.context.postgres.write_evidence());
         let ended = node.with_view(|view| {
             status.receives = Some(view.received_members());
+            let missing_copy = ClusterView { own: status, ..*view }.missing_copy();
+            status.problems.extend(missing_copy.map(Reported::Known));
             status.readiness = Some(self.readiness.observe(&ClusterView { own: status, ..*view }));
             self.outages.observe(&ClusterView { own: status, ..*view }, &evidence, clock::wall())
         });

@@ -18,6 +18,8 @@ pub struct DoctorView {
     /// There are no findings.
     pub healthy: bool,
     pub findings: Vec<Finding>,
+    /// What a change of leader would lose, apart from WAL. This may be intended, so it is not a finding.
+    pub left_behind: Vec<String>,
     /// `None` if no member has answered, and before version 0.3.0.
     pub summary: Option<Summary>,
 }
@@ -28,7 +30,9 @@ impl DoctorView {
             "howdah doctor" => Summary { command: String::new(), ..it },
             _ => it,
         });
-        doctor::for_people(&self.findings) + &output::summary::text(summary.as_ref())
+        doctor::for_people(&self.findings)
+            + &doctor::left_behind(&self.left_behind)
+            + &output::summary::text(summary.as_ref())
     }
 }
 
@@ -40,10 +44,12 @@ pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
 
 pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
     let ((config, mut findings), mut summary) = (local_findings(global), None);
+    let mut left_behind = Vec::new();
     match client::endpoints(global) {
         Ok(endpoints) => match client::reach(&endpoints).await {
             Ok(mut reached) => {
                 summary = reached.status.summary.clone();
+                left_behind.extend(reached.status.left_behind.iter().map(ToString::to_string));
                 findings.extend(reached.status.findings().iter().map(Finding::from));
                 let is_older = |config: &&Config| {
                     reached
@@ -76,7 +82,7 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
         Err(why) => return Err(why),
     }
     findings.sort_by_key(|finding| finding.severity);
-    Ok(DoctorView { healthy: findings.is_empty(), findings, summary })
+    Ok(DoctorView { healthy: findings.is_empty(), findings, left_behind, summary })
 }
 
 /// An upgrade of the package does not restart the member. Members of version 0.3.0 or later report this themselves.

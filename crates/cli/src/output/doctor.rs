@@ -26,6 +26,15 @@ impl From<&report::Finding> for Finding {
     }
 }
 
+/// One line for each thing that a change of leader would lose.
+pub fn left_behind(all: &[impl std::fmt::Display]) -> String {
+    let mut text = String::new();
+    for lost in all {
+        push_line(&mut text, format_args!("Note: in a change of leader, {lost}."));
+    }
+    text
+}
+
 /// The findings as text.
 pub fn for_people(found: &[Finding]) -> String {
     if found.is_empty() {

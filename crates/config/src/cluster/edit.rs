@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use howdah_core::Settings;
-use howdah_core::settings::PermanentSlot;
 use serde_json::{Map, Value as Json, json};
 
 use super::{changes, document};
@@ -70,7 +69,7 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
     let settings = bootstrap::read_settings(&section.section("dcs"), current.profile);
     bootstrap::check_size(&section, &settings);
     section.report_unknown_keys();
-    check_rules(&settings, &report);
+    check_rules(&settings, current, &report);
     let of_archive = crate::backup::PARAMETERS
         .into_iter()
         .filter(|_| config.is_some_and(|it| it.backup.is_some()));
@@ -104,7 +103,7 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
 }
 
 /// Rules that concern several keys, or only changes.
-fn check_rules(settings: &Settings, report: &Report) {
+fn check_rules(settings: &Settings, current: &Settings, report: &Report) {
     let error = |key: &str, what: String, remedy: &str| {
         report.error(&Place::Whole, &format!("{PREFIX}{key}"), what, remedy)
     };
@@ -120,11 +119,19 @@ fn check_rules(settings: &Settings, report: &Report) {
     for (key, _) in parameters.chain(lines).filter(|(_, value)| value.contains(NOT_SHOWN)) {
         error(&key, format!("contains `{NOT_SHOWN}`, but was changed"), "write the whole value");
     }
-    let is_logical = |slot: &PermanentSlot| *slot != PermanentSlot::Physical;
-    let level = settings.parameters.get("wal_level");
-    if settings.slots.values().any(is_logical)
-        && !level.is_some_and(|it| it.eq_ignore_ascii_case("logical"))
-    {
+    let is_logical = |it: &Settings| {
+        it.parameters.get("wal_level").is_some_and(|it| it.eq_ignore_ascii_case("logical"))
+    };
+    let unsupported =
+        settings.slots.iter().find(|(_, it)| it.is_logical() && !is_logical(settings));
+    if let Some((name, _)) = unsupported.filter(|_| is_logical(current)) {
+        let what = format!("PostgreSQL would not start, because the slot {name} needs `logical`");
+        error(
+            &format!("{PARAMETERS}wal_level"),
+            what,
+            &format!("remove the slot, too, with `--set slots.{name}=null`"),
+        );
+    } else if unsupported.is_some() {
         let (key, what) = (format!("{PREFIX}slots"), "logical slots need `wal_level: logical`");
         report.warn(&Place::Whole, &key, what, "set it, unless all members do");
     }

@@ -185,9 +185,12 @@ pub fn why_ineligible(
 pub fn preferred_candidate(
     state: &ClusterState,
     is_ready: impl Fn(&MemberName) -> bool,
+    lacks_slot: impl Fn(&MemberName) -> bool,
 ) -> Option<&MemberName> {
     let ready = state.members.iter().filter(|(it, _)| !state.changes_collation(it) && is_ready(it));
-    ready.min_by_key(|(_, member)| Reverse(member.tags.failover_priority)).map(|(name, _)| name)
+    let best =
+        ready.min_by_key(|(name, it)| (Reverse(it.tags.failover_priority), lacks_slot(name)));
+    best.map(|(name, _)| name)
 }
 
 impl ClusterState {

@@ -182,6 +182,9 @@ pub struct Ballot {
     /// The member sorts text differently than the indexes assume. The ballot wins only if no other can.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub other_collation: bool,
+    /// The member has no copy of a permanent logical slot. Among equals, it comes last.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_slot: bool,
 }
 
 levels!(struct Ballot { ineligible });
@@ -194,6 +197,7 @@ impl Ballot {
         }
         if level < V0_3_0 {
             (self.unknown_origin, self.restarted, self.other_collation) = (false, false, false);
+            self.lacks_slot = false;
         }
     }
 }

@@ -98,6 +98,12 @@ pub enum PermanentSlot {
     Logical { database: String, plugin: String },
 }
 
+impl PermanentSlot {
+    pub fn is_logical(&self) -> bool {
+        *self != Self::Physical
+    }
+}
+
 levels!(enum PermanentSlot {
     V0_2_0: [Physical, Logical],
 });
@@ -133,6 +139,10 @@ impl Settings {
     pub fn has_slots(&self) -> bool {
         let several = self.synchronous_mode != Mode::Off && self.synchronous_node_count > 1;
         self.use_slots || several
+    }
+
+    pub fn has_logical_slots(&self) -> bool {
+        self.slots.values().any(PermanentSlot::is_logical)
     }
 
     /// Whether commits wait even if no synchronous standby is available.

@@ -34,6 +34,7 @@ impl Member {
             unknown_origin: !self.has_known_origin(),
             restarted: !self.evidence.has_caught_up,
             other_collation: self.state.changes_collation(&self.config.me),
+            lacks_slot: self.server().is_some_and(|it| it.lacks_slot),
         }
     }
 

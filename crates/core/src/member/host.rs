@@ -178,6 +178,8 @@ pub struct ServerStatus {
     pub stalled: bool,
     /// See `RunningPg::has_unloaded_slot`.
     pub has_unloaded_slot: bool,
+    /// See `Ballot::lacks_slot`.
+    pub lacks_slot: bool,
     /// The parsed `synchronous_standby_names`; `None` if Howdah did not write the setting.
     pub commit_quorum: Option<CommitQuorum>,
 }

@@ -114,6 +114,7 @@ impl Member {
             was_writable: is_new && self.postgres.cluster().is_some_and(|data| data.was_writable),
             inspected_in: local.inspected_in.filter(|_| is_new),
             candidacy: self.candidacy(&local),
+            lacks_slot: server.is_some_and(|it| it.lacks_slot),
         }
     }
 

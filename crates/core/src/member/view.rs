@@ -364,6 +364,8 @@ pub struct PeerView {
     /// Set if the member expects to cast a ballot with which it can win: the newest epoch that it knows, including that
     /// of an open election.
     pub candidacy: Option<Epoch>,
+    /// See `Ballot::lacks_slot`.
+    pub lacks_slot: bool,
 }
 
 impl PeerView {

@@ -14,6 +14,7 @@ mod problem;
 mod reason;
 mod rejection;
 mod report;
+mod slots;
 mod summary;
 mod units;
 

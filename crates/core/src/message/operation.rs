@@ -352,6 +352,7 @@ impl Display for Precondition {
             Self::NoCommitAtRisk => "commits wait for a standby, or their loss is allowed",
             Self::PossibleLoss => "possible loss of data",
             Self::LogicalSlots => "logical slots",
+            Self::UnloggedTables => "unlogged tables",
             Self::Candidate(requirement) => match requirement {
                 Requirement::IsMember => "the candidate is a member",
                 Requirement::IsNotLeader => "the candidate is not the leader",
@@ -391,11 +392,7 @@ impl Display for Found {
             Self::State(state) => f.write_str(state),
             Self::Ineligible(reason) => reason.fmt(f),
             Self::Loss(loss) => loss.fmt(f),
-            Self::SlotsLeftBehind(slots) => write!(
-                f,
-                "these slots stay on the old leader, so their consumers can miss changes: {}",
-                slots.join(", ")
-            ),
+            Self::LeftBehind(lost) => lost.fmt(f),
         }
     }
 }

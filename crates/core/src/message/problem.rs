@@ -15,12 +15,14 @@ impl Display for Problem {
             | Self::WrongMode { .. }
             | Self::LeftOut(_)
             | Self::FileErrors(_)
+            | Self::ParametersOverridden(_)
             | Self::OldDataKept(_) => files(self, f),
             Self::FewConnectionsLeft { .. }
             | Self::NoConnectionLeft(_)
             | Self::LoginFails(_)
             | Self::SuperuserLoginFails(_)
             | Self::SessionsBlocked { .. } => connections(self, f),
+            Self::Slot { slot, what } => super::slots::problem(slot, what, f),
             Self::Backup(problem) => problem.fmt(f),
             Self::OtherCollation { .. } | Self::NewHowdah | Self::NewPostgres { .. } => installed(self, f),
             Self::RecordRejected(why) => write!(f, "the cluster does not accept this member: {why}"),
@@ -56,12 +58,6 @@ impl Display for Problem {
             ),
             Self::VirtualAddress(cause) => write!(f, "the virtual address has a problem: correct the cause ({cause})"),
             Self::SyncCommitBypassed { first, others } => sync_commit_bypassed(first, *others, f),
-            Self::ParametersOverridden(names) => write!(
-                f,
-                "PostgreSQL does not use Howdah's value for {}: Howdah restores it; if this message remains, look \
-                 for errors in pg_file_settings",
-                names.join(", ")
-            ),
             Self::UnknownUpstream(_) | Self::ReplicationLoop(_) | Self::NoRestoreCommand => tags(self, f),
             Self::NotStreaming(_)
             | Self::ReplayPaused
@@ -205,6 +201,12 @@ fn files(problem: &Problem, f: &mut Formatter<'_>) -> Result {
             f,
             "PostgreSQL's configuration files have errors, which can prevent its next start and a failover: \
              correct {refusals}"
+        ),
+        Problem::ParametersOverridden(names) => write!(
+            f,
+            "PostgreSQL does not use Howdah's value for {}: Howdah restores it; if this message remains, look \
+             for errors in pg_file_settings",
+            names.join(", ")
         ),
         Problem::OldDataKept(path) => write!(
             f,

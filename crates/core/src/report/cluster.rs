@@ -55,6 +55,8 @@ pub struct ClusterReport {
     pub witnesses: Vec<MemberReport>,
     /// The members that could take over now. `None` before version 0.3.0.
     pub candidates: Option<Vec<MemberName>>,
+    /// What a change of leader would lose, apart from WAL.
+    pub left_behind: Vec<Reported<super::LeftBehind>>,
     /// `None` before version 0.3.0, and in the result of [`ClusterView::report`], which does not know the time.
     pub summary: Option<Summary>,
 }
@@ -238,6 +240,7 @@ impl ClusterView<'_> {
             members: state.members.keys().filter_map(|name| self.member_report(name)).collect(),
             witnesses: witnesses.filter_map(|name| self.member_report(name)).collect(),
             candidates: Some(self.failover_candidates()),
+            left_behind: self.left_behind([]).into_iter().map(Reported::Known).collect(),
             summary: None,
         }
     }

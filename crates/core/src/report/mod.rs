@@ -6,6 +6,7 @@
 
 mod cluster;
 mod finding;
+mod left_behind;
 mod names;
 mod outage_watch;
 pub mod overview;
@@ -24,6 +25,7 @@ pub use cluster::{
     ClusterReport, Lag, MemberReport, NotWritable, PendingChange, ScheduledOperation, Synchrony,
 };
 pub use finding::{AppliedLog, Finding, MemberFinding, Severity, different_states};
+pub use left_behind::{LeftBehind, UnloggedTables};
 pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
 pub use outage_watch::{LocalEvidence, OpenOutage, OutageWatch};
 pub use preconditions::{first_unmet, may_catch_up};

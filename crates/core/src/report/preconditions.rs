@@ -1,6 +1,6 @@
 //! The preconditions of a switchover, a failover and a drill, as `--dry-run` lists them.
 
-use super::{ClusterView, MemberReport};
+use super::{ClusterView, LeftBehind, MemberReport};
 use crate::MemberName;
 use crate::eligibility::{Evidence, Ineligible, Requirement, preferred_candidate};
 use crate::journal::DrillKind;
@@ -54,7 +54,10 @@ impl ClusterView<'_> {
         checks.push(check(Precondition::NoSwitchoverPending, Found::Nothing, pending));
         let is_ready =
             |name: &MemberName| Some(name) != leader && all_met(&self.switchover_candidate(name));
-        let candidate = named_candidate.or_else(|| preferred_candidate(self.state, is_ready));
+        let lacks_slot =
+            |name: &MemberName| self.recent_status(name).is_some_and(|it| it.lacks_slot);
+        let candidate =
+            named_candidate.or_else(|| preferred_candidate(self.state, is_ready, lacks_slot));
         match candidate {
             Some(name) if Some(name) == leader => {
                 let unmet = Some(OperationError::IsLeader { member: name.clone() });
@@ -71,7 +74,7 @@ impl ClusterView<'_> {
                 checks.push(check(Precondition::HasCandidate, Found::Members(Vec::new()), unmet));
             }
         }
-        checks.extend(self.slots_left_behind());
+        checks.extend(self.losses(candidate));
         (checks, candidate.cloned())
     }
 
@@ -95,6 +98,8 @@ impl ClusterView<'_> {
             .cloned()
             .collect();
         let loss = Found::Loss(self.possible_loss(&candidates, allow_data_loss));
+        let left_behind =
+            self.losses(candidates.iter().filter(|it| candidate.is_none_or(|name| name == *it)));
         if let Some(name) = candidate {
             checks.extend(self.failover_candidate(name, allow_data_loss));
         } else {
@@ -102,6 +107,7 @@ impl ClusterView<'_> {
             checks.push(check(Precondition::HasCandidate, Found::Members(candidates), unmet));
         }
         checks.push(check(Precondition::PossibleLoss, loss, None));
+        checks.extend(left_behind);
         checks
     }
 
@@ -146,7 +152,7 @@ impl ClusterView<'_> {
             check(Precondition::HasCandidate, Found::Members(candidates), no_candidate),
             check(Precondition::NoCommitAtRisk, Found::Nothing, may_lose),
         ]);
-        checks.extend(self.slots_left_behind());
+        checks.extend(self.losses(&self.failover_candidates()));
         checks
     }
 
@@ -205,10 +211,15 @@ impl ClusterView<'_> {
         checks
     }
 
-    fn slots_left_behind(&self) -> Option<Check> {
-        let slots = self.last_status_of_leader()?.logical_slots.clone();
-        (!slots.is_empty())
-            .then(|| check(Precondition::LogicalSlots, Found::SlotsLeftBehind(slots), None))
+    fn losses<'n>(&self, candidates: impl IntoIterator<Item = &'n MemberName>) -> Vec<Check> {
+        let as_check = |lost| {
+            let subject = match lost {
+                LeftBehind::Slots(_) | LeftBehind::SlotsWith(..) => Precondition::LogicalSlots,
+                LeftBehind::Unlogged(_) => Precondition::UnloggedTables,
+            };
+            check(subject, Found::LeftBehind(lost), None)
+        };
+        self.left_behind(candidates).into_iter().map(as_check).collect()
     }
 
     fn possible_loss(&self, candidates: &[MemberName], allow_data_loss: bool) -> PossibleLoss {

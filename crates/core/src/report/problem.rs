@@ -79,6 +79,10 @@ pub enum Problem {
         slot: String,
         on_standby: bool,
     },
+    Slot {
+        slot: String,
+        what: SlotProblem,
+    },
     /// A server runs in the data directory, but the guard has not started it.
     UnguardedServer,
     /// Data that a copy has replaced is kept in this directory.
@@ -168,6 +172,19 @@ pub enum Problem {
         count: u32,
         cause: Diagnostic,
     },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SlotProblem {
+    /// This standby could not continue the leader's slot.
+    NoCopy,
+    /// The slot with the name of a permanent one has this other type, database or plugin.
+    Differs(Diagnostic),
+    /// Why the option cannot be set with which PostgreSQL copies the slot.
+    NoFailover(Diagnostic),
+    AwaitsTransaction(Diagnostic),
+    /// It is no longer permanent, but a consumer is connected.
+    NotDropped,
 }
 
 /// What keeps vacuum from freezing rows.

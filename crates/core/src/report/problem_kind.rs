@@ -39,6 +39,8 @@ pub enum ProblemKind {
     SlotLost,
     LogicalSlot,
     PermanentSlot,
+    /// A permanent slot differs from its definition, or a removed one is in use.
+    SlotDefinition,
     /// WAL from this standby's time as the primary cannot be archived.
     NotArchived,
     /// The data directory has the wrong owner or mode.

@@ -1,6 +1,6 @@
 //! The status that each member sends to the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::problem::{Problem, WaitingCommits};
-use super::{MemberState, OpenOutage, PendingChange, Readiness, ReplicationState, Reported};
+use super::{
+    MemberState, OpenOutage, PendingChange, Readiness, ReplicationState, Reported, UnloggedTables,
+};
 use crate::operation::CopyProgress;
 use crate::reason::{Diagnostic, Reason};
 use crate::sync::Standby;
@@ -65,6 +67,12 @@ pub struct MemberStatus {
     pub wal_senders: Vec<WalSender>,
     /// The first logical slots that would stay on this member in a change of leader.
     pub logical_slots: Vec<String>,
+    /// On a primary, the slots of other programs that standbys can copy; on a standby, its usable copies. `None` if this is
+    /// unknown.
+    pub copied_slots: Option<BTreeSet<String>>,
+    pub lacks_slot: bool,
+    /// Only on a primary.
+    pub unlogged: Option<UnloggedTables>,
 
     /// On a standby: the epoch of the leader from which it streams, directly or through other standbys.
     pub streaming_epoch: Option<Epoch>,
@@ -207,6 +215,7 @@ impl MemberStatus {
             was_writable: view.was_writable,
             inspected_in: view.inspected_in,
             candidacy: view.candidacy,
+            lacks_slot: view.lacks_slot,
             ..Self::default()
         }
     }
@@ -231,6 +240,7 @@ impl MemberStatus {
             was_writable: self.was_writable,
             inspected_in: self.inspected_in,
             candidacy: self.candidacy,
+            lacks_slot: self.lacks_slot,
         }
     }
 

@@ -13,6 +13,9 @@ const SESSION_LIMIT: Duration = Duration::from_secs(10);
 
 /// Admits clients. On a primary, it then creates the replication slots.
 pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    if let Err(why) = postgres.adopt_slots().await {
+        tracing::debug!(%why, "cannot check the permanent slots; the regular checks do so later");
+    }
     let (role_settings, _) = postgres.last_written();
     postgres.write_files(role_settings, HbaMode::Open)?;
     postgres.reload().await?;
@@ -22,6 +25,9 @@ pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
     // If PostgreSQL refuses one line, it keeps the file that blocks clients.
     postgres.check_access_rules(&session).await?;
     try_to_ensure_slots(postgres, &session).await;
+    if !postgres.state().settings.slots.is_empty() {
+        postgres.check_now.send_replace(());
+    }
     Ok(())
 }
 

@@ -12,6 +12,7 @@ pub mod layout;
 pub mod lock;
 pub mod modes;
 pub mod mounts;
+pub mod needs;
 pub mod restored;
 pub mod rewind;
 mod rewind_timeline;

@@ -1,10 +1,10 @@
 //! The field `facts` of a member's status, which contains typed values as JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::report::problem::WaitingCommits;
 use howdah_core::report::{
-    AgentFacts, BackupFacts, Load, MemberStatus, OpenOutage, Readiness, Reported,
+    AgentFacts, BackupFacts, Load, MemberStatus, OpenOutage, Readiness, Reported, UnloggedTables,
 };
 use howdah_core::{Epoch, Incarnation, Lsn, MemberName, Problem, Reason};
 use serde::de::DeserializeOwned;
@@ -18,6 +18,11 @@ struct Sent<'a> {
     waiting_commits: Option<&'a WaitingCommits>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     logical_slots: &'a [String],
+    copied_slots: Option<&'a BTreeSet<String>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    lacks_slot: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unlogged: Option<&'a UnloggedTables>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     slot_positions: &'a BTreeMap<String, Lsn>,
     settings_version: u64,
@@ -43,6 +48,9 @@ pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
         problems: status.problems.iter().filter_map(Reported::known).collect(),
         waiting_commits: status.waiting_commits.as_ref().and_then(|(why, _)| why.known()),
         logical_slots: &status.logical_slots,
+        copied_slots: status.copied_slots.as_ref(),
+        lacks_slot: status.lacks_slot,
+        unlogged: status.unlogged.as_ref(),
         slot_positions: &status.slot_positions,
         settings_version: status.settings_version,
         backups: status.backups.as_ref(),
@@ -66,6 +74,9 @@ pub(super) struct Received {
     pub problems: Vec<Value>,
     pub waiting_commits: Value,
     pub logical_slots: Vec<String>,
+    pub copied_slots: Option<BTreeSet<String>>,
+    pub lacks_slot: bool,
+    pub unlogged: Option<UnloggedTables>,
     pub slot_positions: BTreeMap<String, Lsn>,
     pub settings_version: u64,
     pub backups: Value,

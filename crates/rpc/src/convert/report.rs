@@ -25,6 +25,7 @@ impl From<ClusterReport> for ClusterStatus {
                 let level = level.name().to_owned();
                 control::Summary { state, level, headline, details, outlook, command, candidates }
             }),
+            left_behind: report.left_behind.iter().map(ToString::to_string).collect(),
             scope: report.scope,
             system_identifier: report.system_identifier.unwrap_or(0),
             epoch: report.epoch.0,
@@ -60,6 +61,7 @@ impl From<ClusterStatus> for ClusterReport {
         let names = |it: &control::Summary| it.candidates.iter().cloned().map(MemberName).collect();
         Self {
             candidates: status.summary.as_ref().map(names),
+            left_behind: status.left_behind.into_iter().map(Reported::Text).collect(),
             summary: status.summary.map(|it| {
                 let control::Summary { state, level, headline, details, outlook, command, .. } = it;
                 let level =
@@ -266,6 +268,7 @@ mod tests {
                 command: "d".into(),
                 candidates: vec!["n2".into()],
             }),
+            left_behind: vec!["e".into()],
             scope: "demo".into(),
             system_identifier: 1,
             epoch: 2,

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use howdah_core::operation::CopyProgress;
+use howdah_core::problem::WaitingCommits;
 use howdah_core::report::{
     BackupFacts, MemberStatus, OpenOutage, ProxyReport, Readiness, ReplicationState, Reported,
     WalSender,
 };
 use howdah_core::view::PeerData;
 use howdah_core::{
-    DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Timeline, WallTime,
+    DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Problem, Reason,
+    Timeline, WallTime,
 };
 use serde::Deserialize as _;
 
@@ -70,18 +72,7 @@ impl From<Status> for MemberStatus {
     fn from(status: Status) -> Self {
         let proxy = decode_proxy(&status);
         let typed = serde_json::from_slice::<facts::Received>(&status.facts).ok();
-        let (reason, problems, waiting_commits) = match &typed {
-            Some(facts) => (
-                facts::decode(&facts.reason).unwrap_or_default(),
-                facts.problems.iter().filter_map(facts::decode).collect(),
-                facts::decode(&facts.waiting_commits),
-            ),
-            None => (
-                Reported::Text(status.reason),
-                status.troubles.into_iter().map(Reported::Text).collect(),
-                present(status.writes_wait).map(Reported::Text),
-            ),
-        };
+        let (reason, problems, waiting_commits) = decode_reported(&status, typed.as_ref());
         let (facts, waited) =
             (typed.unwrap_or_default(), Duration::from_millis(status.writes_wait_ms));
         let progress =
@@ -120,6 +111,9 @@ impl From<Status> for MemberStatus {
             settings_version: facts.settings_version,
             wal_senders: status.replication.into_iter().map(WalSender::from).collect(),
             logical_slots: facts.logical_slots,
+            copied_slots: facts.copied_slots,
+            lacks_slot: facts.lacks_slot,
+            unlogged: facts.unlogged,
             streaming_epoch: present(Epoch(status.streaming_epoch)),
             replication_state: present(&*status.replication_state).map(ReplicationState::from),
             replay_lsn: present(Lsn(status.replay_lsn)),
@@ -136,6 +130,25 @@ impl From<Status> for MemberStatus {
             readiness: Readiness::deserialize(facts.readiness).ok(),
             uses_member_certificate: facts.uses_member_certificate,
         }
+    }
+}
+
+/// Version 0.1.0 sends only texts.
+fn decode_reported(
+    status: &Status,
+    typed: Option<&facts::Received>,
+) -> (Reported<Reason>, Vec<Reported<Problem>>, Option<Reported<WaitingCommits>>) {
+    match typed {
+        Some(facts) => (
+            facts::decode(&facts.reason).unwrap_or_default(),
+            facts.problems.iter().filter_map(facts::decode).collect(),
+            facts::decode(&facts.waiting_commits),
+        ),
+        None => (
+            Reported::Text(status.reason.clone()),
+            status.troubles.iter().cloned().map(Reported::Text).collect(),
+            present(status.writes_wait.clone()).map(Reported::Text),
+        ),
     }
 }
 
@@ -240,6 +253,9 @@ mod tests {
             settings_version: 14,
             wal_senders: vec![WalSender { flushed: Some(Lsn(15)), ..WalSender::default() }],
             logical_slots: vec!["slot".into()],
+            copied_slots: Some(["copy".into()].into()),
+            lacks_slot: true,
+            unlogged: Some(howdah_core::report::UnloggedTables { count: 2, example: "t".into() }),
             streaming_epoch: Some(Epoch(16)),
             replication_state: Some(ReplicationState::ArchiveRecovery),
             replay_lsn: Some(Lsn(17)),

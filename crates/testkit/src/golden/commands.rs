@@ -325,11 +325,12 @@ impl World {
             unknown_origin: args.text("origin") == Some("unknown"),
             restarted: false,
             other_collation: args.text("collation") == Some("other"),
+            lacks_slot: args.text("slot") == Some("missing"),
         })
     }
 
     /// `vote n2 at=1@0/3000000 [fork=1@0/2000000] [ineligible=yes] [electable=no] [origin=unknown]
-    /// [collation=other]`
+    /// [collation=other] [slot=missing]`
     fn vote(&mut self, args: &mut Args<'_>) -> Output {
         let member = args.member()?;
         let ballot = self.ballot(&member, args)?;

@@ -340,6 +340,7 @@ impl Machine {
             replayed_by: BTreeMap::new(),
             stalled: server.stalled,
             has_unloaded_slot: server.has_unloaded_slot,
+            lacks_slot: server.has_unloaded_slot,
             streaming: server.streaming,
             has_upstream: server.files.upstream.is_some(),
             standbys: standbys.collect(),

@@ -20,6 +20,7 @@ mod membership;
 mod removal;
 mod schedule;
 mod settings;
+mod slots;
 mod switchover;
 mod sync;
 
@@ -40,6 +41,7 @@ pub use membership::*;
 pub use removal::*;
 pub use schedule::*;
 pub use settings::*;
+pub use slots::*;
 pub use switchover::*;
 pub use sync::*;
 
@@ -87,4 +89,5 @@ commands! {
     RecordOutage(RecordOutage),
     RecordDrill(RecordDrill),
     RecordPresence(RecordPresence),
+    RecordSlot(RecordSlot),
 }

@@ -9,7 +9,7 @@ use super::{Apply, DuringRestore, Rejection};
 use crate::cluster::apply::Entry;
 use crate::event::EventDetail;
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_2_0, Versioned};
+use crate::level::{V0_2_0, V0_3_0, Versioned};
 use crate::settings::Settings;
 use crate::settings_history::SettingsVersion;
 use crate::state::ClusterState;
@@ -46,6 +46,10 @@ impl Apply for ChangeSettings {
         clip(&mut keys);
         let (old, epoch) =
             (std::mem::replace(&mut state.settings, settings.clone()), state.epoch());
+        if state.feature_level >= V0_3_0 {
+            let members = state.members.keys().cloned().collect();
+            state.settings_history.note_slots([&old, &settings], &members);
+        }
         state.settings_history.add(
             &old,
             SettingsVersion { number, at, by: by.clone(), settings },

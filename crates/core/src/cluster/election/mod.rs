@@ -155,7 +155,8 @@ impl Tally<'_> {
     }
 
     /// The eligible member with the most WAL. Among equals, the operator's choice wins, then a member other than a
-    /// leader that has failed or that the operator has deposed, then the highest priority, then the first name.
+    /// leader that has failed or that the operator has deposed, then the highest priority, then one that has the
+    /// permanent slots, then the first name.
     fn winner(&self, required: Option<LogPosition>) -> Result<MemberName, Rejection> {
         let Election { preferred, former, reason, .. } = self.election;
         let best = self.eligible().max_by_key(|verdict| {
@@ -168,6 +169,7 @@ impl Tally<'_> {
                 verdict.reach,
                 choice,
                 verdict.priority,
+                !self.election.ballots[&verdict.member].lacks_slot,
                 Reverse(&verdict.member),
             )
         });

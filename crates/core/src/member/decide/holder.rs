@@ -308,7 +308,8 @@ pub(super) fn best_candidate(
 ) -> Option<MemberName> {
     let is_ready =
         |name: &MemberName| *name != view.me && why_not_ready(view, record, pg, name).is_none();
-    preferred_candidate(view.state, is_ready).cloned()
+    let lacks_slot = |name: &MemberName| view.recent_peer(name).is_some_and(|it| it.lacks_slot);
+    preferred_candidate(view.state, is_ready, lacks_slot).cloned()
 }
 
 /// Whether another member could lead while PostgreSQL is stopped here. No standby is streaming then, so only

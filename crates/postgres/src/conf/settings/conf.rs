@@ -117,7 +117,11 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
     if matches!(now.upstream, Upstream::Follow(_)) && !user.contains_key("wal_receiver_timeout") {
         line(&mut main, "wal_receiver_timeout", MEMBER_TIMEOUT)?;
     }
-    let forced = forced.into_iter().map(|(name, _)| name).collect();
+    let mut forced: Vec<_> = forced.into_iter().map(|(name, _)| name).collect();
+    if let Some(slots) = &settings.awaited_slots {
+        line(&mut main, "synchronized_standby_slots", slots)?;
+        forced.push("synchronized_standby_slots");
+    }
     Ok(Rendered { text, main, warnings, forced })
 }
 

@@ -97,6 +97,8 @@ pub struct PgSettings {
     pub connection_options: Vec<(&'static str, String)>,
     /// Whether standbys synchronize logical slots.
     pub syncs_slots: bool,
+    /// The value of `synchronized_standby_slots`, if Howdah sets it.
+    pub awaited_slots: Option<String>,
     /// The database that the agent uses while its own ones are closed.
     pub spare_database: Option<String>,
 }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_core::reason::Diagnostic;
-use howdah_core::settings::PermanentSlot;
 use howdah_core::{ClusterState, Epoch, MemberName, Problem};
 use howdah_pki::Paths;
 
@@ -18,7 +17,6 @@ use crate::data::clone::Source;
 use crate::server::problems::ProblemKind;
 use crate::server::roles::{self, Login};
 use crate::server::session::{Session, SessionError};
-use crate::versions;
 
 const ROLES_LIMIT: Duration = Duration::from_secs(10);
 
@@ -54,22 +52,8 @@ impl LocalPostgres {
         if pg.has_system_socket {
             sockets = format!("{sockets},{}", sockets::SYSTEM_DIR);
         }
-        let is_logical = |slot: &PermanentSlot| *slot != PermanentSlot::Physical;
-        // Only the synchronization can drop a standby's copy of a slot, so it continues after the last one was removed.
-        let previous = state.settings_history.versions.iter().rev().nth(1).map(|it| &it.settings);
-        let mut slots =
-            previous.into_iter().chain([&state.settings]).flat_map(|it| it.slots.values());
-        let has_logical = slots.any(is_logical);
-        let syncs_slots = has_logical && versions::has_slot_sync(self.install.major);
-        if syncs_slots {
-            parameters
-                .entry("sync_replication_slots".to_owned())
-                .or_insert_with(|| "on".to_owned());
-        }
-        // Otherwise, vacuum would remove rows of the catalog that the copies need.
-        if has_logical {
-            parameters.insert("hot_standby_feedback".to_owned(), "on".to_owned());
-        }
+        let syncs_slots = self.syncs_slots(&parameters);
+        parameters.extend(self.derived_parameters(&parameters));
         // After a crash, PostgreSQL otherwise syncs each file, which takes seconds while refused clients fill its log.
         if crate::data::layout::supports_syncfs(&pg.data_dir) {
             parameters
@@ -102,6 +86,7 @@ impl LocalPostgres {
             more_socket_dirs: sockets::usable(&sockets, &pg.data_dir, pg.port).0,
             connection_options: pg.connection_options.clone(),
             syncs_slots,
+            awaited_slots: None,
             spare_database: self.spare_database(),
         }
     }

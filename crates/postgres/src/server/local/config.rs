@@ -76,6 +76,10 @@ pub trait Cluster: Send + Sync {
     fn streamed_to(&self, member: &MemberName) -> Option<Lsn>;
     /// The positions of the slots of another member, a primary; `None` if unknown.
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>>;
+    /// The slots of another member, a primary, that standbys can copy; `None` if unknown.
+    fn copied_slots(&self, member: &MemberName) -> Option<BTreeSet<String>>;
+    /// Proposes the command in the background.
+    fn record_slot(&self, command: howdah_core::command::RecordSlot);
     /// Records an event of this member, in the background.
     fn record(&self, incident: howdah_core::incident::Incident);
 }

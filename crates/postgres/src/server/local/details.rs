@@ -23,6 +23,10 @@ pub struct ServerDetails {
     pub last_replayed: Option<howdah_core::WallTime>,
     /// The first logical slots that would stay on this member in a change of leader.
     pub logical_slots: Vec<String>,
+    /// See `MemberStatus::copied_slots`.
+    pub copied_slots: Option<std::collections::BTreeSet<String>>,
+    /// The server runs with `wal_level = logical`.
+    pub has_logical_wal: bool,
     /// On a primary: from where on the slots of the members and the permanent slots retain WAL.
     pub slot_positions: std::collections::BTreeMap<String, howdah_core::Lsn>,
 }

@@ -66,7 +66,9 @@ impl LocalPostgres {
                 from.display()
             );
         }
+        let derived = self.derived(&role_settings.synchronous_standby_names);
         let mut settings = self.settings();
+        settings.awaited_slots.clone_from(&derived.1);
         let config = self.current_config();
         // Lines in `bootstrap.dcs` take precedence over the data's own. If the cluster has other lines than this
         // member's `bootstrap`, they can be from there.
@@ -96,6 +98,7 @@ impl LocalPostgres {
         for warning in prepare::prepare(&settings, &role_settings, mode)?.warnings {
             tracing::warn!("{warning}");
         }
+        *lock(&self.last_derived) = Some(derived);
         if mode != HbaMode::ClientsBlocked {
             self.set_clients_blocked(0);
         }
@@ -119,6 +122,7 @@ impl LocalPostgres {
             Err(RequestError::NotRunning) => return Ok(BTreeMap::new()),
             other => other?,
         }
+        self.check_now.send_replace(());
         let asking = async {
             let session = self.session(LIMIT).await?;
             self.check_access_rules(&session).await?;

@@ -1,4 +1,4 @@
-//! Creates the permanent logical slots on the primary, and keeps copies of them on the standbys.
+//! Keeps copies of the permanent logical slots on the standbys.
 //!
 //! From version 17 on, PostgreSQL synchronizes the copies. Before, Howdah does what Patroni does: it copies the slot's file
 //! from the primary, restarts the standby, and then advances the copy.
@@ -6,9 +6,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use howdah_core::reason::Diagnostic;
+use howdah_core::Lsn;
 use howdah_core::settings::PermanentSlot;
-use howdah_core::{Lsn, Problem};
 
 use super::{LocalPostgres, RequestError};
 use crate::data::rewind;
@@ -18,26 +17,26 @@ use crate::server::session::{self, Account, Probe, Session, SessionError, Slot};
 use crate::server::slots::{self, SlotChange};
 use crate::versions;
 
-/// The creation of a slot waits for the transactions that are running.
-const LIMIT: Duration = Duration::from_secs(4);
+pub(super) const LIMIT: Duration = Duration::from_secs(4);
 /// Advancing a slot reads all WAL in between, and keeps no progress if it is cancelled.
 const ADVANCE_LIMIT: Duration = Duration::from_secs(3600);
 /// The SQLSTATE if the WAL of a slot was removed.
 const NO_SUCH_FILE: &str = "58P01";
 
 /// A permanent logical slot.
-struct Definition {
-    name: String,
-    database: String,
-    plugin: String,
+#[derive(PartialEq, Eq)]
+pub(super) struct Definition {
+    pub name: String,
+    pub database: String,
+    pub plugin: String,
 }
 
-fn find<'a>(probe: &'a Probe, name: &str) -> Option<&'a Slot> {
+pub(super) fn find<'a>(probe: &'a Probe, name: &str) -> Option<&'a Slot> {
     probe.slots.iter().find(|slot| slot.name == name)
 }
 
 impl LocalPostgres {
-    fn definitions(&self) -> Vec<Definition> {
+    pub(super) fn definitions(&self) -> Vec<Definition> {
         let logical = |(name, slot): (&String, &PermanentSlot)| match slot.clone() {
             PermanentSlot::Logical { database, plugin } => {
                 Some(Definition { name: name.clone(), database, plugin })
@@ -84,45 +83,40 @@ impl LocalPostgres {
             .await
     }
 
-    /// On a primary, creates the slots. One that was lost in a change of leader is only reported: with a new slot, its
-    /// consumer would not notice that it misses changes.
-    pub(crate) async fn create_logical_slots(&self, probe: &Probe) -> Option<Problem> {
-        let (state, mut problem) = (self.state(), None);
-        let is_missing =
-            |slot: &Definition| !probe.in_recovery && find(probe, &slot.name).is_none();
-        for slot in self.definitions().into_iter().filter(is_missing) {
-            // This server may have been promoted before it could load its copy.
-            if let Err(why) = self.remove_if_unloaded(&slot.name, probe) {
-                tracing::warn!(slot = slot.name, %why, "cannot remove an outdated copy of a slot");
-            }
-            let cause = if state.settings_history.slot_is_new(&slot.name, state.epoch()) {
-                let Err(why) = self.create_logical_slot(&slot).await else { continue };
-                Some(Diagnostic(why.to_string()))
-            } else {
-                None
-            };
-            problem = problem.or(Some(Problem::PermanentSlotMissing { slot: slot.name, cause }));
-        }
-        problem
-    }
-
-    async fn create_logical_slot(&self, slot: &Definition) -> Result<(), SessionError> {
-        let has_sync = versions::has_slot_sync(self.install.major);
-        let failover = if has_sync { ", failover => true" } else { "" };
-        let sql = format!(
-            "SELECT pg_create_logical_replication_slot($1::text::name, $2::text::name{failover})::text"
-        );
-        let session = self.session_in(&slot.database, LIMIT).await?;
-        session.query(&sql, &[&slot.name, &slot.plugin]).await.map(drop)
+    pub(super) fn lacks_logical_slot(&self, probe: &Probe) -> bool {
+        self.definitions().iter().any(|it| !find(probe, &it.name).is_some_and(Slot::is_usable))
     }
 
     /// On a standby, creates, advances and drops the copies. This can take minutes.
-    pub(crate) async fn follow_logical_slots(&self) -> Result<(), RequestError> {
+    pub(super) async fn follow_logical_slots(&self) -> Result<(), RequestError> {
         let mut result = Ok(());
         for slot in self.definitions() {
             result = result.and(self.follow_logical_slot(&slot).await);
         }
         result
+    }
+
+    /// On a standby, drops the slots that keep PostgreSQL from synchronizing those of the leader: they have the same name,
+    /// but are from this server's time as the primary, or from Patroni.
+    pub(super) async fn make_way_for_copies(
+        &self,
+        session: &Session,
+        probe: &Probe,
+    ) -> Result<(), SessionError> {
+        let state = self.state();
+        let Some(leader) = state.followable() else { return Ok(()) };
+        // A leader of version 0.2.0 reports only the positions.
+        let of_leader = self.cluster.copied_slots(&leader.holder);
+        let of_leader = of_leader
+            .or_else(|| Some(self.leaders_slots(probe)?.into_keys().collect()))
+            .unwrap_or_default();
+        let is_in_the_way = |slot: &&Slot| {
+            let is_same = slot.failover || state.settings.slots.contains_key(&slot.name);
+            !slot.physical && !slot.synced && is_same && of_leader.contains(&slot.name)
+        };
+        let drops =
+            probe.slots.iter().filter(is_in_the_way).map(|it| SlotChange::Drop(it.name.clone()));
+        slots::change(session, &drops.collect::<Vec<_>>()).await
     }
 
     async fn follow_logical_slot(&self, slot: &Definition) -> Result<(), RequestError> {
@@ -135,13 +129,11 @@ impl LocalPostgres {
         else {
             return Ok(());
         };
-        let copies = !versions::has_slot_sync(self.install.major)
-            && slots::has_copies(&self.state(), &self.config.name);
+        let copies = slots::has_copies(&self.state(), &self.config.name);
         let is_useful = match find(probe, &slot.name) {
             None if copies => return self.copy_slot(session, probe, &slot.name).await,
             Some(own) if copies => !own.is_lost() && self.advance(slot, own, target).await?,
-            // A slot from this server's time as the primary would prevent the synchronization.
-            own => own.is_none_or(|own| own.synced),
+            own => own.is_none(),
         };
         if !is_useful {
             slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;

@@ -11,6 +11,7 @@ mod access;
 mod activity;
 mod catch_up;
 mod config;
+mod derived;
 mod details;
 mod diagnosis;
 mod disk;
@@ -21,6 +22,7 @@ mod log_copy;
 mod logical_slots;
 mod login;
 mod overrides;
+mod permanent_slots;
 mod probe;
 mod refusals;
 mod server;
@@ -41,7 +43,7 @@ use std::time::Duration;
 use howdah_core::incident::Incident;
 use howdah_core::member::Identity;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::ProblemStore;
+use howdah_core::report::{ProblemStore, UnloggedTables};
 use howdah_core::{ClusterState, Lsn, Timeline, Timings};
 use howdah_guard::client::GuardClient;
 use tokio::sync::Notify;
@@ -76,6 +78,7 @@ pub struct LocalPostgres {
     /// The settings and the HBA mode that this agent has written last. From an earlier agent, only
     /// the HBA mode and `synchronous_standby_names` are taken over.
     last_written: Mutex<(Dynamic, HbaMode)>,
+    last_derived: Mutex<Option<derived::Derived>>,
     /// Whether `last_written` contains the server's `synchronous_standby_names`. If an earlier
     /// agent has started the server, this is false until the first probe.
     sync_names_known: AtomicBool,
@@ -122,6 +125,9 @@ pub struct LocalPostgres {
     secrets_version: AtomicU64,
     probe_now: Notify,
     probe_often: AtomicBool,
+    /// Wakes the regular checks.
+    pub(crate) check_now: tokio::sync::watch::Sender<()>,
+    pub(crate) unlogged: tokio::sync::watch::Sender<Option<UnloggedTables>>,
     /// Wakes `watch_disk` after a failed probe.
     read_disk_now: Notify,
 }
@@ -186,6 +192,9 @@ impl LocalPostgres {
             probe_now: Notify::new(),
             read_disk_now: Notify::new(),
             probe_often: AtomicBool::new(false),
+            check_now: tokio::sync::watch::Sender::default(),
+            unlogged: tokio::sync::watch::Sender::default(),
+            last_derived: Mutex::default(),
         })
     }
 
@@ -206,6 +215,11 @@ impl LocalPostgres {
     /// The part of the server's last status that decisions do not use.
     pub fn details(&self) -> ServerDetails {
         lock(&self.details).clone()
+    }
+
+    /// The result of the last search, which only the leader makes.
+    pub fn unlogged_tables(&self) -> Option<UnloggedTables> {
+        self.unlogged.borrow().clone()
     }
 
     /// Calls `read` with the latest statistics.

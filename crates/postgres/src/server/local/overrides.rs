@@ -33,7 +33,10 @@ impl LocalPostgres {
         session: &Session,
         is_primary: bool,
     ) -> Result<(), RequestError> {
-        let mut controlled = render_conf(&self.settings(), &Dynamic::isolated())?.forced;
+        let mut settings = self.settings();
+        settings.awaited_slots =
+            super::lock(&self.last_derived).clone().and_then(|(_, slots)| slots);
+        let mut controlled = render_conf(&settings, &Dynamic::isolated())?.forced;
         // On a primary, the control loop restores the commit quorum, because this needs a proof.
         controlled.retain(|name| !is_primary || *name != SYNC_NAMES);
         // Other parameters change only at a start, and overrides are removed before each start. The agent's sessions

@@ -173,6 +173,8 @@ impl LocalPostgres {
             last_replayed: probe.last_replayed,
             replication: probe.replication.clone(),
             logical_slots: self.slots_left_behind(probe),
+            copied_slots: Some(self.copied_slots(probe)),
+            has_logical_wal: probe.has_logical_wal,
             slot_positions: self.slot_positions(probe),
         };
         let timeline = timeline(probe);
@@ -201,6 +203,7 @@ impl LocalPostgres {
             },
             stalled: self.problems.has(ProblemKind::Stalled),
             has_unloaded_slot: probe.in_recovery && !self.unloaded_slots(probe).is_empty(),
+            lacks_slot: self.lacks_logical_slot(probe),
             in_recovery: probe.in_recovery,
             timeline,
             history: history.unwrap_or_default(),

@@ -24,7 +24,8 @@ pub(super) struct Refused {
     parameters: Vec<LeftOut>,
     /// Lines of the HBA file and of the ident file, with the name of the user's list and PostgreSQL's message.
     lines: BTreeMap<(&'static str, String), String>,
-    socket_dirs: Vec<Refusal>,
+    /// Directories for sockets that cannot be used, and values that the data does not permit.
+    others: Vec<Refusal>,
     /// The member's own `pg_hba` lines that were in force before the last reload.
     previous_hba: Option<Vec<String>>,
 }
@@ -62,7 +63,7 @@ impl Refused {
         });
         let lines =
             self.lines.iter().map(|((list, line), cause)| refusal_of_line(list, line, cause));
-        Refusals::of(parameters.chain(lines).chain(self.socket_dirs.clone()))
+        Refusals::of(parameters.chain(lines).chain(self.others.clone()))
     }
 }
 
@@ -109,8 +110,14 @@ impl LocalPostgres {
             refused.judged.as_ref() == Some(&parameters) && refused.parameters.is_empty()
         };
         let sockets = parameters.get("unix_socket_directories").map_or("", String::as_str);
-        lock(&self.refused).socket_dirs =
+        let mut others =
             crate::conf::sockets::usable(sockets, &self.data_dir(), self.config.port).1;
+        let needs = crate::data::needs::unmet(&self.data_dir(), &parameters).into_iter();
+        others.extend(needs.map(|it| Refusal {
+            place: format!("the parameter {}", it.name),
+            cause: Diagnostic(it.cause),
+        }));
+        lock(&self.refused).others = others;
         let (bin_dir, data_dir, user) =
             (self.install.bin_dir.clone(), self.data_dir(), self.os_user.clone());
         let judge = move || {

@@ -1,6 +1,6 @@
 //! Keeps the physical replication slots as [`slots`] and docs/slots.md describe them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use howdah_core::{Lsn, Problem, cascade};
@@ -49,10 +49,24 @@ impl LocalPostgres {
     }
 
     pub(super) fn slots_left_behind(&self, probe: &Probe) -> Vec<String> {
-        let state = self.state();
-        let is_left =
-            |slot: &&Slot| !slot.physical && !state.settings.slots.contains_key(&slot.name);
+        let copied = self.copied_slots(probe);
+        let is_left = |it: &&Slot| !it.physical && it.is_usable() && !copied.contains(&it.name);
         probe.slots.iter().filter(is_left).map(|slot| slot.name.clone()).take(NAMED_SLOTS).collect()
+    }
+
+    /// See `MemberStatus::copied_slots`.
+    pub(super) fn copied_slots(&self, probe: &Probe) -> BTreeSet<String> {
+        let (state, has_sync) = (self.state(), crate::versions::has_slot_sync(self.install.major));
+        let is_copied = |slot: &&Slot| match state.settings.slots.get(&slot.name) {
+            _ if has_sync && !slot.physical => slot.failover,
+            Some(_) if slot.physical => {
+                slot.restart.is_some()
+                    && slots::wanted(&state, &self.config.name).contains(&slot.name)
+            }
+            defined => defined.is_some_and(|it| it.is_logical()),
+        };
+        let usable = probe.slots.iter().filter(|slot| slot.is_usable());
+        usable.filter(is_copied).map(|slot| slot.name.clone()).collect()
     }
 
     /// On a standby, the positions of the leader's slots, if they are known.

@@ -99,7 +99,13 @@ pub(super) async fn check_retained_wal(
 /// Finds a logical slot that has lost its WAL, or that has remained on a standby when the leader changed.
 pub(super) fn logical_slot(postgres: &LocalPostgres, probe: &Probe) -> Option<Problem> {
     let state = postgres.state();
-    let is_copy = |slot: &Slot| slot.synced || state.settings.slots.contains_key(&slot.name);
+    let of_leader =
+        state.held().and_then(|it| postgres.cluster.copied_slots(&it.holder)).unwrap_or_default();
+    let is_copy = |slot: &Slot| {
+        let is_permanent = state.settings.slots.contains_key(&slot.name)
+            || state.settings_history.slots.contains_key(&slot.name);
+        slot.synced || is_permanent || slot.failover && of_leader.contains(&slot.name)
+    };
     let mut unused = probe.slots.iter().filter(|slot| !slot.physical && !slot.active);
     let slot = unused.find(|slot| slot.is_lost() || probe.in_recovery && !is_copy(slot))?;
     Some(Problem::LogicalSlotUnusable { slot: slot.name.clone(), on_standby: probe.in_recovery })

@@ -6,7 +6,7 @@ use std::time::Duration;
 use howdah_core::Problem;
 
 use super::libraries::Libraries;
-use super::{ProblemKind, archive, replication, server, volumes, writes};
+use super::{ProblemKind, archive, replication, server, unlogged, volumes, writes};
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::server_log::LogEnd;
 use crate::server::statistics;
@@ -17,7 +17,8 @@ const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
-const OF_RUNNING_SERVER: [ProblemKind; 16] = [
+const OF_RUNNING_SERVER: [ProblemKind; 17] = [
+    ProblemKind::SlotDefinition,
     ProblemKind::Wraparound,
     ProblemKind::ReadOnlyDefault,
     ProblemKind::NewPostgres,
@@ -39,10 +40,10 @@ const OF_RUNNING_SERVER: [ProblemKind; 16] = [
 /// Runs until the process ends. The parts that can hang for long do not delay the others.
 pub async fn watch(postgres: Arc<LocalPostgres>) {
     let checks = async {
-        let mut not_streaming_since = None;
+        let (mut not_streaming_since, mut woken) = (None, postgres.check_now.subscribe());
         loop {
             check(&postgres, &mut not_streaming_since).await;
-            tokio::time::sleep(INTERVAL).await;
+            let _ = tokio::time::timeout(INTERVAL, woken.changed()).await;
         }
     };
     let writes = async {
@@ -63,9 +64,10 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
         }
     };
     let logical_slots = async {
+        let mut woken = postgres.check_now.subscribe();
         loop {
-            tokio::time::sleep(INTERVAL).await;
-            log_failure(postgres.follow_logical_slots().await);
+            let _ = tokio::time::timeout(INTERVAL, woken.changed()).await;
+            log_failure(postgres.provide_logical_slots().await);
         }
     };
     let libraries = async {
@@ -77,7 +79,8 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
             log_failure(libraries.check(&postgres).await);
         }
     };
-    tokio::join!(checks, writes, archiving, logical_slots, libraries, statistics::watch(&postgres));
+    let (statistics, unlogged) = (statistics::watch(&postgres), unlogged::watch(&postgres));
+    tokio::join!(checks, writes, archiving, logical_slots, libraries, statistics, unlogged);
 }
 
 async fn check(postgres: &LocalPostgres, not_streaming_since: &mut Option<LogEnd>) {
@@ -135,6 +138,7 @@ async fn check_server(
     let read_only =
         if primary { writes::read_only_default(postgres, session).await } else { Ok(None) };
     set(ProblemKind::ReadOnlyDefault, read_only);
+    log_failure(postgres.update_derived().await);
     log_failure(postgres.restore_parameters(session, primary).await);
     set(ProblemKind::FileErrors, server::file_errors(session).await);
     log_failure(postgres.update_pending_restart(session).await.map_err(Into::into));
@@ -146,7 +150,7 @@ async fn check_server(
         postgres.report_slots(followed);
     }
     log_failure(postgres.keep_way_in(session).await);
-    postgres.problems.set(ProblemKind::PermanentSlot, postgres.create_logical_slots(probe).await);
+    log_failure(postgres.check_permanent_slots(session, probe).await);
     postgres.problems.set(ProblemKind::LogicalSlot, replication::logical_slot(postgres, probe));
     if primary {
         log_failure(postgres.restore_roles(session).await);

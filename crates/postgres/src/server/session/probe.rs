@@ -45,6 +45,8 @@ pub struct Probe {
     pub server_version: u32,
     /// The parameter as the postmaster last read it.
     pub synchronous_standby_names: String,
+    /// `wal_level` is `logical`.
+    pub has_logical_wal: bool,
 }
 
 /// State of the WAL receiver.
@@ -110,9 +112,18 @@ pub struct Slot {
     pub confirmed: Option<Lsn>,
     /// Whether it is a copy that PostgreSQL synchronizes.
     pub synced: bool,
+    /// Whether it has the option with which PostgreSQL synchronizes it.
+    pub failover: bool,
+    /// Logical slot: its database and its plugin.
+    pub source: Option<(String, String)>,
 }
 
 impl Slot {
+    /// Whether a consumer could continue with it. A logical slot has no position while it is being created.
+    pub fn is_usable(&self) -> bool {
+        !self.is_lost() && (self.physical || self.confirmed.is_some())
+    }
+
     pub fn is_lost(&self) -> bool {
         self.wal_status.as_deref() == Some("lost")
     }
@@ -134,7 +145,7 @@ const SERVER: &str = "SELECT r, (SELECT system_identifier FROM pg_control_system
   current_setting('synchronous_standby_names'), (extract(epoch FROM now()) * 1000)::int8,
   CASE WHEN r AND current_setting('recovery_min_apply_delay') <> '0'
        THEN EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay') ELSE false END,
-  r AND current_setting('recovery_min_apply_delay') <> '0'
+  r AND current_setting('recovery_min_apply_delay') <> '0', current_setting('wal_level') = 'logical'
 FROM (SELECT pg_is_in_recovery() AS r) AS role";
 
 // Until a WAL receiver gets its first message, the times of the last message are both the time of its start.
@@ -149,10 +160,11 @@ const SENDERS: &str = "SELECT pid, coalesce(usename::text, ''), coalesce(applica
   host(client_addr), coalesce(state, ''), sent_lsn::text, flush_lsn::text, replay_lsn::text,
   coalesce(sync_state, '') FROM pg_stat_replication ORDER BY pid";
 
-// Only newer versions have the column `synced`.
+// Only newer versions have the columns `synced` and `failover`.
 const SLOTS: &str = "SELECT slot_name::text, slot_type = 'physical', active, restart_lsn::text,
   wal_status, coalesce(xmin, catalog_xmin) IS NOT NULL, confirmed_flush_lsn::text,
-  slot_type = 'logical' AND to_jsonb(s) ->> 'synced' IS NOT DISTINCT FROM 'true'
+  slot_type = 'logical' AND to_jsonb(s) ->> 'synced' IS NOT DISTINCT FROM 'true',
+  slot_type = 'logical' AND to_jsonb(s) ->> 'failover' IS NOT DISTINCT FROM 'true', database, plugin
 FROM pg_replication_slots s WHERE NOT temporary ORDER BY slot_name";
 
 /// SQLSTATE of a function that is not available in the server's current role.
@@ -208,6 +220,7 @@ fn server_row(row: &TextRow) -> Result<Probe, SessionError> {
         receive_lsn: lsn(row, 6)?,
         replay_delayed: row.flag(15, WHAT)?,
         has_apply_delay: row.flag(16, WHAT)?,
+        has_logical_wal: row.flag(17, WHAT)?,
         replay_paused: row.flag(7, WHAT)?,
         started: wall(row.value(9, "the start time")?),
         now: wall(row.value(14, "the time")?),
@@ -261,5 +274,7 @@ fn slot_row(row: &TextRow) -> Result<Slot, SessionError> {
         holds_rows: row.flag(5, WHAT)?,
         confirmed: lsn(row, 6)?,
         synced: row.flag(7, WHAT)?,
+        failover: row.flag(8, WHAT)?,
+        source: row.maybe(9, WHAT)?.zip(row.maybe(10, WHAT)?),
     })
 }

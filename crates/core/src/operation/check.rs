@@ -1,0 +1,76 @@
+//! The preconditions of an operation, as `--dry-run` lists them.
+
+use super::OperationError;
+use crate::eligibility::{Ineligible, Requirement};
+use crate::ids::MemberName;
+use crate::report::LeftBehind;
+
+/// One precondition of an operation, as `--dry-run` lists it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Check {
+    pub precondition: Precondition,
+    /// Why it is not met; `None` if it is met.
+    pub unmet: Option<OperationError>,
+    pub found: Found,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Precondition {
+    HasMajority,
+    HasLeader,
+    LeaderMatches,
+    NoSwitchoverPending,
+    HasCandidate,
+    Candidate(Requirement),
+    MemberExists,
+    ServerRemains,
+    MajorityRemains,
+    StandbysRemain,
+    NotInMaintenanceMode,
+    BackupsRemain,
+    AcceptsWrites,
+    AllMembersStream,
+    NoBackupTask,
+    NoCommitAtRisk,
+    /// Not a condition: states what a failover may lose.
+    PossibleLoss,
+    /// Not a condition: names the logical slots that stay on the old leader.
+    LogicalSlots,
+    /// Not a condition: names the tables that are empty on the new leader.
+    UnloggedTables,
+}
+
+/// What a check found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Found {
+    Nothing,
+    Voters {
+        reachable: usize,
+        total: usize,
+    },
+    /// A majority of the voters has sent a status recently, but the log cannot be written.
+    NoRaftLeader,
+    Members(Vec<MemberName>),
+    State(String),
+    Ineligible(Ineligible),
+    Loss(PossibleLoss),
+    LeftBehind(LeftBehind),
+}
+
+/// What an unplanned change of leader may lose.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PossibleLoss {
+    /// Synchronous replication, and enough synchronous standbys must vote.
+    Nothing,
+    /// Synchronous replication, but the operator allows an election without the synchronous standbys.
+    AcknowledgedCommits,
+    /// Asynchronous replication, and the operator allows any loss.
+    AllMissingWal,
+    /// The operator allows a loss, and `candidate` has the most WAL of the reachable candidates. It lacks this much of
+    /// the WAL that is known to exist.
+    Known { candidate: MemberName, bytes: u64 },
+    /// No standby is synchronous, so the election waits for the leader's ballot.
+    NothingWithLeader,
+    /// Asynchronous replication.
+    Asynchronous { allowed_bytes: u64 },
+}

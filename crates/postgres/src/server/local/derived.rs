@@ -1,0 +1,103 @@
+//! The parameters that follow from the replication slots and the data. They can change although no setting does.
+
+use std::collections::BTreeMap;
+
+use howdah_core::ClusterState;
+use howdah_core::settings_history::SlotState;
+
+use super::{LocalPostgres, RequestError, lock};
+use crate::conf::settings::{boolean, parse_sync_names};
+use crate::data::needs;
+use crate::server::slots::slot_name;
+use crate::versions;
+
+const SYNC: &str = "sync_replication_slots";
+
+/// What was derived when the files were written.
+pub(super) type Derived = (BTreeMap<String, String>, Option<String>);
+
+/// Only the synchronization can drop a standby's copy of a slot, so it continues after the last one was removed.
+fn may_have_copies(state: &ClusterState) -> bool {
+    let history = &state.settings_history;
+    let previous = history.versions.iter().rev().nth(1);
+    state.settings.has_logical_slots()
+        || previous.is_some_and(|it| it.settings.has_logical_slots())
+        || history
+            .slots
+            .values()
+            .any(|it| matches!(it, SlotState::Removed { is_logical: true, .. }))
+}
+
+impl LocalPostgres {
+    /// Whether PostgreSQL copies logical slots to the standbys.
+    pub(super) fn syncs_slots(&self, configured: &BTreeMap<String, String>) -> bool {
+        let is_requested = configured.get(SYNC).is_some_and(|it| boolean(it) == Some(true));
+        versions::has_slot_sync(self.install.major)
+            && (is_requested || may_have_copies(&self.state()))
+    }
+
+    /// The values that replace or complete the `configured` ones.
+    pub(super) fn derived_parameters(
+        &self,
+        configured: &BTreeMap<String, String>,
+    ) -> BTreeMap<String, String> {
+        let needs = needs::unmet(&self.config.data_dir, configured).into_iter();
+        let mut derived: BTreeMap<_, _> = needs.map(|it| (it.name.to_owned(), it.value)).collect();
+        // Otherwise, vacuum would remove rows of the catalog that the copies need.
+        if may_have_copies(&self.state()) {
+            derived.insert("hot_standby_feedback".to_owned(), "on".to_owned());
+        }
+        // With a lower `wal_level`, now or after the next start, some minor releases end the postmaster of a standby.
+        let level = derived.get("wal_level").or(configured.get("wal_level"));
+        let is_logical = level.is_some_and(|it| it.eq_ignore_ascii_case("logical"))
+            && lock(&self.details).has_logical_wal;
+        if is_logical && self.syncs_slots(configured) && !configured.contains_key(SYNC) {
+            derived.insert(SYNC.to_owned(), "on".to_owned());
+        }
+        derived
+    }
+
+    /// The leader's `synchronized_standby_slots`. A consumer that got WAL which a failover loses would continue beyond the
+    /// fork point, and skip commits. The parameter has no quorum, so it names all standbys for which commits can wait.
+    fn awaited_slots(
+        &self,
+        configured: &BTreeMap<String, String>,
+        sync_names: &str,
+    ) -> Option<String> {
+        let (state, me) = (self.state(), &self.config.name);
+        let applies = state.leader.as_ref().is_some_and(|record| record.holder == *me)
+            && state.settings.has_slots()
+            && self.syncs_slots(configured)
+            && !configured.contains_key("synchronized_standby_slots");
+        let quorum = parse_sync_names(sync_names).filter(|it| applies && it.acks > 0)?;
+        let slots: Vec<String> = if quorum.is_blocked() {
+            let others =
+                state.members.iter().filter(|(name, it)| *name != me && !it.tags.nostream());
+            others.map(|(name, _)| slot_name(name)).collect()
+        } else {
+            quorum.standbys.iter().map(|it| slot_name(&it.member)).collect()
+        };
+        Some(slots.join(","))
+    }
+
+    pub(super) fn derived(&self, sync_names: &str) -> Derived {
+        let configured = self.parameters();
+        (self.derived_parameters(&configured), self.awaited_slots(&configured, sync_names))
+    }
+
+    /// Writes the files again if a derived value has changed.
+    pub(crate) async fn update_derived(&self) -> Result<(), RequestError> {
+        let derived = self.derived(&self.last_written().0.synchronous_standby_names);
+        // A new agent does not know the source of a standby until it has written the files for it.
+        let is_primary = self.details().replayed.is_none();
+        let is_outdated = match &*lock(&self.last_derived) {
+            Some(written) => *written != derived,
+            None => is_primary && derived != Derived::default(),
+        };
+        if is_outdated {
+            self.judge_parameters().await?;
+            self.rewrite_files().await?;
+        }
+        Ok(())
+    }
+}
