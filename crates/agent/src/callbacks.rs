@@ -4,10 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::WallTime;
-use howdah_core::incident::Incident;
-use howdah_core::reason::Diagnostic;
 use howdah_core::report::{MemberState, MemberStatus};
-use howdah_node::{NodeHandle, clock};
+use howdah_node::NodeHandle;
 use howdah_postgres::hooks::Callback;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -113,12 +111,11 @@ async fn begin(
     let node = node.clone();
     *running = Some(tokio::spawn(async move {
         tracing::info!(role, "running the callback {name}");
-        if let Err(why) = script.run(&[name, role, &node.config.scope], RUN_LIMIT).await {
-            tracing::warn!("the callback {name}: {why}");
-            let failure =
-                Incident::ScriptFailed { script: name.to_owned(), cause: Diagnostic(why) };
-            node.record_incident(failure, clock::wall());
-        }
+        let result = script.run(&[name, role, &node.config.scope], RUN_LIMIT).await;
+        node.script_ended(
+            name,
+            result.inspect_err(|why| tracing::warn!("the callback {name}: {why}")),
+        );
     }));
 }
 

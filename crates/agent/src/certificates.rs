@@ -121,6 +121,12 @@ impl CertificateKeeper {
         let (read, files) = read.map_err(|why| why.to_string())?;
         // A changed file may have removed the reason for a failed renewal.
         self.last_attempt = self.last_attempt.take().filter(|attempt| attempt.files == files);
+        let last_valid = self.load_failed.then(|| self.tls_store.current());
+        if let Some(postgres) = &self.postgres
+            && let Err(why) = postgres.keep_certificates(last_valid).await
+        {
+            tracing::warn!(%why, "cannot give PostgreSQL the last valid certificates");
+        }
         let is_new = matches!(read, Ok(true));
         match read {
             Ok(true) => {

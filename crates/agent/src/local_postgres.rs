@@ -57,8 +57,8 @@ impl Cluster for KnownCluster {
         self.0.state()
     }
 
-    fn record(&self, incident: howdah_core::incident::Incident) {
-        self.0.record_incident(incident, howdah_node::clock::wall());
+    fn script_ended(&self, script: &str, result: Result<(), String>) {
+        self.0.script_ended(script, result);
     }
 
     fn record_slot(&self, command: howdah_core::command::RecordSlot) {

@@ -78,6 +78,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
             return Err(ReloadError::Invalid(why.to_string()));
         }
     }
+    context.node.problems.forget_failures();
     context.node.current_config.send_replace(Arc::new(config));
     match postgres.refusals() {
         Some(refusals) => Err(ReloadError::Partial(format!(

@@ -1,20 +1,23 @@
 //! Carries out the scheduled switchovers, restarts and drills when they are due.
 
+mod restarts;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::command::Unschedule;
-use howdah_core::level;
 use howdah_core::operation::{Operation, OperationError, Success};
+use howdah_core::report::{ProblemKind, ProblemStore as _};
 use howdah_core::schedule::{MAX_DELAY_MS, Plan, Scheduled};
+use howdah_core::{Problem, level};
 use howdah_node::{NodeHandle, Proposer, clock};
 use howdah_pki::Role;
 use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::{AuthMethod, Caller, Principal, Subject};
-use howdah_rpc::control::{RestartRequest, SwitchoverRequest};
+use howdah_rpc::control::SwitchoverRequest;
 
 use crate::operations::drill::RunDrill;
-use crate::runner::{self, Outcome, Perform, ProgressReceiver, Run};
+use crate::runner::{self, Outcome, Perform, Run};
 
 /// The clock is read at least this often while something is scheduled, because it can be set.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,19 +28,33 @@ pub(crate) async fn run(node: Arc<NodeHandle>) {
     loop {
         let waiting = applied.wait_for(|it| !it.state.schedule.is_empty()).await;
         let Ok(schedule) = waiting.map(|it| it.state.schedule.clone()) else { return };
-        let Some(entry) = schedule.into_iter().min_by_key(|it| it.due_for(&node.me)) else {
-            continue;
-        };
-        let left_ms = entry.due_for(&node.me).0.saturating_sub(clock::wall().0);
+        let due = |entry: &Scheduled| entry.due_for(&node.me, &schedule);
+        let Some(entry) = schedule.iter().min_by_key(|it| due(it)) else { continue };
+        let left_ms = due(entry).0.saturating_sub(clock::wall().0);
         if left_ms > 0 {
             tokio::time::sleep(Duration::from_millis(left_ms).min(CHECK_INTERVAL)).await;
-        } else if node.apply(Unschedule(entry.clone()), Proposer::Member).await.is_ok() {
-            // The audit log records the result.
-            runner::ending(begin(&node, entry)).await;
-        } else {
+            continue;
+        }
+        let claimed = claim(&node, entry.group(&schedule)).await;
+        if claimed.is_empty() {
             tokio::time::sleep(CHECK_INTERVAL).await;
+        } else {
+            carry_out(&node, claimed).await;
         }
     }
+}
+
+/// Removes the entries from the schedule. The member that gets the first one carries out all.
+async fn claim(node: &NodeHandle, group: Vec<&Scheduled>) -> Vec<Scheduled> {
+    let mut claimed = Vec::new();
+    for entry in group {
+        match node.apply(Unschedule(entry.clone()), Proposer::Member).await {
+            Ok(_) => claimed.push(entry.clone()),
+            Err(_) if claimed.is_empty() => break,
+            Err(_) => {}
+        }
+    }
+    claimed
 }
 
 /// Runs the drills that are due while this member leads. A time that was missed is not made up for.
@@ -70,31 +87,39 @@ fn scheduled_caller(node: &NodeHandle) -> Caller {
     Caller { principal: Principal::Authenticated(subject), from: None }
 }
 
-fn begin(node: &Arc<NodeHandle>, entry: Scheduled) -> ProgressReceiver {
-    let caller = &scheduled_caller(node);
-    let is_late = clock::wall().0.saturating_sub(entry.at.0) > MAX_DELAY_MS;
+async fn carry_out(node: &Arc<NodeHandle>, entries: Vec<Scheduled>) {
+    node.problems.set(ProblemKind::Schedule, None);
+    let is_late = entries.iter().any(|it| clock::wall().0.saturating_sub(it.at.0) > MAX_DELAY_MS);
     let obstacle = is_late
         .then_some(OperationError::TimeHasPassed)
         .or(node.state().pause_wanted.then_some(OperationError::InMaintenanceMode));
     if let Some(why) = obstacle {
-        return runner::start(node, caller, Skipped { operation: entry.operation(), why });
-    }
-    let member = entry.member.0;
-    match entry.plan {
-        Plan::Switchover { candidate } => {
-            let candidate = candidate.unwrap_or_default().0;
-            runner::start(
-                node,
-                caller,
-                SwitchoverRequest { leader: member, candidate, ..Default::default() },
-            )
+        for entry in entries {
+            perform(node, Skipped { operation: entry.operation(), why: why.clone() }).await;
         }
-        Plan::Restart { role, pending, version_below: postgres_version_below, timeout_ms } => {
-            let request =
-                RestartRequest { member, role, pending, postgres_version_below, timeout_ms };
-            runner::start(node, caller, request)
-        }
+    } else if let [Scheduled { member, plan: Plan::Switchover { candidate }, .. }] = &entries[..] {
+        let (leader, candidate) = (member.0.clone(), candidate.clone().unwrap_or_default().0);
+        perform(node, SwitchoverRequest { leader, candidate, ..Default::default() }).await;
+    } else {
+        restarts::run(node, &entries).await;
     }
+}
+
+/// Returns whether the operation has succeeded. The audit log records each result, and the first failure is a problem.
+async fn perform(
+    node: &Arc<NodeHandle>,
+    request: impl Perform<Done = Success, Error = OperationError>,
+) -> bool {
+    let operation = request.for_audit();
+    let ending = runner::ending(runner::start(node, &scheduled_caller(node), request)).await;
+    let Err(cause) = ending.result else { return true };
+    if !matches!(cause, OperationError::RestartCondition(_))
+        && !node.problems.has(ProblemKind::Schedule)
+    {
+        let problem = operation.map(|operation| Problem::ScheduleFailed { operation, cause });
+        node.problems.set(ProblemKind::Schedule, problem);
+    }
+    false
 }
 
 /// An operation that only leaves its entry in the audit log.

@@ -37,6 +37,7 @@ impl Config {
         if let (Some(major), Some(user)) = (checker.versions(user.as_ref()), user) {
             checker.parameters(Some(major));
             checker.postgres(&user, major);
+            checker.memory(&user, true);
         }
         checker.findings
     }
@@ -133,6 +134,7 @@ impl Checker<'_> {
         self.parameters(major);
         if let (Some(user), Some(major)) = (&user, major) {
             self.postgres(user, major);
+            self.memory(user, false);
         }
         self.data_dir(user.as_ref(), major);
         self.wal_dir(user.as_ref());

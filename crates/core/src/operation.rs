@@ -369,6 +369,8 @@ pub enum OperationError {
     MayLoseCommits,
     /// The new leader lacks this many acknowledged commits of a drill.
     CommitsLost(u64),
+    /// A scheduled restart was skipped, because this member does not serve again after its own.
+    AwaitedRestart(MemberName),
 }
 
 levels!(enum OperationError {
@@ -381,7 +383,7 @@ levels!(enum OperationError {
         LeaderUnchanged, JobFailed { job }, TimedOut { waiting_for }, ClientDisconnected,
         Interrupted,
     ],
-    V0_3_0: [Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost],
+    V0_3_0: [Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost, AwaitedRestart],
 });
 
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
@@ -479,6 +481,7 @@ impl OperationError {
             Self::RestartCondition(_)
             | Self::Membership(_)
             | Self::NotHealthy
+            | Self::AwaitedRestart(_)
             | Self::MayLoseCommits => "condition",
             Self::CommitsLost(_) => "commits_lost",
             Self::MemberUnreachable { .. } => "not_heard",

@@ -6,16 +6,20 @@ use std::time::Duration;
 
 use howdah_core::command::{RecordIncident, RecordPresence};
 use howdah_core::incident::Incident;
+use howdah_core::reason::Diagnostic;
 use howdah_core::report::ClusterView;
-use howdah_core::{BootInstant, Command, WallTime, level};
+use howdah_core::report::ProblemKind;
+use howdah_core::{BootInstant, Command, Problem, WallTime, level};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::clock;
 use crate::handle::{NodeHandle, NotApplied, Proposer};
 
-/// A fault that occurs again and again is recorded only this often, because the log keeps a limited number of events.
-const REPEAT_AFTER: Duration = Duration::from_secs(60);
+/// A fault that occurs again and again is recorded only this often in `REPEAT_AFTER`, because the log keeps a limited
+/// number of events.
+const REPETITIONS: usize = 5;
+const REPEAT_AFTER: Duration = Duration::from_secs(300);
 const PROPOSAL_LIMIT: Duration = Duration::from_secs(10);
 /// A member that has no contact with a majority keeps an entry for this time.
 const WAIT_LIMIT: Duration = Duration::from_secs(3600);
@@ -23,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When each kind of fault was last recorded.
 #[derive(Debug, Default)]
-pub(crate) struct Recorded(Mutex<BTreeMap<String, BootInstant>>);
+pub(crate) struct Recorded(Mutex<BTreeMap<String, Vec<BootInstant>>>);
 
 impl Recorded {
     fn is_repeated(&self, incident: &Incident, now: BootInstant) -> bool {
@@ -34,15 +38,31 @@ impl Recorded {
             _ => return false,
         };
         let mut recorded = self.0.lock();
-        let is_repeated = recorded.get(&kind).is_some_and(|last| now.since(*last) < REPEAT_AFTER);
+        // The guard and the agent can both report one kill.
+        let pause = if kind == "kill" { REPEAT_AFTER / REPETITIONS as u32 } else { Duration::ZERO };
+        let times = recorded.entry(kind).or_default();
+        times.retain(|at| now.since(*at) < REPEAT_AFTER);
+        let is_repeated =
+            times.len() >= REPETITIONS || times.last().is_some_and(|at| now.since(*at) < pause);
         if !is_repeated {
-            recorded.insert(kind, now);
+            times.push(now);
         }
         is_repeated
     }
 }
 
 impl NodeHandle {
+    /// Reports the failure of a script as an event, and as a problem until its next success.
+    pub fn script_ended(self: &Arc<Self>, script: &str, result: Result<(), String>) {
+        let (script, cause) = (script.to_owned(), result.err().map(Diagnostic));
+        let problem =
+            cause.clone().map(|cause| Problem::ScriptFailed { script: script.clone(), cause });
+        self.problems.set(ProblemKind::Script(script.clone()), problem);
+        if let Some(cause) = cause {
+            self.record_incident(Incident::ScriptFailed { script, cause }, clock::wall());
+        }
+    }
+
     pub fn record_incident(self: &Arc<Self>, incident: Incident, at: WallTime) {
         if !self.recorded.is_repeated(&incident, clock::boot()) {
             self.record(RecordIncident {

@@ -48,6 +48,13 @@ impl Problems {
         }
     }
 
+    /// Removes the problems that state a past failure, whose cause an operator may have corrected.
+    pub fn forget_failures(&self) {
+        self.known
+            .lock()
+            .retain(|kind, _| !matches!(kind, ProblemKind::Script(_) | ProblemKind::Schedule));
+    }
+
     pub fn all(&self) -> Vec<Problem> {
         self.known.lock().values().cloned().collect()
     }

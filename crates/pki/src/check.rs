@@ -9,9 +9,9 @@ use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{CertificateError, Error};
 
 use crate::certificate_info::wall_clock;
-use crate::tls_store::{TlsStoreError, content, trusted_cas};
+use crate::tls_store::{Loaded, TlsStoreError, content};
 use crate::verify::{ServerVerifier, describe_tls_error};
-use crate::{TlsStore, files, pem};
+use crate::{Paths, TlsStore, files, pem};
 
 /// Checks that PostgreSQL reads the same certificates or key from a file as Howdah.
 ///
@@ -26,13 +26,16 @@ pub fn pem_format(path: &Path) -> Result<(), TlsStoreError> {
 /// # Errors
 /// If members that trust the same CAs would reject it.
 pub fn own_chain(store: &TlsStore) -> Result<(), TlsStoreError> {
-    let (paths, loaded) = (store.paths(), store.current());
+    chain(store.paths(), &store.current())
+}
+
+pub(crate) fn chain(paths: &Paths, loaded: &Loaded) -> Result<(), TlsStoreError> {
     let Some((own, between)) = loaded.chain.split_first() else { return Ok(()) };
     // A certificate that is not valid yet is reported elsewhere.
     let since = wall_clock().max(loaded.cert.not_before).duration_since(SystemTime::UNIX_EPOCH);
     let now = UnixTime::since_unix_epoch(since.unwrap_or_default());
     let server = ServerVerifier {
-        roots: Arc::new(trusted_cas(&paths.ca)?),
+        roots: loaded.roots.clone(),
         scope: loaded.identity.scope.clone(),
         provider: Arc::new(rustls::crypto::ring::default_provider()),
     };

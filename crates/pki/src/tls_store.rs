@@ -20,7 +20,7 @@ use crate::certificate_info::{CertificateInfo, wall_clock};
 use crate::files::{self, CA_CERT, CERT, FileError, KEY};
 use crate::identity::{Identity, IdentityError};
 use crate::verify::{ClientVerifier, ServerVerifier, identity};
-use crate::{key_pair, pem};
+use crate::{check, key_pair, pem};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Paths {
@@ -76,8 +76,32 @@ pub struct Loaded {
     pub ca: CertificateInfo,
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) client_verifier: Arc<dyn ClientCertVerifier>,
-    /// Content of the files without the key, to detect changes.
-    text: String,
+    pub(crate) roots: Arc<RootCertStore>,
+    texts: Texts,
+}
+
+/// The contents of the files with the CAs, the certificate and the key.
+struct Texts([String; 3]);
+
+impl std::fmt::Debug for Texts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("(not shown)")
+    }
+}
+
+impl Loaded {
+    /// Writes the files that were loaded to a private directory.
+    ///
+    /// # Errors
+    /// If they cannot be written.
+    pub fn save(&self, dir: &Path) -> Result<Paths, FileError> {
+        let paths = Paths::in_dir(dir);
+        files::make_dir(dir)?;
+        for (path, text) in [&paths.ca, &paths.cert, &paths.key].into_iter().zip(&self.texts.0) {
+            files::write(path, text, 0o600)?;
+        }
+        Ok(paths)
+    }
 }
 
 /// Checks whether the certificate that a client presented at the handshake is still valid: it must not have expired,
@@ -161,7 +185,8 @@ impl TlsStore {
     /// If the files are invalid; the previous ones remain in use.
     pub fn reload(&self) -> Result<bool, TlsStoreError> {
         let (fresh, current) = (load(&self.paths)?, self.current());
-        if fresh.text == current.text {
+        // The key must match the certificate, so it need not be compared as well.
+        if fresh.texts.0[..2] == current.texts.0[..2] {
             return Ok(false);
         }
         if fresh.identity != current.identity {
@@ -173,6 +198,10 @@ impl TlsStore {
         }
         if fresh.cert.remaining(wall_clock()).is_zero() {
             return Err(TlsStoreError::Expired { path: self.paths.cert.clone() });
+        }
+        // If the present files fail this check, too, the new ones may be a step of the repair.
+        if check::chain(&self.paths, &current).is_ok() {
+            check::chain(&self.paths, &fresh)?;
         }
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(fresh);
         Ok(true)
@@ -228,12 +257,10 @@ fn load(paths: &Paths) -> Result<Loaded, TlsStoreError> {
     let chain = certificates(&paths.cert, &cert_text)?;
     let (cert, identity) = own_certificate(&paths.cert, &chain)?;
     let key = private_key(paths, &key_text, &chain)?;
-    let configs =
-        configs(roots, &identity.scope, &chain, &key).map_err(|why| content(&paths.cert, &why))?;
+    let configs = configs(roots.clone(), &identity.scope, &chain, &key)
+        .map_err(|why| content(&paths.cert, &why))?;
     let [server, server_with_tokens, rest] = configs.servers;
     let (client, client_verifier) = (configs.client, configs.client_verifier);
-    // The key must match the certificate, so it need not be compared as well.
-    let text = format!("{ca_text}\n{cert_text}");
     Ok(Loaded {
         server,
         server_with_tokens,
@@ -244,7 +271,8 @@ fn load(paths: &Paths) -> Result<Loaded, TlsStoreError> {
         ca,
         chain,
         client_verifier,
-        text,
+        roots: Arc::new(roots),
+        texts: Texts([ca_text, cert_text, key_text]),
     })
 }
 

@@ -8,7 +8,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +54,20 @@ pub fn sync_parent(path: &Path) -> Result<(), FileError> {
     }
 }
 
+/// Whether this is a data directory from `initdb --allow-group-access`, which a backup program of the group reads.
+pub(crate) fn allows_group(dir: &Path) -> bool {
+    fs::metadata(dir).is_ok_and(|it| it.permissions().mode() & 0o077 == 0o050)
+        && dir.join("PG_VERSION").exists()
+}
+
+/// In such a directory, Howdah's files get the mode of PostgreSQL's.
+fn share_with_group(file: &File, path: &Path, mode: u32) -> io::Result<()> {
+    if path.ancestors().skip(1).take(3).any(allows_group) {
+        file.set_permissions(fs::Permissions::from_mode(mode | 0o040))?;
+    }
+    Ok(())
+}
+
 /// Replaces the contents of a file atomically and durably. `mode` sets the file's permissions.
 pub fn write_atomic(path: &Path, content: &[u8], mode: u32) -> Result<(), FileError> {
     let tmp = beside(path, ".tmp");
@@ -61,6 +75,7 @@ pub fn write_atomic(path: &Path, content: &[u8], mode: u32) -> Result<(), FileEr
     remove_if_there(&tmp)?;
     let write = || -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&tmp)?;
+        share_with_group(&file, path, mode)?;
         file.write_all(content)?;
         file.sync_all()
     };
@@ -74,6 +89,7 @@ pub fn overwrite(path: &Path, content: &[u8], mode: u32) -> Result<(), FileError
     let write = || -> io::Result<()> {
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).mode(mode).open(path)?;
+        share_with_group(&file, path, mode)?;
         file.write_all_at(content, 0)?;
         file.set_len(content.len() as u64)
     };

@@ -42,6 +42,13 @@ pub enum ToolError {
     },
 }
 
+impl ToolError {
+    /// The cause for a script of the user, to which the hint about PostgreSQL's programs does not apply.
+    pub fn of_script(&self) -> String {
+        std::error::Error::source(self).map_or_else(|| self.to_string(), ToString::to_string)
+    }
+}
+
 /// Result of a helper program.
 #[derive(Clone, Debug)]
 pub struct Finished {
@@ -58,7 +65,7 @@ pub struct Tool {
     envs: Vec<(&'static str, OsString)>,
     dir: Option<PathBuf>,
     keeps_environment: bool,
-    stall_limit: Option<Duration>,
+    stall_limit: Option<stall::Limit>,
 }
 
 /// Kills a process group when it is dropped. pg_basebackup streams WAL in a child process, which would otherwise continue.
@@ -104,7 +111,12 @@ impl Tool {
 
     /// Ends the program if it neither reads nor writes anything for this long.
     pub fn with_stall_limit(self, limit: Duration) -> Self {
-        Self { stall_limit: Some(limit), ..self }
+        Self { stall_limit: Some(stall::Limit::WithoutTransfer(limit)), ..self }
+    }
+
+    /// Ends the program if it waits for longer than the present value of `limit`, whatever its children do.
+    pub fn with_idle_limit(self, limit: tokio::sync::watch::Receiver<Duration>) -> Self {
+        Self { stall_limit: Some(stall::Limit::Asleep(limit)), ..self }
     }
 
     /// Sets the working directory.
@@ -199,11 +211,11 @@ impl Tool {
     }
 
     async fn run_reading<F: Future<Output = std::io::Result<String>>>(
-        self,
+        mut self,
         read_stdout: impl FnOnce(ChildStdout) -> F,
         mut line: impl FnMut(&str),
     ) -> Result<Finished, ToolError> {
-        let (program, stall_limit) = (self.program.clone(), self.stall_limit);
+        let (program, stall_limit) = (self.program.clone(), self.stall_limit.take());
         let mut command = self.command();
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command
@@ -305,5 +317,19 @@ mod tests {
             tokio::join!(run("for _ in `seq 30`; do echo; sleep 0.1; done"), run("sleep 600"));
         assert_eq!(slow.unwrap().stdout.len(), 30);
         assert!(matches!(hanging, Err(ToolError::Stalled { .. })), "{hanging:?}");
+    }
+
+    #[tokio::test]
+    async fn a_program_that_only_waits_is_ended_although_its_child_is_busy() {
+        let run = |script| {
+            let limit = tokio::sync::watch::channel(Duration::from_secs(2)).1;
+            Tool::at("sh".into()).arg("-c").arg(script).with_idle_limit(limit).run(|_| ())
+        };
+        let (waiting, working) = tokio::join!(
+            run("(while :; do echo; sleep 0.1; done); :"),
+            run("for i in $(seq 30); do sleep 0.1; done")
+        );
+        assert!(matches!(waiting, Err(ToolError::Stalled { .. })), "{waiting:?}");
+        working.unwrap();
     }
 }

@@ -179,6 +179,7 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
             .is_multiple_of(4)
             .then(|| (epoch(draw, situation), ReleaseReason::Crashed)),
         reinit: draw.byte().is_multiple_of(8),
+        restart_due: Some(BootInstant::default()),
         restart: draw.byte().is_multiple_of(8),
         primary_prepared: draw.flag(),
         guard_hangs: draw.flag(),

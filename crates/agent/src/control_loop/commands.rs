@@ -7,6 +7,9 @@ use howdah_node::{LocalCommand, clock};
 use super::{ControlLoop, LoopEvent};
 use crate::{provision, reload};
 
+/// After this time without progress, an operator can end a copy or a rewind.
+const STUCK_AFTER: std::time::Duration = std::time::Duration::from_secs(10);
+
 impl ControlLoop {
     /// The client may have disconnected, so failures to send a result are ignored.
     pub(super) fn run_command(&mut self, command: LocalCommand) -> Result<(), LocalRefusal> {
@@ -15,6 +18,9 @@ impl ControlLoop {
             // The operator may have repaired the data.
             LocalCommand::Restart => {
                 return self.member.restart().inspect(|()| context.postgres.forget_damage());
+            }
+            LocalCommand::Reinit if context.postgres.time_without_progress() >= STUCK_AFTER => {
+                return self.member.reinit_at_once();
             }
             LocalCommand::Reinit => return self.member.reinit(),
             LocalCommand::FailForDrill => return self.accept_drill(),

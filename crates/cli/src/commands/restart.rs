@@ -11,7 +11,7 @@ use howdah_core::{Lsn, MemberName};
 use howdah_rpc::control::schedule_request::Operation;
 use howdah_rpc::control::{RestartRequest, SwitchoverRequest};
 
-use super::act::{Confirm, confirm, follow, members_exist, show_cluster};
+use super::act::{Confirm, confirm, follow, members_exist, say, show_cluster};
 use super::schedule;
 use crate::args::{Global, Role, When, seconds};
 use crate::client::{self, Endpoints};
@@ -44,7 +44,7 @@ pub struct RestartArgs {
     /// End a rolling restart with a switchover back to the old leader
     #[arg(long, requires = "rolling")]
     pub switch_back: bool,
-    /// Restart these members together at this time, such as 2030-05-01T02:00 (local time) or 2030-05-01T02:00Z
+    /// Begin the restarts at this time, such as 2030-05-01T02:00 (local time) or 2030-05-01T02:00Z
     #[arg(long, value_name = "TIME", conflicts_with = "rolling")]
     pub scheduled: Option<When>,
     /// Restart only Howdah's agents, with the installed program and the current files; PostgreSQL continues to run
@@ -66,6 +66,12 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
         return agents::run(global, args, &endpoints, &reached.status).await;
     }
     let plan = plan(&reached.status, args)?;
+    if args.rolling
+        && plan.lowered.is_none()
+        && plan.members.iter().any(|it| reached.status.is_leader(it.as_str()))
+    {
+        super::switchover::show_losses(global.output, &mut reached, "").await?;
+    }
     confirm(&question(&plan), &Confirm::Yes, args.yes)?;
     let restarts = Restarts { global, args, endpoints };
     let (mut worst, mut leader_was_restarted) = (DONE, false);
@@ -80,7 +86,7 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
         return Ok(worst);
     }
     let mut former_leader = None;
-    for name in plan.members.iter().map(MemberName::as_str) {
+    for (nth, name) in plan.members.iter().map(MemberName::as_str).enumerate() {
         let status = restarts.status().await?;
         let leads = status.is_leader(name);
         if args.rolling && leads && plan.lowered.is_none() && status.members.len() > 1 {
@@ -101,10 +107,18 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
         let code = restarts.restart(name, args.pending && plan.lowered.is_none()).await?;
         worst = worst.max(code);
         leader_was_restarted |= leads && code == DONE;
-        if args.rolling {
-            if code != DONE {
-                return Ok(REFUSED);
+        if code != DONE
+            && (args.rolling || status.member(name).is_some_and(MemberReport::can_restart))
+        {
+            if let Some(rest) = plan.members.get(nth + 1..).filter(|rest| !rest.is_empty()) {
+                say(
+                    global.output,
+                    &format!("Not restarted, because {name} has failed: {}", list(rest)),
+                )?;
             }
+            return Ok(REFUSED);
+        }
+        if args.rolling {
             restarts.wait_until_streaming(name, None).await?;
         }
     }
@@ -191,13 +205,16 @@ impl Restarts<'_> {
         .await
     }
 
-    /// In synchronous mode, a standby that streams must still become synchronous.
+    /// In synchronous mode, a standby that streams must still become synchronous. It may also have to copy slots.
     async fn wait_until_candidate(&self, name: &str) -> Result<(), Failure> {
-        wait_until(&format!("{name} cannot take over"), async || {
+        wait_until(&format!("{name} cannot take over, or lacks a slot,"), async || {
             let candidate = name.to_owned();
             let request = SwitchoverRequest { candidate, dry_run: true, ..Default::default() };
             let stream = client::reach(&self.endpoints).await?.client.switchover(request).await?;
-            Ok(stream.into_inner().message().await?.is_some_and(|progress| progress.done))
+            let (step, status) = (stream.into_inner().message().await?, self.status().await?);
+            Ok(step.is_some_and(|it| {
+                it.done && super::switchover::losses(&it).len() <= status.left_behind.len()
+            }))
         })
         .await
     }

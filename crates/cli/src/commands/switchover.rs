@@ -1,14 +1,16 @@
 //! `howdah switchover`: makes another member the leader, without losing a write.
 
-use howdah_rpc::control::SwitchoverRequest;
+use howdah_core::operation::Precondition;
 use howdah_rpc::control::schedule_request::Operation;
+use howdah_rpc::control::{Progress, SwitchoverRequest};
 use howdah_rpc::convert::named;
 
-use super::act::{Confirm, confirm, follow, show_cluster};
+use super::act::{Confirm, confirm, follow, result, show_cluster};
 use super::schedule;
 use crate::args::{Format, Global, When};
-use crate::client::{self, Endpoints};
+use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
+use crate::output;
 
 #[derive(Debug, clap::Args)]
 pub struct SwitchoverArgs {
@@ -43,6 +45,7 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
     let mut reached = client::reach(&endpoints).await?;
     show_cluster(global.output, &reached)?;
     if !args.dry_run {
+        show_losses(global.output, &mut reached, &args.candidate).await?;
         let leader = named(&args.leader).or(reached.status.leader.clone()).unwrap_or_default();
         let question = format!(
             "Are you sure you want to switch over cluster {}? The leader {leader} becomes a standby.",
@@ -65,6 +68,30 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
         show_cluster(global.output, &client::reach(&endpoints).await?)?;
     }
     Ok(code)
+}
+
+/// The slots and tables that are lost according to this dry run.
+pub(super) fn losses(dry_run: &Progress) -> Vec<&str> {
+    let subjects =
+        [Precondition::LogicalSlots, Precondition::UnloggedTables].map(|it| it.to_string());
+    let checks = dry_run.checks.iter().filter(|check| subjects.contains(&check.name));
+    checks.map(|check| check.detail.as_str()).collect()
+}
+
+/// Prints them before the operator confirms.
+pub(super) async fn show_losses(
+    format: Format,
+    reached: &mut Reached,
+    candidate: &str,
+) -> Result<(), Failure> {
+    if format != Format::Table {
+        return Ok(());
+    }
+    let request =
+        SwitchoverRequest { candidate: candidate.to_owned(), dry_run: true, ..Default::default() };
+    // If this is refused, the command itself reports why.
+    let Ok(stream) = reached.client.switchover(request).await else { return Ok(()) };
+    output::print(&output::doctor::left_behind(&losses(&result(stream.into_inner()).await?)))
 }
 
 /// A switchover as a step of another command. An empty name means any member.

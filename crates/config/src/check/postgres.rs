@@ -42,6 +42,21 @@ impl<'a> Checker<'a> {
         }
     }
 
+    /// A member starts without such a parameter, so only a change that introduces it fails the check.
+    pub(super) fn memory(&mut self, user: &User, fails_check: bool) {
+        let server = Judge { bin_dir: &self.config.postgresql.bin_dir, user };
+        for it in server.without_memory(&self.effective()) {
+            let what =
+                format!("PostgreSQL would not start with `{}`, because {}", it.value, it.cause);
+            let finding = self.config.finding(
+                &self.key_of(&it.name),
+                what,
+                "correct or remove it".to_owned(),
+            );
+            self.findings.push(Finding { fails_check, ..finding });
+        }
+    }
+
     fn warn(&mut self, key: &str, what: String, remedy: &str) {
         let finding = self.config.finding(key, what, remedy.to_owned());
         self.findings.push(Finding { fails_check: false, ..finding });

@@ -53,16 +53,18 @@ levels!(enum CopyReason {
 impl Incident {
     /// What is recorded if the job succeeds that begins for this reason, while `leader` leads.
     pub fn of_job(reason: &Reason, leader: &MemberName) -> Option<Self> {
-        let why = match reason {
+        let (from, why) = match reason {
             Reason::Rewinds(fork) => return Some(Self::Rewound { fork: *fork }),
-            Reason::ClonesEmpty(_) => CopyReason::Empty,
-            Reason::ClonesIncomplete(_) => CopyReason::Incomplete,
-            Reason::ClonesOnRequest(_) => CopyReason::Requested,
-            Reason::ClonesUnknownTimeline(_) => CopyReason::WrittenOutside,
-            Reason::ClonesAfterFailure { cause, .. } => CopyReason::Unusable(cause.clone()),
+            Reason::ClonesEmpty(from) => (from, CopyReason::Empty),
+            Reason::ClonesIncomplete(from) => (from, CopyReason::Incomplete),
+            Reason::ClonesOnRequest(from) => (from, CopyReason::Requested),
+            Reason::ClonesUnknownTimeline(_) => (leader, CopyReason::WrittenOutside),
+            Reason::ClonesAfterFailure { from, cause } => {
+                (from, CopyReason::Unusable(cause.clone()))
+            }
             _ => return None,
         };
-        Some(Self::Copied { from: leader.clone(), why })
+        Some(Self::Copied { from: from.clone(), why })
     }
 
     /// The incident with PostgreSQL's words escaped and shortened.

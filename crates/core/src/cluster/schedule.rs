@@ -9,6 +9,8 @@ use crate::operation::Operation;
 
 /// An operation is left out if it cannot begin within this many milliseconds: its maintenance window may have ended.
 pub const MAX_DELAY_MS: u64 = 60_000;
+/// The time that each member of a group has to claim it, in milliseconds.
+const TURN_MS: u64 = 3000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scheduled {
@@ -52,9 +54,18 @@ impl Scheduled {
         }
     }
 
-    /// When `me` removes the entry. The other members do so only if its member has not.
-    pub fn due_for(&self, me: &MemberName) -> WallTime {
-        let wait_ms = if self.member == *me { 0 } else { 2 * MAX_DELAY_MS };
+    /// The entries that one member carries out together with this one: the restarts for the same time, by name.
+    pub fn group<'a>(&self, schedule: &'a [Self]) -> Vec<&'a Self> {
+        let belongs = |it: &&Self| it.at == self.at && it.is_switchover() == self.is_switchover();
+        let mut group: Vec<_> = schedule.iter().filter(belongs).collect();
+        group.sort_by_key(|it| &it.member);
+        group
+    }
+
+    /// When `me` removes the entry. A member does so only if those before it in the group have not.
+    pub fn due_for(&self, me: &MemberName, schedule: &[Self]) -> WallTime {
+        let place = self.group(schedule).iter().position(|it| it.member == *me);
+        let wait_ms = place.map_or(2 * MAX_DELAY_MS, |place| place as u64 * TURN_MS);
         WallTime(self.at.0.saturating_add(wait_ms))
     }
 }

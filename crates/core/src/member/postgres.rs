@@ -41,6 +41,7 @@ struct Server {
     quorum_changed: BootInstant,
     /// When commits began to wait, because they require more synchronous standbys than are streaming.
     waits_since: Option<BootInstant>,
+    restart_due: Option<BootInstant>,
 }
 
 /// The state behind [`LocalView`], which describes the fields that both have.
@@ -360,6 +361,7 @@ impl Postgres {
             useless_copies: self.copies.useless.clone(),
             reinit: self.reinit,
             restart: self.restart,
+            restart_due: self.server.restart_due,
             primary_prepared: self.primary_prepared,
             checkpointed: self.checkpointed,
             sync_settled: self.sync_settled,

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use super::host::ServerStatus;
+use super::host::{Request, ServerStatus};
 use super::{Identity, Member};
-use crate::action::Decision;
+use crate::action::{Action, Decision};
 use crate::decide::newest_ancestors;
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Position, Timeline};
 use crate::operation::LocalRefusal;
 use crate::problem::WaitingCommits;
 use crate::reason::Reason;
 use crate::view::{
-    DataView, Failure, Job, LeaseView, LocalView, PeerData, PeerView, PgView, Stopping,
+    DataView, Failure, Job, LeaseView, LocalView, PeerData, PeerView, PgView, Restart, Stopping,
 };
 
 impl Member {
@@ -114,6 +114,10 @@ impl Member {
             was_writable: is_new && self.postgres.cluster().is_some_and(|data| data.was_writable),
             inspected_in: local.inspected_in.filter(|_| is_new),
             candidacy: self.candidacy(&local),
+            restart: match local.job {
+                Some(Job::Stop | Job::Restart) => Some(Restart::Begun),
+                _ => local.restart_due.map(|_| Restart::Due),
+            },
             lacks_slot: server.is_some_and(|it| it.lacks_slot),
         }
     }
@@ -148,6 +152,22 @@ impl Member {
         if self.job() != Some(Job::Start) {
             self.check_no_long_job()?;
         }
+        self.request_copy()
+    }
+
+    /// Like [`Self::reinit`], but also ends a copy or a rewind. The host calls this if they make no progress.
+    ///
+    /// # Errors
+    /// Why this is not possible now.
+    pub fn reinit_at_once(&mut self) -> Result<(), LocalRefusal> {
+        let mut asked = self.tasks.values().filter_map(|task| task.asked.as_ref());
+        if !asked.any(|it| matches!(it, Request::Copy { .. } | Request::Rewind { .. })) {
+            return self.reinit();
+        }
+        self.request_copy().inspect(|()| self.begin_job(&Action::Kill))
+    }
+
+    fn request_copy(&mut self) -> Result<(), LocalRefusal> {
         match self.state.held() {
             None => Err(LocalRefusal::NoLeader),
             Some(record) if record.holder == self.config.me => Err(LocalRefusal::IsLeader),

@@ -120,6 +120,8 @@ pub struct LocalView {
     pub reinit: bool,
     /// An operator has requested a restart of PostgreSQL, and it has not started again yet.
     pub restart: bool,
+    /// Since when the standby needs a restart, to raise a limit or to load a slot.
+    pub restart_due: Option<BootInstant>,
     /// The roles and replication slots were created since PostgreSQL became the primary.
     pub primary_prepared: bool,
     /// A checkpoint was completed since the last promotion.
@@ -366,6 +368,7 @@ pub struct PeerView {
     pub candidacy: Option<Epoch>,
     /// See `Ballot::lacks_slot`.
     pub lacks_slot: bool,
+    pub restart: Option<Restart>,
 }
 
 impl PeerView {
@@ -386,6 +389,13 @@ impl PeerView {
     pub fn standby(&self, member: &MemberName) -> Standby {
         Standby { member: member.clone(), data_id: self.data_id }
     }
+}
+
+/// How far a standby is with a restart. Standbys that need one for the same reason take turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Restart {
+    Due,
+    Begun,
 }
 
 /// The contents of another member's data directory.

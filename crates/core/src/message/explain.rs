@@ -1,7 +1,8 @@
 //! The answer to "why does this member lead?".
 
 use super::list;
-use crate::event::Event;
+use crate::event::{Event, EventDetail};
+use crate::incident::Incident;
 use crate::protection::Protection;
 use crate::report::{ClusterView, NotWritable};
 use crate::sync::Standby;
@@ -75,7 +76,11 @@ pub fn explain_view<'a>(
 ) -> Option<(Option<&'a Change>, Vec<String>)> {
     let has_no_majority = matches!(view.why_not_serving(), Some(NotWritable::NoMajority(_)));
     let Some(record) = view.state.held().filter(|_| has_no_majority && epoch == Epoch(0)) else {
-        return explain(view.state, epoch, time);
+        let (change, mut lines) = explain(view.state, epoch, time)?;
+        if view.state.leader.is_none() {
+            lines.push(format!("  {}: {}.", view.me, view.own.reason));
+        }
+        return Some((change, lines));
     };
     let (change, mut lines) = explain(view.state, record.epoch, time).unwrap_or_default();
     lines.push(format!("{} was the last leader that {} knows of.", record.holder, view.me));
@@ -88,6 +93,13 @@ fn release_before(state: &ClusterState, change: &Change) -> Option<String> {
         event.detail.kind() == EventKind::Released && event.epoch.next() == change.epoch
     });
     released.filter(|_| change.kind == ChangeKind::Election).map(Event::text)
+}
+
+/// The failure of `pre_promote` that has ended this epoch.
+fn failed_script(state: &ClusterState, epoch: Epoch) -> Option<String> {
+    let is_it = |event: &&Event| matches!(&event.detail, EventDetail::Incident(Incident::ScriptFailed { script, .. }) if script == "pre_promote");
+    let failure = state.events.iter().filter(|it| it.epoch == epoch).find(is_it)?;
+    Some(format!("  In epoch {epoch}, {}.", failure.text()))
 }
 
 fn describe_change(
@@ -106,6 +118,7 @@ fn describe_change(
         change.reason_text()
     )];
     lines.extend(release_before(state, change).map(|text| format!("  Before that, {text}.")));
+    lines.extend(failed_script(state, Epoch(change.epoch.0.saturating_sub(1))));
     for verdict in &change.verdicts {
         let result = match (&verdict.ineligible, verdict.chosen) {
             (Some(why), _) => format!("could not lead: {why}"),
@@ -113,6 +126,14 @@ fn describe_change(
             (None, false) => "eligible".to_owned(),
         };
         lines.push(format!("  {} had WAL up to {}: {result}.", verdict.member, verdict.position));
+    }
+    if let Some(target) = change.verdicts.first().filter(|_| change.kind == ChangeKind::Switchover)
+    {
+        lines.push(format!(
+            "  It had failover_priority {}. Unless an operator names the target, it is the first by priority and name \
+             among the standbys that are ready.",
+            target.priority
+        ));
     }
     if let Some(position) = change.required_position {
         lines.push(format!("  The winner had to have all WAL up to {position}."));
@@ -205,6 +226,7 @@ fn describe_present(state: &ClusterState) -> Vec<String> {
     };
     let mut lines = vec![format!("An election is open for epoch {}: {}.", open.epoch, open.reason)];
     let count = crate::election::count(state, open);
+    lines.extend(failed_script(state, state.epoch()));
     for verdict in count.verdicts {
         let result = verdict.ineligible.map_or("eligible".to_owned(), |why| why.to_string());
         lines.push(format!("  {} has WAL up to {}: {result}.", verdict.member, verdict.position));

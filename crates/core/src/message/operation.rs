@@ -248,6 +248,7 @@ impl Display for OperationError {
             Self::MayLoseCommits => f.write_str(
                 "refused: not all commits wait for a standby, so a failover can lose some; turn on synchronous_mode and synchronous_commit, or use --allow-data-loss",
             ),
+            Self::AwaitedRestart(member) => write!(f, "skipped, because the restart of {member} is not complete"),
             Self::CommitsLost(count) => write!(f, "the new leader lacks acknowledged commits: {count}"),
             Self::ClientDisconnected => f.write_str("the client disconnected before the end"),
             Self::Interrupted => f.write_str("ended without a result; see the member's log"),
@@ -280,6 +281,10 @@ impl Display for RestartCondition {
 impl Display for LocalRefusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
+            Self::Busy(job @ (crate::view::Job::Rewind | crate::view::Job::Clone)) => write!(
+                f,
+                "{job} is in progress; try again when it has ended; if it hangs, `howdah reinit` ends it after 10 s"
+            ),
             Self::Busy(job) => write!(f, "{job} is in progress; try again when it has ended"),
             Self::Fenced => {
                 f.write_str("the member is fenced; `howdah unfence MEMBER` starts its PostgreSQL")

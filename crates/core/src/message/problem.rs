@@ -15,6 +15,7 @@ impl Display for Problem {
             | Self::WrongMode { .. }
             | Self::LeftOut(_)
             | Self::FileErrors(_)
+            | Self::SettingsOverridden(_)
             | Self::ParametersOverridden(_)
             | Self::OldDataKept(_) => files(self, f),
             Self::FewConnectionsLeft { .. }
@@ -30,7 +31,7 @@ impl Display for Problem {
                 "PostgreSQL was started outside Howdah, and can become a second primary: stop it with `pg_ctl stop`",
             ),
             Self::CommandRefused(_) | Self::TaskEnded { .. } | Self::WeakPassword | Self::NotificationsFail(_)
-            | Self::PodsNotLabeled(_) => agent(self, f),
+            | Self::PodsNotLabeled(_) | Self::ScriptFailed { .. } | Self::ScheduleFailed { .. } => agent(self, f),
             Self::Wraparound { .. } | Self::ReadOnlyDefault(_) => writes(self, f),
             Self::CertificatesNotLoaded(_)
             | Self::CertificateEnds(_)
@@ -156,6 +157,17 @@ fn agent(problem: &Problem, f: &mut Formatter<'_>) -> Result {
             f,
             "the replicated log refuses a command of this member: correct the cause ({cause})"
         ),
+        Problem::ScriptFailed { script, cause } => write!(
+            f,
+            "the script {script} has failed: correct the cause ({cause}); its next success or `howdah reload` removes \
+             this message"
+        ),
+        Problem::ScheduleFailed { operation, cause } => write!(
+            f,
+            "the scheduled \"{}\" was not carried out: correct the cause ({cause}), and repeat it; `howdah reload` \
+             removes this message",
+            operation.request()
+        ),
         Problem::PodsNotLabeled(cause) => write!(
             f,
             "the pods cannot be labeled, so a Service may lead to one that has failed: correct the cause ({cause})"
@@ -208,6 +220,12 @@ fn files(problem: &Problem, f: &mut Formatter<'_>) -> Result {
              for errors in pg_file_settings",
             names.join(", ")
         ),
+        Problem::SettingsOverridden(names) => write!(
+            f,
+            "ALTER SYSTEM overrides the configured value of {}: on this member, run ALTER SYSTEM RESET for each \
+             parameter, and then `howdah reload`",
+            names.join(", ")
+        ),
         Problem::OldDataKept(path) => write!(
             f,
             "the previous data directory may contain transactions that the cluster does not have: save \
@@ -254,7 +272,10 @@ fn connections(problem: &Problem, f: &mut Formatter<'_>) -> Result {
 fn certificates(problem: &Problem, f: &mut Formatter<'_>) -> Result {
     match problem {
         Problem::CertificatesNotLoaded(cause) => {
-            write!(f, "cannot load the certificates: correct the files in `tls` ({cause})")
+            write!(
+                f,
+                "cannot load the certificates: correct the files in `tls` before Howdah is restarted ({cause})"
+            )
         }
         Problem::CertificateEnds(validity) => write!(
             f,

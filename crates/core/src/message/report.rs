@@ -116,6 +116,10 @@ impl Finding {
                 format!("writes are not possible: {why}"),
                 "`howdah explain` and `howdah events` show the reason",
             ),
+            Self::NotCreated(reason) => text(
+                format!("writes are not possible: {} ({reason})", NotWritable::NoData),
+                "start all members; if they are running, run `howdah config check --running` on each",
+            ),
             Self::Paused => text(
                 "maintenance mode is on: there is no automatic failover",
                 "run `howdah resume` after the maintenance",

@@ -33,6 +33,8 @@ pub enum Finding {
     },
     VotersMissing(Voters),
     NotWritable(Reported<NotWritable>),
+    /// The cluster has no data yet, and this is what the member that has answered is doing.
+    NotCreated(Reported<Reason>),
     Paused,
     PauseRequested,
     NoCandidate,
@@ -66,6 +68,7 @@ impl Finding {
             Self::NoRaftLeader(_)
             | Self::NoMajority { .. }
             | Self::NotWritable(_)
+            | Self::NotCreated(_)
             | Self::DifferentStates { .. } => Severity::Error,
             Self::VotersMissing(_)
             | Self::Paused
@@ -119,7 +122,12 @@ impl ClusterReport {
         } else if voters.reachable < voters.total {
             found.push(Finding::VotersMissing(voters));
         }
-        found.extend(self.not_writable.clone().map(Finding::NotWritable));
+        found.extend(self.not_writable.clone().map(|why| match self.system_identifier {
+            None if self.leader.is_none() && !self.members.is_empty() => {
+                Finding::NotCreated(self.reason.clone())
+            }
+            _ => Finding::NotWritable(why),
+        }));
         if self.paused {
             found.push(Finding::Paused);
         } else if self.pause_wanted {
@@ -161,6 +169,8 @@ impl ClusterReport {
                     Problem::NewHowdah
                         | Problem::NewPostgres { .. }
                         | Problem::NotificationsFail(_)
+                        | Problem::SettingsOverridden(_)
+                        | Problem::ScheduleFailed { .. }
                 )
             );
             MemberFinding::Problem { problem, is_urgent: leads && !is_harmless }

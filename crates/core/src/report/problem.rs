@@ -131,6 +131,18 @@ pub enum Problem {
     },
     /// Howdah controls these parameters, but PostgreSQL uses values from another place, such as ALTER SYSTEM.
     ParametersOverridden(Vec<String>),
+    /// ALTER SYSTEM overrides the values that Howdah's configuration has for these parameters.
+    SettingsOverridden(Vec<String>),
+    /// The last run of this script has failed.
+    ScriptFailed {
+        script: String,
+        cause: Diagnostic,
+    },
+    /// The last scheduled operation of this member has failed, or was skipped.
+    ScheduleFailed {
+        operation: crate::Operation,
+        cause: crate::OperationError,
+    },
     /// Replication slots for other members are missing.
     SlotsMissing(Diagnostic),
     MonitoringRole {

@@ -74,6 +74,9 @@ pub enum ProblemKind {
     SyncCommitBypassed,
     /// PostgreSQL does not use Howdah's value for a parameter that Howdah controls.
     ParametersOverridden,
+    SettingsOverridden,
+    Script(String),
+    Schedule,
     /// Replication slots for other members are missing.
     Slots,
     /// The role for monitoring could not be set up.

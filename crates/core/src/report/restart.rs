@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::MemberReport;
+use super::{MemberReport, MemberState};
 use crate::MemberName;
 use crate::operation::{RestartCondition, postgres_version_number};
 use crate::settings::STANDBY_LIMITS;
@@ -57,6 +57,14 @@ impl RestartConditions<'_> {
         let invalid = |text: &str| RestartCondition::InvalidVersion { version: text.to_owned() };
         let text = Some(self.version_below).filter(|text| !text.is_empty());
         text.map(|text| postgres_version_number(text).ok_or_else(|| invalid(text))).transpose()
+    }
+}
+
+impl MemberReport {
+    /// Whether a restart would reach its PostgreSQL. If such a restart fails, no further member is stopped, because the
+    /// cause may be common to all.
+    pub fn can_restart(&self) -> bool {
+        self.state != MemberState::Unreachable && !self.fenced
     }
 }
 

@@ -14,7 +14,7 @@ use super::{
 use crate::operation::CopyProgress;
 use crate::reason::{Diagnostic, Reason};
 use crate::sync::Standby;
-use crate::view::{Job, PeerData, PeerView, PgView};
+use crate::view::{Job, PeerData, PeerView, PgView, Restart};
 use crate::{
     BootInstant, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position,
     WallTime,
@@ -48,6 +48,7 @@ pub struct MemberStatus {
     pub was_writable: bool,
     pub inspected_in: Option<u64>,
     pub candidacy: Option<Epoch>,
+    pub restart: Option<Restart>,
     /// Set while a copy or a rewind is running.
     pub progress: Option<CopyProgress>,
 
@@ -215,6 +216,7 @@ impl MemberStatus {
             was_writable: view.was_writable,
             inspected_in: view.inspected_in,
             candidacy: view.candidacy,
+            restart: view.restart,
             lacks_slot: view.lacks_slot,
             ..Self::default()
         }
@@ -240,6 +242,7 @@ impl MemberStatus {
             was_writable: self.was_writable,
             inspected_in: self.inspected_in,
             candidacy: self.candidacy,
+            restart: self.restart,
             lacks_slot: self.lacks_slot,
         }
     }

@@ -48,6 +48,8 @@ struct State {
     addresses: Addresses,
     link: OwnedFd,
     held: Option<Holding>,
+    /// The guard has requested the address without a time limit, and does not repeat that command.
+    is_wanted_indefinitely: bool,
     reported: Option<VipStatus>,
 }
 
@@ -63,7 +65,8 @@ pub(super) fn run(vip: Vip, link: OwnedFd) -> i32 {
             return 1;
         }
     };
-    let mut state = State { vip, addresses, link, held: None, reported: None };
+    let mut state =
+        State { vip, addresses, link, held: None, is_wanted_indefinitely: false, reported: None };
     let result = state.remove_leftover();
     state.report(result);
     while state.turn() {}
@@ -82,6 +85,14 @@ impl State {
         }
         if !self.read_commands() {
             return false;
+        }
+        // An administrator or a restart of the network can remove the address.
+        if self.is_wanted_indefinitely
+            && self.index().and_then(|it| self.find(it)) == Ok(Found::Absent)
+        {
+            self.held = None;
+            let result = self.hold(None);
+            self.report(result);
         }
         self.announce_if_due();
         let mut fds = [PollFd::new(self.link.as_fd(), PollFlags::POLLIN)];
@@ -119,6 +130,7 @@ impl State {
             Some(VipCommand::Drop) => self.release().map(|()| false),
             Some(VipCommand::Hold { until }) => self.hold(until),
         };
+        self.is_wanted_indefinitely = last == Some(VipCommand::Hold { until: None });
         self.report(result);
         true
     }

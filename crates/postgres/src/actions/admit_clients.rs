@@ -13,6 +13,7 @@ const SESSION_LIMIT: Duration = Duration::from_secs(10);
 
 /// Admits clients. On a primary, it then creates the replication slots.
 pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    postgres.complete_new_data().await?;
     if let Err(why) = postgres.adopt_slots().await {
         tracing::debug!(%why, "cannot check the permanent slots; the regular checks do so later");
     }
@@ -56,7 +57,7 @@ pub async fn prepare(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), Reque
     // Otherwise, the roles exist, because the session uses one of them.
     if session.is_superuser {
         postgres.set_roles(&postgres.state(), epoch).await?;
-        postgres.complete_new_data(&session).await?;
+        postgres.complete_new_data().await?;
     }
     try_to_ensure_slots(postgres, &session).await;
     tracing::debug!(%epoch, "roles and slots are set");

@@ -29,6 +29,7 @@ pub async fn copy(
     source: &MemberName,
     epoch: Epoch,
 ) -> Result<Answer, RequestError> {
+    postgres.set_progress(0, 0);
     // A backup does not depend on the leader, so a change of leader does not interrupt its restore.
     if super::restore::standby(postgres, source).await? {
         return Ok(Answer::Restored);
@@ -49,6 +50,11 @@ pub async fn copy(
     let is_leader = state.held().is_some_and(|record| record.holder == *source);
     let has_slot = is_leader && slots::wanted(&state, source).contains(&slot_name(me));
     let slot = (has_slot && !spares_slot).then(|| slot_name(me));
+    if let Some(slot) = &slot
+        && let Err(why) = await_slot(postgres, source, slot).await
+    {
+        tracing::debug!(%why, "cannot find out whether the leader has this member's slot");
+    }
     let whose = if is_leader { "the leader's" } else { "a standby's" };
     tracing::info!(%source, %epoch, "copying {whose} data");
     let has_begun = AtomicBool::new(false);
@@ -93,6 +99,22 @@ async fn ask_leader(postgres: &LocalPostgres, source: &MemberName) -> Result<Lea
     let free =
         "SELECT count(*) < current_setting('max_replication_slots')::int FROM pg_replication_slots";
     Ok(Leader { tablespaces, has_free_slot: leader.row(free).await?.flag(0, "free slots")? })
+}
+
+/// The leader creates the slot of a new member at its next probe. If it cannot, the copy reports this.
+async fn await_slot(
+    postgres: &LocalPostgres,
+    source: &MemberName,
+    slot: &str,
+) -> Result<(), RequestError> {
+    let deadline = tokio::time::Instant::now() + postgres.timings().ttl;
+    let (_, password) = postgres.passwords()?;
+    let leader = rewind::connect(&rewind_source(postgres, source)?, &password, QUERY_LIMIT).await?;
+    let sql = "SELECT FROM pg_replication_slots WHERE slot_name = $1";
+    while leader.query(sql, &[&slot]).await?.is_empty() && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
 }
 
 /// Returns when the volume of one of these directories is nearly full.

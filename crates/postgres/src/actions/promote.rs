@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3);
 pub async fn block_clients(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
     if let Some(script) = &postgres.current_config().hooks.pre_promote {
         let result = script.run(&[], postgres.config.stop_timeout).await;
-        let result = result.inspect_err(|why| postgres.script_failed("pre_promote", why));
+        postgres.script_ended("pre_promote", result.clone());
         result.map_err(|why| RequestError::Failed(format!("pre_promote: {why}")))?;
     }
     // After the promise, no more WAL arrives, so the disk end does not change while sessions are

@@ -121,6 +121,7 @@ pub async fn rewind(
     source: &MemberName,
     fork: Position,
 ) -> Result<(), RequestError> {
+    postgres.set_progress(0, 0);
     let data_dir = postgres.data_dir();
     let control = ControlData::read(&postgres.install, &data_dir).await?;
     let from = rewind_source(postgres, source)?;

@@ -55,12 +55,15 @@ pub(super) async fn standby(
     Marker::Restoring.clear(&postgres.data_dir())?;
     for method in &postgres.current_config().hooks.replica_methods {
         match discard_if_failed(postgres, create_standby(postgres, method, source).await).await {
-            Ok(()) => return Ok(true),
+            Ok(()) => {
+                postgres.script_ended(&method.name, Ok(()));
+                return Ok(true);
+            }
             // What the method has written could not be removed.
             Err(why) if Marker::Restoring.is_set(&postgres.data_dir())? => return Err(why),
             Err(why) => {
                 tracing::warn!(%why, "trying the next way to create this standby");
-                postgres.script_failed(&method.name, OUTPUT_IS_IN_LOG);
+                postgres.script_ended(&method.name, Err(OUTPUT_IS_IN_LOG.to_owned()));
             }
         }
     }

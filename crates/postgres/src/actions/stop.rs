@@ -66,11 +66,12 @@ pub async fn stop(
     dispensable: Vec<i32>,
     idle_limit: Duration,
 ) -> Result<bool, RequestError> {
-    if let Some(script) = &postgres.current_config().hooks.before_stop
-        && let Err(why) = script.run(&[], idle_limit / 2).await
-    {
-        tracing::warn!("before_stop: {why}");
-        postgres.script_failed("before_stop", why);
+    if let Some(script) = &postgres.current_config().hooks.before_stop {
+        let result = script.run(&[], idle_limit / 2).await;
+        postgres.script_ended(
+            "before_stop",
+            result.inspect_err(|why| tracing::warn!("before_stop: {why}")),
+        );
     }
     postgres.signal(pid, libc::SIGINT, None).await?;
     postgres.note_shutdown();

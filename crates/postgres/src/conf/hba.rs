@@ -29,11 +29,27 @@ host all all all reject
 host replication all all reject
 ";
 
+/// All addresses from which another machine can connect. The file has no way to say "not loopback".
+const OTHER_MACHINES: [&str; 10] = [
+    "0.0.0.0/2",
+    "64.0.0.0/3",
+    "96.0.0.0/4",
+    "112.0.0.0/5",
+    "120.0.0.0/6",
+    "124.0.0.0/7",
+    "126.0.0.0/8",
+    "128.0.0.0/1",
+    "2000::/3",
+    "8000::/1",
+];
+
 /// Which connections the HBA file admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HbaMode {
     /// Only those of Howdah and of the standbys, until the visibility barrier has been passed.
     ClientsBlocked,
+    /// In addition the clients on this machine that the user's lines admit, for `post_bootstrap`.
+    LocalOnly,
     /// In addition all clients that the user's lines admit.
     Open,
 }
@@ -47,7 +63,8 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
     // While clients are blocked, this line admits only the agent, which uses these databases.
     let own = DATABASES.join(",");
     let spare = settings.spare_database.as_ref().map(|spare| format!("{own},\"{spare}\""));
-    let databases = if mode == HbaMode::Open { "all" } else { spare.as_ref().unwrap_or(&own) };
+    let databases =
+        if mode != HbaMode::ClientsBlocked { "all" } else { spare.as_ref().unwrap_or(&own) };
     put(format!("local {databases} \"{}\" peer map=howdah", roles.superuser));
     put(format!("local {own} \"{}\" peer map=howdah", roles.replication));
     // With certificates, a stolen password is not enough to connect, and the address does not matter.
@@ -64,18 +81,17 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
         }
         put(format!("{kind} all \"{}\" {address} {method}", roles.rewind));
     }
-    match mode {
-        HbaMode::ClientsBlocked => {
-            BLOCKING_LINES.lines().for_each(|line| put(line.to_owned()));
+    for network in OTHER_MACHINES.iter().filter(|_| mode == HbaMode::LocalOnly) {
+        put(format!("host all,replication all {network} reject"));
+    }
+    if mode != HbaMode::ClientsBlocked {
+        let defaults = DEFAULT_LINES.into_iter().filter(|_| settings.hba.is_empty());
+        for line in defaults.chain(settings.hba.iter().map(String::as_str)) {
+            put(single_line("postgresql.pg_hba", line)?.to_owned());
         }
-        HbaMode::Open if settings.hba.is_empty() => {
-            DEFAULT_LINES.iter().for_each(|line| put((*line).to_owned()));
-        }
-        HbaMode::Open => {
-            for line in &settings.hba {
-                put(single_line("postgresql.pg_hba", line)?.to_owned());
-            }
-        }
+    }
+    if mode != HbaMode::Open {
+        BLOCKING_LINES.lines().for_each(|line| put(line.to_owned()));
     }
     Ok(text)
 }
@@ -101,7 +117,7 @@ pub fn render_ident(mode: HbaMode, settings: &PgSettings) -> Result<String, Sett
     for role in [&settings.roles.superuser, &settings.roles.replication] {
         writeln!(text, "howdah \"{os_user}\" \"{role}\"").expect("writing to a string cannot fail");
     }
-    for line in settings.ident.iter().filter(|_| mode == HbaMode::Open) {
+    for line in settings.ident.iter().filter(|_| mode != HbaMode::ClientsBlocked) {
         let line = single_line("postgresql.pg_ident", line)?;
         writeln!(text, "{line}").expect("writing to a string cannot fail");
     }

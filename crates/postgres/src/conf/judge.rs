@@ -71,6 +71,11 @@ pub fn parameter_names(bin_dir: &Path, user_name: &str) -> Option<BTreeSet<Strin
 impl Judge<'_> {
     /// Lets the server read these parameters. Returns its message if it refuses them.
     pub fn refusal(&self, parameters: &[(&str, &str)]) -> io::Result<Option<String>> {
+        Ok(self.value("port", parameters)?.err())
+    }
+
+    /// The value that `name` has with these parameters, in its base unit; or the server's message.
+    fn value(&self, name: &str, parameters: &[(&str, &str)]) -> io::Result<Result<String, String>> {
         // A file in memory, because values can contain secrets, and arguments are visible to all users. A pipe is not
         // sufficient: the server reads the file twice.
         let mut file = File::from(memfd_create("postgresql.conf", MFdFlags::MFD_CLOEXEC)?);
@@ -80,11 +85,23 @@ impl Judge<'_> {
         }
         // With -C, the server prints a parameter and exits before it uses the data directory.
         let output = command(&self.bin_dir.join("postgres"), self.user)
-            .args(["-C", "port", "--config-file=/proc/self/fd/0", "-D", "/"])
+            .args(["-C", name, "--config-file=/proc/self/fd/0", "-D", "/"])
             .stdin(file)
             .output()?;
         let log = String::from_utf8_lossy(&output.stderr);
-        Ok((!output.status.success()).then(|| messages(&log)))
+        let value = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        Ok(if output.status.success() { Ok(value) } else { Err(messages(&log)) })
+    }
+
+    /// The parameters with which the kernel would not give the server its shared memory.
+    pub fn without_memory(&self, parameters: &Parameters<'_>) -> Vec<LeftOut> {
+        let refused = |name: &'static str| {
+            let value = *parameters.get(name)?;
+            let cause =
+                super::memory::shortage(name, &self.value(name, &[(name, value)]).ok()?.ok()?)?;
+            Some(LeftOut { name: name.to_owned(), value: value.to_owned(), rest: None, cause })
+        };
+        ["shared_buffers", "wal_buffers", "huge_pages"].into_iter().filter_map(refused).collect()
     }
 
     /// The parameters that the server refuses, alone or together with earlier ones.

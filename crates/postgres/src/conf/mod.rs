@@ -6,6 +6,7 @@ pub mod args;
 pub mod hba;
 pub mod judge;
 pub mod limits;
+mod memory;
 pub mod passfile;
 pub mod prepare;
 pub mod settings;

@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use howdah_pki::Paths;
 
@@ -18,6 +19,11 @@ use crate::data::swap::{self, SwapError};
 use crate::files::{self, FileError, IoContext as _};
 use crate::install::Install;
 use crate::tool::{Tool, ToolError};
+
+/// How long a source may be silent while it sends files.
+pub(super) const TRANSFER_IDLE_LIMIT: Duration = Duration::from_secs(45);
+/// The same before and after this, for example during its checkpoint. It also applies to the user's methods.
+pub(super) const PREPARATION_IDLE_LIMIT: Duration = Duration::from_secs(3600);
 
 /// The member from which data is copied or WAL is streamed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -226,11 +232,20 @@ pub async fn base_backup(
         tool = tool.env("PGPASSFILE", passfile);
     }
     let tokens = Tokens::put(&to.tablespaces, install.major)?;
-    tool.run(|line| match parse_progress(line) {
-        Some(at) => progress(at),
-        None => tracing::debug!(line, "pg_basebackup"),
-    })
-    .await?;
+    let limit = tokio::sync::watch::Sender::new(PREPARATION_IDLE_LIMIT);
+    tool.with_idle_limit(limit.subscribe())
+        .run(|line| match parse_progress(line) {
+            Some(at) => {
+                limit.send_replace(if at.bytes < at.total {
+                    TRANSFER_IDLE_LIMIT
+                } else {
+                    PREPARATION_IDLE_LIMIT
+                });
+                progress(at);
+            }
+            None => tracing::debug!(line, "pg_basebackup"),
+        })
+        .await?;
     tokens.check_not_copied()?;
     // These are the logs of the source.
     files::remove_tree(&to.new_data().join("log"))?;

@@ -16,8 +16,12 @@ use crate::files;
 /// The private copy of a key, in [`SideFile::Certificates`].
 const KEY_COPY: &str = "postgresql.key";
 
-/// Removes other users' access to the secrets that belong to this data directory.
+/// Removes other users' access to the secrets that belong to this data directory. If the group may read the data, it
+/// may also read Howdah's files in it.
 pub fn repair(data_dir: &Path) {
+    if files::allows_group(data_dir) {
+        open_to_group(data_dir);
+    }
     let sides = [SideFile::Passwords, SideFile::Certificates, SideFile::Backup, SideFile::Sockets];
     let keys = [KEY, CA_KEY, KEY_COPY].map(|name| SideFile::Certificates.path(data_dir).join(name));
     let sides = sides.map(|side| side.path(data_dir));
@@ -29,6 +33,29 @@ pub fn repair(data_dir: &Path) {
         match fs::set_permissions(path, Permissions::from_mode(meta.mode() & 0o700)) {
             Ok(()) => tracing::info!("removed the access of other users to {}", path.display()),
             Err(why) => tracing::warn!(%why, "cannot change the mode of {}", path.display()),
+        }
+    }
+}
+
+/// Lets the group read what the guard or an earlier version has created in the data directory.
+fn open_to_group(data_dir: &Path) {
+    let list = |dir: &Path| super::layout::entries(dir).unwrap_or_default();
+    let mut paths = list(data_dir);
+    paths.retain(|it| {
+        it.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"howdah"))
+    });
+    paths.extend(
+        ["standby.signal", "postgresql.conf", "postgresql.auto.conf", "log"]
+            .map(|it| data_dir.join(it)),
+    );
+    paths.push(crate::server::server_log::postmaster_log(data_dir));
+    for path in paths.into_iter().chain(list(&data_dir.join("pg_replslot"))) {
+        let Ok(meta) = fs::symlink_metadata(&path) else { continue };
+        let mode = meta.mode() | if meta.is_dir() { 0o050 } else { 0o040 };
+        if mode != meta.mode()
+            && let Err(why) = fs::set_permissions(&path, Permissions::from_mode(mode & 0o7777))
+        {
+            tracing::debug!(%why, "cannot change the mode of {}", path.display());
         }
     }
 }

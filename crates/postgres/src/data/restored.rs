@@ -53,12 +53,13 @@ pub async fn run(
         tool = tool.env("PGPASSFILE", passfile);
     }
     tracing::info!("running the method {name}");
+    let tool = tool.with_stall_limit(super::clone::PREPARATION_IDLE_LIMIT);
     let finished = tool.run_unchecked(|line| tracing::info!(line, "{name}")).await;
     let cause = match finished {
         Ok(it) if !it.status.success() => format!("{}: {}", it.status, it.message),
         Ok(_) if install::data_major(data_dir) == Some(install.major) => return Ok(()),
         Ok(_) => format!("it has not created data of PostgreSQL {}", install.major),
-        Err(why) => std::error::Error::source(&why).map_or(String::new(), ToString::to_string),
+        Err(why) => why.of_script(),
     };
     Err(RequestError::Failed(format!("the method {name} failed ({cause})")))
 }

@@ -20,7 +20,7 @@ use crate::conf::hba::HbaMode;
 use crate::conf::passfile::Secret;
 use crate::conf::prepare::{PrepareError, Prepared, prepare};
 use crate::conf::settings::{Dynamic, PgSettings, SettingsError};
-use crate::data::clone::Source;
+use crate::data::clone::{PREPARATION_IDLE_LIMIT, Source, TRANSFER_IDLE_LIMIT};
 use crate::data::control::ControlData;
 use crate::data::datadir::Marker;
 use crate::data::{rewind_timeline, signals};
@@ -167,8 +167,12 @@ pub async fn run_rewind(
         tool = tool.env("PGPASSFILE", passfile);
     }
     let (mut has_begun, mut source_failed) = (false, false);
-    let result = tool.run(|line| {
-        has_begun |= line.contains("need to copy");
+    let limit = tokio::sync::watch::Sender::new(PREPARATION_IDLE_LIMIT);
+    let result = tool.with_idle_limit(limit.subscribe()).run(|line| {
+        if line.contains("need to copy") {
+            has_begun = true;
+            limit.send_replace(TRANSFER_IDLE_LIMIT);
+        }
         source_failed |= SOURCE_FAILURES.iter().any(|text| line.contains(text));
         progress(line);
     });

@@ -31,7 +31,7 @@ pub enum Kind {
 }
 
 /// Title prefixes of processes that serve no client.
-const AUXILIARY: [&str; 17] = [
+const AUXILIARY: [&str; 20] = [
     "background writer",
     "bgwriter",
     "walwriter",
@@ -49,6 +49,10 @@ const AUXILIARY: [&str; 17] = [
     "slotsync worker",
     "io worker",
     "parallel worker",
+    // PostgreSQL does not start these workers of extensions again after they were ended.
+    "autoprewarm leader",
+    "autoprewarm worker",
+    "pg_wait_sampling collector",
 ];
 
 /// Kind of the process with this title. `cluster_name` is the setting that the server started with.

@@ -17,9 +17,11 @@ const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/// Turns off the logging of the session's statements.
+/// Keeps the session's statements out of the log and of the views that `pg_monitor` can read.
 pub(crate) const UNLOGGED: &str = "SET log_statement = 'none'; SET log_min_duration_statement = -1; \
-                        SET log_min_error_statement = 'panic'; SET log_duration = off";
+                        SET log_min_error_statement = 'panic'; SET log_duration = off; \
+                        SET log_min_duration_sample = -1; SET log_transaction_sample_rate = 0; \
+                        SET track_activities = off; SET pg_stat_statements.track = 'none'; SET pgaudit.log = 'none'";
 
 /// Attributes of a role that can always log in.
 const UNLIMITED: &str = "LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity'";

@@ -3,21 +3,45 @@
 use std::fs;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// Returns the limit when the process and its descendants have not read or written anything for that long.
-pub(super) async fn until_stalled(pid: Option<u32>, limit: Option<Duration>) -> Duration {
+const MAX_INTERVAL: Duration = Duration::from_secs(3);
+
+/// For how long a program may show no sign of progress.
+pub(super) enum Limit {
+    /// The process and its descendants read and write nothing.
+    WithoutTransfer(Duration),
+    /// The process itself only waits for an answer, or is suspended. This limit can change while it runs.
+    Asleep(watch::Receiver<Duration>),
+}
+
+/// Returns the limit when it is exceeded.
+pub(super) async fn until_stalled(pid: Option<u32>, limit: Option<Limit>) -> Duration {
     let Some((pid, limit)) = pid.zip(limit) else { return std::future::pending().await };
     let (mut seen, mut since) = (None, Instant::now());
-    while since.elapsed() < limit {
-        sleep(limit / 10).await;
-        let bytes = transferred_bytes(pid);
+    loop {
+        let (limit, counter) = match &limit {
+            Limit::WithoutTransfer(limit) => (*limit, transferred_bytes(pid)),
+            Limit::Asleep(limit) => (*limit.borrow(), sleeps(pid)),
+        };
         // A kernel without these counters proves nothing.
-        if bytes.is_none() || std::mem::replace(&mut seen, bytes) != bytes {
+        if counter.is_none() || std::mem::replace(&mut seen, counter) != counter {
             since = Instant::now();
         }
+        if since.elapsed() >= limit {
+            return limit;
+        }
+        sleep((limit / 10).min(MAX_INTERVAL)).await;
     }
-    limit
+}
+
+/// How often the process has begun to wait. `None` while it runs or waits for a disk.
+fn sleeps(pid: u32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let field = |name| status.lines().find_map(|line| Some(line.strip_prefix(name)?.trim()));
+    field("State:").filter(|state| state.starts_with(['S', 'T']))?;
+    field("voluntary_ctxt_switches:")?.parse().ok().filter(|count| *count > 0)
 }
 
 fn transferred_bytes(pid: u32) -> Option<u64> {

@@ -6,6 +6,7 @@ use howdah_core::report::problem::WaitingCommits;
 use howdah_core::report::{
     AgentFacts, BackupFacts, Load, MemberStatus, OpenOutage, Readiness, Reported, UnloggedTables,
 };
+use howdah_core::view::Restart;
 use howdah_core::{Epoch, Incarnation, Lsn, MemberName, Problem, Reason};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,8 @@ struct Sent<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     candidacy: Option<Epoch>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    restart: Option<Restart>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     agent: Option<&'a AgentFacts>,
     #[serde(skip_serializing_if = "Option::is_none")]
     outage: Option<&'a OpenOutage>,
@@ -59,6 +62,7 @@ pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
         uses_member_certificate: status.uses_member_certificate,
         inspected_in: status.inspected_in,
         candidacy: status.candidacy,
+        restart: status.restart,
         agent: status.agent.as_ref(),
         outage: status.outage.as_ref(),
         load: status.load,
@@ -85,6 +89,7 @@ pub(super) struct Received {
     pub uses_member_certificate: bool,
     pub inspected_in: Option<u64>,
     pub candidacy: Option<Epoch>,
+    pub restart: Option<Restart>,
     pub agent: Option<AgentFacts>,
     pub outage: Value,
     pub load: Load,

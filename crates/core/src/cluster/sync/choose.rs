@@ -54,6 +54,13 @@ pub struct Candidate {
     pub flushed: Lsn,
 }
 
+impl Candidate {
+    /// Whether the operator lets commits wait for it.
+    pub fn is_permitted(&self) -> bool {
+        self.may_lead && !self.nosync && self.priority > 0
+    }
+}
+
 /// The cluster's settings for synchronous replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncPolicy {
@@ -75,11 +82,8 @@ pub fn choose(
     let near = |candidate: &Candidate| {
         policy.max_lag.is_none_or(|max| written.0.saturating_sub(candidate.flushed.0) <= max)
     };
-    let mut eligible: Vec<&Candidate> = candidates
-        .iter()
-        .filter(|one| one.streaming && one.may_lead && near(one))
-        .filter(|one| !one.nosync && one.priority > 0)
-        .collect();
+    let mut eligible: Vec<&Candidate> =
+        candidates.iter().filter(|one| one.streaming && one.is_permitted() && near(one)).collect();
     let selected = |candidate: &Candidate| present.standbys.contains(&candidate.standby);
     eligible.sort_by_key(|one| {
         (Reverse(one.priority), !selected(one), Reverse(one.flushed), one.standby.clone())

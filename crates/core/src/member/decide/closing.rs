@@ -9,7 +9,7 @@ use crate::action::{Action, Decision};
 use crate::command::{CloseElection, Command, Rejection};
 use crate::election::{Count, count};
 use crate::eligibility::{Evidence, why_ineligible};
-use crate::ids::{BootInstant, MemberName, WallTime};
+use crate::ids::{BootInstant, Epoch, MemberName, WallTime};
 use crate::level::V0_3_0;
 use crate::protection::Protection;
 use crate::reason::Reason;
@@ -37,9 +37,11 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
         return awaits(awaited);
     }
     // A member whose PostgreSQL failed while it last held the lease, or which has another collation, wins only if no
-    // other member can win within `ttl`.
+    // other member can win within `ttl`. This time grows while promotions keep failing, because each runs `pre_promote`.
     let opened = view.lease.election_seen;
-    let earliest_win = opened + view.timings.non_electable_delay;
+    let doublings =
+        without_promotion(view).skip(3).take(if open.preferred.is_some() { 0 } else { 3 });
+    let earliest_win = opened + view.timings.non_electable_delay * (1 << doublings.count());
     let ballot = open.ballots.get(&winner);
     let is_last_resort = ballot.is_some_and(|it| it.non_electable || it.other_collation);
     if is_last_resort && view.now < earliest_win {
@@ -54,6 +56,11 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
         at: WallTime::default(),
     });
     Decision::act(Action::Propose(Box::new(command)), Reason::ClosesElection(winner))
+}
+
+/// The epochs since the last one whose leader was promoted, newest first.
+pub(super) fn without_promotion<'a>(view: &View<'a>) -> impl Iterator<Item = Epoch> + 'a {
+    view.state.changes.iter().rev().take_while(|it| it.timeline.is_none()).map(|it| it.epoch)
 }
 
 /// A single voter is a majority on its own, so it would not notice that an operator has recovered the cluster with another

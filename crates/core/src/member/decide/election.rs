@@ -7,6 +7,7 @@ use super::{authority, closing, sync};
 use crate::action::{Action, Decision};
 use crate::command::{Command, OpenElection};
 use crate::eligibility::Ineligible;
+use crate::event::ReleaseReason;
 use crate::ids::{BootInstant, WallTime};
 use crate::reason::Reason;
 use crate::record::{Election, LeaseState, OpenReason};
@@ -86,8 +87,12 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
         return None;
     }
     let former = open.former.as_ref() == Some(&view.me);
-    let non_electable =
-        former && view.local.gives_up.as_ref().is_some_and(|(epoch, _)| epoch.next() == open.epoch);
+    // A failed promotion counts until one has succeeded. Otherwise, two members would take turns, and a third never try.
+    let non_electable = view.local.gives_up.as_ref().is_some_and(|(epoch, why)| {
+        let is_recent = || closing::without_promotion(view).any(|it| it == *epoch);
+        former && epoch.next() == open.epoch
+            || *why == ReleaseReason::PromotionFailed && is_recent()
+    });
     let own_ballot = open.ballots.get(&view.me).filter(|ballot| {
         ballot.incarnation == view.agent.incarnation && ballot.data_id == view.local.data_id
     });

@@ -8,15 +8,13 @@
 
 use std::time::Duration;
 
-use super::{PAUSE_MAX, UPSTREAM_PATIENCE, source};
+use super::{PAUSE_MAX, UPSTREAM_PATIENCE, restarts, source};
 use crate::action::{Action, Decision};
 use crate::cascade::WalSource;
 use crate::ids::{MemberName, Position};
 use crate::reason::{CloneCause, Reason};
 use crate::record::LeaderRecord;
-use crate::view::{
-    ClusterData, DataView, Job, PeerData, PeerView, PgView, Replay, RunningPg, View,
-};
+use crate::view::{ClusterData, DataView, Job, PeerView, PgView, Replay, RunningPg, View};
 
 /// After this number of copies that have not helped, each further one waits for `COPY_PAUSE`.
 const USELESS_COPIES_MAX: usize = 3;
@@ -177,15 +175,6 @@ fn activity(source: &WalSource, streaming: bool, leader: &MemberName) -> Reason 
     }
 }
 
-/// Whether a restart of this standby would leave the others available.
-fn others_run(view: &View<'_>) -> bool {
-    let others = view.state.members.keys().filter(|name| !view.state.fenced.contains(name));
-    view.state.switchover.is_none()
-        && others
-            .filter_map(|name| view.recent_peer(name))
-            .all(|peer| peer.admits_clients || !matches!(peer.data, Some(PeerData::Cluster(_))))
-}
-
 fn following(
     view: &View<'_>,
     data: &ClusterData,
@@ -199,7 +188,7 @@ fn following(
         let admit = Action::AdmitClients { epoch: record.epoch };
         return view.unless_failed(Job::AdmitClients, Decision::act(admit, reason));
     }
-    if pg.streaming && pg.has_unloaded_slot && !view.state.paused() && others_run(view) {
+    if pg.streaming && pg.has_unloaded_slot && !view.state.paused() && restarts::is_my_turn(view) {
         return Decision::act(Action::Stop, Reason::RestartsToLoadSlot);
     }
     if is_settled || pg.replay == Replay::FromArchive {

@@ -6,7 +6,7 @@ use crate::action::{Action, Decision};
 use crate::event::ReleaseReason;
 use crate::ids::BootInstant;
 use crate::reason::Reason;
-use crate::view::{Job, Stopping, View};
+use crate::view::{Job, PgView, Stopping, View};
 
 pub(super) fn decide(view: &View<'_>, job: Job) -> Decision {
     let busy = Decision::wait(Reason::Busy(job));
@@ -24,6 +24,12 @@ fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
     let (stopping, since) = (view.agent.stopping != Stopping::No, view.agent.stopping_since);
     match job {
         Job::Start | Job::StartInPlace | Job::Clone | Job::Initdb if stopping => {
+            Some((since + moment, Reason::StopsPostgres))
+        }
+        // `post_bootstrap` may never end, and no client has been admitted before it.
+        Job::AdmitClients | Job::Prepare
+            if stopping && view.own_lease().is_some() && !has_clients(view) =>
+        {
             Some((since + moment, Reason::StopsPostgres))
         }
         // After an interrupted rewind, all data must be copied, so it gets more time.
@@ -49,4 +55,8 @@ fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
         }
         _ => None,
     }
+}
+
+fn has_clients(view: &View<'_>) -> bool {
+    matches!(&view.local.pg, PgView::Running(pg) if pg.admits_clients)
 }

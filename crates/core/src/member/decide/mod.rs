@@ -13,6 +13,7 @@ mod follower;
 mod holder;
 mod interrupt;
 mod maintenance;
+mod restarts;
 mod shutdown;
 mod source;
 mod sync;
@@ -31,7 +32,7 @@ use crate::ids::{BootInstant, MemberName};
 use crate::reason::Reason;
 use crate::record::LeaderRecord;
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Failure, Job, PeerView, PgView, Replay, Stopping, View};
+use crate::view::{DataView, Failure, Job, PeerView, Stopping, View};
 
 pub fn decide(view: &View<'_>) -> Decision {
     let mut decision = maintenance::filter(view, decide_without_renewal(view));
@@ -87,11 +88,8 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
     if let Some(decision) = maintenance::fenced(view) {
         return decision;
     }
-    // This server can neither replay more WAL nor be promoted.
-    if matches!(&view.local.pg, PgView::Running(pg) if pg.replay == Replay::NeedsRestart)
-        && !view.state.paused()
-    {
-        return Decision::act(Action::Stop, Reason::RestartsWithHigherLimits);
+    if let Some(decision) = restarts::for_limits(view) {
+        return decision;
     }
     if let Some(record) = view.own_lease() {
         if record.paused && !record.evicted {

@@ -327,7 +327,19 @@ fn wanted(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
     let fewer = present.standbys.is_superset(&chosen.standbys) && present != chosen;
     let connected = candidates.iter().filter(|one| present.standbys.contains(&one.standby)).count();
     let keep = may_connect && fewer && present.is_meaningful() && connected >= present.acks;
-    Some(if keep { present } else { chosen })
+    let is_current = chosen.acks <= present.acks && is_permitted(view, &present);
+    Some(if keep && is_current { present } else { chosen })
+}
+
+/// Whether the settings and the tags still permit this quorum.
+fn is_permitted(view: &View<'_>, quorum: &CommitQuorum) -> bool {
+    let policy = view.state.settings.sync_policy();
+    let is_excluded = |standby: &Standby| {
+        let member = view.state.members.get(&standby.member);
+        member.is_some_and(|it| !candidate(view, &it.tags, standby.clone(), Lsn(0)).is_permitted())
+    };
+    let awaited = if policy.mode == Mode::On { quorum.standbys.len() } else { quorum.acks };
+    awaited <= policy.count && !quorum.standbys.iter().any(is_excluded)
 }
 
 /// The quorum of the standbys that will connect soon, according to their last status. It can be set while they

@@ -5,7 +5,7 @@ use crate::ids::{Epoch, Incarnation, Timeline};
 use crate::record::{Bootstrap, LeaseState};
 use crate::state::ClusterState;
 use crate::timings::{Profile, Timings};
-use crate::view::{AgentView, ClusterData, LeaseView, LocalView, RunningPg};
+use crate::view::{AgentView, ClusterData, LeaseView, LocalView, PgView, RunningPg};
 
 /// n1 holds the lease of epoch 3, and has recorded its timeline.
 fn state() -> ClusterState {

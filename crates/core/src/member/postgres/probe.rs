@@ -8,7 +8,7 @@ use crate::cascade::WalSource;
 use crate::ids::{BootInstant, Lsn, MemberName, Position};
 use crate::problem::WaitingCommits;
 use crate::sync::CommitQuorum;
-use crate::view::{DataView, Job};
+use crate::view::{DataView, Job, Replay};
 
 impl Postgres {
     /// Processes the result of a probe. The result for an earlier postmaster is ignored. Returns whether the standby
@@ -90,6 +90,9 @@ impl Postgres {
         server.alone_since = alone.then(|| server.alone_since.unwrap_or(now));
         let waits = missing_standbys(&status).is_some();
         server.waits_since = waits.then(|| server.waits_since.unwrap_or(now));
+        let needs_restart =
+            status.replay == Replay::NeedsRestart || status.has_unloaded_slot && status.streaming;
+        server.restart_due = needs_restart.then(|| server.restart_due.unwrap_or(now));
         // If the setting has changed, even manually, the earlier proof is no longer valid.
         let same =
             |(quorum, _): &(CommitQuorum, Lsn)| status.commit_quorum.as_ref() == Some(quorum);

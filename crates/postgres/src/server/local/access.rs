@@ -3,16 +3,19 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::reason::Diagnostic;
 use howdah_core::{ClusterState, Epoch, MemberName, Problem};
 use howdah_pki::Paths;
+use howdah_pki::tls_store::Loaded;
 
 use super::{LocalPostgres, RequestError, Role, lock};
 use crate::conf::passfile::{self, Secret};
 use crate::conf::settings::{PgSettings, RoleNames, replaces_tls};
 use crate::conf::sockets;
+use crate::data::SideFile;
 use crate::data::clone::Source;
 use crate::server::problems::ProblemKind;
 use crate::server::roles::{self, Login};
@@ -54,6 +57,10 @@ impl LocalPostgres {
         }
         let syncs_slots = self.syncs_slots(&parameters);
         parameters.extend(self.derived_parameters(&parameters));
+        // The log is in the data directory only because of Howdah's defaults.
+        if crate::files::allows_group(&pg.data_dir) {
+            parameters.entry("log_file_mode".to_owned()).or_insert_with(|| "0640".to_owned());
+        }
         // After a crash, PostgreSQL otherwise syncs each file, which takes seconds while refused clients fill its log.
         if crate::data::layout::supports_syncfs(&pg.data_dir) {
             parameters
@@ -106,7 +113,36 @@ impl LocalPostgres {
 
     pub(super) fn server_tls(&self) -> Option<Paths> {
         let paths = self.config.tls.as_ref().filter(|_| self.uses_member_certificate())?;
-        Some(crate::data::modes::with_private_key(paths, &self.config.data_dir))
+        let kept = lock(&self.kept_certificates).clone();
+        Some(
+            kept.unwrap_or_else(|| {
+                crate::data::modes::with_private_key(paths, &self.config.data_dir)
+            }),
+        )
+    }
+
+    /// While the member's files are invalid, gives the server a copy of the `last_valid` ones. It would otherwise read the
+    /// invalid ones at its next reload, start or connection to another member.
+    pub async fn keep_certificates(
+        &self,
+        last_valid: Option<Arc<Loaded>>,
+    ) -> Result<(), RequestError> {
+        if last_valid.is_some() == lock(&self.kept_certificates).is_some() {
+            return Ok(());
+        }
+        let dir = SideFile::Certificates.path(&self.config.data_dir).join("last-valid");
+        let saved =
+            tokio::task::spawn_blocking(move || last_valid.map(|it| it.save(&dir)).transpose());
+        let paths = saved.await?.map_err(|why| RequestError::Failed(why.to_string()))?;
+        let before = std::mem::replace(&mut *lock(&self.kept_certificates), paths);
+        match self.rewrite_files().await {
+            Ok(()) | Err(RequestError::NotRunning) => Ok(()),
+            Err(why) => {
+                // The next call tries again.
+                *lock(&self.kept_certificates) = before;
+                Err(why)
+            }
+        }
     }
 
     /// Makes the server read the member's certificate and key again.

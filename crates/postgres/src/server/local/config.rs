@@ -80,6 +80,6 @@ pub trait Cluster: Send + Sync {
     fn copied_slots(&self, member: &MemberName) -> Option<BTreeSet<String>>;
     /// Proposes the command in the background.
     fn record_slot(&self, command: howdah_core::command::RecordSlot);
-    /// Records an event of this member, in the background.
-    fn record(&self, incident: howdah_core::incident::Incident);
+    /// Reports the failure of a script as an event, and as a problem until its next success.
+    fn script_ended(&self, script: &str, result: Result<(), String>);
 }

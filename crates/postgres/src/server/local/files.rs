@@ -89,6 +89,7 @@ impl LocalPostgres {
         // These can change while a standby follows the same leader.
         match &mut role_settings.upstream {
             Upstream::Follow(follow) => {
+                follow.tls.clone_from(&settings.tls);
                 follow.slot = self.state().settings.has_slots().then(|| slot_name(&config.name));
                 role_settings.restore_command = self.restore_command_in_use();
             }

@@ -2,51 +2,73 @@
 //!
 //! `initdb` leaves a marker in the data. It is removed before the first copy, so this happens once in a cluster.
 
+use std::time::Duration;
+
 use super::{LocalPostgres, RequestError};
+use crate::conf::hba::HbaMode;
 use crate::conf::settings::conninfo_value;
 use crate::data::initdb::NEW_DATA;
 use crate::files;
-use crate::hooks::OUTPUT_IS_IN_LOG;
+use crate::hooks::{OUTPUT_IS_IN_LOG, Script};
 use crate::server::roles::{self, Login};
-use crate::server::session::Session;
+
+const SESSION_LIMIT: Duration = Duration::from_secs(10);
 
 impl LocalPostgres {
-    /// Called on the primary, before standbys can copy its data.
-    pub(crate) async fn complete_new_data(&self, session: &Session) -> Result<(), RequestError> {
+    /// Called before clients are admitted, and before standbys can copy the data.
+    pub(crate) async fn complete_new_data(&self) -> Result<(), RequestError> {
         let (config, marker) = (self.current_config(), self.data_dir().join(NEW_DATA));
         if !files::exists(&marker)? {
             return Ok(());
         }
+        let (session, state) = (self.session(SESSION_LIMIT).await?, self.state());
+        if !session.is_superuser || session.probe().await?.in_recovery {
+            return Ok(());
+        }
+        self.set_roles(&state, state.epoch()).await?;
         let superuser =
             Login { name: &config.superuser, password: config.superuser_password.as_ref() };
-        roles::set_password(session, &superuser).await?;
+        roles::set_password(&session, &superuser).await?;
         if let Some(script) = &config.hooks.post_bootstrap {
-            let (host, port) = (config.socket_dir.display().to_string(), config.port.to_string());
-            let (dir, user) = (conninfo_value(&host), conninfo_value(&config.superuser));
-            let tool =
-                script.tool().arg(format!("dbname=postgres user={user} host={dir} port={port}"));
-            let tool =
-                tool.env("PGHOST", host).env("PGPORT", port).env("PGUSER", &config.superuser);
-            // There is no standby yet for which commits could wait.
-            let tool = tool.env("PGOPTIONS", "-c synchronous_commit=local -c statement_timeout=0");
-            tracing::info!("running post_bootstrap");
-            let finished = tool.run_unchecked(|line| tracing::info!(line, "post_bootstrap")).await;
-            let cause = match finished {
-                Ok(finished) if finished.status.success() => None,
-                Ok(finished) => Some(format!("{}: {}", finished.status, finished.message)),
-                Err(why) => {
-                    Some(std::error::Error::source(&why).map_or(String::new(), ToString::to_string))
-                }
+            let (role_settings, mode) = self.last_written();
+            self.write_files(role_settings.clone(), HbaMode::LocalOnly)?;
+            let running = async {
+                self.reload().await?;
+                self.check_access_rules(&session).await?;
+                self.run_post_bootstrap(script).await
             };
-            if let Some(cause) = cause {
-                self.script_failed("post_bootstrap", OUTPUT_IS_IN_LOG);
-                return Err(RequestError::Failed(format!(
-                    "bootstrap.post_bootstrap failed ({cause}); correct the script, or delete {} to skip it",
-                    marker.display()
-                )));
-            }
+            let result = running.await;
+            self.write_files(role_settings, mode)?;
+            self.reload().await?;
+            result?;
         }
         files::remove_if_there(&marker)?;
         Ok(files::sync_parent(&marker)?)
+    }
+
+    async fn run_post_bootstrap(&self, script: &Script) -> Result<(), RequestError> {
+        let config = &self.config;
+        let (host, port) = (config.socket_dir.display().to_string(), config.port.to_string());
+        let (dir, user) = (conninfo_value(&host), conninfo_value(&config.superuser));
+        let tool = script.tool().arg(format!("dbname=postgres user={user} host={dir} port={port}"));
+        let tool = tool.env("PGHOST", host).env("PGPORT", port).env("PGUSER", &config.superuser);
+        // There is no standby yet for which commits could wait.
+        let tool = tool.env("PGOPTIONS", "-c synchronous_commit=local -c statement_timeout=0");
+        tracing::info!("running post_bootstrap");
+        let result = match tool.run_unchecked(|line| tracing::info!(line, "post_bootstrap")).await {
+            Ok(finished) if finished.status.success() => Ok(()),
+            Ok(finished) => Err(format!("{}: {}", finished.status, finished.message)),
+            Err(why) => Err(why.of_script()),
+        };
+        self.script_ended(
+            "post_bootstrap",
+            result.clone().map_err(|_| OUTPUT_IS_IN_LOG.to_owned()),
+        );
+        result.map_err(|cause| {
+            RequestError::Failed(format!(
+                "bootstrap.post_bootstrap failed ({cause}); correct the script, or delete {} to skip it",
+                self.data_dir().join(NEW_DATA).display()
+            ))
+        })
     }
 }

@@ -40,13 +40,12 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, AtomicUsize
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use howdah_core::incident::Incident;
 use howdah_core::member::Identity;
-use howdah_core::reason::Diagnostic;
 use howdah_core::report::{ProblemStore, UnloggedTables};
 use howdah_core::{ClusterState, Lsn, Timeline, Timings};
 use howdah_guard::client::GuardClient;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::conf::hba::HbaMode;
 use crate::conf::settings::{Dynamic, MemberAddresses};
@@ -90,6 +89,8 @@ pub struct LocalPostgres {
     /// The configuration, with the changes of all reloads.
     current_config: Mutex<Arc<LocalConfig>>,
     addresses: Mutex<MemberAddresses>,
+    /// See [`Self::keep_certificates`].
+    kept_certificates: Mutex<Option<howdah_pki::Paths>>,
     refused: Mutex<refusals::Refused>,
     diagnosis: Mutex<diagnosis::Diagnosis>,
     log_tail: Option<Mutex<log_copy::LogTail>>,
@@ -111,6 +112,7 @@ pub struct LocalPostgres {
     /// See [`Progress`].
     percent: AtomicU32,
     bytes: AtomicU64,
+    progressed: Mutex<Instant>,
     /// Receives the problems that an operator should know about.
     pub(crate) problems: Arc<dyn ProblemStore>,
     oldest_wal: Mutex<Option<Lsn>>,
@@ -156,6 +158,8 @@ impl LocalPostgres {
         Ok(Self {
             current_config: Mutex::new(Arc::new(config.clone())),
             addresses: Mutex::default(),
+            kept_certificates: Mutex::default(),
+            progressed: Mutex::new(Instant::now()),
             refused: Mutex::default(),
             diagnosis: Mutex::default(),
             log_tail: config
@@ -227,10 +231,9 @@ impl LocalPostgres {
         read(&self.statistics.borrow())
     }
 
-    /// Records the failure of a script as an event. `script` is the last part of its key.
-    pub(crate) fn script_failed(&self, script: &str, cause: impl ToString) {
-        let (script, cause) = (script.to_owned(), Diagnostic(cause.to_string()));
-        self.cluster.record(Incident::ScriptFailed { script, cause });
+    /// Notes the result of a script. `script` is the last part of its key.
+    pub(crate) fn script_ended(&self, script: &str, result: Result<(), String>) {
+        self.cluster.script_ended(script, result);
     }
 
     /// The configuration, with the changes of all reloads.
@@ -283,7 +286,13 @@ impl LocalPostgres {
         }
     }
 
+    /// The time since a copy or a rewind began, or last reported progress.
+    pub fn time_without_progress(&self) -> Duration {
+        lock(&self.progressed).elapsed()
+    }
+
     pub fn set_progress(&self, percent: u32, bytes: u64) {
+        *lock(&self.progressed) = Instant::now();
         self.percent.store(percent, Ordering::Relaxed);
         self.bytes.store(bytes, Ordering::Relaxed);
     }

@@ -27,6 +27,23 @@ impl LocalPostgres {
         (!new.eq_ignore_ascii_case(old)).then(|| (SYNC_COMMIT.to_owned(), format!("{old}->{new}")))
     }
 
+    /// Finds the user's parameters for which ALTER SYSTEM has set another value. Howdah leaves that value in force.
+    pub(crate) async fn overridden_settings(
+        &self,
+        session: &Session,
+    ) -> Result<Option<Problem>, RequestError> {
+        let configured: Vec<String> = self.parameters().into_keys().collect();
+        if configured.is_empty() {
+            return Ok(None);
+        }
+        let sql = "SELECT lower(name) FROM pg_file_settings WHERE lower(name) = ANY($1) GROUP BY 1 \
+                   HAVING lower(max(setting) FILTER (WHERE sourcefile LIKE '%/postgresql.auto.conf')) \
+                   <> lower(max(setting) FILTER (WHERE sourcefile LIKE '%/howdah.conf')) ORDER BY 1 LIMIT 10";
+        let rows = session.query(sql, &[&configured]).await?;
+        let names: Vec<String> = rows.iter().filter_map(|row| row.try_get(0).ok()).collect();
+        Ok((!names.is_empty()).then_some(Problem::SettingsOverridden(names)))
+    }
+
     /// Finds overridden parameters, reports them, and makes PostgreSQL use Howdah's values again.
     pub async fn restore_parameters(
         &self,

@@ -129,6 +129,9 @@ impl LocalPostgres {
                     tracing::warn!(%why, "PostgreSQL cannot check the parameters");
                     Vec::new()
                 });
+            if !is_known {
+                left_out.extend(judge.without_memory(&all));
+            }
             // A library can be removed at any time.
             left_out.extend(judge.missing_preloaded(&all, &data_dir));
             (Some(parameters), left_out)

@@ -7,6 +7,7 @@ use howdah_core::Problem;
 
 use super::libraries::Libraries;
 use super::{ProblemKind, archive, replication, server, unlogged, volumes, writes};
+use crate::data::datadir::Marker;
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::server_log::LogEnd;
 use crate::server::statistics;
@@ -17,7 +18,8 @@ const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
-const OF_RUNNING_SERVER: [ProblemKind; 17] = [
+const OF_RUNNING_SERVER: [ProblemKind; 18] = [
+    ProblemKind::SettingsOverridden,
     ProblemKind::SlotDefinition,
     ProblemKind::Wraparound,
     ProblemKind::ReadOnlyDefault,
@@ -111,8 +113,9 @@ fn log_failure<T>(result: Result<T, RequestError>) -> Option<T> {
 /// Whether an operator has started a server. In maintenance mode and on a fenced member, Howdah
 /// does not stop it.
 async fn has_unguarded_server(postgres: &LocalPostgres) -> bool {
-    // The guard is asked last, because it may just have started a server.
+    // A method that creates the data can run its own server. The guard is asked last, because it may just have started one.
     matches!(postgres.server_runs().await, Ok(true))
+        && !matches!(Marker::Restoring.is_set(&postgres.data_dir()), Ok(true))
         && matches!(postgres.find_postmaster().await, Ok(None))
 }
 
@@ -140,6 +143,7 @@ async fn check_server(
     set(ProblemKind::ReadOnlyDefault, read_only);
     log_failure(postgres.update_derived().await);
     log_failure(postgres.restore_parameters(session, primary).await);
+    set(ProblemKind::SettingsOverridden, postgres.overridden_settings(session).await);
     set(ProblemKind::FileErrors, server::file_errors(session).await);
     log_failure(postgres.update_pending_restart(session).await.map_err(Into::into));
     log_failure(postgres.check_access_rules(session).await);

@@ -344,7 +344,9 @@ impl Session {
                 detail: error.to_string(),
             })
         };
+        // PostgreSQL also marks a parameter that has left its files, but keeps its value.
         rows.iter()
+            .filter(|row| text(row, 1).ok() != text(row, 2).ok())
             .map(|row| Ok((text(row, 0)?, format!("{}->{}", text(row, 1)?, text(row, 2)?))))
             .collect()
     }

@@ -1,0 +1,41 @@
+//! Restarts that standbys need to raise a limit or to load a slot. All need them at the same moment, so they take turns.
+
+use std::time::Duration;
+
+use crate::action::{Action, Decision};
+use crate::reason::Reason;
+use crate::view::{PeerData, PgView, Replay, Restart, View};
+
+/// A standby whose replay has stopped waits at most this long for the others.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Whether a restart of this standby would leave the others available.
+pub(super) fn is_my_turn(view: &View<'_>) -> bool {
+    // By then, the others know of this member's need, and it knows of a restart that has just begun.
+    let is_known = view.local.restart_due.is_some_and(|at| view.now >= at + view.timings.window);
+    let mut others = view.state.members.keys().filter(|name| !view.state.fenced.contains(name));
+    is_known
+        && view.state.switchover.is_none()
+        && others.all(|name| {
+            view.recent_peer(name).is_none_or(|peer| {
+                let is_first =
+                    peer.restart.is_some_and(|it| it == Restart::Begun || *name < view.me);
+                let has_no_data = matches!(peer.data, Some(PeerData::Empty | PeerData::Unusable));
+                !is_first && (peer.admits_clients || has_no_data)
+            })
+        })
+}
+
+/// A server whose limits are too low can neither replay more WAL nor be promoted. It waits only while it is of use.
+pub(super) fn for_limits(view: &View<'_>) -> Option<Decision> {
+    let PgView::Running(pg) = &view.local.pg else { return None };
+    if pg.replay != Replay::NeedsRestart || view.state.paused() {
+        return None;
+    }
+    let leader = view.state.held().and_then(|record| view.recent_peer(&record.holder));
+    let can_wait = pg.streaming
+        && leader.is_some_and(|it| it.admits_clients)
+        && view.local.restart_due.is_some_and(|at| view.now < at + PATIENCE);
+    (!can_wait || is_my_turn(view))
+        .then(|| Decision::act(Action::Stop, Reason::RestartsWithHigherLimits))
+}
