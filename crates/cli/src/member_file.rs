@@ -78,13 +78,14 @@ impl MemberFile<'_> {
         let _ = write!(
             text,
             "raft:\n  data_dir: {}\n  self_addr: {}\n  bind_addr: {}\n  partner_addrs: [{}]\n\
-             restapi: {{ listen: {}, connect_address: {} }}\n",
+             restapi: {{ listen: {}, connect_address: {}, patroni_version: {} }}\n",
             path(self.raft_dir),
             quoted(&self.control.connect),
             quoted(&self.control.listen),
             partners.join(", "),
             quoted(&self.rest.listen),
             quoted(&self.rest.connect),
+            howdah_config::PATRONI_VERSION,
         );
         text
     }

@@ -129,6 +129,17 @@ pub(super) fn listen_ip(host: &str) -> Option<IpAddr> {
     }
 }
 
+/// An IPv4 address with fewer than four parts, such as `127.1`, as the C library reads it.
+pub(super) fn short_ipv4(host: &str) -> Option<IpAddr> {
+    let parts: Vec<u8> = host.split('.').map(|it| it.parse().ok()).collect::<Option<_>>()?;
+    match parts[..] {
+        [d] => Some([0, 0, 0, d].into()),
+        [a, d] => Some([a, 0, 0, d].into()),
+        [a, b, d] => Some([a, b, 0, d].into()),
+        _ => None,
+    }
+}
+
 /// Parses an address to which others connect, and reports an invalid one. An empty address is not reported here: if it
 /// is required, [`Section::text`] has reported it; otherwise, the default applies.
 pub(super) fn parse_connect_address(

@@ -85,7 +85,7 @@ impl Config {
     }
 
     /// The member's certificates, unless parameters configure PostgreSQL's TLS differently.
-    fn postgres_tls(&self) -> Option<&Paths> {
+    pub(super) fn postgres_tls(&self) -> Option<&Paths> {
         let mut all = self.bootstrap.settings.parameters.iter().chain(&self.postgresql.parameters);
         let replaced = all.any(|(name, value)| replaces_tls(name, value));
         self.tls.as_ref().filter(|_| !replaced)

@@ -1,13 +1,16 @@
 //! Converts a configuration of Patroni, for `howdah import`.
 
+mod as_before;
+mod raft;
+mod yaml;
+
 use std::fmt::Write as _;
 
-use crate::reader::{Origin, Report, one_line};
-use crate::shared::RAFT_PORT;
-use crate::value::{Entry, Node, Place, Value, joined};
-use crate::{ConfigError, Finding, HostPort, Sources, sections};
+use raft::PASSWORD_FILE;
 
-const PASSWORD_FILE: &str = "/etc/howdah/raft.password";
+use crate::reader::{Origin, Report, one_line};
+use crate::value::{Node, Place, Value};
+use crate::{Config, ConfigError, Finding, SourceFile, Sources, keys, sections, translate};
 
 /// A configuration for Howdah.
 #[derive(Debug)]
@@ -30,58 +33,99 @@ pub fn import(sources: &Sources, partners: &[String]) -> Result<Imported, Config
     };
     let first = sources.complete_tree(None, &new_report())?;
     let data_dir = first.at(&["postgresql", "data_dir"]).and_then(Node::text).unwrap_or_default();
-    let (dynamic, report) = (sources.settings_of_patroni(data_dir.as_ref())?, new_report());
+    let (dynamic, mut report) = (sources.settings_of_patroni(data_dir.as_ref())?, new_report());
     let mut root = sources.complete_tree(dynamic.as_ref(), &report)?;
-    add_raft(&mut root, partners);
-    let ttl =
-        root.at(&["bootstrap", "dcs", "ttl"]).filter(|node| node.text().as_deref() == Some("30"));
-    if let Some(place) = ttl.map(|node| node.place.clone()) {
-        root.remove(&["bootstrap", "dcs", "ttl"]);
-        let what = "with Patroni's default of 30, each failover would take 30 s instead of 5";
-        report.not_needed(&place, "bootstrap.dcs.ttl", what, "remove it");
+    raft::add(&mut root, partners);
+    replace_default_ttl(&mut root, &report);
+    as_before::remove_ignored(&mut root, &report);
+    let unchanged = sections::read(&sources.named, &root, &new_report());
+    let running = if sources.ask_postgres { unchanged.running_server() } else { Ok(None) };
+    let added =
+        as_before::add(&mut root, &unchanged, running.as_ref().ok().and_then(Option::as_ref));
+    if sources.ask_postgres {
+        report.server_parameters =
+            howdah_postgres::judge::parameter_names(&unchanged.postgresql.bin_dir, &unchanged.user);
     }
     let config = sections::read(&sources.named, &root, &report);
-    if config.postgresql.data_dir.is_absolute() {
-        let path = config.postgresql.data_dir.display().to_string();
-        root.put(&["postgresql", "data_dir"], text_node(&path));
+    for (key, value) in report.corrections.take() {
+        let path: Vec<&str> = key.split('.').collect();
+        if root.at(&path).and_then(Node::text).is_some() {
+            root.put(&path, text_node(&value));
+        }
     }
-    let (mut errors, warnings) = report.into_findings();
-    errors.retain(|finding| finding.key != "raft.password_file");
-    Ok(render(&root, &errors, warnings))
+    let (errors, warnings) = report.into_findings();
+    let findings = [errors, warnings, config.compare(&running), as_before::of_rest(&config)];
+    Ok(render(sources, &root, findings.concat(), added))
 }
 
 fn text_node(text: &str) -> Node {
     Node { place: Place::Whole, value: Value::Text(text.to_owned()) }
 }
 
-/// Adds what is missing in the section `raft`.
-fn add_raft(root: &mut Node, partners: &[String]) {
-    let with_port = |host: &str| match HostPort::parse(host) {
-        Some(at) => at.to_string(),
-        None => HostPort { host: host.to_owned(), port: RAFT_PORT }.to_string(),
-    };
-    let host_in = |section| HostPort::parse(&root.at(&[section, "connect_address"])?.text()?);
-    let own = host_in("restapi").or_else(|| host_in("postgresql")).map(|at| with_port(&at.host));
-    let partners =
-        partners.iter().map(|host| with_port(host)).filter(|it| Some(it) != own.as_ref());
-    let partners = Value::List(partners.map(|address| text_node(&address)).collect());
-    let has_secret =
-        [&["raft", "password"][..], &["tls"]].iter().any(|path| root.at(path).is_some());
-    for (key, node) in [
-        ("data_dir", Some(text_node("/var/lib/howdah/raft"))),
-        ("self_addr", own.as_deref().map(text_node)),
-        ("partner_addrs", Some(Node { place: Place::Whole, value: partners })),
-        ("password_file", (!has_secret).then(|| text_node(PASSWORD_FILE))),
-    ] {
-        // Patroni's own Raft has another format, so its directory cannot be used.
-        if let Some(node) = node.filter(|_| key == "data_dir" || root.at(&["raft", key]).is_none())
-        {
-            root.put(&["raft", key], node);
+fn replace_default_ttl(root: &mut Node, report: &Report) {
+    const TTL: [&str; 3] = ["bootstrap", "dcs", "ttl"];
+    match root.at(&TTL) {
+        Some(node) if node.text().as_deref() != Some("30") => return,
+        Some(node) => {
+            let what =
+                "is 5 instead of Patroni's default, with which each failover would take 30 s";
+            report.warn(
+                &node.place,
+                &TTL.join("."),
+                what,
+                "raise it if your network is often interrupted for seconds",
+            );
         }
+        None => {}
+    }
+    // With any key in this section, the settings that Patroni has stored no longer replace it.
+    root.put(&TTL, text_node("5"));
+}
+
+fn remark(finding: &Finding) -> String {
+    match &finding.place {
+        Place::Env(name) if finding.key.is_empty() => format!("{name}: {}", finding.message()),
+        _ if finding.not_needed => format!("{}: {}", finding.key, finding.what),
+        _ => finding.message(),
     }
 }
 
-fn render(root: &Node, errors: &[Finding], warnings: Vec<Finding>) -> Imported {
+/// What `howdah config check --static` would reject in the result.
+fn errors_in(sources: &Sources, text: String) -> Vec<Finding> {
+    let files = vec![SourceFile { path: sources.named.clone(), text, mode: 0o600 }];
+    let result = Sources { files, ask_postgres: sources.ask_postgres, ..Sources::default() };
+    let mut findings = match Config::from_sources(&result) {
+        Ok((_, warnings)) => warnings,
+        Err(ConfigError::Invalid { findings, warnings, .. }) => [findings, warnings].concat(),
+        Err(_) => Vec::new(),
+    };
+    findings.retain(|it| it.fails_check);
+    findings
+}
+
+fn render(sources: &Sources, root: &Node, findings: Vec<Finding>, added: Vec<String>) -> Imported {
+    let (mut errors, warnings): (Vec<_>, Vec<_>) =
+        findings.into_iter().partition(|it| it.fails_check);
+    let (not_needed, others): (Vec<_>, Vec<_>) = warnings.into_iter().partition(|it| it.not_needed);
+    // Howdah rejects the keys that Patroni has ignored, so they must not stay.
+    let is_ignored = |it: &Finding| {
+        it.what.ends_with("ignored, as in Patroni") || it.what.ends_with("left out, as in Patroni")
+    };
+    let (ignored, kept): (Vec<_>, Vec<_>) = others.into_iter().partition(is_ignored);
+    // Findings about a password name its key, but concern another one.
+    let is_password = |key: &str| key.ends_with(".password") && keys::find(key).is_some();
+    let left_out =
+        not_needed.iter().chain(&ignored).map(|it| it.key.as_str()).filter(|it| !is_password(it));
+    let left_out: Vec<&str> = left_out.chain(translate::MARKS).collect();
+    let mut body = String::new();
+    yaml::write_section(&mut body, root.entries(), ("", 0), &left_out);
+    for error in errors_in(sources, body.clone()) {
+        if !errors.iter().any(|known| known.key == error.key) {
+            errors.push(error);
+        }
+    }
+    errors.retain(|finding| finding.key != "raft.password_file");
+
     let mut text = String::from(
         "# Converted by `howdah import`. Other users must not be able to read this file.\n",
     );
@@ -91,85 +135,17 @@ fn render(root: &Node, errors: &[Finding], warnings: Vec<Finding>) -> Imported {
             "# All members need the same {PASSWORD_FILE}: head -c 32 /dev/urandom | base64"
         );
     }
-    let (not_needed, others): (Vec<_>, Vec<_>) = warnings.into_iter().partition(|it| it.not_needed);
-    // Howdah rejects the keys that Patroni has ignored, so they must not stay.
-    let is_ignored = |it: &Finding| {
-        it.what.ends_with("ignored, as in Patroni") || it.what.ends_with("left out, as in Patroni")
-    };
-    let (ignored, kept): (Vec<_>, Vec<_>) = others.into_iter().partition(is_ignored);
+    let remarks = |findings: &[Finding]| findings.iter().map(remark).collect::<Vec<_>>();
     let groups = [
-        ("Correct this first", errors),
-        ("You lose this, or should check it", &kept),
-        ("Left out, because Patroni has ignored it", &ignored),
-        ("Left out, because it is not needed", &not_needed),
+        ("Correct this first", remarks(&errors)),
+        ("You lose this, or should check it", remarks(&kept)),
+        ("Added, so that it stays as it is", added),
+        ("Left out, because Patroni has ignored it", remarks(&ignored)),
+        ("Left out, because it is not needed", remarks(&not_needed)),
     ];
-    for (heading, findings) in groups.into_iter().filter(|(_, findings)| !findings.is_empty()) {
+    for (heading, remarks) in groups.into_iter().filter(|(_, remarks)| !remarks.is_empty()) {
         let _ = writeln!(text, "#\n# {heading}:");
-        for finding in findings {
-            let is_left_out = finding.not_needed;
-            let remark = if is_left_out {
-                format!("{}: {}", finding.key, finding.what)
-            } else {
-                finding.message()
-            };
-            let _ = writeln!(text, "# - {}", one_line(&remark));
-        }
+        text.extend(remarks.iter().map(|it| format!("# - {}\n", one_line(it))));
     }
-    // Findings about a password name its key, but concern another one.
-    let left_out = not_needed.iter().chain(&ignored).filter(|it| !it.key.ends_with(".password"));
-    let left_out: Vec<&str> = left_out.map(|finding| finding.key.as_str()).collect();
-    text.push('\n');
-    write_section(&mut text, root.entries(), ("", 0), &left_out);
-    Imported { text, errors: errors.len() }
-}
-
-fn write_section(
-    text: &mut String,
-    entries: &[Entry],
-    (section, depth): (&str, usize),
-    left_out: &[&str],
-) {
-    let indent = "  ".repeat(depth);
-    for Entry { key, node, .. } in entries {
-        let (path, key) = (joined(section, key), scalar(key));
-        // Writing to a string cannot fail.
-        let _ = match &node.value {
-            Value::Null if !section.ends_with("slots") => continue,
-            _ if left_out.contains(&path.as_str()) => continue,
-            Value::Map(entries) if !entries.is_empty() => {
-                let _ = writeln!(text, "{indent}{key}:");
-                write_section(text, entries, (&path, depth + 1), left_out);
-                continue;
-            }
-            Value::List(items) if !items.is_empty() => {
-                let items: String =
-                    items.iter().map(|it| format!("\n{indent}  - {}", inline(it))).collect();
-                writeln!(text, "{indent}{key}:{items}")
-            }
-            _ => writeln!(text, "{indent}{key}: {}", inline(node)),
-        };
-    }
-}
-
-fn inline(node: &Node) -> String {
-    let entry = |entry: &Entry| format!("{}: {}", scalar(&entry.key), inline(&entry.node));
-    match &node.value {
-        Value::Null => "null".to_owned(),
-        Value::Bool(value) => value.to_string(),
-        Value::Text(text) => scalar(text),
-        Value::List(items) => {
-            format!("[{}]", items.iter().map(inline).collect::<Vec<_>>().join(", "))
-        }
-        Value::Map(entries) => {
-            format!("{{{}}}", entries.iter().map(entry).collect::<Vec<_>>().join(", "))
-        }
-    }
-}
-
-/// A string in JSON's form is valid YAML.
-fn scalar(text: &str) -> String {
-    let is_plain = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
-        && !["true", "false", "null"].contains(&text.to_ascii_lowercase().as_str());
-    if is_plain { text.to_owned() } else { serde_json::Value::from(text).to_string() }
+    Imported { text: format!("{text}\n{body}"), errors: errors.len() }
 }

@@ -27,6 +27,7 @@ pub(super) fn check(config: &Config, running: bool) -> (Vec<Finding>, Vec<Warnin
         network.postgresql();
     }
     network.own_addresses();
+    network.aliases();
     network.partners();
     (network.errors, network.warnings)
 }
@@ -140,6 +141,31 @@ impl Network<'_> {
         }
     }
 
+    /// A new cluster waits for as many members as the list has entries.
+    fn aliases(&mut self) {
+        let raft = &self.config.raft;
+        let mut known = vec![(&raft.self_addr, resolve(&raft.self_addr).unwrap_or_default())];
+        for partner in &raft.partner_addrs {
+            let addresses = resolve(partner).unwrap_or_default();
+            let is_served = |it: &SocketAddr| {
+                raft.bind_addr.ip().is_unspecified()
+                    && it.port() == raft.bind_addr.port()
+                    && is_of_interface(it.ip())
+            };
+            let same =
+                known.iter().find(|(_, others)| others.iter().any(|it| addresses.contains(it)));
+            if let Some((same, _)) =
+                same.or(known.first().filter(|_| addresses.iter().any(is_served)))
+            {
+                let what = format!(
+                    "`{partner}` is the same member as `{same}`, so a new cluster would wait forever"
+                );
+                self.error("raft.partner_addrs", what, "list each other member once".to_owned());
+            }
+            known.push((partner, addresses));
+        }
+    }
+
     fn partners(&mut self) {
         const KEY: &str = "raft.partner_addrs";
         let partners = &self.config.raft.partner_addrs;
@@ -159,7 +185,7 @@ impl Network<'_> {
     }
 }
 
-fn resolve(text: &str) -> Result<Vec<SocketAddr>, String> {
+pub(super) fn resolve(text: &str) -> Result<Vec<SocketAddr>, String> {
     let at = host_port(text).ok_or_else(|| format!("invalid address `{text}`"))?;
     let addresses = (at.host.as_str(), at.port).to_socket_addrs();
     let addresses = addresses.map_err(|error| format!("cannot resolve `{}` ({error})", at.host))?;
@@ -169,6 +195,14 @@ fn resolve(text: &str) -> Result<Vec<SocketAddr>, String> {
 /// Whether this machine has the address. Only then can a program listen on it.
 fn is_own(ip: IpAddr) -> bool {
     TcpListener::bind(SocketAddr::new(ip, 0)).is_ok()
+}
+
+/// Unlike [`is_own`], this is false for all of 127.0.0.0/8 but one address, and does not depend on `ip_nonlocal_bind`.
+pub(super) fn is_of_interface(ip: IpAddr) -> bool {
+    nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|it| it.address).any(|it| {
+        it.as_sockaddr_in().is_some_and(|it| it.ip() == ip)
+            || it.as_sockaddr_in6().is_some_and(|it| it.ip() == ip)
+    })
 }
 
 fn connect(partner: &str) -> Result<(), String> {

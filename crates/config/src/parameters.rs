@@ -99,7 +99,13 @@ fn read_one(section: &Section<'_>, entry: &Entry) -> Option<(String, String)> {
     if !is_parameter_name(&name) {
         return error("is not a valid name of a parameter".to_owned(), "correct the name");
     }
-    let Some(value) = entry.node.text() else {
+    // In `archive_command: true`, the value names a program.
+    let is_text = newest_row(&name).is_some_and(|row| row.kind == table::Kind::Text);
+    let text = match entry.node.value {
+        Value::Bool(value) if is_text => Some(value.to_string()),
+        _ => entry.node.text(),
+    };
+    let Some(value) = text else {
         if !matches!(entry.node.value, Value::Null) {
             let what = format!("expected a single value, found {}", entry.node.kind());
             return error(what, "write a single value; write a list as 'a, b'");
@@ -131,7 +137,7 @@ fn checked_value(
     value: String,
 ) -> Option<String> {
     let (report, place, path) = (section.report, &entry.node.place, section.path(&entry.key));
-    let row = table::TABLE.get(name).and_then(|rows| rows.last());
+    let row = newest_row(name);
     if row.is_none() && !name.contains('.') {
         report.has_unknown_parameter.set(true);
         let exists = match &report.server_parameters {
@@ -157,8 +163,17 @@ fn checked_value(
             report.fail_check(place, &path, what, "a leading zero means octal, so remove it");
             return Some(value);
         }
-        report.error(place, &path, what, &remedy);
-        return None;
+        // The rules of a cluster are Howdah's own.
+        let Some(row) = row.filter(|row| row.fixed || check::check(name, &value, row).is_err())
+        else {
+            report.error(place, &path, what, &remedy);
+            return None;
+        };
+        let nearest = check::nearest_limit(&value, row).filter(|it| check_value(name, it).is_ok());
+        let result =
+            nearest.as_ref().map_or("it is left out".to_owned(), |it| format!("{it} is used"));
+        report.tolerated(place, &path, (&what, &result), &remedy);
+        return nearest.map(|it| report.corrected(&path, it));
     }
     let Some(row) = row else { return Some(value) };
     if let Some((what, remedy)) = check::surprise(&value, row) {
@@ -232,6 +247,23 @@ fn unknown_parameter(name: &str) -> check::Mistake {
         }
     };
     ("this parameter does not exist in PostgreSQL 14 to 18".to_owned(), remedy)
+}
+
+fn newest_row(name: &str) -> Option<&'static table::Row> {
+    table::TABLE.get(name)?.last()
+}
+
+/// Whether two values of a parameter differ at most in their spelling.
+pub(super) fn is_same(name: &str, one: &str, other: &str) -> bool {
+    let is_equivalent =
+        |row| check::meaning(one, row).is_some_and(|it| Some(it) == check::meaning(other, row));
+    one == other || newest_row(name).is_some_and(is_equivalent)
+}
+
+/// Whether a section `parameters` can set this one.
+pub(super) fn is_settable(name: &str) -> bool {
+    !IGNORED.iter().chain(REJECTED).any(|(it, _)| *it == name)
+        && !REQUIRED_VALUES.iter().any(|it| it.0 == name)
 }
 
 /// Whether any supported version has this parameter.

@@ -27,17 +27,25 @@ pub(super) fn absolute(section: &Section<'_>, key: &str, text: &str) -> PathBuf 
         let what = format!("`{text}` contains a control character or ends with white space");
         let remedy = "remove it; if the value comes from a file with CRLF, save that file with LF";
         section.fail_check(key, what, remedy);
+    } else if text.contains("${") {
+        let remedy = format!(
+            "write the path itself, or set the variable {}",
+            crate::keys::variable(&section.path(key))
+        );
+        section.warn(key, "variables are not expanded in this key", &remedy);
     }
     PathBuf::from(text)
 }
 
 /// Resolves a relative path as Patroni does, with a warning.
 pub(super) fn from_working_dir(section: &Section<'_>, key: &str, text: &str) -> PathBuf {
+    let path = std::path::absolute(text).map_or_else(|_| text.into(), |path| normalized(&path));
     if Path::new(text).is_relative() {
         let what = format!("`{text}` depends on the directory in which howdah is started");
         section.warn(key, what, "write an absolute path");
+        section.report.corrected(&section.path(key), path.display().to_string());
     }
-    std::path::absolute(text).map_or_else(|_| text.into(), |path| normalized(&path))
+    path
 }
 
 /// Whether one of the directories contains the other, or both are the same.

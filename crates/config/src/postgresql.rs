@@ -9,7 +9,7 @@ use howdah_postgres::settings::max_socket_dir;
 
 use super::addresses::{self, HostList, host_port, parse_connect_address};
 use super::keys;
-use super::reader::Section;
+use super::reader::{Origin, Section};
 use super::{
     Authentication, Config, HostPort, PostgresqlConfig, RaftConfig, Role, hba, hooks, options,
     parameters, password,
@@ -90,16 +90,47 @@ pub(super) fn check(section: &Section<'_>, config: &Config) {
         let remedy = format!("set it for all members, with `howdah edit-config -p {name}=VALUE`");
         section.section("parameters").warn(name, what, &remedy);
     }
+    if section.report.origin.get() == Origin::Patroni {
+        check_for_patroni(section, config);
+    }
     let all = cluster.parameters.iter().chain(&pg.parameters);
     if let Err((what, remedy)) = parameters::check_reserved(&all.collect()) {
         let key = section.path("parameters.max_connections");
         section.report.error(&section.place("parameters"), &key, what, &remedy);
     }
-    for (name, _) in pg.authentication.connection_options.iter().filter(|_| config.tls.is_some()) {
+    for (name, _) in
+        pg.authentication.connection_options.iter().filter(|_| config.postgres_tls().is_some())
+    {
         let key = section.path(&format!("authentication.replication.{name}"));
         let what = "has no effect while the members use howdah's certificates for replication";
         let remedy = "remove it, unless `ssl_cert_file` names a certificate of your own";
         section.report.not_needed(&section.place("authentication"), &key, what, remedy);
+    }
+}
+
+/// Warns where the same file has another effect than in Patroni.
+fn check_for_patroni(section: &Section<'_>, config: &Config) {
+    let (own, common) = (&config.postgresql.parameters, &config.bootstrap.settings.parameters);
+    for name in
+        keys::patroni::ONLY_CLUSTER_WIDE.into_iter().filter(|it| !STANDBY_LIMITS.contains(it))
+    {
+        if let Some((own, common)) = own.get(name).zip(common.get(name))
+            && !parameters::is_same(name, own, common)
+        {
+            let what = format!(
+                "overrides the cluster's value `{common}`, although Patroni ignores it here"
+            );
+            section.section("parameters").warn(name, what, "remove it");
+        }
+    }
+    if !section.has("system_socket") && !config.parameters().contains_key("unix_socket_directories")
+    {
+        let what = "is not set, so PostgreSQL has no socket in /var/run/postgresql, where psql looks for it";
+        section.warn(
+            "system_socket",
+            what,
+            "set it to true, or to false if no program needs this socket",
+        );
     }
 }
 

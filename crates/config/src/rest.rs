@@ -8,7 +8,9 @@ use std::path::PathBuf;
 pub use allowlist::{Allowed, Allowlist};
 use howdah_pki::foreign::{ClientCheck, ServerFiles};
 
-use super::addresses::{host_port, is_host, listen_address, listen_ip, parse_connect_address};
+use super::addresses::{
+    host_port, is_host, listen_address, listen_ip, parse_connect_address, short_ipv4,
+};
 use super::postgresql::read_role;
 use super::reader::{Section, defaults};
 use super::{HostPort, RaftConfig, Secret};
@@ -27,6 +29,8 @@ pub struct RestConfig {
     /// The clients that may send commands; `None` means all.
     pub allowlist: Option<Allowlist>,
     pub anonymous: Anonymous,
+    /// The version of Patroni that REST reports.
+    pub patroni_version: Option<String>,
     /// For HTTP basic authentication, as in Patroni.
     pub authentication: Option<BasicAuth>,
 }
@@ -60,6 +64,8 @@ impl Default for Anonymous {
 }
 
 pub(super) const PORT: u16 = 8008;
+/// The version of Patroni whose REST API Howdah's corresponds to.
+pub const PATRONI_VERSION: &str = "4.0.0";
 
 pub(super) fn read(top: &Section<'_>, raft: &RaftConfig, has_certificate: bool) -> RestConfig {
     let section = top.section("restapi");
@@ -82,6 +88,7 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig, has_certificate: bool) 
         certificates,
         allowlist: allowlist::read(&section),
         anonymous: anonymous(&section),
+        patroni_version: patroni_version(&section),
         authentication: section.has("authentication").then(|| authentication(&section)).flatten(),
     }
 }
@@ -96,9 +103,26 @@ pub(super) fn listen(section: &Section<'_>, default: SocketAddr) -> (SocketAddr,
     {
         return (SocketAddr::from(([0; 4], at.port)), Some(at.host));
     }
+    if let Some(at) =
+        host_port(&text).and_then(|at| Some(SocketAddr::new(short_ipv4(&at.host)?, at.port)))
+    {
+        let (key, what) = (section.path("listen"), format!("invalid listen address `{text}`"));
+        let result = format!("{} is used", section.report.corrected(&key, at.to_string()));
+        section.report.tolerated(&section.place("listen"), &key, (&what, &result), "write IP:PORT");
+        return (section.resolved("listen", at), None);
+    }
     let star = if text.starts_with(':') && !text.starts_with("::") { "*" } else { "" };
     let address = listen_address(section, "listen", &format!("{star}{text}"));
     (section.resolved("listen", address.unwrap_or(default)), None)
+}
+
+fn patroni_version(section: &Section<'_>) -> Option<String> {
+    let version = section.text("patroni_version")?;
+    if version.split('.').map(|it| it.parse::<u16>().is_ok()).ne([true; 3]) {
+        let remedy = format!("write three numbers, such as {PATRONI_VERSION}");
+        section.error("patroni_version", format!("invalid version `{version}`"), &remedy);
+    }
+    Some(version)
 }
 
 fn certificates(section: &Section<'_>) -> Option<ServerFiles> {

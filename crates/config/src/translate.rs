@@ -5,7 +5,7 @@ use crate::reader::{Report, boolean};
 use crate::value::{Node, Value};
 
 /// Keys that only Patroni needs. Nearly every file for Patroni has one of them.
-const MARKS: [&str; 7] = [
+pub(super) const MARKS: [&str; 7] = [
     "namespace",
     "watchdog",
     "ctl",

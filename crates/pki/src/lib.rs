@@ -20,6 +20,7 @@ pub mod text;
 pub mod tls_store;
 pub mod token;
 mod token_client;
+pub mod unverified;
 mod verify;
 
 pub use access::Access;

@@ -149,6 +149,7 @@ fn create_member() -> (Runtime, Router, Router) {
     let (commands, _) = LocalCommands::channel();
     let node = Arc::new(NodeHandle::new(configuration(), Default::default(), node, commands));
     let config = Arc::new(RestConfig {
+        patroni_version: None,
         listen: "127.0.0.1:8008".parse().expect("an address"),
         connect_address: "127.0.0.1:8008".to_owned(),
         listen_name: None,

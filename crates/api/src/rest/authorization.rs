@@ -116,7 +116,8 @@ impl Authorization<'_> {
         }
         let is_read = !matches!(kind, RequestKind::Private | RequestKind::Command);
         if is_read && (local || kind.needs_no_credentials(self.anonymous)) {
-            return Ok(Admitted { brief: !local && kind == RequestKind::Health, caller });
+            let brief = !local && !self.anonymous.questions && kind == RequestKind::Health;
+            return Ok(Admitted { brief, caller });
         }
         match (credentials, &caller.principal) {
             (Err(rejected), _) => Err(rejected),

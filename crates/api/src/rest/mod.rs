@@ -147,7 +147,13 @@ async fn answer(rest: &Rest, parts: &Parts, body: Body) -> Result<Answer, Answer
         .map_err(|_| Answer::bad("invalid query parameters", "write ?name=value&name=value"))?;
     if kind != RequestKind::Command {
         let answer = rest.get(path, &query);
-        return Ok(if admitted.brief { answer.briefly() } else { answer });
+        return Ok(match &rest.config.patroni_version {
+            _ if admitted.brief => answer.briefly(),
+            Some(version) if kind == RequestKind::Health || path == "patroni" => {
+                shapes::as_patroni(answer, version)
+            }
+            _ => answer,
+        });
     }
     let has_certificate = parts.extensions.get::<restrictions::ClientCertificate>().is_some();
     restrictions::check(rest, &admitted.caller, has_certificate).await?;

@@ -81,6 +81,21 @@ pub(super) fn member(view: &ClusterView<'_>, local: LocalFacts) -> Value {
     body
 }
 
+/// Gives a response with the document of [`member`] this version, and Patroni's format of times.
+pub(super) fn as_patroni(answer: Answer, version: &str) -> Answer {
+    let mut body: Value = serde_json::from_str(&answer.body).unwrap_or_default();
+    let Some(reported) = body.pointer_mut("/patroni/version") else { return answer };
+    *reported = json!(version);
+    for place in ["/postmaster_start_time", "/xlog/replayed_timestamp"] {
+        if let Some(time) = body.pointer_mut(place)
+            && let Some(at) = time.as_str().and_then(|it| it.parse::<jiff::Timestamp>().ok())
+        {
+            *time = json!(at.strftime("%F %T%.6f+00:00").to_string());
+        }
+    }
+    Answer { body: body.to_string(), ..answer }
+}
+
 fn scheduled_restart(state: &ClusterState, member: &MemberName) -> Option<Value> {
     let entry = state.schedule.iter().find(|it| !it.is_switchover() && it.member == *member)?;
     Some(json!({ "schedule": rfc3339(entry.at) }))

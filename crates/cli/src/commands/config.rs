@@ -197,6 +197,7 @@ async fn findings(
     if !args.only_static {
         let (errors, warnings) = config.check_network(args.running);
         let mut of_machine = [config.check(), errors, warnings].concat();
+        of_machine.extend(config.check_takeover());
         if args.running && config.bootstrap.has_settings() {
             let global = Global { config: Some(file.to_owned()), ..global.clone() };
             match async { cluster_settings(&client::endpoints(&global)?).await }.await {

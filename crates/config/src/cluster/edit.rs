@@ -50,8 +50,18 @@ pub fn edit(
         Edit::Restore(settings) => document(&settings),
     };
     restore_secrets(&mut wanted, current);
-    let (known, (settings, mut findings)) =
+    let (known, (mut settings, mut findings)) =
         (read(&document(current), current, config).1, read(&wanted, current, config));
+    // Another spelling is no change.
+    for (name, value) in &mut settings.parameters {
+        if let Some(old) = current
+            .parameters
+            .get(name)
+            .filter(|it| it.eq_ignore_ascii_case(value) && parameters::is_same(name, it, value))
+        {
+            value.clone_from(old);
+        }
+    }
     findings.retain(|finding| !known.contains(finding));
     let (errors, warnings): (Vec<_>, Vec<_>) = findings.into_iter().partition(|it| it.fails_check);
     if errors.is_empty() { Ok(Edited { settings, warnings }) } else { Err(errors) }

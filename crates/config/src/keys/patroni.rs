@@ -22,6 +22,20 @@ pub const RENAMED: [(&str, &str); 8] = [
     ("bootstrap.dcs.master_start_timeout", "bootstrap.dcs.primary_start_timeout"),
 ];
 
+/// The parameters that Patroni ignores in a member's own section.
+pub(crate) const ONLY_CLUSTER_WIDE: [&str; 10] = [
+    "max_connections",
+    "max_locks_per_transaction",
+    "max_prepared_transactions",
+    "max_replication_slots",
+    "max_wal_senders",
+    "max_worker_processes",
+    "track_commit_timestamp",
+    "wal_keep_segments",
+    "wal_keep_size",
+    "wal_level",
+];
+
 /// The message for a key.
 #[derive(Clone, Copy)]
 pub enum Advice {

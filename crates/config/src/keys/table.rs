@@ -74,6 +74,7 @@ pub const KEYS: &[Key] = &[
     key("restapi.allowlist", Text("list of addresses, networks or names"), Nothing, Restart, "Commands are accepted only from these clients. They still need credentials."),
     key("restapi.allowlist_include_members", Boolean, Fixed("false"), Restart, "Adds the hosts in the `restapi.connect_address` of all members to this list."),
     own("restapi.anonymous", Text("list of `health`, `metrics`, `questions`; or `none`"), Fixed("health, metrics"), Restart, "Requests from other machines that are answered without authentication. `questions` means all GET requests. See docs/rest.md."),
+    own("restapi.patroni_version", Text("version"), Nothing, Restart, "For programs that monitor Patroni: a member's status has this `patroni.version` instead of Howdah's, and times in Patroni's format. `howdah init` and `howdah import` set it."),
     key("restapi.authentication.username", Text("name"), Nothing, Restart, "User name of an operator, for HTTP basic authentication as in Patroni."),
     key("restapi.authentication.password", Text("text"), Nothing, Restart, "Password of this user."),
     own("restapi.authentication.password_file", Text("path"), Nothing, Restart, PASSWORD_FILE),

@@ -108,6 +108,23 @@ fn check_unlisted_rules(name: &str, number: f64) -> Result<(), Mistake> {
     Ok(())
 }
 
+/// For a number that is out of range, the nearest one that is not.
+pub(super) fn nearest_limit(value: &str, row: &Row) -> Option<String> {
+    let is_quantity = matches!(row.kind, Kind::Integer | Kind::Real) && !is_mode(row);
+    Some(number(value, row).filter(|_| is_quantity)?.clamp(row.min, row.max).to_string())
+}
+
+/// A text that is the same for all spellings of a value. `None` for a string.
+pub(super) fn meaning(value: &str, row: &Row) -> Option<String> {
+    match row.kind {
+        Kind::Text => None,
+        Kind::Bool | Kind::Enum => {
+            Some(boolean(value).map_or(value.to_ascii_lowercase(), |it| it.to_string()))
+        }
+        Kind::Integer | Kind::Real => number(value, row).map(|it| it.to_string()),
+    }
+}
+
 /// Converts the value to the parameter's unit, and rounds it for integers.
 pub(super) fn number(value: &str, row: &Row) -> Option<f64> {
     let value = value.trim();

@@ -32,6 +32,8 @@ pub(crate) struct Report {
     pub(crate) warnings: RefCell<Vec<Finding>>,
     /// The values that apply, by the paths of their keys.
     pub(crate) values: RefCell<BTreeMap<String, String>>,
+    /// What a file for Howdah must contain in the place of a value that only one for Patroni may have.
+    pub(crate) corrections: RefCell<BTreeMap<String, String>>,
     /// The paths of the sections that the user has named, for example after a method.
     pub(crate) named_sections: RefCell<BTreeSet<String>>,
     /// The parameters of the installed PostgreSQL, if it was asked.
@@ -116,6 +118,12 @@ impl Report {
             }
             Origin::Howdah | Origin::Edit => self.error(place, key, what, remedy),
         }
+    }
+
+    /// Notes the value that is used in the place of a tolerated one, and returns it.
+    pub(crate) fn corrected(&self, key: &str, value: String) -> String {
+        self.corrections.borrow_mut().insert(key.to_owned(), value.clone());
+        value
     }
 
     /// Returns the errors and the warnings, in the order of their positions. Warnings about keys that are not needed are

@@ -8,6 +8,7 @@ use howdah_postgres::hooks::Script;
 
 use super::{Section, boolean};
 use crate::keys::{self, Kind};
+use crate::value::Value;
 use crate::{addresses, paths, units};
 
 pub(crate) enum Scalar {
@@ -74,6 +75,15 @@ impl Section<'_> {
     }
 
     fn parse(&self, key: &str, kind: Kind, text: &str) -> Option<Scalar> {
+        // Earlier versions have accepted this, so a member can be called `on`.
+        let is_boolean = self.node(key).is_some_and(|it| matches!(it.value, Value::Bool(_)));
+        if is_boolean && matches!(kind, Kind::Name(_) | Kind::Command | Kind::Text("name")) {
+            self.fail_check(
+                key,
+                format!("is a boolean, which is read as `{text}`"),
+                "write it in quotes",
+            );
+        }
         let (scalar, remedy) = match kind {
             Kind::Boolean => (boolean(text).map(Scalar::Boolean), "write true or false"),
             Kind::Number(..) => (text.trim().parse().ok().map(Scalar::Number), "use only digits"),

@@ -71,7 +71,8 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
     let (kind, method, addresses) = match settings.tls {
         Some(_) => ("hostssl", "scram-sha-256 clientcert=verify-ca", vec!["all".to_owned()]),
         None => {
-            ("host", "scram-sha-256", settings.addresses.sources.iter().map(with_mask).collect())
+            let kind = if settings.requires_tls { "hostssl" } else { "host" };
+            (kind, "scram-sha-256", settings.addresses.sources.iter().map(with_mask).collect())
         }
     };
     for address in addresses {

@@ -56,13 +56,18 @@ pub struct Judge<'a> {
     pub user: &'a User,
 }
 
-/// Returns the names of the parameters that the installed server has, in lower case. `None` if it cannot be run.
-pub fn parameter_names(bin_dir: &Path, user_name: &str) -> Option<BTreeSet<String>> {
+/// The user that PostgreSQL runs as: this one, or the named one if this is root.
+pub fn server_user(name: &str) -> Option<User> {
     let user = match Uid::effective() {
-        uid if uid.is_root() => User::from_name(user_name),
+        uid if uid.is_root() => User::from_name(name),
         uid => User::from_uid(uid),
     };
-    let user = user.ok().flatten().filter(|user| !user.uid.is_root() && bin_dir.is_absolute())?;
+    user.ok().flatten().filter(|user| !user.uid.is_root())
+}
+
+/// Returns the names of the parameters that the installed server has, in lower case. `None` if it cannot be run.
+pub fn parameter_names(bin_dir: &Path, user_name: &str) -> Option<BTreeSet<String>> {
+    let user = server_user(user_name).filter(|_| bin_dir.is_absolute())?;
     let described = stdout(command(&bin_dir.join("postgres"), &user).arg("--describe-config"))?;
     let names = described.lines().filter_map(|line| line.split_once('\t'));
     Some(names.map(|(name, _)| name.to_ascii_lowercase()).collect())

@@ -9,5 +9,6 @@ pub mod limits;
 mod memory;
 pub mod passfile;
 pub mod prepare;
+pub mod running;
 pub mod settings;
 pub mod sockets;

@@ -153,7 +153,7 @@ impl Layout {
 }
 
 /// Whether all data is on file systems on which `syncfs` makes it durable. With FUSE, for example, it does not.
-pub(crate) fn supports_syncfs(data_dir: &Path) -> bool {
+pub fn supports_syncfs(data_dir: &Path) -> bool {
     let Ok(tablespaces) = tablespace_links(data_dir) else { return false };
     let tablespaces = tablespaces.into_iter().map(|(link, _)| link);
     // The second one is XFS, for which nix has no name with musl.

@@ -12,14 +12,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_core::{Lsn, Timeline};
-use tokio_postgres::config::SslMode;
+use tokio_postgres::config::{ChannelBinding, SslMode};
 use tokio_postgres::{Config, NoTls};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::conf::hba::HbaMode;
 use crate::conf::passfile::Secret;
 use crate::conf::prepare::{PrepareError, Prepared, prepare};
-use crate::conf::settings::{Dynamic, PgSettings, SettingsError};
+use crate::conf::settings::{Dynamic, PgSettings, SettingsError, tls};
 use crate::data::clone::{PREPARATION_IDLE_LIMIT, Source, TRANSFER_IDLE_LIMIT};
 use crate::data::control::ControlData;
 use crate::data::datadir::Marker;
@@ -113,7 +113,23 @@ async fn connect_to(
     }
     config.password(password.expose());
     match &source.tls {
-        None => session::connect_with(config, database, NoTls, timeout).await,
+        None => {
+            let plain = config.clone();
+            let tls = howdah_pki::unverified::client_config();
+            let tls = tls.map_err(|why| SessionError::Certificates(why.to_string()))?;
+            let is_required = tls::is_required(&source.options);
+            config.ssl_mode(if is_required { SslMode::Require } else { SslMode::Prefer });
+            // The driver cannot calculate the binding for every certificate.
+            config.channel_binding(ChannelBinding::Disable);
+            match session::connect_with(config, database, MakeRustlsConnect::new(tls), timeout)
+                .await
+            {
+                Err(SessionError::Lost(_)) if !is_required => {
+                    session::connect_with(plain, database, NoTls, timeout).await
+                }
+                other => other,
+            }
+        }
         Some((paths, _)) => {
             let tls = howdah_pki::tls_store::postgres_client_config(paths);
             let tls = tls.map_err(|why| SessionError::Certificates(why.to_string()))?;

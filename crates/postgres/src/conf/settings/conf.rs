@@ -91,18 +91,8 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
         }
     }
     text.push_str("\n# Defaults of Howdah\n");
-    let reserved = versions::has_reserved_connections(settings.major);
-    let reserved = reserved.then_some(("reserved_connections", REWIND_RESERVED));
-    let tls = settings.tls.as_ref().map_or([].as_slice(), |_| &tls::DEFAULTS);
-    let slot_wal_mb = settings.wal_volume_mb.map_or(SLOT_WAL_MB, |mb| SLOT_WAL_MB.min(mb / 4));
-    let slot_wal = format!("{slot_wal_mb}MB");
-    let computed = [reserved, Some(("max_slot_wal_keep_size", &*slot_wal))];
-    for (name, value) in
-        DEFAULTS.into_iter().chain(computed.into_iter().flatten()).chain(tls.iter().copied())
-    {
-        if !user.contains_key(name) {
-            line(&mut text, name, value)?;
-        }
+    for (name, value) in defaults(settings).iter().filter(|(name, _)| !user.contains_key(*name)) {
+        line(&mut text, name, value)?;
     }
     text.push_str("\n# Parameters controlled by Howdah\n");
     let mut main = main_file_head(settings, user.contains_key("max_slot_wal_keep_size"))?;
@@ -123,6 +113,39 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
         forced.push("synchronized_standby_slots");
     }
     Ok(Rendered { text, main, warnings, forced })
+}
+
+fn defaults(settings: &PgSettings) -> Vec<(&'static str, String)> {
+    let reserved = versions::has_reserved_connections(settings.major);
+    let reserved = reserved.then_some(("reserved_connections", REWIND_RESERVED));
+    let tls = settings.tls.as_ref().map_or([].as_slice(), |_| &tls::DEFAULTS);
+    let slot_wal_mb = settings.wal_volume_mb.map_or(SLOT_WAL_MB, |mb| SLOT_WAL_MB.min(mb / 4));
+    let slot_wal = format!("{slot_wal_mb}MB");
+    let computed = [reserved, Some(("max_slot_wal_keep_size", &*slot_wal))];
+    let all = DEFAULTS.into_iter().chain(computed.into_iter().flatten()).chain(tls.iter().copied());
+    all.map(|(name, value)| (name, value.to_owned())).collect()
+}
+
+/// Who decides the value of a parameter in Howdah's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SetBy {
+    Default,
+    User,
+    /// Neither the user's parameters nor ALTER SYSTEM override it.
+    Howdah,
+}
+
+/// The values in the files of a standby, except those that name its source.
+pub fn planned(settings: &PgSettings) -> Result<BTreeMap<String, (String, SetBy)>, SettingsError> {
+    let user = normalized(&settings.parameters)?;
+    let defaults =
+        defaults(settings).into_iter().chain([("wal_receiver_timeout", MEMBER_TIMEOUT.to_owned())]);
+    let forced = forced(settings, &Dynamic::isolated(), &user)?.into_iter();
+    let mut all: BTreeMap<_, _> =
+        defaults.map(|(name, it)| (name.to_owned(), (it, SetBy::Default))).collect();
+    all.extend(user.into_iter().map(|(name, it)| (name, (it, SetBy::User))));
+    all.extend(forced.map(|(name, it)| (name.to_owned(), (it, SetBy::Howdah))));
+    Ok(all)
 }
 
 /// With `limits_wal`, the user has chosen how much WAL is retained.

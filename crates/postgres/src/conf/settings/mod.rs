@@ -23,7 +23,7 @@ use howdah_pki::Paths;
 
 use crate::data::SideFile;
 pub(crate) use conf::RECOVERY_TARGETS;
-pub use conf::{AT_LEAST, Rendered, render_conf};
+pub use conf::{AT_LEAST, Rendered, SetBy, planned, render_conf};
 pub use sync_names::{parse_sync_names, sync_names};
 pub use text::{boolean, clean_auto_conf, conninfo_value, host_options, quote, with_include};
 pub use tls::replaces_tls;
@@ -97,6 +97,8 @@ pub struct PgSettings {
     pub connection_options: Vec<(&'static str, String)>,
     /// Whether standbys synchronize logical slots.
     pub syncs_slots: bool,
+    /// The members must use TLS although they do not use Howdah's certificates.
+    pub requires_tls: bool,
     /// The value of `synchronized_standby_slots`, if Howdah sets it.
     pub awaited_slots: Option<String>,
     /// The database that the agent uses while its own ones are closed.

@@ -57,3 +57,10 @@ pub fn replaces_tls(name: &str, value: &str) -> bool {
         _ => false,
     }
 }
+
+/// Whether these options of libpq permit no connection without TLS.
+pub(crate) fn is_required(options: &[(&str, String)]) -> bool {
+    options
+        .iter()
+        .any(|(name, mode)| *name == "sslmode" && (mode == "require" || mode.starts_with("verify")))
+}

@@ -13,7 +13,7 @@ use howdah_pki::tls_store::Loaded;
 
 use super::{LocalPostgres, RequestError, Role, lock};
 use crate::conf::passfile::{self, Secret};
-use crate::conf::settings::{PgSettings, RoleNames, replaces_tls};
+use crate::conf::settings::{PgSettings, RoleNames, replaces_tls, tls};
 use crate::conf::sockets;
 use crate::data::SideFile;
 use crate::data::clone::Source;
@@ -93,6 +93,9 @@ impl LocalPostgres {
             more_socket_dirs: sockets::usable(&sockets, &pg.data_dir, pg.port).0,
             connection_options: pg.connection_options.clone(),
             syncs_slots,
+            // An agent of version 0.2.0 would connect without TLS.
+            requires_tls: state.feature_level >= howdah_core::level::V0_3_0
+                && tls::is_required(&pg.connection_options),
             awaited_slots: None,
             spare_database: self.spare_database(),
         }
