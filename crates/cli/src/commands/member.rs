@@ -6,7 +6,7 @@ pub(crate) mod list;
 use std::path::PathBuf;
 
 use howdah_core::report::{ClusterReport, MemberState};
-use howdah_rpc::control::{MemberRequest, Progress};
+use howdah_rpc::control::{BackupsRequest, MemberRequest, Progress};
 use serde::Serialize;
 use tonic::Streaming;
 
@@ -143,7 +143,15 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
         );
         return Err(Failure::Refused(text));
     }
-    let new = NewMember::plan(global, &args.files, status, member)?;
+    let mut new = NewMember::plan(global, &args.files, status, member)?;
+    // The call fails if that member has no section `backup`.
+    if new.lacks_backup()
+        && reached.client.backups(BackupsRequest { tasks_only: true }).await.is_ok()
+    {
+        let text = "the cluster has backups, but the new file has no section `backup`, so this member would lead without \
+                    archiving; copy that section from a running member before you install it";
+        new.view.warnings.push(text.to_owned());
+    }
     if !dry_run {
         admit(reached, &new.view.name).await?;
     }

@@ -139,7 +139,9 @@ impl<'a> ClusterView<'a> {
             .held()
             .is_some_and(|record| record.incarnation == Incarnation(0) && record.evicted)
         {
-            return Some(NotWritable::Recovering(self.state.awaited_survivors()));
+            let mut awaited = self.state.awaited_survivors();
+            awaited.retain(|name| name != self.me);
+            return Some(NotWritable::Recovering(awaited));
         }
         let Some(status) = self.recent_status(leader) else {
             return Some(NotWritable::LeaderUnreachable(leader.clone()));

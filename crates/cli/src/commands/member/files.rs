@@ -100,6 +100,10 @@ impl NewMember {
         Ok(Self { member, scope: status.scope.clone(), dir, document, text, view })
     }
 
+    pub fn lacks_backup(&self) -> bool {
+        !self.member.is_witness && self.document["backup"].is_null()
+    }
+
     /// The member's directory appears only when it is complete. An earlier one is kept as `.NAME.old`.
     pub fn write(self) -> Result<FilesView, Failure> {
         if self.view.dry_run {
