@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo tour build release image images dist check test compat lint supply perf jepsen long
+.PHONY: help demo tour build release image images dist check test compat lint supply perf jepsen takeover long
 
 help: ## list the targets
 	@sed -n 's/^\([a-z]*\):.* ## /\1\t/p' Makefile | expand -t 10
@@ -77,6 +77,9 @@ perf: ## check the limits of outages, on an idle machine; RUNS (10), BINARY (the
 
 jepsen: ## run the chaos test; MINUTES (10), MODE, SEED, ROUNDS, THROUGH=proxy, AGAINST=patroni|postgres
 	@tools/long jepsen $(ARGS)
+
+takeover: ## take over a cluster of Patroni and hand it back, while clients write; as root
+	@tools/long takeover
 
 long: ## start the long test or benchmark RUN; without RUN, list them
 	@tools/long $(RUN)

@@ -18,6 +18,7 @@ pub mod check;
 pub mod client;
 pub mod clients;
 pub mod consistency;
+mod consumer;
 pub mod diagnostics;
 pub mod history;
 pub mod nemesis;

@@ -20,7 +20,7 @@ use crate::nemesis::{Environment, Nemesis, RECOVERY_LIMIT, Target};
 use crate::progress::Progress;
 use crate::schedule::{Schedule, ScheduledFault};
 use crate::verdicts::of_histories;
-use crate::{backups, consistency, diagnostics, shrink};
+use crate::{backups, consistency, consumer, diagnostics, shrink};
 
 /// How many bytes of acknowledged WAL may be lost with asynchronous replication:
 /// `maximum_lag_on_failover`, and what the clients write between the last renewal and the end of
@@ -182,35 +182,30 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     for one in &skipped {
         println!("SKIPPED {one}");
     }
+    let has_consumer = consumer::configure(&mut cluster, &plan.mode)?;
     backups::start(&mut cluster).await?;
     let leader = cluster.leader().await?;
     cluster.members[leader].psql(&tables())?;
-    let clients_netns = net.as_ref().map(|net| net.name(Net::CLIENTS));
-    let through_proxy = plan.through == "proxy";
-    let balancer = match through_proxy {
-        true => None,
-        false => Haproxy::start(&cluster, clients_netns.as_deref())?,
-    };
-    if balancer.is_none() && !through_proxy {
-        skipped.push("clients of a load balancer: haproxy is not installed".to_owned());
-    }
-    let balancer_port = balancer.as_ref().map(|balancer| balancer.write);
-    let clients = Clients::start(
-        &Endpoints { balancer_port, through_proxy, ..endpoints(&cluster, clients_netns) },
-        dir,
-        plan.seed,
-    )?;
+    let subscriber = if has_consumer { Some(consumer::start(&cluster).await?) } else { None };
+    let (clients, _balancer) = start_clients(&plan, &cluster, net.as_ref(), dir, &mut skipped)?;
     let mut environment = Environment {
         cluster: &mut cluster,
         net: net.as_ref(),
         machines: &machines,
         disks: disks.as_ref(),
         copies: None,
+        has_consumer,
     };
     let results = test_system(&plan, &kinds, &mut environment, clients, dir).await?;
     let mut verdicts = results.verdicts;
     let versions = versions(&cluster)?;
     if results.recovered {
+        if let Some(subscriber) = subscriber {
+            verdicts.push((
+                "logical consumer".to_owned(),
+                consumer::check(&cluster, subscriber).await?,
+            ));
+        }
         let findings = consistency::check(&cluster, &results.faults, RECOVERY_LIMIT).await?;
         verdicts.extend(findings.verdicts);
         if plan.mode == "off" {
@@ -228,6 +223,31 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     }
     let (faults, histories) = (results.faults, results.histories);
     Ok(Outcome { plan, faults, verdicts, histories, skipped, versions })
+}
+
+fn start_clients(
+    plan: &Plan,
+    cluster: &Cluster,
+    net: Option<&Net>,
+    dir: &Path,
+    skipped: &mut Vec<String>,
+) -> Result<(Clients, Option<Haproxy>)> {
+    let clients_netns = net.map(|net| net.name(Net::CLIENTS));
+    let through_proxy = plan.through == "proxy";
+    let balancer = match through_proxy {
+        true => None,
+        false => Haproxy::start(cluster, clients_netns.as_deref())?,
+    };
+    if balancer.is_none() && !through_proxy {
+        skipped.push("clients of a load balancer: haproxy is not installed".to_owned());
+    }
+    let balancer_port = balancer.as_ref().map(|balancer| balancer.write);
+    let clients = Clients::start(
+        &Endpoints { balancer_port, through_proxy, ..endpoints(cluster, clients_netns) },
+        dir,
+        plan.seed,
+    )?;
+    Ok((clients, balancer))
 }
 
 /// Creates the directory of the run, and saves the plan in it.

@@ -346,7 +346,7 @@ impl Cluster {
                 ensure!(streams, "{} reports its own state as {state}", member.name);
             }
             // A standby detects a restart of its primary only after a moment.
-            let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
+            let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND usename <> 'tester'";
             let count: usize = self.members[leader].psql(sql)?.parse()?;
             ensure!(count >= self.members.len() - 1, "{count} standbys stream from the leader");
             Ok(leader)

@@ -26,6 +26,7 @@ pub mod proxy_clients;
 pub mod rest;
 pub mod seeded_rng;
 pub mod spec;
+pub mod subscriber;
 pub mod systemd_machine;
 pub mod test_env;
 pub mod volume;

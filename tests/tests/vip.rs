@@ -103,8 +103,12 @@ async fn the_virtual_address_moves_with_the_primary() -> Result<()> {
     ensure!(cluster.settle(SETTLE).await? == second, "the leader changed");
     wait_for_address(&cluster, &net, second).await?;
 
-    // In maintenance mode there is no deadline, and the address stays.
+    // In maintenance mode there is no deadline. The address stays, and returns if it is removed.
     cluster.pause(true).await?;
+    wait_for_address(&cluster, &net, second).await?;
+    let mut remove = std::process::Command::new("ip");
+    remove.args(["-n", &net.name(node(second)?), "address", "flush", "to", ADDRESS]);
+    howdah_tests::cluster::printed(&mut remove)?;
     wait_for_address(&cluster, &net, second).await?;
     cluster.pause(false).await?;
     wait_for_address(&cluster, &net, second).await?;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_postgres::settings::AT_LEAST;
 
-use super::reader::{Section, nearest};
+use super::reader::{Origin, Section, nearest};
 use super::value::{Entry, Place, Value};
 
 pub(crate) use table::needs_restart;
@@ -173,7 +173,8 @@ fn checked_value(
         let result =
             nearest.as_ref().map_or("it is left out".to_owned(), |it| format!("{it} is used"));
         report.tolerated(place, &path, (&what, &result), &remedy);
-        return nearest.map(|it| report.corrected(&path, it));
+        let is_tolerated = matches!(report.origin.get(), Origin::Patroni);
+        return nearest.filter(|_| is_tolerated).map(|it| report.corrected(&path, it));
     }
     let Some(row) = row else { return Some(value) };
     if let Some((what, remedy)) = check::surprise(&value, row) {

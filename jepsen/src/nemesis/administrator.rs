@@ -35,7 +35,7 @@ const ROLE_CHANGES: [&str; 4] = [
     "ALTER ROLE replicator NOREPLICATION",
 ];
 const DISCONNECT_STANDBYS: &str = "SELECT pg_terminate_backend(pid, 1000) FROM pg_stat_replication; \
-    SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active";
+    SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active AND slot_type = 'physical'";
 
 /// Changes the configuration or the catalogs, and undoes what Howdah cannot repair.
 pub(super) async fn administer(

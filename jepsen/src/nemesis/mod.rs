@@ -170,6 +170,8 @@ pub struct Environment<'a> {
     pub disks: Option<&'a Disks>,
     /// The number of copies before the last fault, if that fault must not cause one.
     pub copies: Option<usize>,
+    /// The cluster has a logical slot, and has recovered only when each member could continue it.
+    pub has_consumer: bool,
 }
 
 impl Environment<'_> {
@@ -206,6 +208,10 @@ impl System for Environment<'_> {
 
     async fn wait_until_healthy(&self) -> Result<usize> {
         self.cluster.wait_for_voters(RECOVERY_LIMIT).await?;
+        if self.has_consumer {
+            self.cluster.settle_quietly(RECOVERY_LIMIT).await?;
+            howdah_tests::subscriber::wait_for_copies(self.cluster, RECOVERY_LIMIT).await?;
+        }
         let leader = self.cluster.settle_quietly(RECOVERY_LIMIT).await?;
         ensure!(
             self.copies.is_none_or(|before| before == self.cluster.copies()),

@@ -4,6 +4,8 @@ mod accounts;
 mod patroni_file;
 mod random_settings;
 mod refused;
+mod restarts;
+mod scripts;
 mod settings;
 mod slots;
 mod slow;

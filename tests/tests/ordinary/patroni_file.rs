@@ -43,7 +43,7 @@ fn configure(cluster: &Cluster, member: &Member) -> Result<()> {
     write(cluster, &member.dir.join("post_init"), POST_INIT)
 }
 
-async fn was_called(member: &Member, expected: &str) -> Result<()> {
+pub(super) async fn was_called(member: &Member, expected: &str) -> Result<()> {
     wait_for(&format!("{} runs {expected}", member.name), LIMIT, || async {
         let calls = fs::read_to_string(member.dir.join("calls"))?;
         ensure!(calls.lines().any(|line| line == expected), "{calls}");

@@ -1,10 +1,14 @@
 //! Random but valid settings from the server's own catalog. `make long RUN=settings` tries more of them.
 
-use anyhow::{Result, ensure};
-use howdah_tests::seeded_rng::{SeededRng, number};
-use howdah_tests::{Cluster, Options};
+use std::collections::BTreeMap;
 
-use super::{LIMIT, all_admit_clients, switch_over};
+use anyhow::{Result, ensure};
+use howdah_tests::cluster::printed;
+use howdah_tests::seeded_rng::{SeededRng, number};
+use howdah_tests::{Cluster, Member, Options, wait_for};
+use nix::sys::signal::Signal;
+
+use super::{LIMIT, all_admit_clients, superuser_gets, switch_over};
 
 const BATCH: usize = 10;
 /// For each parameter: its name, whether a role or a database can set it, and some values. Numbers stay near their
@@ -31,12 +35,31 @@ const TEXTS: [&str; 6] = [
     "default_tablespace|t|pg_default",
 ];
 
+/// The test's own values in the members' files override the cluster's.
+const IN_EVERY_FILE: [&str; 2] = ["shared_buffers", "max_connections"];
+/// Howdah warns that it ignores or raises these.
+const CONTROLLED: [&str; 8] = [
+    "db_user_namespace",
+    "hot_standby",
+    "max_replication_slots",
+    "max_wal_senders",
+    "port",
+    "synchronous_commit",
+    "wal_log_hints",
+    "wal_retrieve_retry_interval",
+];
+
 struct Administrator {
     rng: SeededRng,
     catalog: Vec<String>,
     /// Lines for Howdah's configuration.
     parameters: Vec<(String, String)>,
     hba: Vec<String>,
+    /// The cluster-wide parameters and slots.
+    common: BTreeMap<String, String>,
+    slots: std::collections::BTreeSet<&'static str>,
+    /// The member that is stopped.
+    absent: Option<usize>,
 }
 
 impl Administrator {
@@ -50,8 +73,10 @@ impl Administrator {
         let fields: Vec<&str> = row.split('|').collect();
         let (name, value) = (fields[0], self.pick(&fields[2..]));
         let of_sessions = ["ROLE ALL", "ROLE postgres", "ROLE replicator", "DATABASE postgres"];
-        let place = self
-            .pick(&["SYSTEM", "SYSTEM", "file", "file", "pg_hba", "session", "session", "session"]);
+        let place = self.pick(&[
+            "SYSTEM", "SYSTEM", "file", "file", "pg_hba", "session", "session", "cluster",
+            "cluster", "cluster", "slot",
+        ]);
         let place = match place {
             "session" if fields[1] == "t" => self.pick(&of_sessions),
             "session" => "SYSTEM",
@@ -80,13 +105,69 @@ impl Administrator {
                 }
                 configured.map(|()| format!("{name}: {value}"))
             }
-            "SYSTEM" => cluster
-                .members
-                .iter()
-                .try_for_each(|member| member.psql(&sql).map(drop))
-                .map(|()| sql),
+            "cluster" => {
+                cluster.howdah(&["edit-config", "--yes", "-p", &format!("{name}={value}")])?;
+                self.common.insert(name.to_owned(), value.to_owned());
+                Ok(format!("edit-config {name}={value}"))
+            }
+            "slot" => self.change_slot(cluster),
+            "SYSTEM" => {
+                self.present(cluster).try_for_each(|it| it.psql(&sql).map(drop)).map(|()| sql)
+            }
             _ => cluster.members[leader].psql(&sql).map(|_| sql),
         }
+    }
+
+    fn present<'c>(&self, cluster: &'c Cluster) -> impl Iterator<Item = &'c Member> {
+        (0..3).filter(|it| Some(*it) != self.absent).map(|it| &cluster.members[it])
+    }
+
+    fn change_slot(&mut self, cluster: &Cluster) -> Result<String> {
+        let name = self.pick(&["one", "two"]);
+        let change = format!(
+            "slots.{name}={}",
+            if self.slots.contains(name) { "null" } else { "{type: physical}" }
+        );
+        cluster.howdah(&["edit-config", "--yes", "--set", &change])?;
+        if !self.slots.remove(name) {
+            self.slots.insert(name);
+        }
+        Ok(change)
+    }
+
+    /// Each parameter that Howdah has accepted is in force, unless Howdah has said otherwise.
+    async fn check_in_force(&self, cluster: &Cluster, index: usize) -> Result<()> {
+        let (member, mut wanted) = (&cluster.members[index], self.common.clone());
+        wanted.retain(|name, _| !IN_EVERY_FILE.contains(&name.as_str()));
+        wanted.extend(self.parameters.clone());
+        wanted.retain(|name, _| !CONTROLLED.contains(&name.as_str()));
+        for (name, value) in wanted {
+            let mut postgres = cluster.test_env.postgres_command("postgres");
+            let expected = printed(
+                postgres
+                    .args(["-C", &name, "-c", &format!("{name}={value}"), "-D"])
+                    .arg(&member.data),
+            )?;
+            // A value of the role, the database or psql hides the server's, so the file that it has read must suffice.
+            let sql = format!(
+                "SELECT CASE WHEN f.sourcefile LIKE '%auto.conf' AND lower(f.setting) <> lower('{value}') THEN 'altered' \
+                 WHEN source NOT IN ('configuration file', 'command line', 'default') AND f.setting = '{value}' THEN '{expected}' \
+                 ELSE reset_val END FROM pg_settings s LEFT JOIN pg_file_settings f ON lower(f.name) = lower(s.name) \
+                 WHERE lower(s.name) = lower('{name}') ORDER BY seqno DESC LIMIT 1"
+            );
+            match member.psql(&sql)? {
+                found if found == "altered" => {
+                    drop(cluster.wait_for_problem(index, "ALTER SYSTEM overrides", LIMIT).await?)
+                }
+                found => ensure!(
+                    [&expected, &value].contains(&&found),
+                    "{}: {name} is {found}, not {value}",
+                    member.name
+                ),
+            }
+        }
+        let slots = "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots WHERE slot_name !~ 'howdah'";
+        superuser_gets(member, slots, &Vec::from_iter(self.slots.clone()).join(" ")).await
     }
 
     fn configure(&self, cluster: &mut Cluster) -> Result<()> {
@@ -97,8 +178,14 @@ impl Administrator {
         let text: String = parameters.chain([own]).chain(hba).collect();
         cluster.members.iter_mut().for_each(|member| member.parameters.clone_from(&text));
         cluster.configure()?;
-        cluster.howdah(&["reload"]).map(drop)
+        let names = self.present(cluster).map(|it| it.name.as_str());
+        cluster.howdah(&["reload"].into_iter().chain(names).collect::<Vec<_>>()).map(drop)
     }
+}
+
+async fn stop(member: &mut Member) -> Result<()> {
+    member.signal(member.guard()?, Signal::SIGTERM)?;
+    member.ended(LIMIT).await.map(drop)
 }
 
 #[tokio::test]
@@ -109,15 +196,27 @@ async fn random_settings_prevent_no_switchover_and_no_failover() -> Result<()> {
     let (mut leader, copies) = (cluster.leader().await?, cluster.copies());
     let catalog = cluster.members[leader].psql(CATALOG)?;
     let catalog = catalog.lines().chain(TEXTS).map(str::to_owned).collect();
-    let mut administrator =
-        Administrator { rng: SeededRng(seed), catalog, parameters: Vec::new(), hba: Vec::new() };
+    let mut administrator = Administrator {
+        rng: SeededRng(seed),
+        catalog,
+        parameters: Vec::new(),
+        hba: Vec::new(),
+        common: BTreeMap::new(),
+        slots: [].into(),
+        absent: None,
+    };
     for _ in (0..count).step_by(BATCH) {
+        let absent = (leader + 1 + administrator.rng.below(2)) % 3;
+        stop(&mut cluster.members[absent]).await?;
+        administrator.absent = Some(absent);
         let changes =
             (0..BATCH * 5).filter_map(|_| administrator.change(&mut cluster, leader).ok());
         let changes: Vec<String> = changes.take(BATCH).collect();
         eprintln!("{changes:#?}");
         ensure!(changes.len() == BATCH, "too many changes were refused");
         administrator.configure(&mut cluster)?;
+        cluster.start(absent)?;
+        cluster.settle(LIMIT).await?;
         switch_over(&cluster, (leader + 1) % 3).await?;
         cluster.settle(LIMIT).await?;
         all_admit_clients(&cluster).await?;
@@ -125,6 +224,15 @@ async fn random_settings_prevent_no_switchover_and_no_failover() -> Result<()> {
         leader = cluster.settle(LIMIT).await?;
         all_admit_clients(&cluster).await?;
         ensure!(cluster.copies() == copies, "data was copied");
+    }
+    // The leader is first, because a standby cannot lower a limit before its primary.
+    for index in [0, 1, 2].map(|nth| (leader + nth) % 3) {
+        let restart = ["restart", "--yes", &cluster.members[index].name];
+        wait_for("a restart", LIMIT, || async { cluster.howdah(&restart) }).await?;
+        cluster.settle(LIMIT).await?;
+    }
+    for index in 0..3 {
+        administrator.check_in_force(&cluster, index).await?;
     }
     cluster.check_logs()
 }

@@ -1,13 +1,13 @@
 //! Permanent replication slots, and WAL from the archive.
 
 use anyhow::{Result, ensure};
+use howdah_tests::subscriber::{self, Subscriber};
 use howdah_tests::{Cluster, Member, Options, wait_for};
 
-use super::{LIMIT, edit_config, superuser_gets, switch_over};
+use super::{LIMIT, edit_config, refusal, superuser_gets, switch_over};
 
 const NAMES: &str =
     "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots";
-const CDC: &str = "slots.cdc={type: logical, database: postgres, plugin: pgoutput}";
 
 async fn slot_is_past(member: &Member, slot: &str, lsn: &str) -> Result<()> {
     let sql = format!(
@@ -16,60 +16,119 @@ async fn slot_is_past(member: &Member, slot: &str, lsn: &str) -> Result<()> {
     superuser_gets(member, &sql, "t").await
 }
 
+fn slots_except(cluster: &Cluster, member: &Member) -> String {
+    let others = cluster.members.iter().filter(|it| it.name != member.name);
+    others.map(|it| format!("howdah_{}", it.name)).collect::<Vec<_>>().join(" ")
+}
+
+async fn output_contains(cluster: &Cluster, args: &[&str], text: &str) -> Result<()> {
+    wait_for(&format!("{args:?} prints `{text}`"), LIMIT, || async {
+        let output = String::from_utf8(cluster.howdah_command(args).output()?.stdout)?;
+        ensure!(output.contains(text), "{output}");
+        Ok(())
+    })
+    .await
+}
+
+/// The consumer has created its slot itself, and is connected when the slot becomes permanent.
+async fn adopt_slot(cluster: &Cluster, leader: &Member) -> Result<Subscriber> {
+    leader.psql(&subscriber::publication("t"))?;
+    leader.psql("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")?;
+    let subscriber = Subscriber::start(cluster, "t", "id")?;
+    superuser_gets(leader, "SELECT active FROM pg_replication_slots WHERE slot_name = 'cdc'", "t")
+        .await?;
+    output_contains(cluster, &["doctor"], "consumers can miss changes: cdc").await?;
+    edit_config(cluster, &["--set", &format!("slots={}", subscriber::SLOTS)])?;
+    subscriber::wait_for_copies(cluster, LIMIT).await?;
+    cluster.settle(LIMIT).await?;
+    if leader.psql("SELECT current_setting('server_version_num')::int >= 170000")? == "t" {
+        let slots = slots_except(cluster, leader).replace(' ', ",");
+        superuser_gets(leader, "SHOW synchronized_standby_slots", &slots).await?;
+    }
+    Ok(subscriber)
+}
+
 #[tokio::test]
 async fn permanent_slots_follow_the_leader() -> Result<()> {
-    let dcs = ", slots: {backup: {type: physical}}, postgresql: {parameters: {wal_level: logical}}"
-        .into();
-    let cluster = Cluster::healthy("slots", Options { dcs, ..Options::default() }).await?;
+    let mut options = Options::synchronous("quorum", true);
+    options.dcs +=
+        ", slots: {backup: {type: physical}}, postgresql: {parameters: {wal_level: logical}}";
+    let mut cluster = Cluster::healthy("slots", options).await?;
     let leader = cluster.leader().await?;
-    let [old, new, third] = [0, 1, 2].map(|nth| &cluster.members[(leader + nth) % 3]);
-    let slots_except = |member: &Member| {
-        let others = cluster.members.iter().filter(|it| it.name != member.name);
-        others.map(|it| format!("howdah_{}", it.name)).collect::<Vec<_>>().join(" ")
-    };
-    superuser_gets(new, NAMES, &format!("backup {}", slots_except(new))).await?;
-    let position = old.psql("INSERT INTO t VALUES (1); SELECT pg_current_wal_flush_lsn()")?;
+    let [old, new] = [0, 1].map(|nth| &cluster.members[(leader + nth) % 3]);
+    superuser_gets(new, NAMES, &format!("backup {}", slots_except(&cluster, new))).await?;
+    let position = old.psql("CREATE UNLOGGED TABLE cache (); SELECT pg_current_wal_flush_lsn()")?;
     old.psql(&format!("SELECT pg_replication_slot_advance('backup', '{position}')"))?;
+    let subscriber = adopt_slot(&cluster, old).await?;
     slot_is_past(new, "backup", &position).await?;
-
-    edit_config(&cluster, &["--set", CDC])?;
-    let count = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'";
-    superuser_gets(old, count, "1").await?;
-    let is_synchronized =
-        old.psql("SELECT current_setting('server_version_num')::int >= 170000")? == "t";
-    if is_synchronized {
-        let sql =
-            "SELECT synced AND NOT temporary FROM pg_replication_slots WHERE slot_name = 'cdc'";
-        // A copy is usable only when the consumer has passed the standby's position.
-        wait_for("the standby has the slot", LIMIT, || async {
-            old.psql("SELECT pg_log_standby_snapshot()")?;
-            old.psql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_flush_lsn())")?;
-            ensure!(new.psql(sql)? == "t", "{}", new.psql(NAMES)?);
-            Ok(())
-        })
+    output_contains(&cluster, &["switchover", "--dry-run"], "unlogged table postgres.public.cache")
         .await?;
-    } else {
-        wait_for("the standby has a copy", LIMIT, || async {
-            old.psql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_flush_lsn())")?;
-            ensure!(new.psql(count)? == "1");
-            Ok(())
-        })
-        .await?;
-        cluster.settle(LIMIT).await?;
-    }
+    let text = refusal(&cluster, &["edit-config", "--yes", "-p", "wal_level=replica"])?;
+    ensure!(text.contains("the slot cdc needs"), "{text}");
 
+    old.psql("INSERT INTO t VALUES (1)")?;
     switch_over(&cluster, (leader + 1) % 3).await?;
     // The slot can be behind: PostgreSQL forgets its last advance when a standby restarts to load the logical slot.
     let sql = format!(
         "SELECT restart_lsn <= '{position}' FROM pg_replication_slots WHERE slot_name = 'backup'"
     );
     ensure!(new.psql(&sql)? == "t", "the slot is missing, or has moved without its consumer");
-    new.psql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_flush_lsn())")?;
+    new.psql("INSERT INTO t VALUES (2)")?;
+    ensure!(subscriber.has_rows_of(|sql| new.psql(sql), LIMIT).await? == 2);
     cluster.settle(LIMIT).await?;
-    edit_config(&cluster, &["--set", "slots=null"])?;
-    for member in [old, third] {
-        superuser_gets(member, NAMES, &slots_except(member)).await?;
+
+    // One member is down while the slots are removed, and one slot is in use.
+    cluster.members[leader].kill_processes();
+    // That member may have been the Raft leader.
+    wait_for("the change is accepted", LIMIT, || async {
+        cluster.howdah(&["edit-config", "--yes", "--set", "slots=null"])
+    })
+    .await?;
+    cluster.wait_for_problem((leader + 1) % 3, "is still in use", LIMIT).await?;
+    drop(subscriber);
+    cluster.start(leader)?;
+    for member in &cluster.members {
+        superuser_gets(member, NAMES, &slots_except(&cluster, member)).await?;
     }
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn a_slot_waits_for_its_wal_level_and_for_transactions_and_then_keeps_that_level()
+-> Result<()> {
+    let mut cluster = Cluster::healthy("first-slot", Options::default()).await?;
+    let slots = format!("slots={}", subscriber::SLOTS);
+    let first = cluster.leader().await?;
+    edit_config(&cluster, &["-p", "wal_level=logical", "--set", &slots])?;
+    cluster.howdah(&["restart", "--pending", "--rolling", "--yes"])?;
+    let leader = cluster.settle(LIMIT).await?;
+    ensure!(leader != first);
+    let primary = &cluster.members[leader];
+    superuser_gets(primary, subscriber::HAS_SLOT, "t").await?;
+
+    let _batch = howdah_tests::process::KillOnDrop(
+        primary.psql_command("INSERT INTO t VALUES (1); SELECT pg_sleep(600)").spawn()?,
+    );
+    let sleeping = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    superuser_gets(primary, &format!("SELECT count(*) {sleeping}"), "1").await?;
+    edit_config(&cluster, &["--set", &slots.replace("cdc", "late")])?;
+    cluster.wait_for_problem(leader, "late waits for the transaction of process", LIMIT).await?;
+    primary.psql(&format!("SELECT pg_cancel_backend(pid) {sleeping}"))?;
+    superuser_gets(primary, &subscriber::HAS_SLOT.replace("cdc", "late"), "t").await?;
+
+    // Undoing a wrong definition leaves the slot of that name alone.
+    primary.psql("SELECT pg_create_logical_replication_slot('by_hand', 'pgoutput')")?;
+    edit_config(&cluster, &["--set", "slots.by_hand.type=physical"])?;
+    edit_config(&cluster, &["--set", "slots.by_hand=null", "--set", "slots.late=null"])?;
+    let left = "SELECT slot_name FROM pg_replication_slots WHERE slot_name IN ('by_hand', 'late')";
+    superuser_gets(primary, left, "by_hand").await?;
+
+    cluster.members[leader].parameters = "    wal_level: replica\n".into();
+    cluster.configure()?;
+    let text = refusal(&cluster, &["reload"])?;
+    ensure!(text.contains("stays `logical` until the slot"), "{text}");
+    cluster.howdah(&["restart", "--yes", &cluster.members[leader].name])?;
+    superuser_gets(&cluster.members[leader], "SHOW wal_level", "logical").await?;
     cluster.check_logs()
 }
 

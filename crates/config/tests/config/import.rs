@@ -45,3 +45,57 @@ fn the_settings_that_patroni_has_stored_replace_those_of_its_file() {
     assert_eq!(settings.each_ref().map(|it| it.parameters["work_mem"].as_str()), ["7MB", "7MB"]);
     assert_eq!(settings.map(|it| it.ttl_ms), [30_000, 5000]);
 }
+
+#[test]
+fn the_result_has_the_effect_that_the_file_had_in_patroni() {
+    let data = tempfile::tempdir().unwrap();
+    let stored = r#"{"ttl": 30, "postgresql": {"parameters": {"wal_level": "logical"}}}"#;
+    std::fs::write(data.path().join("patroni.dynamic.json"), stored).unwrap();
+    let mut original = sources(&format!(
+        "scope: main
+name: n1
+restapi: {{listen: '0.0.0:8008', connect_address: 'localhost:8008', password: x}}
+raft: {{password: this password is for tests only}}
+bootstrap: {{users: {{admin: {{password: x}}}}}}
+postgresql:
+  data_dir: {}
+  bin_dir: bin
+  authentication: {{replication: {{sslmode: verify-full, sslrootcert: /ca.crt}}}}
+  parameters: {{wal_level: replica, Max_Connections: 200, shared_buffers: 2G, checkpoint_timeout: 15,
+                ssl_cert_file: /own.crt, archive_command: true}}
+",
+        data.path().display()
+    ));
+    original.variables.insert("PATRONI_VERSION".into(), "4".into());
+    let imported =
+        import(&original, &["127.0.0.1", "127.0.0.2", "127.0.0.3"].map(String::from)).unwrap();
+    let (after, warnings) = Config::from_sources(&sources(&imported.text)).unwrap();
+    assert_eq!((imported.errors, warnings), (0, Vec::new()), "{}", imported.text);
+    assert!(imported.text.contains("PATRONI_VERSION: has no effect"), "{}", imported.text);
+    assert_eq!(after.raft.partner_addrs, ["127.0.0.2:7432", "127.0.0.3:7432"]);
+    let own: Vec<_> =
+        after.postgresql.parameters.iter().map(|(name, it)| format!("{name}={it}")).collect();
+    assert_eq!(own, ["archive_command=true", "checkpoint_timeout=30", "ssl_cert_file=/own.crt"]);
+    let settings = &after.bootstrap.settings;
+    assert_eq!((settings.ttl_ms, settings.parameters["wal_level"].as_str()), (5000, "logical"));
+    assert_eq!(after.postgresql.authentication.connection_options.len(), 2);
+    assert!(after.postgresql.has_system_socket && after.restapi.anonymous.questions);
+    assert_eq!(after.restapi.listen.to_string(), "0.0.0.0:8008");
+}
+
+#[test]
+fn values_that_are_read_differently_than_they_look_are_reported() {
+    let text = "scope: main
+name: true
+insecure: true
+raft: {data_dir: /raft, self_addr: 'localhost:1', partner_addrs: ['127.0.0.1:1', '127.0.0.2:1']}
+postgresql: {data_dir: '/data/${HOSTNAME}', bin_dir: /bin}
+";
+    let (config, warnings) = Config::from_sources(&sources(text)).unwrap();
+    let all = format!("{warnings:?} {:?}", config.check_network(true).0);
+    for expected in
+        ["is a boolean", "variables are not expanded", "`127.0.0.1:1` is the same member"]
+    {
+        assert!(all.contains(expected), "{expected}: {all}");
+    }
+}

@@ -193,6 +193,7 @@ pub async fn run_rewind(
         progress(line);
     });
     let result = result.await;
+    source_failed |= matches!(result, Err(ToolError::Stalled { .. }));
     // The data is unchanged, and the next attempt can succeed.
     if matches!(result, Err(ToolError::Spawn { .. }))
         || result.is_err() && source_failed && !has_begun

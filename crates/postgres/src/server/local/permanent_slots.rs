@@ -73,6 +73,14 @@ impl LocalPostgres {
     async fn drop_removed_slots(&self, session: &Session) -> Result<Option<Problem>, RequestError> {
         let (state, mut problem) = (self.state(), None);
         for name in state.settings_history.slots_to_drop(&self.config.name) {
+            // A slot of the other type was never this definition's.
+            if let Some(SlotState::Removed { is_logical, .. }) =
+                state.settings_history.slots.get(name)
+                && find(&session.probe().await?, name).is_some_and(|it| it.physical == *is_logical)
+            {
+                self.record_slot(&state, name, false);
+                continue;
+            }
             // Fails for a copy that PostgreSQL synchronizes, which disappears after the leader's slot.
             let dropped = self.drop_slot(name).await;
             match find(&session.probe().await?, name) {

@@ -1,5 +1,8 @@
 //! Takes over a cluster of Patroni and hands it back, as docs/coming-from-patroni.md describes, under pgbench.
-//! Another client records its writes. Prints each interruption of writes, and fails if a write is lost.
+//! Another client records its writes. Prints each interruption of writes, and fails if a write is lost,
+//! if a subscriber misses one, or if the servers change unannounced. It needs its own mount namespace, for /etc/hosts.
+
+mod site;
 
 use std::fs::{self, File};
 use std::process::Stdio;
@@ -8,42 +11,40 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
 use howdah_tests::cluster::{PASSWORD, printed};
+use howdah_tests::net::{self, Net};
 use howdah_tests::patroni::{Node, Patroni, SUPERUSER_PASSWORD};
 use howdah_tests::process::KillOnDrop;
+use howdah_tests::subscriber::{self, Subscriber};
 use howdah_tests::writer::{Writer, longest_gap};
-use howdah_tests::{Cluster, Member, Options, wait_for};
+use howdah_tests::{Cluster, Options, wait_for};
 use nix::sys::signal::Signal;
 use tokio::task::JoinHandle;
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Converts the member's file and starts Howdah. Variables replace the paths and ports of a real machine.
-fn start_howdah(cluster: &mut Cluster, index: usize) -> Result<()> {
-    let member = &cluster.members[index];
-    let others = cluster.members.iter().filter(|other| other.name != member.name);
-    let partners = others.map(Member::control).collect::<Vec<_>>().join(",");
-    let mut import = cluster.command();
+/// Converts and checks the member's file. Only the paths of a real machine are replaced.
+fn import(cluster: &Cluster, index: usize) -> Result<()> {
+    let (member, env) = (&cluster.members[index], &cluster.test_env);
+    let partners = cluster.members.iter().map(|it| it.host.as_str()).collect::<Vec<_>>().join(",");
+    let howdah = || net::command(member.netns.as_deref(), &env.howdah);
+    let (password, file) = (env.dir.join("raft.password"), member.dir.join("howdah.yml"));
     let text = printed(
-        import.arg("import").arg(member.dir.join("patroni.yml")).args(["--partners", &partners]),
-    )?;
-    cluster.test_env.write_private(&member.dir.join("howdah.yml"), &text)?;
-    let password = cluster.test_env.dir.join("raft.password");
-    cluster.test_env.write_private(&password, "this password is for tests only")?;
-    let variables = [
-        ("HOWDAH_RAFT_DATA_DIR", member.raft.display().to_string()),
-        ("HOWDAH_RAFT_SELF_ADDR", member.control()),
-        ("HOWDAH_RAFT_BIND_ADDR", member.control()),
-        ("HOWDAH_RAFT_PASSWORD_FILE", password.display().to_string()),
-    ];
-    cluster.members[index].env.extend(variables.map(|(name, value)| (name.to_owned(), value)));
-    cluster.start(index)
+        howdah().arg("import").arg(member.dir.join("patroni.yml")).args(["--partners", &partners]),
+    )?
+    .replace("/var/lib/howdah/raft", &member.raft.to_string_lossy())
+    .replace("/etc/howdah/raft.password", &password.to_string_lossy());
+    env.write_private(&file, &text)?;
+    env.write_private(&password, "this password is for tests only")?;
+    let said = printed(howdah().args(["config", "check", "--running"]).arg(&file))?;
+    ensure!(!said.contains("changes from"), "{said}");
+    Ok(())
 }
 
 async fn take_over(cluster: &mut Cluster, patroni: &mut Patroni) -> Result<()> {
     patroni.patronictl(&["pause", "--wait"])?;
     for (index, node) in patroni.nodes.iter_mut().enumerate() {
         tokio::task::block_in_place(|| node.stop_patroni())?;
-        start_howdah(cluster, index)?;
+        cluster.start(index)?;
     }
     for member in &cluster.members {
         wait_for("Howdah waits", LIMIT, || async {
@@ -88,9 +89,11 @@ async fn hand_back(cluster: &mut Cluster, patroni: &mut Patroni) -> Result<()> {
 
 /// Runs pgbench until the task is aborted. Its clients end with their connections, so it is started again and again.
 fn run_pgbench(cluster: &Cluster) -> Result<JoinHandle<Result<()>>> {
-    let ports: Vec<String> = cluster.members.iter().map(|it| it.pg_port.to_string()).collect();
+    let (hosts, ports): (Vec<_>, Vec<_>) =
+        cluster.members.iter().map(|it| (it.host.as_str(), it.pg_port.to_string())).unzip();
     let dsn = format!(
-        "host=127.0.0.1,127.0.0.1,127.0.0.1 port={} user=postgres target_session_attrs=read-write",
+        "host={} port={} user=postgres target_session_attrs=read-write",
+        hosts.join(","),
         ports.join(",")
     );
     let env = cluster.test_env.clone();
@@ -126,33 +129,55 @@ async fn measured<T>(
     Ok(result)
 }
 
-#[tokio::main]
-async fn main() -> Result<()> {
-    let mut cluster = Cluster::new("takeover", Options::default())?;
+async fn all_have_slot(patroni: &Patroni) -> Result<()> {
+    wait_for("all servers have the slot", LIMIT, || async {
+        for node in &patroni.nodes {
+            ensure!(site::facts(node)?.contains_key("slot cdc"), "{} does not", node.name);
+        }
+        Ok(())
+    })
+    .await
+}
+
+fn main() -> Result<()> {
+    let net = Net::new(3)?;
+    // The threads of the runtime inherit the network.
+    net.enter(Net::CLIENTS)?;
+    tokio::runtime::Runtime::new()?.block_on(run(&net))
+}
+
+async fn run(net: &Net) -> Result<()> {
+    let mut cluster = Cluster::in_network("takeover", Options::default(), net)?;
+    cluster.members.iter_mut().for_each(|it| it.control_port = 7432);
     let mut patroni = Patroni::new(&cluster, "off")?;
+    site::configure(&cluster, &patroni)?;
     patroni.start().await?;
     patroni.nodes[0].psql(&format!(
         "CREATE ROLE tester LOGIN PASSWORD '{PASSWORD}'; \
          CREATE TABLE t (id bigint PRIMARY KEY); GRANT ALL ON t TO tester"
     ))?;
-    patroni.patronictl(&["edit-config", "--force", "--pg", "work_mem=7MB"])?;
+    patroni.nodes[0].psql(&subscriber::publication("t"))?;
+    let slots = format!("slots={}", subscriber::SLOTS);
+    patroni.patronictl(&["edit-config", "--force", "--pg", "work_mem=7MB", "--set", &slots])?;
+    let subscriber = Subscriber::start(&cluster, "t", "id")?;
+    all_have_slot(&patroni).await?;
+    patroni.wait_until_healthy().await?;
     let pgbench = run_pgbench(&cluster)?;
     let writer = Writer::eager(&cluster, None);
     wait_for_acks(&writer, 100).await?;
 
     let switchover = async { patroni.patronictl(&["switchover", "--force", "--candidate", "n2"]) };
     measured("switchover with Patroni", &writer, switchover).await?;
-    wait_for("Patroni's standbys", LIMIT, || async {
-        ensure!(patroni.nodes[1].psql("SELECT count(*) FROM pg_stat_replication")? == "2");
-        Ok(())
-    })
-    .await?;
+    patroni.wait_until_healthy().await?;
+    all_have_slot(&patroni).await?;
+    let before = patroni.nodes.iter().map(site::facts).collect::<Result<Vec<_>>>()?;
+    (0..3).try_for_each(|index| import(&cluster, index))?;
     measured("takeover", &writer, take_over(&mut cluster, &mut patroni)).await?;
     ensure!(cluster.copies() == 0, "data was copied");
-    ensure!(
-        patroni.nodes[0].psql("SHOW work_mem")? == "7MB",
-        "a setting of Patroni's cluster was lost"
-    );
+    subscriber::wait_for_copies(&cluster, LIMIT).await?;
+    patroni.nodes.iter().zip(&before).try_for_each(|(node, before)| site::compare(node, before))?;
+    site::check_patroni(&patroni.nodes[1], &patroni.nodes[0])?;
+    println!("check_patroni reports OK");
     measured("switchover with Howdah", &writer, cluster.switchover("n3")).await?;
     cluster.settle(LIMIT).await?;
     measured("return to Patroni", &writer, hand_back(&mut cluster, &mut patroni)).await?;
@@ -168,6 +193,9 @@ async fn main() -> Result<()> {
     let lost = acks.iter().filter(|ack| !rows.contains(ack.id.to_string().as_str())).count();
     println!("{lost} of {} acknowledged writes are lost", acks.len());
     ensure!(lost == 0);
+    let received = subscriber.has_rows_of(|sql| patroni.nodes[2].psql(sql), LIMIT).await?;
+    println!("the subscriber has all {received} rows");
+    drop(subscriber);
     patroni.nodes.iter_mut().try_for_each(Node::stop_patroni)?;
     cluster.check_logs()
 }

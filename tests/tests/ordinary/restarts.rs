@@ -1,0 +1,88 @@
+//! Changes that take effect at the next start or the next handshake, and restarts of several members.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use howdah_tests::cluster::printed;
+use howdah_tests::{Cluster, Options, keys, wait_for};
+use nix::sys::signal::Signal;
+
+use super::{LIMIT, edit_config, event, refusal, superuser_gets};
+
+const STARTED: &str = "SELECT pg_postmaster_start_time()";
+
+fn schedule_restart(cluster: &Cluster) -> Result<()> {
+    let at = printed(Command::new("date").args(["-u", "-d", "6 seconds", "+%FT%TZ"]))?;
+    cluster.howdah(&["restart", "--yes", "--scheduled", &at]).map(drop)
+}
+
+#[tokio::test]
+async fn no_member_is_stopped_until_the_previous_one_serves_again() -> Result<()> {
+    let cluster = Cluster::healthy("restarts", Options::default()).await?;
+    let text = refusal(&cluster, &["edit-config", "--yes", "-p", "shared_buffers=7TB"])?;
+    ensure!(text.contains("would not start"), "{text}");
+    // The standbys get the lower limit only if they restart after the leader.
+    edit_config(&cluster, &["-p", "max_worker_processes=5"])?;
+    schedule_restart(&cluster)?;
+    for member in &cluster.members {
+        superuser_gets(member, "SHOW max_worker_processes", "5").await?;
+    }
+    let leader = cluster.settle(LIMIT).await?;
+
+    let first = usize::from(leader == 0);
+    let others = || [leader, 3 - leader - first].map(|it| cluster.members[it].psql(STARTED).ok());
+    let before = others();
+    for member in &cluster.members {
+        member.psql("ALTER SYSTEM SET shared_preload_libraries = missing")?;
+    }
+    let text = refusal(&cluster, &["restart", "--yes"])?;
+    ensure!(text.contains("Not restarted, because"), "{text}");
+    schedule_restart(&cluster)?;
+    cluster.wait_for_problem(0, "was not carried out", LIMIT).await?;
+    event(&cluster, "skipped, because the restart of").await?;
+    ensure!(others() == before && before.iter().all(Option::is_some));
+    cluster.passed();
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_foreign_ca_an_override_and_a_copy_that_hangs_are_survived() -> Result<()> {
+    let mut cluster = Cluster::new("foreign-ca", Options::default())?;
+    cluster.members[2].parameters = "  basebackup: {max-rate: 8M}\n".into();
+    cluster.configure()?;
+    cluster.start_all().await?;
+    ensure!(cluster.members.iter().all(|it| it.copies() <= 1), "a first copy was repeated");
+    super::switch_over(&cluster, 0).await?;
+    let (leader, other) = (&cluster.members[0], cluster.test_env.dir.join("other"));
+    leader.psql("ALTER SYSTEM SET shared_buffers = '20MB'")?;
+    fs::create_dir(&other)?;
+    keys::authority(&other)?;
+    for member in &cluster.members {
+        fs::write(member.dir.join("tls/ca.crt"), fs::read(other.join("pki/ca.crt"))?)?;
+    }
+    for index in 0..3 {
+        cluster.wait_for_problem(index, "does not lead to a CA", LIMIT).await?;
+    }
+    cluster.wait_for_problem(0, "overrides the configured value of shared_buffers", LIMIT).await?;
+    cluster.howdah(&["restart", "--yes", "n1"])?;
+    cluster.settle(LIMIT).await?;
+
+    let reinit = || cluster.howdah_command(&["reinit", "--yes", "n3"]);
+    let _first = howdah_tests::process::KillOnDrop(reinit().spawn()?);
+    let sender = wait_for("a copy", LIMIT, || async {
+        let pid =
+            leader.psql("SELECT pid FROM pg_stat_progress_basebackup WHERE backup_streamed > 0")?;
+        pid.parse().context("none is running")
+    })
+    .await?;
+    leader.signal(sender, Signal::SIGSTOP)?;
+    wait_for("an operator can end the copy", LIMIT, || async { printed(&mut reinit()) }).await?;
+    cluster.settle(LIMIT).await?;
+    leader.signal(sender, Signal::SIGCONT)?;
+    ensure!(
+        !cluster.members[2].log().contains("has made no progress"),
+        "only the time limit has ended it"
+    );
+    cluster.check_logs()
+}
