@@ -241,9 +241,14 @@ fn a_presented_certificate_is_valid_until_its_ca_is_removed() {
     assert!(store.reload().unwrap());
     assert!(presented.is_valid());
     files::write(&paths.ca, &next, 0o644).unwrap();
+    assert!(store.reload().is_err(), "the member's own certificate still needs the old CA");
+    assert!(presented.is_valid());
+    let renewed = test.paths("next", "next", &identity, LIFETIME);
+    std::fs::copy(&renewed.cert, &paths.cert).unwrap();
+    std::fs::copy(&renewed.key, &paths.key).unwrap();
     assert!(store.reload().unwrap());
     assert!(!presented.is_valid());
-    files::write(&paths.ca, &ours, 0o644).unwrap();
+    files::write(&paths.ca, &format!("{ours}{next}"), 0o644).unwrap();
     assert!(store.reload().unwrap());
     assert!(presented.is_valid());
 }

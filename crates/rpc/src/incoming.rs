@@ -426,6 +426,9 @@ mod tests {
         let mut server = accepted.next().await.unwrap().unwrap();
         client.write_all(b"a").await.unwrap();
         assert_eq!(server.read_u8().await.unwrap(), b'a');
+        let renewed = store(&next, &dir.path().join("next"), Role::Member, "n1");
+        std::fs::copy(&renewed.paths().cert, &member.paths().cert).unwrap();
+        std::fs::copy(&renewed.paths().key, &member.paths().key).unwrap();
         let both = format!("{}{}", ours.cert(), next.cert());
         for (trusted, stays_open) in [(both.as_str(), true), (next.cert(), false)] {
             files::write(&member.paths().ca, trusted, 0o644).unwrap();
