@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::WallTime;
 use howdah_core::report::{MemberState, MemberStatus};
+use howdah_core::{Reason, WallTime};
 use howdah_node::NodeHandle;
 use howdah_postgres::hooks::Callback;
 use tokio::sync::Notify;
@@ -22,16 +22,28 @@ struct Reported {
     /// Whether the server was a standby, and when it started.
     server: Option<(bool, WallTime)>,
     is_stopped: bool,
+    is_restarting: bool,
 }
 
 impl Reported {
     fn update(&mut self, status: &MemberStatus) -> Option<Callback> {
+        // The server is down for a moment between the two halves of a restart.
+        let starts_next = matches!(
+            status.reason.known(),
+            Some(Reason::Probing | Reason::StartsStandby | Reason::RestartsInPlace(_))
+        );
+        self.is_restarting = match status.state {
+            MemberState::Restarting => true,
+            MemberState::Stopped => self.is_restarting && starts_next,
+            _ => false,
+        };
         let Some(started_at) = status.started_at.filter(|_| status.running) else {
             let is_down = matches!(
                 status.state,
                 MemberState::Stopped | MemberState::Copying | MemberState::Rewinding
             );
-            let has_stopped = is_down && self.server.is_some() && !self.is_stopped;
+            let has_stopped =
+                is_down && !self.is_restarting && self.server.is_some() && !self.is_stopped;
             self.is_stopped |= has_stopped;
             return has_stopped.then_some(Callback::Stop);
         };
