@@ -329,10 +329,9 @@ async fn traffic_between_members_is_encrypted() -> Result<()> {
     let encrypted = cluster.members[first].psql(sql)?;
     ensure!(encrypted == "2", "{encrypted} instead of 2 standbys stream through TLS");
     // Cause a failover after which the old primary is rewound, then a switchover and a copy. To let the WAL
-    // diverge, disconnect the standbys first.
-    for index in (0..3).filter(|index| *index != first) {
-        cluster.members[index].psql("ALTER SYSTEM SET primary_conninfo = ''")?;
-        cluster.members[index].psql("SELECT pg_reload_conf()")?;
+    // diverge, suspend its senders first.
+    for pid in cluster.members[first].psql("SELECT pid FROM pg_stat_replication")?.lines() {
+        cluster.members[first].signal(pid.parse()?, nix::sys::signal::Signal::SIGSTOP)?;
     }
     write(&cluster, first)?;
     cluster.members[first].kill_processes();
