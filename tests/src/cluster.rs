@@ -461,7 +461,7 @@ impl Cluster {
     ) -> Result<String> {
         wait_for(&format!("problem of {}: {text}", self.members[member].name), limit, || async {
             let status = self.status().await?;
-            let reported = &status.members[member];
+            let reported = status.members.get(member).context("it has not joined yet")?;
             let found = reported.troubles.iter().find(|problem| problem.contains(text));
             found.cloned().with_context(|| {
                 format!("its problems are {:?}; its state: {}", reported.troubles, reported.reason)
@@ -473,7 +473,8 @@ impl Cluster {
     pub async fn wait_for_no_problem(&self, member: usize, limit: Duration) -> Result<()> {
         wait_for("the member has no problems", limit, || async {
             let status = self.status().await?;
-            ensure!(status.members[member].troubles.is_empty(), "{:?}", status.members[member]);
+            let reported = status.members.get(member).context("it has not joined yet")?;
+            ensure!(reported.troubles.is_empty(), "{reported:?}");
             Ok(())
         })
         .await

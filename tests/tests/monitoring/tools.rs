@@ -166,6 +166,10 @@ async fn drills_are_measured_notified_and_reported() -> Result<()> {
     ensure!(leader.psql("ALTER ROLE missing\nPASSWORD 'hunter2'").is_err());
     until_shown("does not exist", || cluster.howdah(&["logs", &leader.name])).await?;
     check_report(&cluster)?;
+    // The failed script would take the place of the summary's other lines.
+    cluster.members[1].parameters.clear();
+    cluster.configure()?;
+    cluster.howdah(&["reload"])?;
     use_top(&mut cluster).await?;
     for part in [
         &format!("POST {HOOK} "),
