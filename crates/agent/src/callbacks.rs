@@ -14,6 +14,8 @@ use tokio::task::JoinHandle;
 const GRACE: Duration = Duration::from_secs(1);
 /// How long the agent waits for the last callback when it ends.
 const FINISH_LIMIT: Duration = Duration::from_secs(5);
+/// How long the callback for a start or a new role waits until the server admits clients, so that it can connect.
+const ADMISSION_LIMIT: Duration = Duration::from_secs(5);
 const RUN_LIMIT: Duration = Duration::from_secs(3600);
 
 /// What the callbacks have been told.
@@ -34,6 +36,13 @@ impl Reported {
         );
         self.is_restarting = match status.state {
             MemberState::Restarting => true,
+            _ if matches!(
+                status.reason.known(),
+                Some(Reason::RestartsToLoadSlot | Reason::RestartsWithHigherLimits)
+            ) =>
+            {
+                true
+            }
             MemberState::Stopped => self.is_restarting && starts_next,
             _ => false,
         };
@@ -95,6 +104,12 @@ async fn watch(node: &Arc<NodeHandle>, agent_ends: &Notify) {
             Ok(()) = configured.changed() => (Some(Callback::Reload), &mut of_reload),
             () = agent_ends.notified() => break,
         };
+        if matches!(callback, Some(Callback::Start | Callback::Restart | Callback::RoleChange)) {
+            // Another receiver, so that the next change is not missed.
+            let mut status = node.statuses.own_changes();
+            let admits = status.wait_for(|it| it.admits_clients || !it.running);
+            let _ = tokio::time::timeout(ADMISSION_LIMIT, admits).await;
+        }
         if let Some(callback) = callback {
             begin(node, callback, reported.role(), running).await;
         }
@@ -162,5 +177,29 @@ mod tests {
                 reported.update(&status).map(|it| format!("{} {}", it.name(), reported.role()));
             assert_eq!(found.unwrap_or_default(), expected, "{status:?}");
         }
+    }
+
+    #[test]
+    fn an_automatic_restart_is_no_stop() {
+        let mut reported = Reported { server: Some((true, WallTime(1))), ..Reported::default() };
+        let steps = [
+            (MemberState::Stopping, Reason::RestartsToLoadSlot, None),
+            (MemberState::Stopped, Reason::Probing, None),
+            (MemberState::Starting, Reason::StartsStandby, None),
+            (MemberState::Running, Reason::Probing, Some(WallTime(2))),
+        ];
+        let called = steps.into_iter().filter_map(|(state, reason, started_at)| {
+            let (reason, running) =
+                (howdah_core::report::Reported::Known(reason), started_at.is_some());
+            reported.update(&MemberStatus {
+                state,
+                reason,
+                running,
+                in_recovery: true,
+                started_at,
+                ..Default::default()
+            })
+        });
+        assert_eq!(called.collect::<Vec<_>>(), [Callback::Restart]);
     }
 }

@@ -18,9 +18,10 @@ use howdah_config::Config;
 use howdah_core::Problem;
 use howdah_core::problem::Validity;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::{Authorities, ProblemKind};
 use howdah_node::NodeHandle;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
+use howdah_pki::tls_store::{Loaded, TlsStoreError};
 use howdah_pki::{Identity, Renewal, Role, TlsStore, check};
 use howdah_postgres::local::LocalPostgres;
 
@@ -113,8 +114,13 @@ impl CertificateKeeper {
     async fn reload(&mut self) -> Result<(), String> {
         let (tls_store, renewal) = (self.tls_store.clone(), self.renewal.clone());
         // The files are small, but their disk can hang.
-        let read =
-            move || (tls_store.reload(), renewal.as_ref().map(file_stamps).unwrap_or_default());
+        let node = self.node.clone();
+        let read = move || {
+            (
+                reload_with_others(&tls_store, &node),
+                renewal.as_ref().map(file_stamps).unwrap_or_default(),
+            )
+        };
         let read = tokio::task::spawn_blocking(read).await;
         let failed_before =
             std::mem::replace(&mut self.load_failed, !matches!(read, Ok((Ok(_), _))));
@@ -209,6 +215,27 @@ impl CertificateKeeper {
         self.last_attempt = Some(RenewalAttempt { at: wall_clock(), why, files });
         problem
     }
+}
+
+/// Loads changed files only if most members accept their CAs, or will do so with the files that they have.
+fn reload_with_others(tls_store: &TlsStore, node: &NodeHandle) -> Result<bool, TlsStoreError> {
+    let mut in_files = None;
+    let result = tls_store.reload_if(|fresh| {
+        let refusing = node.with_view(|view| view.members_refusing(in_files.insert(authorities(fresh))));
+        refusing.is_empty().then_some(()).ok_or_else(|| {
+            let members = howdah_core::message::list(&refusing);
+            format!("the files of {members} have other CAs, so this member would be cut off; all members must trust a CA before one uses it")
+        })
+    });
+    node.statuses
+        .publish_authorities(in_files.unwrap_or_else(|| authorities(&tls_store.current())));
+    result
+}
+
+fn authorities(loaded: &Loaded) -> Authorities {
+    let all = check::authorities(loaded);
+    let issuers = all.iter().filter(|(_, is_issuer)| *is_issuer).map(|(hash, _)| *hash).collect();
+    Authorities { trusted: all.into_iter().map(|(hash, _)| hash).collect(), issuers }
 }
 
 fn file_stamps(renewal: &Renewal) -> FileStamps {

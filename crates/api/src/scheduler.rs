@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use howdah_core::command::Unschedule;
 use howdah_core::operation::{Operation, OperationError, Success};
-use howdah_core::report::{ProblemKind, ProblemStore as _};
+use howdah_core::report::{ClusterView, ProblemKind, ProblemStore as _, uncopied_slots};
 use howdah_core::schedule::{MAX_DELAY_MS, Plan, Scheduled};
-use howdah_core::{Problem, level};
+use howdah_core::{MemberName, Problem, level};
 use howdah_node::{NodeHandle, Proposer, clock};
 use howdah_pki::Role;
 use howdah_postgres::local::LocalPostgres;
@@ -44,12 +44,13 @@ pub(crate) async fn run(node: Arc<NodeHandle>) {
     }
 }
 
-/// Removes the entries from the schedule. The member that gets the first one carries out all.
+/// Removes the entries from the schedule, and returns them. It begins with the last, because the next member would
+/// otherwise become the first of the group, and claim the rest.
 async fn claim(node: &NodeHandle, group: Vec<&Scheduled>) -> Vec<Scheduled> {
     let mut claimed = Vec::new();
-    for entry in group {
+    for entry in group.into_iter().rev() {
         match node.apply(Unschedule(entry.clone()), Proposer::Member).await {
-            Ok(_) => claimed.push(entry.clone()),
+            Ok(_) => claimed.insert(0, entry.clone()),
             Err(_) if claimed.is_empty() => break,
             Err(_) => {}
         }
@@ -98,10 +99,24 @@ async fn carry_out(node: &Arc<NodeHandle>, entries: Vec<Scheduled>) {
             perform(node, Skipped { operation: entry.operation(), why: why.clone() }).await;
         }
     } else if let [Scheduled { member, plan: Plan::Switchover { candidate }, .. }] = &entries[..] {
-        let (leader, candidate) = (member.0.clone(), candidate.clone().unwrap_or_default().0);
-        perform(node, SwitchoverRequest { leader, candidate, ..Default::default() }).await;
+        switch_over(node, member, candidate.as_ref()).await;
     } else {
         restarts::run(node, &entries).await;
+    }
+}
+
+/// No operator is present who could accept the loss of a slot.
+async fn switch_over(node: &Arc<NodeHandle>, leader: &MemberName, candidate: Option<&MemberName>) {
+    let uncopied =
+        |view: &ClusterView<'_>| uncopied_slots(&view.switchover_checks(Some(leader), candidate).0);
+    let limit = Duration::from_millis(MAX_DELAY_MS);
+    node.wait_until(limit, |view| uncopied(view).is_none().then_some(())).await;
+    let (leader, candidate) = (leader.0.clone(), candidate.map(|it| it.0.clone()));
+    if let Some(why) = node.with_view(uncopied).map(OperationError::MayLoseSlots) {
+        perform(node, Skipped { operation: Operation::Switchover { candidate }, why }).await;
+    } else {
+        let candidate = candidate.unwrap_or_default();
+        perform(node, SwitchoverRequest { leader, candidate, ..Default::default() }).await;
     }
 }
 

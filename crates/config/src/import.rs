@@ -40,6 +40,7 @@ pub fn import(sources: &Sources, partners: &[String]) -> Result<Imported, Config
     as_before::remove_ignored(&mut root, &report);
     let unchanged = sections::read(&sources.named, &root, &new_report());
     let running = if sources.ask_postgres { unchanged.running_server() } else { Ok(None) };
+    as_before::remove_awaited_slots(&mut root, &unchanged, &report);
     let added =
         as_before::add(&mut root, &unchanged, running.as_ref().ok().and_then(Option::as_ref));
     if sources.ask_postgres {

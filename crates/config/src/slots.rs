@@ -12,7 +12,18 @@ pub(super) fn read(dcs: &Section<'_>) -> BTreeMap<String, PermanentSlot> {
     let mut slots = BTreeMap::new();
     let section = dcs.section("slots");
     for entry in section.entries {
+        let cluster_type = entry.node.at(&["cluster_type"]).and_then(Node::text);
         match slot(entry) {
+            // Nothing would use it, so it would only retain WAL.
+            Ok(PermanentSlot::Physical) if cluster_type.as_deref() == Some("standby") => {
+                let what = "has no effect, because it is only for a standby cluster";
+                section.report.not_needed(
+                    &entry.place,
+                    &section.path(&entry.key),
+                    what,
+                    "remove it",
+                );
+            }
             Ok(slot) => drop(slots.insert(entry.key.clone(), slot)),
             Err((what, remedy)) => {
                 section.report.fail_check(&entry.place, &section.path(&entry.key), what, remedy);

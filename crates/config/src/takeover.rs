@@ -7,6 +7,7 @@ use std::path::Path;
 
 use howdah_core::settings::PermanentSlot;
 use howdah_postgres::running::{Access, Running};
+use howdah_postgres::slots::is_free_name;
 use howdah_postgres::{judge, sockets};
 
 use crate::reader::one_line;
@@ -40,7 +41,7 @@ impl Config {
     pub(super) fn compare(&self, running: &Result<Option<Running>, String>) -> Vec<Finding> {
         match running {
             Ok(None) => Vec::new(),
-            Ok(Some(running)) => [parameters::findings, lost_sockets, access, slots]
+            Ok(Some(running)) => [parameters::findings, lost_sockets, access, slots, awaited_slots]
                 .into_iter()
                 .flat_map(|find| find(self, running))
                 .collect(),
@@ -175,4 +176,23 @@ fn slots(config: &Config, running: &Running) -> Vec<Finding> {
         ));
     }
     found
+}
+
+pub(super) const AWAITED_SLOTS: &str = "synchronized_standby_slots";
+
+/// Whether this value of [`AWAITED_SLOTS`] names a slot that no standby uses after a takeover.
+pub(super) fn awaits_unused_slot(config: &Config, value: &str) -> bool {
+    let mut names = value.split(',').map(|it| it.trim().trim_matches('"'));
+    names.any(|it| is_free_name(it) && !config.bootstrap.settings.slots.contains_key(it))
+}
+
+fn awaited_slots(config: &Config, running: &Running) -> Vec<Finding> {
+    let (key, parameters) = (format!("postgresql.parameters.{AWAITED_SLOTS}"), config.parameters());
+    let configured = parameters.get(AWAITED_SLOTS).map(String::as_str);
+    let value = configured.or(running.value(AWAITED_SLOTS)).unwrap_or_default();
+    let what = "names slots that the members no longer use, for which logical consumers would wait forever";
+    let remedy = "remove it, also from ALTER SYSTEM and your own files; with synchronous_mode, Howdah maintains it";
+    let finding =
+        Finding { fails_check: configured.is_some(), ..config.warning(&key, what, remedy) };
+    awaits_unused_slot(config, value).then_some(finding).into_iter().collect()
 }

@@ -2,7 +2,7 @@
 
 mod check;
 
-pub use check::{Check, Found, PossibleLoss, Precondition};
+pub use check::{Check, Found, PossibleLoss, Precondition, Unhealthy};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::Task;
@@ -364,13 +364,15 @@ pub enum OperationError {
         cause: Diagnostic,
     },
     /// A drill needs a cluster in which all members are running, and nothing else is in progress.
-    NotHealthy,
+    NotHealthy(Unhealthy),
     /// A failover drill could lose the commits of other clients.
     MayLoseCommits,
     /// The new leader lacks this many acknowledged commits of a drill.
     CommitsLost(u64),
     /// A scheduled restart was skipped, because this member does not serve again after its own.
     AwaitedRestart(MemberName),
+    /// A drill or a scheduled switchover would lose these logical slots.
+    MayLoseSlots(Vec<String>),
 }
 
 levels!(enum OperationError {
@@ -383,7 +385,10 @@ levels!(enum OperationError {
         LeaderUnchanged, JobFailed { job }, TimedOut { waiting_for }, ClientDisconnected,
         Interrupted,
     ],
-    V0_3_0: [Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost, AwaitedRestart],
+    V0_3_0: [
+        Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost, AwaitedRestart,
+        MayLoseSlots,
+    ],
 });
 
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
@@ -480,7 +485,8 @@ impl OperationError {
             Self::CandidateNotReady { .. } => "candidate_not_ready",
             Self::RestartCondition(_)
             | Self::Membership(_)
-            | Self::NotHealthy
+            | Self::NotHealthy(_)
+            | Self::MayLoseSlots(_)
             | Self::AwaitedRestart(_)
             | Self::MayLoseCommits => "condition",
             Self::CommitsLost(_) => "commits_lost",

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use howdah_core::report::{MemberStatus, ProxyReport, ReceivedStatus};
+use howdah_core::report::{Authorities, MemberStatus, ProxyReport, ReceivedStatus};
 use howdah_core::{BootInstant, Epoch, MemberName};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -35,11 +35,15 @@ pub struct StatusStore {
 }
 
 impl StatusStore {
-    /// Publishes this member's status, except for the report of the proxy. The other members receive it if it has
+    /// Publishes this member's status, except for the report of the proxy and the CAs. The other members receive it if it has
     /// changed.
     pub fn publish(&self, status: MemberStatus) {
         self.own.send_if_modified(|known| {
-            let status = MemberStatus { proxy: known.proxy, ..status };
+            let status = MemberStatus {
+                proxy: known.proxy,
+                authorities: known.authorities.clone(),
+                ..status
+            };
             let has_changed = **known != status;
             if has_changed {
                 *known = Arc::new(status);
@@ -56,6 +60,16 @@ impl StatusStore {
             let has_changed = proxy != known.proxy;
             if has_changed {
                 Arc::make_mut(known).proxy = proxy;
+            }
+            has_changed
+        });
+    }
+
+    pub fn publish_authorities(&self, authorities: Authorities) {
+        self.own.send_if_modified(|known| {
+            let has_changed = known.authorities.as_ref() != Some(&authorities);
+            if has_changed {
+                Arc::make_mut(known).authorities = Some(authorities);
             }
             has_changed
         });

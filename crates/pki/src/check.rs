@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustls::client::danger::ServerCertVerifier as _;
-use rustls::pki_types::{ServerName, UnixTime};
-use rustls::{CertificateError, Error};
+use rustls::pki_types::{ServerName, TrustAnchor, UnixTime};
+use rustls::{CertificateError, Error, RootCertStore};
 
 use crate::certificate_info::wall_clock;
 use crate::tls_store::{Loaded, TlsStoreError, content};
@@ -29,21 +29,41 @@ pub fn own_chain(store: &TlsStore) -> Result<(), TlsStoreError> {
     chain(store.paths(), &store.current())
 }
 
-pub(crate) fn chain(paths: &Paths, loaded: &Loaded) -> Result<(), TlsStoreError> {
-    let Some((own, between)) = loaded.chain.split_first() else { return Ok(()) };
-    // A certificate that is not valid yet is reported elsewhere.
+/// A hash of the name and key of each trusted CA, and whether the own certificate leads to that CA.
+pub fn authorities(loaded: &Loaded) -> Vec<(u64, bool)> {
+    let describe = |ca: &TrustAnchor<'static>| {
+        let digest = ring::digest::digest(
+            &ring::digest::SHA256,
+            &[&*ca.subject, &*ca.subject_public_key_info].concat(),
+        );
+        let hash = digest.as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes);
+        (hash, as_server(loaded, Arc::new(RootCertStore { roots: vec![ca.clone()] })).is_ok())
+    };
+    loaded.roots.roots.iter().map(describe).collect()
+}
+
+/// A certificate that is not valid yet is reported elsewhere.
+fn time_of_check(loaded: &Loaded) -> UnixTime {
     let since = wall_clock().max(loaded.cert.not_before).duration_since(SystemTime::UNIX_EPOCH);
-    let now = UnixTime::since_unix_epoch(since.unwrap_or_default());
+    UnixTime::since_unix_epoch(since.unwrap_or_default())
+}
+
+fn as_server(loaded: &Loaded, roots: Arc<RootCertStore>) -> Result<(), Error> {
+    let (own, between) = loaded.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let server = ServerVerifier {
-        roots: loaded.roots.clone(),
+        roots,
         scope: loaded.identity.scope.clone(),
         provider: Arc::new(rustls::crypto::ring::default_provider()),
     };
     // Members do not compare the host name.
     let host = ServerName::from(std::net::Ipv4Addr::LOCALHOST);
-    let as_client = loaded.client_verifier.verify_client_cert(own, between, now).map(drop);
-    let as_server = server.verify_server_cert(own, between, &host, &[], now).map(drop);
-    as_client.and(as_server).map_err(|error| {
+    server.verify_server_cert(own, between, &host, &[], time_of_check(loaded)).map(drop)
+}
+
+pub(crate) fn chain(paths: &Paths, loaded: &Loaded) -> Result<(), TlsStoreError> {
+    let Some((own, between)) = loaded.chain.split_first() else { return Ok(()) };
+    let as_client = loaded.client_verifier.verify_client_cert(own, between, time_of_check(loaded));
+    as_client.and(as_server(loaded, loaded.roots.clone())).map_err(|error| {
         let why = match &error {
             // The signature is wrong if another CA has the same name.
             Error::InvalidCertificate(

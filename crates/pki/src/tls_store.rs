@@ -184,6 +184,17 @@ impl TlsStore {
     /// # Errors
     /// If the files are invalid; the previous ones remain in use.
     pub fn reload(&self) -> Result<bool, TlsStoreError> {
+        self.reload_if(|_| Ok(()))
+    }
+
+    /// Like [`Self::reload`], but `accept` can refuse valid files that have changed.
+    ///
+    /// # Errors
+    /// Also its message.
+    pub fn reload_if(
+        &self,
+        accept: impl FnOnce(&Loaded) -> Result<(), String>,
+    ) -> Result<bool, TlsStoreError> {
         let (fresh, current) = (load(&self.paths)?, self.current());
         // The key must match the certificate, so it need not be compared as well.
         if fresh.texts.0[..2] == current.texts.0[..2] {
@@ -203,6 +214,7 @@ impl TlsStore {
         if check::chain(&self.paths, &current).is_ok() {
             check::chain(&self.paths, &fresh)?;
         }
+        accept(&fresh).map_err(|why| content(&self.paths.ca, &why))?;
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(fresh);
         Ok(true)
     }

@@ -139,6 +139,33 @@ async fn all_have_slot(patroni: &Patroni) -> Result<()> {
     .await
 }
 
+/// The last step of the return to Patroni.
+async fn copies_advance_again(patroni: &Patroni) -> Result<()> {
+    let primary = &patroni.nodes[2];
+    if primary.psql("SELECT current_setting('server_version_num')::int >= 170000")? == "t" {
+        patroni.patronictl(&[
+            "edit-config",
+            "--force",
+            "-p",
+            "sync_replication_slots=on",
+            "-p",
+            "hot_standby_feedback=on",
+        ])?;
+    }
+    let end = primary.psql("SELECT pg_current_wal_flush_lsn()")?;
+    let has_passed = format!(
+        "SELECT confirmed_flush_lsn > '{end}' FROM pg_replication_slots WHERE slot_name = 'cdc'"
+    );
+    wait_for("the copies of the slot advance", LIMIT, || async {
+        primary.psql("CHECKPOINT")?;
+        for node in &patroni.nodes {
+            ensure!(node.psql(&has_passed)? == "t", "not on {}", node.name);
+        }
+        Ok(())
+    })
+    .await
+}
+
 fn main() -> Result<()> {
     let net = Net::new(3)?;
     // The threads of the runtime inherit the network.
@@ -178,6 +205,12 @@ async fn run(net: &Net) -> Result<()> {
     patroni.nodes.iter().zip(&before).try_for_each(|(node, before)| site::compare(node, before))?;
     site::check_patroni(&patroni.nodes[1], &patroni.nodes[0])?;
     println!("check_patroni reports OK");
+    cluster.howdah(&["edit-config", "--yes", "-p", "work_mem=null"])?;
+    wait_for("a removed parameter has its default", LIMIT, || async {
+        ensure!(patroni.nodes[0].psql("SHOW work_mem")? == "4MB");
+        Ok(())
+    })
+    .await?;
     measured("switchover with Howdah", &writer, cluster.switchover("n3")).await?;
     cluster.settle(LIMIT).await?;
     measured("return to Patroni", &writer, hand_back(&mut cluster, &mut patroni)).await?;
@@ -195,6 +228,7 @@ async fn run(net: &Net) -> Result<()> {
     ensure!(lost == 0);
     let received = subscriber.has_rows_of(|sql| patroni.nodes[2].psql(sql), LIMIT).await?;
     println!("the subscriber has all {received} rows");
+    copies_advance_again(&patroni).await?;
     drop(subscriber);
     patroni.nodes.iter_mut().try_for_each(Node::stop_patroni)?;
     cluster.check_logs()

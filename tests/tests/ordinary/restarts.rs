@@ -1,9 +1,11 @@
 //! Changes that take effect at the next start or the next handshake, and restarts of several members.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use howdah_pki::Role;
 use howdah_tests::cluster::printed;
 use howdah_tests::{Cluster, Options, keys, wait_for};
 use nix::sys::signal::Signal;
@@ -21,6 +23,9 @@ fn schedule_restart(cluster: &Cluster) -> Result<()> {
 async fn no_member_is_stopped_until_the_previous_one_serves_again() -> Result<()> {
     let cluster = Cluster::healthy("restarts", Options::default()).await?;
     let text = refusal(&cluster, &["edit-config", "--yes", "-p", "shared_buffers=7TB"])?;
+    ensure!(text.contains("would not start"), "{text}");
+    let text =
+        refusal(&cluster, &["edit-config", "--yes", "-p", "max_locks_per_transaction=2000000000"])?;
     ensure!(text.contains("would not start"), "{text}");
     // The standbys get the lower limit only if they restart after the leader.
     edit_config(&cluster, &["-p", "max_worker_processes=5"])?;
@@ -46,6 +51,46 @@ async fn no_member_is_stopped_until_the_previous_one_serves_again() -> Result<()
     Ok(())
 }
 
+/// n1 gets files that fit together, but not those of the others, which get their CA back.
+async fn replace_files_of_one_member(cluster: &Cluster, other: &Path) -> Result<()> {
+    let (env, first) = (&cluster.test_env, &cluster.members[0]);
+    keys::issue(
+        &keys::authority(other)?,
+        Role::Member,
+        "n1",
+        &[&first.host],
+        &first.dir.join("tls"),
+        env.user,
+    )?;
+    for member in &cluster.members[1..] {
+        fs::write(member.dir.join("tls/ca.crt"), fs::read(env.dir.join("pki/ca.crt"))?)?;
+    }
+    cluster.wait_for_problem(0, "the files of n2, n3 have other CAs", LIMIT).await?;
+    cluster.wait_for_no_problem(1, LIMIT).await?;
+    let has_copy = |index: usize| {
+        cluster.members[index].data.with_extension("tls").join("last-valid").exists()
+    };
+    ensure!(has_copy(0) && !has_copy(1));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_server_starts_although_its_certificate_is_missing() -> Result<()> {
+    let cluster =
+        Cluster::healthy("no-certificate", Options { members: 1, ..Options::default() }).await?;
+    let (env, member) = (&cluster.test_env, &cluster.members[0]);
+    let dir = member.dir.join("own");
+    keys::issue(&keys::authority(&env.dir)?, Role::Member, "n1", &[&member.host], &dir, env.user)?;
+    let [cert, key] = [("cert", "crt"), ("key", "key")]
+        .map(|(name, it)| format!("ssl_{name}_file={}/tls.{it}", dir.display()));
+    edit_config(&cluster, &["-p", &cert, "-p", &key])?;
+    fs::remove_file(dir.join("tls.crt"))?;
+    cluster.howdah(&["restart", "--yes"])?;
+    cluster.wait_for_problem(0, "ssl_cert_file", LIMIT).await?;
+    superuser_gets(member, "SHOW ssl", "on").await?;
+    cluster.check_logs()
+}
+
 #[tokio::test]
 async fn a_foreign_ca_an_override_and_a_copy_that_hangs_are_survived() -> Result<()> {
     let mut cluster = Cluster::new("foreign-ca", Options::default())?;
@@ -67,6 +112,7 @@ async fn a_foreign_ca_an_override_and_a_copy_that_hangs_are_survived() -> Result
     cluster.wait_for_problem(0, "overrides the configured value of shared_buffers", LIMIT).await?;
     cluster.howdah(&["restart", "--yes", "n1"])?;
     cluster.settle(LIMIT).await?;
+    replace_files_of_one_member(&cluster, &other).await?;
 
     let reinit = || cluster.howdah_command(&["reinit", "--yes", "n3"]);
     let _first = howdah_tests::process::KillOnDrop(reinit().spawn()?);

@@ -38,6 +38,8 @@ async fn adopt_slot(cluster: &Cluster, leader: &Member) -> Result<Subscriber> {
     superuser_gets(leader, "SELECT active FROM pg_replication_slots WHERE slot_name = 'cdc'", "t")
         .await?;
     output_contains(cluster, &["doctor"], "consumers can miss changes: cdc").await?;
+    let text = refusal(cluster, &["drill", "switchover", "--yes"])?;
+    ensure!(text.contains("would lose the logical slots cdc"), "{text}");
     edit_config(cluster, &["--set", &format!("slots={}", subscriber::SLOTS)])?;
     subscriber::wait_for_copies(cluster, LIMIT).await?;
     cluster.settle(LIMIT).await?;
@@ -80,10 +82,7 @@ async fn permanent_slots_follow_the_leader() -> Result<()> {
     // One member is down while the slots are removed, and one slot is in use.
     cluster.members[leader].kill_processes();
     // That member may have been the Raft leader.
-    wait_for("the change is accepted", LIMIT, || async {
-        cluster.howdah(&["edit-config", "--yes", "--set", "slots=null"])
-    })
-    .await?;
+    cluster.howdah(&["edit-config", "--yes", "--set", "slots=null"])?;
     cluster.wait_for_problem((leader + 1) % 3, "is still in use", LIMIT).await?;
     drop(subscriber);
     cluster.start(leader)?;
@@ -118,10 +117,17 @@ async fn a_slot_waits_for_its_wal_level_and_for_transactions_and_then_keeps_that
 
     // Undoing a wrong definition leaves the slot of that name alone.
     primary.psql("SELECT pg_create_logical_replication_slot('by_hand', 'pgoutput')")?;
-    edit_config(&cluster, &["--set", "slots.by_hand.type=physical"])?;
+    edit_config(
+        &cluster,
+        &["--set", "slots.by_hand={type: logical, database: postgres, plugin: other}"],
+    )?;
+    output_contains(&cluster, &["switchover", "--dry-run"], "can miss changes: by_hand").await?;
     edit_config(&cluster, &["--set", "slots.by_hand=null", "--set", "slots.late=null"])?;
     let left = "SELECT slot_name FROM pg_replication_slots WHERE slot_name IN ('by_hand', 'late')";
     superuser_gets(primary, left, "by_hand").await?;
+
+    primary.psql("ALTER SYSTEM SET hot_standby_feedback = off")?;
+    cluster.wait_for_problem(leader, "value of hot_standby_feedback", LIMIT).await?;
 
     cluster.members[leader].parameters = "    wal_level: replica\n".into();
     cluster.configure()?;

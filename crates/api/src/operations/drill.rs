@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use howdah_core::command::RecordDrill;
 use howdah_core::journal::{Drill, DrillKind, Term};
-use howdah_core::operation::{Check, Operation, OperationError, Step, Success, WaitingFor};
+use howdah_core::operation::{
+    Check, Operation, OperationError, Step, Success, Unhealthy, WaitingFor,
+};
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::{ClusterView, MemberReport, MemberState, first_unmet};
-use howdah_core::{ClusterState, level, millis};
+use howdah_core::{BootInstant, ClusterState, level, millis};
 use howdah_node::{Seen, clock};
 use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::control::{DrillRequest, SwitchoverRequest};
@@ -51,21 +53,27 @@ impl RunDrill {
         view.drill_checks(self.kind, self.allow_data_loss)
     }
 
-    /// The first checks have used statuses of members that may have failed since then.
-    async fn check_with_new_statuses(&self, run: &Run, from: &Term) -> Result<(), OperationError> {
-        let since = clock::boot();
-        let look = |view: &ClusterView<'_>| {
-            let is_new = |it: &MemberReport| it.state.is_up() && it.age <= view.now.since(since);
-            if serving(view).as_ref() != Some(from) {
-                Seen::Result(Err(OperationError::NotHealthy))
-            } else if view.report().all_members().all(is_new) {
-                Seen::Result(self.check(view))
-            } else {
-                Seen::Nothing
+    /// Waits a moment for the preconditions, because a standby reconnects, and commits wait, after each change of leader.
+    /// Only statuses that have arrived after `since` count.
+    async fn wait_until_fit(
+        &self,
+        run: &Run,
+        since: Option<BootInstant>,
+    ) -> Result<Term, OperationError> {
+        let check = |view: &ClusterView<'_>| {
+            first_unmet(&self.checks(view)).map_or(Ok(()), Err)?;
+            let is_old =
+                |it: &&MemberReport| since.is_some_and(|since| it.age > view.now.since(since));
+            let silent: Vec<_> =
+                view.report().all_members().filter(is_old).map(|it| it.name.clone()).collect();
+            if !silent.is_empty() {
+                return Err(OperationError::NotHealthy(Unhealthy::MembersDown(silent)));
             }
+            serving(view).ok_or(OperationError::NoLeader)
         };
-        let checked = run.node.follow(run.node.state().settings.ttl(), look).await;
-        checked.unwrap_or(Err(OperationError::NotHealthy))
+        let fit =
+            run.node.wait_until(run.node.state().settings.ttl(), |view| check(view).ok()).await;
+        fit.map_or_else(|| run.node.with_view(check), Ok)
     }
 
     /// Returns when another member accepts writes.
@@ -143,12 +151,8 @@ impl Perform for RunDrill {
         Some(Operation::Drill(self.kind))
     }
 
-    fn check(&self, view: &ClusterView<'_>) -> Result<(), OperationError> {
-        first_unmet(&self.checks(view)).map_or(Ok(()), Err)
-    }
-
     async fn perform(self, run: &Run) -> Outcome {
-        let from = run.node.with_view(serving).ok_or(OperationError::NoLeader)?;
+        let from = self.wait_until_fit(run, None).await?;
         let client = Client::start(run.node.clone(), self.postgres.clone());
         let commit_after = async |epoch| {
             let cause = |_| {
@@ -161,7 +165,10 @@ impl Perform for RunDrill {
         };
         commit_after(from.epoch).await?;
         run.step(Step::DrillWrites(from.leader.clone()));
-        self.check_with_new_statuses(run, &from).await?;
+        // A member may have failed since its last status.
+        if self.wait_until_fit(run, Some(clock::boot())).await? != from {
+            return Err(OperationError::NotHealthy(Unhealthy::LeaderChanges));
+        }
         let (began, started) = (clock::wall(), Instant::now());
         let changed = async {
             self.change_leader(run, &from).await?;

@@ -10,6 +10,7 @@ use howdah_core::operation::{AuditEnd, Operation, OperationError, Success};
 use howdah_core::{Audit, Command};
 use howdah_node::{NodeHandle, NotApplied, Proposer, clock};
 use howdah_rpc::access::Caller;
+use tokio::time::Instant;
 
 /// The entry of a command that has not ended.
 #[derive(Default)]
@@ -63,9 +64,18 @@ async fn record(node: &NodeHandle, command: impl Into<Command>) -> Result<(), No
     // The majority may be reachable again after a Raft election that is in progress.
     let limit =
         if node.log.status().quorum { timings.audit_entry } else { timings.election_max * 2 };
-    match node.propose(command, Proposer::Operator, limit).await {
-        // The end of an entry that the log does not have is rejected.
-        Ok(_) | Err(NotApplied::Rejected(_)) => Ok(()),
-        Err(why) => Err(why),
+    let (command, deadline) = (command.into(), Instant::now() + limit);
+    let mut first_error = None;
+    loop {
+        match node.propose(command.clone(), Proposer::Operator, deadline - Instant::now()).await {
+            // The end of an entry that the log does not have is rejected.
+            Ok(_) | Err(NotApplied::Rejected(_)) => return Ok(()),
+            // The Raft leader may just have failed. Both commands can be repeated.
+            Err(why @ NotApplied::Log(ProposeError::Unknown(_))) if Instant::now() < deadline => {
+                first_error.get_or_insert(why);
+                tokio::time::sleep(timings.heartbeat).await;
+            }
+            Err(why) => return Err(first_error.unwrap_or(why)),
+        }
     }
 }

@@ -25,7 +25,7 @@ pub struct DrillArgs {
     /// Show every precondition and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Run a failover drill although commits do not wait for a standby, so that the last ones can be lost
+    /// Run the drill although it can lose a logical slot, or commits that wait for no standby
     #[arg(long)]
     pub allow_data_loss: bool,
     /// Do not ask for confirmation

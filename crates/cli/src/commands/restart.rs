@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::message::list;
+use howdah_core::operation::Precondition;
 use howdah_core::report::{ClusterReport, MemberReport, RestartConditions, RestartOrder};
 use howdah_core::{Lsn, MemberName};
 use howdah_rpc::control::schedule_request::Operation;
-use howdah_rpc::control::{RestartRequest, SwitchoverRequest};
+use howdah_rpc::control::{Progress, RestartRequest, SwitchoverRequest};
 
 use super::act::{Confirm, confirm, follow, members_exist, say, show_cluster};
 use super::schedule;
@@ -90,6 +91,7 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
         let status = restarts.status().await?;
         let leads = status.is_leader(name);
         if args.rolling && leads && plan.lowered.is_none() && status.members.len() > 1 {
+            restarts.wait_for_copies().await?;
             restarts.switch_over(name, "").await?;
             restarts.wait_until_streaming(name, None).await?;
             former_leader = Some(name);
@@ -208,16 +210,29 @@ impl Restarts<'_> {
     /// In synchronous mode, a standby that streams must still become synchronous. It may also have to copy slots.
     async fn wait_until_candidate(&self, name: &str) -> Result<(), Failure> {
         wait_until(&format!("{name} cannot take over, or lacks a slot,"), async || {
-            let candidate = name.to_owned();
-            let request = SwitchoverRequest { candidate, dry_run: true, ..Default::default() };
-            let stream = client::reach(&self.endpoints).await?.client.switchover(request).await?;
-            let (step, status) = (stream.into_inner().message().await?, self.status().await?);
-            Ok(step.is_some_and(|it| {
-                it.done && super::switchover::losses(&it).len() <= status.left_behind.len()
-            }))
+            Ok(self.dry_run(name).await?.is_some_and(|it| it.done && !lacks_copy(&it)))
         })
         .await
     }
+
+    /// The switchover would lose a logical slot that no standby has copied yet.
+    async fn wait_for_copies(&self) -> Result<(), Failure> {
+        wait_until("no standby has a copy of each logical slot", async || {
+            Ok(!self.dry_run("").await?.is_some_and(|it| lacks_copy(&it)))
+        })
+        .await
+    }
+
+    async fn dry_run(&self, candidate: &str) -> Result<Option<Progress>, Failure> {
+        let candidate = candidate.to_owned();
+        let request = SwitchoverRequest { candidate, dry_run: true, ..Default::default() };
+        let stream = client::reach(&self.endpoints).await?.client.switchover(request).await?;
+        Ok(stream.into_inner().message().await?)
+    }
+}
+
+fn lacks_copy(dry_run: &Progress) -> bool {
+    dry_run.checks.iter().any(|check| check.name == Precondition::SlotCopies.to_string())
 }
 
 fn stopped(why: &str) -> Failure {

@@ -72,8 +72,9 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
 
 /// The slots and tables that are lost according to this dry run.
 pub(super) fn losses(dry_run: &Progress) -> Vec<&str> {
+    use Precondition::{LogicalSlots, PhysicalSlots, SlotCopies, UnloggedTables};
     let subjects =
-        [Precondition::LogicalSlots, Precondition::UnloggedTables].map(|it| it.to_string());
+        [LogicalSlots, SlotCopies, PhysicalSlots, UnloggedTables].map(|it| it.to_string());
     let checks = dry_run.checks.iter().filter(|check| subjects.contains(&check.name));
     checks.map(|check| check.detail.as_str()).collect()
 }

@@ -32,6 +32,25 @@ pub(super) fn remove_ignored(root: &mut Node, report: &Report) {
     }
 }
 
+/// The members' slots have other names in Howdah.
+pub(super) fn remove_awaited_slots(root: &mut Node, config: &Config, report: &Report) {
+    let path = ["bootstrap", "dcs", "postgresql", "parameters", takeover::AWAITED_SLOTS];
+    for path in [&path[..], &path[2..]] {
+        let is_void =
+            |node: &&Node| node.text().is_some_and(|it| takeover::awaits_unused_slot(config, &it));
+        if let Some(place) = root.at(path).filter(is_void).map(|node| node.place.clone()) {
+            root.remove(path);
+            let what = "is left out, because it names the slots of Patroni's members";
+            report.warn(
+                &place,
+                &path.join("."),
+                what,
+                "with synchronous_mode, Howdah maintains it",
+            );
+        }
+    }
+}
+
 /// Returns the remarks on what was added.
 pub(super) fn add(root: &mut Node, config: &Config, running: Option<&Running>) -> Vec<String> {
     let mut remarks = Vec::new();

@@ -49,7 +49,8 @@ fn the_settings_that_patroni_has_stored_replace_those_of_its_file() {
 #[test]
 fn the_result_has_the_effect_that_the_file_had_in_patroni() {
     let data = tempfile::tempdir().unwrap();
-    let stored = r#"{"ttl": 30, "postgresql": {"parameters": {"wal_level": "logical"}}}"#;
+    let stored = r#"{"ttl": 30, "slots": {"barman": {"type": "physical"}, "far": {"type": "physical", "cluster_type": "standby"}},
+        "postgresql": {"parameters": {"wal_level": "logical", "synchronized_standby_slots": "barman, n2"}}}"#;
     std::fs::write(data.path().join("patroni.dynamic.json"), stored).unwrap();
     let mut original = sources(&format!(
         "scope: main
@@ -78,6 +79,7 @@ postgresql:
     assert_eq!(own, ["archive_command=true", "checkpoint_timeout=30", "ssl_cert_file=/own.crt"]);
     let settings = &after.bootstrap.settings;
     assert_eq!((settings.ttl_ms, settings.parameters["wal_level"].as_str()), (5000, "logical"));
+    assert!(settings.slots.keys().eq(["barman"]) && settings.parameters.len() == 1, "{settings:?}");
     assert_eq!(after.postgresql.authentication.connection_options.len(), 2);
     assert!(after.postgresql.has_system_socket && after.restapi.anonymous.questions);
     assert_eq!(after.restapi.listen.to_string(), "0.0.0.0:8008");

@@ -238,7 +238,9 @@ impl ClusterState {
             events: old.events,
             ..Self::default()
         };
+        // The other data has its own slots.
         state.settings_history.slots_since.clear();
+        state.settings_history.slots.clear();
         state.record_event(group.index, group.now, &MemberName::default(), EventDetail::Refounded);
         state
     }

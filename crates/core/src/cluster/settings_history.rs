@@ -29,7 +29,7 @@ pub enum SlotState {
     /// A leader has had this logical slot, so a consumer may rely on it.
     Created,
     /// It is no longer in the settings, and these members may still have it.
-    Removed { is_logical: bool, left_on: BTreeSet<MemberName> },
+    Removed { definition: PermanentSlot, left_on: BTreeSet<MemberName> },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,8 +88,7 @@ impl SettingsHistory {
         members: &BTreeSet<MemberName>,
     ) {
         for (name, slot) in old.slots.iter().filter(|(name, _)| !new.slots.contains_key(*name)) {
-            let removed =
-                SlotState::Removed { is_logical: slot.is_logical(), left_on: members.clone() };
+            let removed = SlotState::Removed { definition: slot.clone(), left_on: members.clone() };
             self.slots.insert(name.clone(), removed);
         }
         for (name, slot) in new.slots.iter().filter(|(name, it)| old.slots.get(*name) != Some(it)) {

@@ -115,7 +115,7 @@ impl Member {
             inspected_in: local.inspected_in.filter(|_| is_new),
             candidacy: self.candidacy(&local),
             restart: match local.job {
-                Some(Job::Stop | Job::Restart) => Some(Restart::Begun),
+                Some(Job::Stop | Job::Restart | Job::Start) => Some(Restart::Begun),
                 _ => local.restart_due.map(|_| Restart::Due),
             },
             lacks_slot: server.is_some_and(|it| it.lacks_slot),

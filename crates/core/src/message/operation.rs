@@ -244,7 +244,8 @@ impl Display for OperationError {
             }
             Self::Membership(refusal) => write!(f, "refused: {refusal}"),
             Self::FailedOn { member, cause } => write!(f, "{member}: {cause}"),
-            Self::NotHealthy => f.write_str("refused: a drill needs a healthy cluster that takes no backup; --dry-run lists the conditions"),
+            Self::NotHealthy(why) => write!(f, "refused: a drill needs a healthy cluster, but {why}; --dry-run lists the conditions"),
+            Self::MayLoseSlots(slots) => write!(f, "refused: a change of leader would lose the logical slots {}; `howdah doctor` shows why", slots.join(", ")),
             Self::MayLoseCommits => f.write_str(
                 "refused: not all commits wait for a standby, so a failover can lose some; turn on synchronous_mode and synchronous_commit, or use --allow-data-loss",
             ),
@@ -357,6 +358,8 @@ impl Display for Precondition {
             Self::NoCommitAtRisk => "commits wait for a standby, or their loss is allowed",
             Self::PossibleLoss => "possible loss of data",
             Self::LogicalSlots => "logical slots",
+            Self::SlotCopies => "copies of logical slots",
+            Self::PhysicalSlots => "physical slots",
             Self::UnloggedTables => "unlogged tables",
             Self::Candidate(requirement) => match requirement {
                 Requirement::IsMember => "the candidate is a member",
@@ -383,6 +386,20 @@ impl Display for Precondition {
                 | Requirement::HasNotDiverged => "the candidate's data is valid",
             },
         })
+    }
+}
+
+impl Display for crate::operation::Unhealthy {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Self::NotWritable => f.write_str("it accepts no writes"),
+            Self::MaintenanceMode => f.write_str("maintenance mode is on"),
+            Self::BackupTask => f.write_str("a backup or a restore is running"),
+            Self::MembersDown(members) => {
+                write!(f, "these members are down or get no WAL: {}", list(members))
+            }
+            Self::LeaderChanges => f.write_str("its leader is changing"),
+        }
     }
 }
 

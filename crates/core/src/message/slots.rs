@@ -16,6 +16,18 @@ impl Display for LeftBehind {
                 "if {member} takes over, these slots are lost, because it has no copy of them: {}",
                 slots.join(", ")
             ),
+            Self::WalWith(member, slots) => write!(
+                f,
+                "if {member} takes over, the consumers of these slots can miss WAL, because it has no copy that begins \
+                 early enough: {}",
+                slots.join(", ")
+            ),
+            Self::UnknownWith(member) => {
+                write!(
+                    f,
+                    "{member} does not report its copies of the slots, so they may be lost if it takes over"
+                )
+            }
             Self::Unlogged(UnloggedTables { count: 1, example }) => {
                 write!(f, "the unlogged table {example} is empty on the new leader")
             }
@@ -32,6 +44,11 @@ pub(super) fn problem(slot: &str, what: &SlotProblem, f: &mut Formatter<'_>) -> 
             f,
             "this standby has no copy of the slot {slot}, which is lost if this member takes over: wait a minute while \
              the slot's consumer runs; docs/slots.md lists what else a copy needs"
+        ),
+        SlotProblem::CopyBeginsLate => write!(
+            f,
+            "this standby has no copy of the slot {slot} that begins early enough, so its consumer can miss WAL if this \
+             member takes over: let the consumer catch up, or remove the slot if nothing uses it"
         ),
         SlotProblem::Differs(found) => write!(
             f,

@@ -1,5 +1,7 @@
 //! The preconditions of an operation, as `--dry-run` lists them.
 
+use serde::{Deserialize, Serialize};
+
 use super::OperationError;
 use crate::eligibility::{Ineligible, Requirement};
 use crate::ids::MemberName;
@@ -36,6 +38,10 @@ pub enum Precondition {
     PossibleLoss,
     /// Not a condition: names the logical slots that stay on the old leader.
     LogicalSlots,
+    /// Names the logical slots that the candidate has not copied yet.
+    SlotCopies,
+    /// Not a condition: names the physical slots whose consumers can miss WAL.
+    PhysicalSlots,
     /// Not a condition: names the tables that are empty on the new leader.
     UnloggedTables,
 }
@@ -73,4 +79,15 @@ pub enum PossibleLoss {
     NothingWithLeader,
     /// Asynchronous replication.
     Asynchronous { allowed_bytes: u64 },
+}
+
+/// Why a cluster is not fit for a drill.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unhealthy {
+    NotWritable,
+    MaintenanceMode,
+    BackupTask,
+    /// These members do not run, or get no WAL.
+    MembersDown(Vec<MemberName>),
+    LeaderChanges,
 }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::problem::{Problem, SlotProblem};
 use super::{ClusterView, MemberStatus};
 use crate::MemberName;
+use crate::settings::PermanentSlot;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnloggedTables {
@@ -17,8 +18,12 @@ pub struct UnloggedTables {
 pub enum LeftBehind {
     /// No standby copies these logical slots.
     Slots(Vec<String>),
-    /// This candidate has no usable copy of these slots.
+    /// This candidate has no usable copy of these logical slots.
     SlotsWith(MemberName, Vec<String>),
+    /// This candidate does not retain all WAL that the consumers of these physical slots need.
+    WalWith(MemberName, Vec<String>),
+    /// This candidate is too old to report its copies.
+    UnknownWith(MemberName),
     Unlogged(UnloggedTables),
 }
 
@@ -30,10 +35,10 @@ impl ClusterView<'_> {
     ) -> Vec<LeftBehind> {
         let Some(leader) = self.last_status_of_leader() else { return Vec::new() };
         let not_copied = Some(leader.logical_slots.clone()).filter(|slots| !slots.is_empty());
-        let of_candidates = candidates.into_iter().filter_map(|name| {
-            let slots = self.slots_missing_on(self.recent_status(name)?);
-            (!slots.is_empty()).then(|| LeftBehind::SlotsWith(name.clone(), slots))
-        });
+        let of_candidates = candidates
+            .into_iter()
+            .filter_map(|name| Some(self.missing_on(name, self.recent_status(name)?)))
+            .flatten();
         let unlogged = leader.unlogged.clone().map(LeftBehind::Unlogged);
         not_copied.map(LeftBehind::Slots).into_iter().chain(of_candidates).chain(unlogged).collect()
     }
@@ -44,15 +49,71 @@ impl ClusterView<'_> {
             .members
             .get(self.me)
             .filter(|it| !it.tags.nofailover && self.own.is_standby())?;
-        let slot = self.slots_missing_on(self.own).into_iter().next()?;
-        Some(Problem::Slot { slot, what: SlotProblem::NoCopy })
+        let (slots, what) = match self.missing_on(self.me, self.own).into_iter().next()? {
+            LeftBehind::SlotsWith(_, slots) => (slots, SlotProblem::NoCopy),
+            LeftBehind::WalWith(_, slots) => (slots, SlotProblem::CopyBeginsLate),
+            _ => return None,
+        };
+        Some(Problem::Slot { slot: slots.into_iter().next()?, what })
     }
 
-    /// A member that does not report its copies is not known to have any.
-    fn slots_missing_on(&self, standby: &MemberStatus) -> Vec<String> {
+    fn missing_on(&self, name: &MemberName, standby: &MemberStatus) -> Vec<LeftBehind> {
         let leader = self.last_status_of_leader().filter(|it| it.is_primary());
-        let wanted = leader.and_then(|it| it.copied_slots.as_ref()).into_iter().flatten();
-        let has = |slot: &String| standby.copied_slots.as_ref().is_some_and(|it| it.contains(slot));
-        wanted.filter(|slot| !has(slot)).cloned().collect()
+        let Some(wanted) =
+            leader.and_then(|it| it.copied_slots.as_ref()).filter(|it| !it.is_empty())
+        else {
+            return Vec::new();
+        };
+        let Some(copies) = &standby.copied_slots else {
+            return vec![LeftBehind::UnknownWith(name.clone())];
+        };
+        let is_physical =
+            |slot: &String| self.state.settings.slots.get(slot) == Some(&PermanentSlot::Physical);
+        let (physical, logical): (Vec<_>, Vec<_>) =
+            wanted.difference(copies).cloned().partition(is_physical);
+        let logical = (!logical.is_empty()).then(|| LeftBehind::SlotsWith(name.clone(), logical));
+        let physical = (!physical.is_empty()).then(|| LeftBehind::WalWith(name.clone(), physical));
+        logical.into_iter().chain(physical).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::report::RaftStatus;
+    use crate::{BootInstant, ClusterState, LeaderRecord, LeaseState};
+
+    #[test]
+    fn a_missing_copy_is_distinguished_from_an_unknown_one() {
+        let (me, other): (MemberName, MemberName) = ("n1".into(), "n2".into());
+        let record =
+            LeaderRecord { holder: me.clone(), state: LeaseState::Held, ..LeaderRecord::default() };
+        let mut state = ClusterState { leader: Some(record), ..ClusterState::default() };
+        state.settings.slots.insert("backup".into(), PermanentSlot::Physical);
+        let with = |slots: Option<&[&str]>| MemberStatus {
+            running: true,
+            copied_slots: slots.map(|it| it.iter().map(ToString::to_string).collect()),
+            ..MemberStatus::default()
+        };
+        let (own, peers, raft) =
+            (with(Some(&["backup", "cdc"])), BTreeMap::new(), RaftStatus::default());
+        let view = ClusterView {
+            state: &state,
+            me: &me,
+            own: &own,
+            peers: &peers,
+            raft: &raft,
+            now: BootInstant::default(),
+        };
+        for (copies, expected) in [
+            (Some(&["backup", "cdc"][..]), None),
+            (Some(&["backup"]), Some(LeftBehind::SlotsWith(other.clone(), vec!["cdc".into()]))),
+            (Some(&["cdc"]), Some(LeftBehind::WalWith(other.clone(), vec!["backup".into()]))),
+            (None, Some(LeftBehind::UnknownWith(other.clone()))),
+        ] {
+            assert_eq!(view.missing_on(&other, &with(copies)), Vec::from_iter(expected));
+        }
     }
 }

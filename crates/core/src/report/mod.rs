@@ -4,6 +4,7 @@
 //! the [`ClusterReport`] and the preconditions of commands. gRPC, REST, the metrics, the proxy and the command line all
 //! read these types. Nothing here gives a member the right to write.
 
+mod authorities;
 mod cluster;
 mod finding;
 mod left_behind;
@@ -21,6 +22,7 @@ mod status;
 mod summary;
 mod view;
 
+pub use authorities::Authorities;
 pub use cluster::{
     ClusterReport, Lag, MemberReport, NotWritable, PendingChange, ScheduledOperation, Synchrony,
 };
@@ -28,7 +30,7 @@ pub use finding::{AppliedLog, Finding, MemberFinding, Severity, different_states
 pub use left_behind::{LeftBehind, UnloggedTables};
 pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
 pub use outage_watch::{LocalEvidence, OpenOutage, OutageWatch};
-pub use preconditions::{first_unmet, may_catch_up};
+pub use preconditions::{first_unmet, may_catch_up, uncopied_slots};
 pub use problem_kind::{ProblemKind, ProblemStore};
 pub use raft::{GroupNode, RaftStatus, Voters};
 pub use readiness::{Readiness, ReadinessHistory};

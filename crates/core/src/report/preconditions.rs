@@ -4,7 +4,7 @@ use super::{ClusterView, LeftBehind, MemberReport};
 use crate::MemberName;
 use crate::eligibility::{Evidence, Ineligible, Requirement, preferred_candidate};
 use crate::journal::DrillKind;
-use crate::operation::{Check, Found, OperationError, PossibleLoss, Precondition};
+use crate::operation::{Check, Found, OperationError, PossibleLoss, Precondition, Unhealthy};
 use crate::protection::Protection;
 
 pub(super) fn check(
@@ -17,6 +17,14 @@ pub(super) fn check(
 
 pub fn first_unmet(checks: &[Check]) -> Option<OperationError> {
     checks.iter().find_map(|check| check.unmet.clone())
+}
+
+/// The logical slots that the candidate has not copied yet.
+pub fn uncopied_slots(checks: &[Check]) -> Option<Vec<String>> {
+    checks.iter().find_map(|check| match &check.found {
+        Found::LeftBehind(LeftBehind::SlotsWith(_, slots)) => Some(slots.clone()),
+        _ => None,
+    })
 }
 
 fn all_met(checks: &[Check]) -> bool {
@@ -113,47 +121,78 @@ impl ClusterView<'_> {
 
     /// A drill must not make a cluster worse that already has a fault.
     pub fn drill_checks(&self, kind: DrillKind, allow_data_loss: bool) -> Vec<Check> {
-        let state = self.state;
-        let healthy = |precondition, found, is_met: bool| {
-            check(precondition, found, (!is_met).then_some(OperationError::NotHealthy))
-        };
-        let report = self.report();
+        let mut checks = self.health_checks();
+        checks.extend(match kind {
+            DrillKind::Switchover => self.switchover_checks(None, None).0,
+            DrillKind::Failover => self.failover_drill_checks(allow_data_loss),
+        });
+        for check in checks.iter_mut().filter(|_| !allow_data_loss) {
+            if let Found::LeftBehind(LeftBehind::Slots(slots) | LeftBehind::SlotsWith(_, slots)) =
+                &check.found
+            {
+                check.unmet = Some(OperationError::MayLoseSlots(slots.clone()));
+            }
+        }
+        checks
+    }
+
+    fn health_checks(&self) -> Vec<Check> {
+        let (state, report) = (self.state, self.report());
         let is_up = |it: &MemberReport| {
             it.state.is_up() && (it.leads() || it.is_witness() || it.gets_wal())
         };
         let down: Vec<_> =
             report.all_members().filter(|it| !is_up(it)).map(|it| it.name.clone()).collect();
+        let down = Some(down).filter(|it| !it.is_empty());
         let why_not = report.not_writable.as_ref().map(ToString::to_string);
-        let mut checks = vec![
-            healthy(
+        let all = [
+            (
                 Precondition::AcceptsWrites,
-                why_not.clone().map_or(Found::Nothing, Found::State),
-                why_not.is_none(),
+                why_not.clone().map(Found::State),
+                why_not.map(|_| Unhealthy::NotWritable),
             ),
-            healthy(Precondition::NotInMaintenanceMode, Found::Nothing, !state.pause_wanted),
-            healthy(Precondition::NoBackupTask, Found::Nothing, state.backups.running.is_none()),
-            match down.is_empty() {
-                true => healthy(Precondition::AllMembersStream, Found::Nothing, true),
-                false => healthy(Precondition::AllMembersStream, Found::Members(down), false),
-            },
+            (
+                Precondition::NotInMaintenanceMode,
+                None,
+                state.pause_wanted.then_some(Unhealthy::MaintenanceMode),
+            ),
+            (
+                Precondition::NoBackupTask,
+                None,
+                state.backups.running.as_ref().map(|_| Unhealthy::BackupTask),
+            ),
+            (
+                Precondition::AllMembersStream,
+                down.clone().map(Found::Members),
+                down.map(Unhealthy::MembersDown),
+            ),
         ];
-        if kind == DrillKind::Switchover {
-            checks.extend(self.switchover_checks(None, None).0);
-            return checks;
-        }
-        let candidates = self.failover_candidates();
+        let as_check = |(precondition, found, why): (_, Option<Found>, Option<Unhealthy>)| {
+            check(
+                precondition,
+                found.unwrap_or(Found::Nothing),
+                why.map(OperationError::NotHealthy),
+            )
+        };
+        all.map(as_check).into()
+    }
+
+    fn failover_drill_checks(&self, allow_data_loss: bool) -> Vec<Check> {
+        let (state, candidates) = (self.state, self.failover_candidates());
+        let pending =
+            state.switchover.as_ref().map(|_| OperationError::NotHealthy(Unhealthy::LeaderChanges));
         let no_candidate = candidates.is_empty().then_some(OperationError::NoCandidate);
         let is_safe = allow_data_loss
             || matches!(state.protection(), Protection::Quorum(_)) && !self.has_bypassing_commits();
         let may_lose = (!is_safe).then_some(OperationError::MayLoseCommits);
-        checks.extend([
+        let losses = self.losses(&candidates);
+        let checks = [
             self.has_majority(),
-            healthy(Precondition::NoSwitchoverPending, Found::Nothing, state.switchover.is_none()),
+            check(Precondition::NoSwitchoverPending, Found::Nothing, pending),
             check(Precondition::HasCandidate, Found::Members(candidates), no_candidate),
             check(Precondition::NoCommitAtRisk, Found::Nothing, may_lose),
-        ]);
-        checks.extend(self.losses(&self.failover_candidates()));
-        checks
+        ];
+        checks.into_iter().chain(losses).collect()
     }
 
     pub fn has_majority(&self) -> Check {
@@ -214,7 +253,9 @@ impl ClusterView<'_> {
     fn losses<'n>(&self, candidates: impl IntoIterator<Item = &'n MemberName>) -> Vec<Check> {
         let as_check = |lost| {
             let subject = match lost {
-                LeftBehind::Slots(_) | LeftBehind::SlotsWith(..) => Precondition::LogicalSlots,
+                LeftBehind::Slots(_) | LeftBehind::UnknownWith(_) => Precondition::LogicalSlots,
+                LeftBehind::SlotsWith(..) => Precondition::SlotCopies,
+                LeftBehind::WalWith(..) => Precondition::PhysicalSlots,
                 LeftBehind::Unlogged(_) => Precondition::UnloggedTables,
             };
             check(subject, Found::LeftBehind(lost), None)

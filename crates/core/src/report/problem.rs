@@ -190,6 +190,8 @@ pub enum Problem {
 pub enum SlotProblem {
     /// This standby could not continue the leader's slot.
     NoCopy,
+    /// This standby does not retain all WAL that the consumer of the leader's physical slot needs.
+    CopyBeginsLate,
     /// The slot with the name of a permanent one has this other type, database or plugin.
     Differs(Diagnostic),
     /// Why the option cannot be set with which PostgreSQL copies the slot.

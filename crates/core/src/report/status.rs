@@ -96,6 +96,8 @@ pub struct MemberStatus {
     /// `None` before version 0.3.0.
     pub agent: Option<AgentFacts>,
     pub proxy: ProxyReport,
+    /// `None` without TLS, and before version 0.3.0.
+    pub authorities: Option<super::Authorities>,
     /// `None` if the member has no section `backup`.
     pub backups: Option<BackupFacts>,
     /// The outage that this member is observing.

@@ -11,6 +11,9 @@ use std::process::{Command, Stdio};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Uid, User};
 
+use super::memory::{self, Memory};
+use super::settings::boolean;
+
 /// Parameters that name libraries, and the directory below `$libdir` in which PostgreSQL searches first.
 const LIBRARIES: [(&str, Option<&str>); 5] = [
     ("shared_preload_libraries", None),
@@ -100,13 +103,23 @@ impl Judge<'_> {
 
     /// The parameters with which the kernel would not give the server its shared memory.
     pub fn without_memory(&self, parameters: &Parameters<'_>) -> Vec<LeftOut> {
-        let refused = |name: &'static str| {
+        let in_base_unit = |name: &str| {
             let value = *parameters.get(name)?;
-            let cause =
-                super::memory::shortage(name, &self.value(name, &[(name, value)]).ok()?.ok()?)?;
-            Some(LeftOut { name: name.to_owned(), value: value.to_owned(), rest: None, cause })
+            // A number without a unit needs no server.
+            let plain = value.parse::<u64>().ok().filter(|_| !value.starts_with('0'));
+            plain.or_else(|| self.value(name, &[(name, value)]).ok()?.ok()?.parse().ok())
         };
-        ["shared_buffers", "wal_buffers", "huge_pages"].into_iter().filter_map(refused).collect()
+        let values = memory::PARAMETERS
+            .into_iter()
+            .filter_map(|(name, _)| Some((name, in_base_unit(name)?)));
+        let needs_huge_pages =
+            parameters.get("huge_pages").is_some_and(|it| boolean(it) == Some(true));
+        let shortages = Memory::of_this_machine().shortages(values.collect(), needs_huge_pages);
+        let left_out = |(name, cause): (&str, String)| {
+            let value = (*parameters.get(name)?).to_owned();
+            Some(LeftOut { name: name.to_owned(), value, rest: None, cause })
+        };
+        shortages.into_iter().filter_map(left_out).collect()
     }
 
     /// The parameters that the server refuses, alone or together with earlier ones.

@@ -92,6 +92,14 @@ pub fn wanted_on_standby(state: &ClusterState, me: &MemberName) -> Vec<String> {
     names
 }
 
+/// Whether a physical slot retains the WAL from `needed` on. PostgreSQL removes only whole segments.
+pub fn retains(slot: &Slot, needed: Option<Lsn>, segment_size: u64) -> bool {
+    let segment = |lsn: Lsn| lsn.0 / segment_size;
+    // No standby has the segment that initdb has written, and no consumer has used a slot that is still there.
+    let needed = needed.map(segment).filter(|it| *it > 1);
+    slot.restart.is_some_and(|from| needed.is_none_or(|needed| segment(from) <= needed))
+}
+
 /// Changes on a primary: the `wanted` slots exist, and the other slots of members are dropped unless they are in use.
 pub fn on_primary(wanted: &[String], present: &[Slot]) -> Vec<SlotChange> {
     // A lost slot has no WAL and never recovers, so it is created again.
@@ -168,6 +176,15 @@ mod tests {
         for slot in slots {
             assert!(slot.len() <= MAX_NAME && slot.chars().all(fits), "{slot}");
         }
+    }
+
+    #[test]
+    fn a_copy_must_begin_in_the_segment_that_the_consumer_needs() {
+        let copy = Slot { restart: Some(Lsn(550)), ..Slot::default() };
+        for (needed, expected) in [(600, true), (500, true), (499, false), (150, true)] {
+            assert_eq!(retains(&copy, Some(Lsn(needed)), 100), expected, "{needed}");
+        }
+        assert!(retains(&copy, None, 100) && !retains(&Slot::default(), None, 100));
     }
 
     #[test]

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::report::problem::WaitingCommits;
 use howdah_core::report::{
-    AgentFacts, BackupFacts, Load, MemberStatus, OpenOutage, Readiness, Reported, UnloggedTables,
+    AgentFacts, Authorities, BackupFacts, Load, MemberStatus, OpenOutage, Readiness, Reported,
+    UnloggedTables,
 };
 use howdah_core::view::Restart;
 use howdah_core::{Epoch, Incarnation, Lsn, MemberName, Problem, Reason};
@@ -42,6 +43,8 @@ struct Sent<'a> {
     agent: Option<&'a AgentFacts>,
     #[serde(skip_serializing_if = "Option::is_none")]
     outage: Option<&'a OpenOutage>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authorities: Option<&'a Authorities>,
     load: Load,
 }
 
@@ -65,6 +68,7 @@ pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
         restart: status.restart,
         agent: status.agent.as_ref(),
         outage: status.outage.as_ref(),
+        authorities: status.authorities.as_ref(),
         load: status.load,
     };
     serde_json::to_vec(&facts).unwrap_or_default()
@@ -92,6 +96,7 @@ pub(super) struct Received {
     pub restart: Option<Restart>,
     pub agent: Option<AgentFacts>,
     pub outage: Value,
+    pub authorities: Option<Authorities>,
     pub load: Load,
 }
 

@@ -31,11 +31,11 @@ impl RecordSlot {
         let history = &state.settings_history;
         match history.slots.get(&self.slot).cloned() {
             // A slot that someone creates later under the same name is not dropped.
-            Some(SlotState::Removed { is_logical, mut left_on }) => {
+            Some(SlotState::Removed { definition, mut left_on }) => {
                 left_on.retain(|it| {
                     state.members.contains_key(it) && (self.exists || *it != self.member)
                 });
-                (!left_on.is_empty()).then_some(SlotState::Removed { is_logical, left_on })
+                (!left_on.is_empty()).then_some(SlotState::Removed { definition, left_on })
             }
             _ if !state.settings.slots.get(&self.slot).is_some_and(PermanentSlot::is_logical) => {
                 None

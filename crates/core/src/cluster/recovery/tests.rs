@@ -141,3 +141,12 @@ fn a_survivor_on_a_timeline_that_its_log_lacks_wins_without_an_operator() {
     assert_eq!(state.apply(13, close.into()), Outcome::Applied);
     assert!(state.timelines.is_known(Timeline(2)) && state.timelines.is_known(Timeline(3)));
 }
+
+#[test]
+fn logical_slots_are_created_again_only_for_other_data() {
+    let mut old = cluster();
+    old.settings_history.slots.insert("cdc".into(), crate::settings_history::SlotState::Created);
+    let states =
+        [old.recovered(&plan("n2", &["n1", "n3"]), group(2, 5)), old.for_other_data(group(2, 5))];
+    assert_eq!(states.map(|it| it.settings_history.slot_is_new("cdc", Epoch(1))), [false, true]);
+}

@@ -2,7 +2,7 @@
 //!
 //! As in Patroni, `synchronous_mode: on` selects `synchronous_node_count` standbys and waits for all of
 //! them; `quorum` waits for this number of all eligible standbys. A change takes several steps (see
-//! [`super::next`]), so a standby stays selected until another one has a higher priority.
+//! [`super::next`]), so a standby stays selected until another one has a higher priority, or the slots that it lacks.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -51,6 +51,8 @@ pub struct Candidate {
     pub nosync: bool,
     /// The tag `sync_priority`: higher values are preferred, and 0 is the same as `nosync`.
     pub priority: u32,
+    /// It could not continue a logical slot. In mode `on`, only the selected standbys can take over.
+    pub lacks_slot: bool,
     pub flushed: Lsn,
 }
 
@@ -86,7 +88,13 @@ pub fn choose(
         candidates.iter().filter(|one| one.streaming && one.is_permitted() && near(one)).collect();
     let selected = |candidate: &Candidate| present.standbys.contains(&candidate.standby);
     eligible.sort_by_key(|one| {
-        (Reverse(one.priority), !selected(one), Reverse(one.flushed), one.standby.clone())
+        (
+            Reverse(one.priority),
+            one.lacks_slot,
+            !selected(one),
+            Reverse(one.flushed),
+            one.standby.clone(),
+        )
     });
     match policy.mode {
         Mode::Off => return None,
@@ -113,6 +121,7 @@ mod tests {
             may_lead: true,
             nosync: false,
             priority: 1,
+            lacks_slot: false,
             flushed: Lsn(flushed),
         }
     }
@@ -157,8 +166,10 @@ mod tests {
         assert_eq!(named(&ON, &all, &present), Some((1, "n2".into())));
         all[1].priority = 2;
         assert_eq!(named(&ON, &all, &present), Some((1, "n3".into())));
+        (all[1].priority, all[0].lacks_slot) = (1, true);
+        assert_eq!(named(&ON, &all, &present), Some((1, "n3".into())));
         // A member whose data was replaced is a different standby.
-        all[1].priority = 1;
+        all[0].lacks_slot = false;
         all[0].standby.data_id = DataId(2);
         assert_eq!(named(&ON, &all, &present), Some((1, "n3".into())));
     }

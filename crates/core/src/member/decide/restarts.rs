@@ -3,27 +3,36 @@
 use std::time::Duration;
 
 use crate::action::{Action, Decision};
+use crate::ids::MemberName;
 use crate::reason::Reason;
-use crate::view::{PeerData, PgView, Replay, Restart, View};
+use crate::view::{PeerData, PeerView, PgView, Replay, Restart, View};
 
-/// A standby whose replay has stopped waits at most this long for the others.
+/// A standby whose replay has stopped waits at most this long for a member that is down.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// It waits at most this long for the restarts of other members.
+const PATIENCE_WITH_RESTARTS: Duration = Duration::from_secs(1800);
 
 /// Whether a restart of this standby would leave the others available.
 pub(super) fn is_my_turn(view: &View<'_>) -> bool {
     // By then, the others know of this member's need, and it knows of a restart that has just begun.
     let is_known = view.local.restart_due.is_some_and(|at| view.now >= at + view.timings.window);
-    let mut others = view.state.members.keys().filter(|name| !view.state.fenced.contains(name));
+    let serves = |peer: &PeerView| {
+        peer.admits_clients || matches!(peer.data, Some(PeerData::Empty | PeerData::Unusable))
+    };
     is_known
         && view.state.switchover.is_none()
-        && others.all(|name| {
-            view.recent_peer(name).is_none_or(|peer| {
-                let is_first =
-                    peer.restart.is_some_and(|it| it == Restart::Begun || *name < view.me);
-                let has_no_data = matches!(peer.data, Some(PeerData::Empty | PeerData::Unusable));
-                !is_first && (peer.admits_clients || has_no_data)
-            })
-        })
+        && !another_is_first(view)
+        && others(view).all(|(_, peer)| serves(peer))
+}
+
+fn others<'v>(view: &'v View<'_>) -> impl Iterator<Item = (&'v MemberName, &'v PeerView)> {
+    let names = view.state.members.keys().filter(|name| !view.state.fenced.contains(name));
+    names.filter_map(|name| Some((name, view.recent_peer(name)?)))
+}
+
+fn another_is_first(view: &View<'_>) -> bool {
+    others(view)
+        .any(|(name, peer)| peer.restart.is_some_and(|it| it == Restart::Begun || *name < view.me))
 }
 
 /// A server whose limits are too low can neither replay more WAL nor be promoted. It waits only while it is of use.
@@ -33,9 +42,10 @@ pub(super) fn for_limits(view: &View<'_>) -> Option<Decision> {
         return None;
     }
     let leader = view.state.held().and_then(|record| view.recent_peer(&record.holder));
+    let patience = if another_is_first(view) { PATIENCE_WITH_RESTARTS } else { PATIENCE };
     let can_wait = pg.streaming
         && leader.is_some_and(|it| it.admits_clients)
-        && view.local.restart_due.is_some_and(|at| view.now < at + PATIENCE);
+        && view.local.restart_due.is_some_and(|at| view.now < at + patience);
     (!can_wait || is_my_turn(view))
         .then(|| Decision::act(Action::Stop, Reason::RestartsWithHigherLimits))
 }

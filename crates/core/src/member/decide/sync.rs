@@ -381,6 +381,7 @@ fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Ca
         may_lead: !tags.nofailover && !view.state.fenced.contains(&standby.member),
         nosync: tags.nosync || tags.nostream(),
         priority: tags.sync_priority,
+        lacks_slot: view.recent_peer(&standby.member).is_some_and(|it| it.lacks_slot),
         flushed,
         standby,
     }

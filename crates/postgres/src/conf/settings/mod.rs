@@ -1,7 +1,7 @@
 //! Renders PostgreSQL's configuration as text; [`crate::conf::prepare`] writes it.
 //!
 //! `postgresql.conf` remains as initdb or the user wrote it, except that its last line includes
-//! `howdah.conf`. Parameters that must take precedence over `postgresql.auto.conf` and never change
+//! `howdah.conf`; see also [`without_patronis_values`]. Parameters that must take precedence over `postgresql.auto.conf` and never change
 //! while the server runs are on the command line ([`PgSettings::pinned`]). All parameters that
 //! Howdah controls are removed from `postgresql.auto.conf`.
 //!
@@ -25,7 +25,10 @@ use crate::data::SideFile;
 pub(crate) use conf::RECOVERY_TARGETS;
 pub use conf::{AT_LEAST, Rendered, SetBy, planned, render_conf};
 pub use sync_names::{parse_sync_names, sync_names};
-pub use text::{boolean, clean_auto_conf, conninfo_value, host_options, quote, with_include};
+pub use text::{
+    boolean, clean_auto_conf, conninfo_value, host_options, quote, with_include,
+    without_patronis_values,
+};
 pub use tls::replaces_tls;
 
 /// Maximum length of the path of the socket directory, in bytes. The path of a Unix socket has at most 107 bytes,

@@ -1,5 +1,6 @@
 //! TLS between the members' PostgreSQL servers, with the certificates that Howdah itself uses.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -56,6 +57,26 @@ pub fn replaces_tls(name: &str, value: &str) -> bool {
         "ssl" => super::boolean(value) == Some(false),
         _ => false,
     }
+}
+
+/// The user's parameters that name files for TLS which cannot be read, each with the cause. PostgreSQL does not start then.
+pub(crate) fn unreadable_files(
+    parameters: &BTreeMap<String, String>,
+    data_dir: &Path,
+) -> Vec<(&'static str, String)> {
+    if parameters.get("ssl").is_some_and(|it| super::boolean(it) == Some(false)) {
+        return Vec::new();
+    }
+    let unreadable = |name: &'static str| {
+        let path = data_dir.join(parameters.get(name).filter(|it| !it.is_empty())?);
+        let why = std::fs::File::open(&path).err()?;
+        Some((name, format!("cannot read {}: {why}", path.display())))
+    };
+    // Howdah's certificates replace the user's CA.
+    let has_own = parameters.iter().any(|(name, value)| replaces_tls(name, value));
+    let names =
+        ["ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_dh_params_file"];
+    names.into_iter().skip(if has_own { 0 } else { 3 }).filter_map(unreadable).collect()
 }
 
 /// Whether these options of libpq permit no connection without TLS.

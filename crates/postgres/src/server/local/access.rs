@@ -130,16 +130,20 @@ impl LocalPostgres {
         &self,
         last_valid: Option<Arc<Loaded>>,
     ) -> Result<(), RequestError> {
-        if last_valid.is_some() == lock(&self.kept_certificates).is_some() {
+        let dir = SideFile::Certificates.path(&self.config.data_dir).join("last-valid");
+        let is_needed = last_valid.is_some();
+        // An earlier agent may have left a copy.
+        if is_needed == lock(&self.kept_certificates).is_some() && (is_needed || !dir.exists()) {
             return Ok(());
         }
-        let dir = SideFile::Certificates.path(&self.config.data_dir).join("last-valid");
+        let target = dir.clone();
         let saved =
-            tokio::task::spawn_blocking(move || last_valid.map(|it| it.save(&dir)).transpose());
+            tokio::task::spawn_blocking(move || last_valid.map(|it| it.save(&target)).transpose());
         let paths = saved.await?.map_err(|why| RequestError::Failed(why.to_string()))?;
         let before = std::mem::replace(&mut *lock(&self.kept_certificates), paths);
         match self.rewrite_files().await {
-            Ok(()) | Err(RequestError::NotRunning) => Ok(()),
+            Ok(()) | Err(RequestError::NotRunning) if is_needed => Ok(()),
+            Ok(()) | Err(RequestError::NotRunning) => Ok(crate::files::remove_tree(&dir)?),
             Err(why) => {
                 // The next call tries again.
                 *lock(&self.kept_certificates) = before;

@@ -22,10 +22,9 @@ fn may_have_copies(state: &ClusterState) -> bool {
     let previous = history.versions.iter().rev().nth(1);
     state.settings.has_logical_slots()
         || previous.is_some_and(|it| it.settings.has_logical_slots())
-        || history
-            .slots
-            .values()
-            .any(|it| matches!(it, SlotState::Removed { is_logical: true, .. }))
+        || history.slots.values().any(
+            |it| matches!(it, SlotState::Removed { definition, .. } if definition.is_logical()),
+        )
 }
 
 impl LocalPostgres {

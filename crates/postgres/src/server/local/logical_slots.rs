@@ -9,6 +9,7 @@ use std::time::Duration;
 use howdah_core::Lsn;
 use howdah_core::settings::PermanentSlot;
 
+use super::permanent_slots::difference;
 use super::{LocalPostgres, RequestError};
 use crate::data::rewind;
 use crate::files::{self, IoContext as _};
@@ -84,7 +85,8 @@ impl LocalPostgres {
     }
 
     pub(super) fn lacks_logical_slot(&self, probe: &Probe) -> bool {
-        self.definitions().iter().any(|it| !find(probe, &it.name).is_some_and(Slot::is_usable))
+        let copied = self.copied_slots(probe);
+        self.definitions().iter().any(|it| !copied.contains(&it.name))
     }
 
     /// On a standby, creates, advances and drops the copies. This can take minutes.
@@ -132,6 +134,7 @@ impl LocalPostgres {
         let copies = slots::has_copies(&self.state(), &self.config.name);
         let is_useful = match find(probe, &slot.name) {
             None if copies => return self.copy_slot(session, probe, &slot.name).await,
+            Some(own) if self.is_outdated_copy(own) => false,
             Some(own) if copies => !own.is_lost() && self.advance(slot, own, target).await?,
             own => own.is_none(),
         };
@@ -139,6 +142,14 @@ impl LocalPostgres {
             slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
         }
         Ok(())
+    }
+
+    /// Whether the leader's slot was replaced by one in another database, or with another plugin.
+    fn is_outdated_copy(&self, own: &Slot) -> bool {
+        let state = self.state();
+        let of_leader = state.held().and_then(|record| self.cluster.copied_slots(&record.holder));
+        of_leader.is_some_and(|as_defined| as_defined.contains(&own.name))
+            && state.settings.slots.get(&own.name).is_some_and(|it| difference(own, it).is_some())
     }
 
     /// Returns `false` if the copy can never be advanced.

@@ -27,12 +27,15 @@ impl LocalPostgres {
         (!new.eq_ignore_ascii_case(old)).then(|| (SYNC_COMMIT.to_owned(), format!("{old}->{new}")))
     }
 
-    /// Finds the user's parameters for which ALTER SYSTEM has set another value. Howdah leaves that value in force.
+    /// Finds the user's parameters, and those that copies of slots need, for which ALTER SYSTEM has set another value.
+    /// Howdah leaves that value in force.
     pub(crate) async fn overridden_settings(
         &self,
         session: &Session,
     ) -> Result<Option<Problem>, RequestError> {
-        let configured: Vec<String> = self.parameters().into_keys().collect();
+        let mut configured = self.parameters();
+        configured.extend(self.derived_parameters(&configured));
+        let configured: Vec<String> = configured.into_keys().collect();
         if configured.is_empty() {
             return Ok(None);
         }

@@ -37,7 +37,7 @@ fn diagnostic(mut text: String) -> Diagnostic {
 }
 
 /// What the slot is, if it is not what its definition says.
-fn difference(slot: &Slot, defined: &PermanentSlot) -> Option<String> {
+pub(super) fn difference(slot: &Slot, defined: &PermanentSlot) -> Option<String> {
     let Some((database, plugin)) = slot.source.clone() else {
         return defined.is_logical().then(|| "a physical slot".to_owned());
     };
@@ -73,10 +73,8 @@ impl LocalPostgres {
     async fn drop_removed_slots(&self, session: &Session) -> Result<Option<Problem>, RequestError> {
         let (state, mut problem) = (self.state(), None);
         for name in state.settings_history.slots_to_drop(&self.config.name) {
-            // A slot of the other type was never this definition's.
-            if let Some(SlotState::Removed { is_logical, .. }) =
-                state.settings_history.slots.get(name)
-                && find(&session.probe().await?, name).is_some_and(|it| it.physical == *is_logical)
+            if find(&session.probe().await?, name)
+                .is_some_and(|it| self.is_another_slot(&state, it))
             {
                 self.record_slot(&state, name, false);
                 continue;
@@ -99,6 +97,19 @@ impl LocalPostgres {
             }
         }
         Ok(problem)
+    }
+
+    /// Whether the slot only has the name of a removed one: it differs from that definition, or is the copy of a slot
+    /// that was created after the leader had dropped the removed one.
+    fn is_another_slot(&self, state: &ClusterState, slot: &Slot) -> bool {
+        let Some(SlotState::Removed { definition, left_on }) =
+            state.settings_history.slots.get(&slot.name)
+        else {
+            return true;
+        };
+        let leader = state.held().map(|record| &record.holder).filter(|it| !left_on.contains(*it));
+        let of_leader = leader.and_then(|name| self.cluster.copied_slots(name)).unwrap_or_default();
+        difference(slot, definition).is_some() || slot.synced && of_leader.contains(&slot.name)
     }
 
     /// On a primary, compares each slot with its definition, and sets the option `failover` where it is missing.

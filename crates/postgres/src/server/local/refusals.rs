@@ -10,11 +10,12 @@ use howdah_core::reason::Diagnostic;
 use super::{LocalPostgres, RequestError, lock};
 use crate::conf::hba::{HBA_FILE, IDENT_FILE};
 use crate::conf::judge::{Judge, LeftOut};
-use crate::conf::settings::PgSettings;
+use crate::conf::settings::{PgSettings, tls};
 use crate::server::problems::ProblemKind;
 use crate::server::session::{Session, SessionError};
 use crate::{files, versions};
 
+const CERTIFICATE: [&str; 2] = ["ssl_cert_file", "ssl_key_file"];
 const LEFT_OUT: &str = "# PostgreSQL refuses the line that was here.";
 
 #[derive(Debug, Default)]
@@ -24,10 +25,12 @@ pub(super) struct Refused {
     parameters: Vec<LeftOut>,
     /// Lines of the HBA file and of the ident file, with the name of the user's list and PostgreSQL's message.
     lines: BTreeMap<(&'static str, String), String>,
-    /// Directories for sockets that cannot be used, and values that the data does not permit.
+    /// Directories for sockets that cannot be used, unreadable files, and values that the data does not permit.
     others: Vec<Refusal>,
     /// The member's own `pg_hba` lines that were in force before the last reload.
     previous_hba: Option<Vec<String>>,
+    /// The member's certificate, with which the server starts because the user's cannot be read.
+    spare_certificate: Option<howdah_pki::Paths>,
 }
 
 impl Refused {
@@ -46,6 +49,11 @@ impl Refused {
                 settings.parameters.remove(&one.name);
                 settings.parameters.extend(one.rest.clone().map(|rest| (one.name.clone(), rest)));
             }
+        }
+        if let Some(paths) = &self.spare_certificate {
+            let paths = crate::data::modes::with_private_key(paths, &settings.data_dir);
+            let files = [paths.cert, paths.key].map(|path| path.display().to_string());
+            settings.parameters.extend(CERTIFICATE.map(str::to_owned).into_iter().zip(files));
         }
         for (list, lines) in [("pg_hba", &mut settings.hba), ("pg_ident", &mut settings.ident)] {
             for line in
@@ -113,10 +121,17 @@ impl LocalPostgres {
         let mut others =
             crate::conf::sockets::usable(sockets, &self.data_dir(), self.config.port).1;
         let needs = crate::data::needs::unmet(&self.data_dir(), &parameters).into_iter();
-        others.extend(needs.map(|it| Refusal {
-            place: format!("the parameter {}", it.name),
-            cause: Diagnostic(it.cause),
-        }));
+        let unreadable = tls::unreadable_files(&parameters, &self.data_dir());
+        let lacks_certificate = unreadable.iter().any(|(name, _)| CERTIFICATE.contains(name));
+        // A running server keeps the certificate that it has loaded.
+        let is_stopped = lacks_certificate && matches!(self.find_postmaster().await, Ok(None));
+        lock(&self.refused).spare_certificate = self.config.tls.clone().filter(|_| is_stopped);
+        others.extend(needs.map(|it| (it.name, it.cause)).chain(unreadable).map(
+            |(name, cause)| Refusal {
+                place: format!("the parameter {name}"),
+                cause: Diagnostic(cause),
+            },
+        ));
         lock(&self.refused).others = others;
         let (bin_dir, data_dir, user) =
             (self.install.bin_dir.clone(), self.data_dir(), self.os_user.clone());

@@ -1,10 +1,12 @@
 //! Keeps the physical replication slots as [`slots`] and docs/slots.md describe them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use howdah_core::{Lsn, Problem, cascade};
 
+use super::permanent_slots::difference;
 use super::{LocalPostgres, RequestError};
 use crate::server::problems::ProblemKind;
 use crate::server::session::{Probe, Session, SessionError, Slot};
@@ -12,6 +14,7 @@ use crate::server::slots::{self, SlotChange};
 
 /// How many logical slots a status names.
 const NAMED_SLOTS: usize = 10;
+const USUAL_SEGMENT_BYTES: u64 = 16 << 20;
 const DROP_LIMIT: Duration = Duration::from_secs(4);
 
 impl LocalPostgres {
@@ -56,17 +59,28 @@ impl LocalPostgres {
 
     /// See `MemberStatus::copied_slots`.
     pub(super) fn copied_slots(&self, probe: &Probe) -> BTreeSet<String> {
-        let (state, has_sync) = (self.state(), crate::versions::has_slot_sync(self.install.major));
+        let (state, me) = (self.state(), &self.config.name);
+        let has_sync = crate::versions::has_slot_sync(self.install.major);
+        // PostgreSQL synchronizes a copy only through the standby's own slot on the primary.
+        let can_sync = state.settings.has_slots() && cascade::upstreams(&state, me).is_empty();
+        let of_leader = self.leaders_slots(probe).unwrap_or_default();
         let is_copied = |slot: &&Slot| match state.settings.slots.get(&slot.name) {
-            _ if has_sync && !slot.physical => slot.failover,
+            _ if has_sync && !slot.physical => slot.failover && (can_sync || !probe.in_recovery),
             Some(_) if slot.physical => {
-                slot.restart.is_some()
-                    && slots::wanted(&state, &self.config.name).contains(&slot.name)
+                let needed = of_leader.get(&slot.name).copied();
+                slots::retains(slot, needed, self.known_segment_size())
+                    && slots::wanted(&state, me).contains(&slot.name)
             }
-            defined => defined.is_some_and(|it| it.is_logical()),
+            defined => defined.is_some_and(|it| difference(slot, it).is_none()),
         };
         let usable = probe.slots.iter().filter(|slot| slot.is_usable());
         usable.filter(is_copied).map(|slot| slot.name.clone()).collect()
+    }
+
+    fn known_segment_size(&self) -> u64 {
+        Some(self.segment_size.load(Ordering::Relaxed))
+            .filter(|it| *it > 0)
+            .unwrap_or(USUAL_SEGMENT_BYTES)
     }
 
     /// On a standby, the positions of the leader's slots, if they are known.
@@ -86,6 +100,8 @@ impl LocalPostgres {
             return slots::change(session, &self.follow_cascading_members(probe)).await;
         }
         let Some(mut positions) = self.leaders_slots(probe) else { return Ok(()) };
+        // For `known_segment_size`.
+        self.segment_size().await;
         let wanted = slots::wanted_on_standby(&state, me);
         positions.retain(|name, _| wanted.contains(name));
         let mut changes = slots::following(&positions, &probe.slots);
