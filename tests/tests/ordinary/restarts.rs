@@ -75,7 +75,8 @@ async fn replace_files_of_one_member(cluster: &Cluster, other: &Path) -> Result<
 }
 
 #[tokio::test]
-async fn a_server_starts_although_its_certificate_is_missing() -> Result<()> {
+async fn a_server_starts_although_its_certificate_is_missing_and_its_socket_is_closed() -> Result<()>
+{
     let cluster =
         Cluster::healthy("no-certificate", Options { members: 1, ..Options::default() }).await?;
     let (env, member) = (&cluster.test_env, &cluster.members[0]);
@@ -85,6 +86,7 @@ async fn a_server_starts_although_its_certificate_is_missing() -> Result<()> {
         .map(|(name, it)| format!("ssl_{name}_file={}/tls.{it}", dir.display()));
     edit_config(&cluster, &["-p", &cert, "-p", &key])?;
     fs::remove_file(dir.join("tls.crt"))?;
+    member.psql("ALTER SYSTEM SET unix_socket_permissions = '0400'")?;
     cluster.howdah(&["restart", "--yes"])?;
     cluster.wait_for_problem(0, "ssl_cert_file", LIMIT).await?;
     superuser_gets(member, "SHOW ssl", "on").await?;

@@ -56,6 +56,16 @@ fn is_taken(dir: &str, data_dir: &Path, port: u16) -> bool {
     runs && dir != data_dir && lines.next().is_some_and(|data| Path::new(data) != data_dir)
 }
 
+/// Lets the agent use its own socket, whatever `unix_socket_permissions` says. Only its user can enter the directory.
+pub(crate) fn admit_owner(dir: &Path, port: u16) {
+    use std::os::unix::fs::PermissionsExt as _;
+    let path = dir.join(format!(".s.PGSQL.{port}"));
+    if std::fs::metadata(&path).is_ok_and(|it| it.permissions().mode() & 0o200 == 0) {
+        // The next probe tries again.
+        let _ = std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,8 +10,8 @@ use howdah_core::view::Replay;
 use howdah_core::{Lsn, Problem, Timeline};
 
 use super::{LocalPostgres, ServerDetails, lock};
-use crate::conf::limits;
 use crate::conf::settings::{parse_application_name, parse_sync_names};
+use crate::conf::{limits, sockets};
 use crate::data::control::ControlData;
 use crate::server::problems::ProblemKind;
 use crate::server::session::{self, Probe, Replication, Session, SessionError, WalReceiver};
@@ -75,6 +75,7 @@ impl LocalPostgres {
             // reports its exit.
             error => {
                 tracing::debug!(%error, "cannot connect to PostgreSQL");
+                sockets::admit_owner(&self.config.socket_dir, self.config.port);
                 NoStatus::Alive
             }
         };
