@@ -27,7 +27,7 @@ const SWITCHOVER_MEDIAN_MS: u64 = 500;
 
 fn tour(howdah: &Path, profile: &str) -> Result<Value> {
     let output = Command::new(howdah)
-        .args(["demo", "--tour", "--profile", profile, "-o", "json"])
+        .args(["demo", "--tour", "--synchronous-mode", "off", "--profile", profile, "-o", "json"])
         .output()
         .with_context(|| format!("run {}", howdah.display()))?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -60,7 +60,7 @@ fn main() -> Result<ExitCode> {
     }
     let (runs, seconds) = (number_from_env("PROXY_RUNS", 5)?, number_from_env("PROXY_SECONDS", 5)?);
     let dir = tempfile::Builder::new().prefix("proxy-").tempdir_in("/var/tmp")?;
-    let demo = Demo::start(&[])?;
+    let demo = Demo::start(&["--synchronous-mode", "off"])?;
     let servers = Servers::new(&demo, dir.path())?;
     servers.pgbench(Target::Direct, &["-i", "-q", "-s", "10", "demo"])?;
     let mut cells: BTreeMap<Cell, Vec<Run>> = BTreeMap::new();

@@ -46,8 +46,7 @@ bootstrap:
     # With `on` or `quorum`, a failover loses no acknowledged write. While no standby is connected,
     # only the leader has new writes; with `synchronous_mode_strict: true`, they wait instead.
     # Use the same values in every member's file. `howdah edit-config` changes them later.
-    synchronous_mode: off
-";
+    synchronous_mode: ";
 
 /// The output for programs. Fields may be added, but not renamed.
 #[derive(Debug, Serialize)]
@@ -226,6 +225,8 @@ fn configurations(args: &InitArgs, members: &[MemberArg]) -> Vec<String> {
         );
     }
     tail += TAIL;
+    tail += crate::args::SyncArg::for_servers(args.members.len()).as_str();
+    tail += "\n";
     members.iter().map(|member| yaml(args, members, member, &tail)).collect()
 }
 
