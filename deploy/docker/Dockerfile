@@ -30,7 +30,7 @@ RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
 ENV HOWDAH_CONTAINER=true LANG=en_US.utf8 PG_MAJOR=$PG_MAJOR PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH
 # A number, so that Kubernetes can verify that it is not root.
 USER 999:999
-EXPOSE 5000 5001 5432 7432 8008
+EXPOSE 5000 5001 5432 7432 7432/udp 8008
 HEALTHCHECK --interval=5s --timeout=5s --start-period=5m CMD ["howdah", "ready"]
 CMD ["howdah", "run"]
 

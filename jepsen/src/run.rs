@@ -384,7 +384,7 @@ fn kinds([net, volumes, disks]: [bool; 3], plan: &Plan) -> (Vec<Nemesis>, Vec<St
 fn options(plan: &Plan) -> Options {
     let mut options = match plan.mode.as_str() {
         "off" => Options::default(),
-        mode => Options::synchronous(mode, true),
+        mode => Options::with_early_elections(mode, true),
     };
     (options.members, options.witness) = (plan.members, plan.witness);
     for (what, variable, value) in WITHOUT {

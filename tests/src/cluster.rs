@@ -48,8 +48,19 @@ pub struct Options {
 }
 
 impl Options {
-    /// Synchronous replication with these values of `synchronous_mode` and `synchronous_mode_strict`.
+    /// Synchronous replication without early elections, so that a stall of the machine changes no leader.
     pub fn synchronous(mode: &str, strict: bool) -> Self {
+        Self::with_early_elections(mode, strict).and(", failover_after: off")
+    }
+
+    /// Adds entries to `bootstrap.dcs`.
+    #[must_use]
+    pub fn and(self, dcs: &str) -> Self {
+        Self { dcs: self.dcs + dcs, ..self }
+    }
+
+    /// Synchronous replication with these values of `synchronous_mode` and `synchronous_mode_strict`.
+    pub fn with_early_elections(mode: &str, strict: bool) -> Self {
         let dcs = format!(", synchronous_mode: {mode}, synchronous_mode_strict: {strict}");
         Self { dcs, ..Self::default() }
     }

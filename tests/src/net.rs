@@ -46,6 +46,15 @@ impl Blackhole {
         Self(vec![format!("from {one} to {other}"), format!("from {other} to {one}")])
     }
 
+    /// All UDP packets from and to a node.
+    pub fn of_beats(net: &Net, node: u16) -> Self {
+        Self(
+            ["from", "to"]
+                .map(|direction| format!("{direction} {} ipproto udp", net.address(node)))
+                .into(),
+        )
+    }
+
     /// All TCP packets from and to a node whose source or destination port is in this range.
     pub fn on_ports(net: &Net, node: u16, ports: (u16, u16)) -> Self {
         let (address, (first, last)) = (net.address(node), ports);

@@ -113,7 +113,7 @@ async fn random_faults_lose_no_acknowledged_write() -> Result<()> {
     let mode = std::env::var("MODE").unwrap_or_else(|_| "quorum".into());
     println!("SEED={seed} MODE={mode}");
     let (mut rng, limit, options) =
-        (SeededRng(seed), Limit::from_environment(), Options::synchronous(&mode, true));
+        (SeededRng(seed), Limit::from_environment(), Options::with_early_elections(&mode, true));
     let net = Net::or_skip()?;
     let mut cluster = match &net {
         Some(net) => Cluster::in_network("durable", options, net)?,

@@ -9,6 +9,7 @@ mod compat;
 mod deaths;
 mod deploy;
 mod durable;
+mod early_elections;
 mod faults;
 mod floods;
 mod health_checks;

@@ -27,6 +27,7 @@ mod proxy_control;
 mod reload;
 mod settings;
 mod start;
+mod support;
 mod vip;
 mod witness;
 

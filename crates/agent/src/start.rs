@@ -197,8 +197,13 @@ impl Agent {
         let data_lock = lock_data_dir(&node.config).await?;
         let (local, cluster) =
             (local_config(&node.config, install.major), KnownCluster(node.clone()));
-        let postgres =
-            LocalPostgres::new(local, install, guard, Box::new(cluster), node.problems.clone());
+        let postgres = LocalPostgres::new(
+            local,
+            install,
+            guard.clone(),
+            Box::new(cluster),
+            node.problems.clone(),
+        );
         let postgres = Arc::new(postgres.map_err(|why| other(why.to_string()))?);
         let context = Arc::new(Context {
             backups: LocalBackups::new(node.clone(), postgres.clone()),
@@ -214,7 +219,7 @@ impl Agent {
         let (inbox_sender, inbox) = mpsc::unbounded_channel();
         start_tasks(&context, inbox_sender.clone())?;
         client_access.begin(&context);
-        forward_guard_events(events, inbox_sender.clone());
+        forward_guard_events(events, inbox_sender.clone(), crate::support::start(&node, guard));
         Ok(Self { context, inbox: (inbox_sender, inbox), commands, client_access, data_lock })
     }
 
@@ -250,7 +255,7 @@ async fn run_witness(
     let witness = Witness { node: node.clone(), metrics: Arc::default(), guard, program };
     start_node(&node, &witness.metrics, None).await?;
     let (inbox_sender, inbox) = mpsc::unbounded_channel();
-    forward_guard_events(events, inbox_sender);
+    forward_guard_events(events, inbox_sender, crate::support::start(&node, witness.guard.clone()));
     let end = witness.run(inbox, commands).await;
     if end == End::Orderly {
         node.log.transfer_leadership().await;
@@ -400,9 +405,13 @@ fn options(config: &Config, timings: Timings, access: &Access) -> Options {
 fn forward_guard_events(
     events: std::sync::mpsc::Receiver<Event>,
     inbox_sender: mpsc::UnboundedSender<LoopEvent>,
+    support: tokio::sync::watch::Sender<howdah_core::support::SupportReport>,
 ) {
     std::thread::spawn(move || {
         while let Ok(event) = events.recv() {
+            if let Event::Support(report) = &event {
+                support.send_replace(report.clone());
+            }
             if inbox_sender.send(LoopEvent::Guard(event)).is_err() {
                 return;
             }

@@ -54,6 +54,8 @@ pub struct Metrics {
     pub outages: Histogram,
     changes: [AtomicU64; 5],
     rewinds: AtomicU64,
+    suspensions: AtomicU64,
+    is_suspended: std::sync::atomic::AtomicBool,
     clones: AtomicU64,
     /// The guard's deadline. This field and the next two are times of the boot clock in
     /// nanoseconds; 0 means none.
@@ -137,6 +139,15 @@ impl Metrics {
     /// The number of rewinds, and of copies.
     pub fn rewinds_and_clones(&self) -> (u64, u64) {
         (self.rewinds.load(Ordering::Relaxed), self.clones.load(Ordering::Relaxed))
+    }
+
+    pub fn set_suspended(&self, is_suspended: bool) {
+        let begins = !self.is_suspended.swap(is_suspended, Ordering::Relaxed) && is_suspended;
+        self.suspensions.fetch_add(u64::from(begins), Ordering::Relaxed);
+    }
+
+    pub fn suspensions(&self) -> u64 {
+        self.suspensions.load(Ordering::Relaxed)
     }
 
     pub fn rewound(&self) {

@@ -104,6 +104,7 @@ pub(super) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
         maximum_lag_on_failover_bytes: dcs.value("maximum_lag_on_failover"),
         primary_start_timeout_ms: millis(dcs.value("primary_start_timeout")),
         failover_delay: howdah_core::FailoverDelay { ms: millis(dcs.value("failover_delay")) },
+        failover_after: howdah_core::FailoverAfter { ms: failover_after(dcs).map(millis) },
         use_pg_rewind: postgresql.value("use_pg_rewind"),
         use_slots: postgresql.value("use_slots"),
         parameters: parameters::read(&postgresql.section("parameters")),
@@ -123,6 +124,16 @@ pub(super) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
     settings
 }
 
+/// Zero stands for `off`.
+fn failover_after(dcs: &Section<'_>) -> Option<Duration> {
+    const KEY: &str = "failover_after";
+    let text = dcs.get::<String>(KEY)?;
+    if ["off", "false", "no", "0"].contains(&text.trim().to_ascii_lowercase().as_str()) {
+        return Some(Duration::ZERO);
+    }
+    dcs.get_as(KEY, crate::keys::Kind::Millis(millis(howdah_core::FAILOVER_AFTER_MIN), 3_600_000))
+}
+
 fn check_settings(dcs: &Section<'_>, postgresql: &Section<'_>, settings: &Settings) {
     if let Err(error) = Timings::for_profile(settings.profile, settings.ttl()) {
         let remedy = "the default is 5 s with `profile: default`, and 2 s with `profile: fast`";
@@ -131,6 +142,10 @@ fn check_settings(dcs: &Section<'_>, postgresql: &Section<'_>, settings: &Settin
         let ttl = units::show(settings.ttl());
         let what = format!("a failover begins only {ttl} after the leader's last renewal");
         dcs.warn("ttl", what, "the default, 5, is sufficient for most networks");
+    }
+    if settings.failover_after.ms > Some(0) && settings.failover_after().is_none() {
+        let what = "has no effect, because it is not shorter than ttl, or failover_delay is set";
+        dcs.warn("failover_after", what, "shorten it, or remove one of the keys");
     }
     if settings.synchronous_mode_strict && settings.synchronous_mode == Mode::Off {
         let what = "has no effect without synchronous_mode";

@@ -57,6 +57,9 @@ fn document(settings: &Settings) -> Value {
     if !settings.failover_delay.is_none() {
         config["failover_delay"] = seconds(settings.failover_delay.ms);
     }
+    if let Some(ms) = settings.failover_after.ms {
+        config["failover_after"] = if ms == 0 { json!("off") } else { seconds(ms) };
+    }
     if !settings.backup.is_empty() {
         config["backup"] = json!(settings.backup.0);
     }

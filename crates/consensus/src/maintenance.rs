@@ -21,6 +21,8 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between two checks at other times. A change of the status causes an earlier one.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause after a transfer that is not urgent, in case it has failed.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(5);
 /// How long a single voter that stops waits for its vote to move.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -141,7 +143,7 @@ pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
     address::check_at_start(&core).await;
     bootstrap::run(&core).await;
     let (mut changes, mut applied) = (core.status.subscribe(), core.applied.clone());
-    let mut contacts = Contacts::default();
+    let (mut contacts, mut next_transfer) = (Contacts::default(), Instant::now());
     loop {
         let (status, epoch) = (core.current_status(), core.context.state().epoch());
         if !status.quorum && address::has_changed(&core) {
@@ -151,6 +153,10 @@ pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
         if status.is_leader {
             let settled = membership::maintain(&core, &mut contacts).await;
             interval = if settled { IDLE_INTERVAL } else { BUSY_INTERVAL };
+            if settled && delays_early_election(&core) && Instant::now() >= next_transfer {
+                next_transfer = Instant::now() + TRANSFER_PAUSE;
+                transfer_leadership(&core).await;
+            }
         } else {
             contacts = Contacts::default();
             if address::has_changed(&core) {
@@ -164,6 +170,13 @@ pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
             Ok(_) = applied.wait_for(|it| it.state.epoch() != epoch) => {}
         }
     }
+}
+
+/// If the primary's member failed as the Raft leader, its supporters could withdraw only after an election of the Raft
+/// group (rule F9).
+fn delays_early_election(core: &NodeCore) -> bool {
+    let state = core.context.state();
+    state.held().is_some_and(|it| it.holder == core.context.options.member && it.support.is_some())
 }
 
 /// Writes a snapshot when the cluster begins to use a newer feature level. An older version rejects the snapshot, so it

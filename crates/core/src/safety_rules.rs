@@ -2,7 +2,8 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S12 are rules in docs/protocol.md.
+//! names, both when it decides and when it applies the log. S2 to S12 are rules in docs/protocol.md,
+//! and F1 to F5 in docs/early-elections.md.
 
 /// Declares each rule once.
 macro_rules! rules {
@@ -116,6 +117,28 @@ rules! {
     recovery_ballots,
     /// A single voter elects itself only while it hears from another member (S12).
     single_voter_waits,
+    /// An answer supports the leader from the moment when its beat was sent (F1).
+    support_from_send,
+    /// Support has a margin for clocks that run at different rates (F1).
+    support_drift_margin,
+    /// Support ends early enough for the guard to suspend all processes (F1).
+    suspend_margin,
+    /// An election opens only when one of the supporters on which the leader relies has withdrawn (F4).
+    supporter_overlap,
+    /// A guard answers no beat of a renewal for which it has withdrawn (F3).
+    final_withdrawal,
+    /// A withdrawal counts only for its own renewal (F4).
+    same_renewal,
+    /// Answers and withdrawals count only from the guard that the leader record names (F3).
+    same_guard,
+    /// The guard enforces the terms of support before they are proposed (F5).
+    enforce_first,
+    /// The guard enforces the terms only if they are met at this moment (F5).
+    enforce_while_supported,
+    /// The guard enforces the terms until a later renewal without them is applied (F5).
+    drop_last,
+    /// A renewal names new supporters only if it has seen the previous renewal (F5).
+    supporters_seen,
 }
 
 /// The rules in force: all of them.

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::level::levels;
 
 pub const TTL_MIN: Duration = Duration::from_secs(2);
+/// With less, the margin for a suspension would leave no time for beats.
+pub const FAILOVER_AFTER_MIN: Duration = Duration::from_millis(500);
 
 /// The lease tolerates clocks whose rates deviate by up to this much from the real time.
 pub const CLOCK_RATE_ERROR_PERCENT: u32 = 1;
@@ -94,6 +96,16 @@ pub struct Timings {
     pub first_renewal: Duration,
     /// The same after a switchover, if the new leader has reported its status since then.
     pub first_renewal_after_switchover: Duration,
+
+    // Support
+    /// The default of the setting, with synchronous replication.
+    pub failover_after: Duration,
+    /// After needless suspensions, the leader's guard extends that time up to this.
+    pub failover_after_max: Duration,
+    /// A supporter that does not answer for this time is no longer named.
+    pub supporter_silence: Duration,
+    /// The leader reports the members that run, but have not answered a beat for this time.
+    pub beats_unanswered: Duration,
 
     // Raft
     /// The interval of Raft heartbeats.
@@ -230,6 +242,7 @@ pub struct Timings {
 
 impl Timings {
     /// The limits for a `ttl` that has already been checked; see [`Timings::for_profile`].
+    #[allow(clippy::too_many_lines, reason = "one line for each limit")]
     pub fn new(profile: Profile, ttl: Duration) -> Timings {
         let ms = Duration::from_millis;
         let (heartbeat, election_min, election_max, rpc_timeout, connect_timeout) = match profile {
@@ -242,6 +255,10 @@ impl Timings {
             renew_every: ttl / 5,
             first_renewal: ttl / 2,
             first_renewal_after_switchover: ttl,
+            failover_after: (ttl / 7).max(FAILOVER_AFTER_MIN),
+            failover_after_max: ttl / 2,
+            supporter_silence: ttl,
+            beats_unanswered: ttl * 2,
             heartbeat,
             election_min,
             election_max,

@@ -213,3 +213,38 @@ fn failover_delay_loses_no_acknowledged_commit() {
     let acknowledged = run_all(&settings, Sim::with_membership).acknowledged;
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
+
+fn elects_early(settings: &Settings, prepare: fn(Sim) -> Sim) {
+    let situations = run_all(settings, prepare).situations;
+    for situation in
+        ["its guard suspends PostgreSQL", "PostgreSQL continues", "it opens an early election"]
+    {
+        assert!(
+            seeds().count() <= 100 || situations.contains_key(situation),
+            "this never occurred: {situation}"
+        );
+    }
+}
+
+#[test]
+fn early_elections_in_mode_quorum() {
+    let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+    elects_early(&settings, |sim| sim.with_changing_settings().with_support());
+}
+
+#[test]
+fn early_elections_in_mode_on_with_changing_members() {
+    let settings = Settings {
+        synchronous_mode: Mode::On,
+        synchronous_mode_strict: true,
+        ..Settings::default()
+    };
+    elects_early(&settings, |sim| sim.with_membership().with_support());
+}
+
+#[test]
+fn early_elections_in_mode_off() {
+    let mut settings = Settings::default();
+    settings.failover_after.ms = Some(700);
+    elects_early(&settings, Sim::with_support);
+}

@@ -181,6 +181,7 @@ impl World {
                 paused: matches!(kind, Kind::RenewPaused),
                 seen: record.renewals,
                 acknowledged: None,
+                support: None,
             }),
             Kind::Release => Command::from(Release {
                 epoch,

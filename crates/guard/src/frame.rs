@@ -79,7 +79,8 @@ mod tests {
 
     fn arm() -> FromAgent {
         let deadline = BootInstant(12_345_678_901_234);
-        let request = Request::Arm { epoch: Epoch(7), renewals: 3, deadline, cut: true };
+        let request =
+            Request::Arm { epoch: Epoch(7), renewals: 3, deadline, cut: true, has_support: false };
         FromAgent { id: 9, request }
     }
 

@@ -7,7 +7,7 @@
 //!
 //! The guard has one thread and one poll loop. Nothing in the loop waits for the disk while a
 //! server is running; files are then written by child processes. [`lease`] contains the rules of
-//! the deadline.
+//! the deadline, and [`support`] those of suspensions.
 //!
 //! The state is only in memory. Each guard has a new incarnation, and gets another one after an
 //! expired deadline. Grants name the incarnation, so earlier grants are no longer valid. If the
@@ -33,6 +33,7 @@ mod procfs;
 mod run;
 mod signal_file;
 mod spawn;
+pub mod support;
 mod sys;
 mod version1;
 pub mod vip;

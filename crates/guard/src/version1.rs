@@ -63,6 +63,7 @@ mod tests {
         let span = Duration::from_secs(4);
         let armed = |deadline| Armed { epoch: Epoch(1), renewals: 1, deadline };
         let mut request = Request::Arm {
+            has_support: false,
             epoch: Epoch(1),
             renewals: 1,
             deadline: boottime_now() + span,

@@ -6,13 +6,18 @@
 //! ignored, an unknown request is refused without ending the connection, and an unknown event is
 //! skipped.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use howdah_core::{BootInstant, Epoch, Incarnation};
+use howdah_core::support::{SupportReport, Terms};
+use howdah_core::{BootInstant, ClusterId, Epoch, Incarnation, MemberName, NodeId};
 use serde::{Deserialize, Serialize};
 
 pub use crate::frame::{FRAME_MAX, FrameError, Frames, encode};
+use crate::support::Pace;
+use crate::support::datagram::Key;
 
 /// Version of these messages. In version 1, times were readings of CLOCK_BOOTTIME, and the guard read the titles of
 /// processes.
@@ -55,6 +60,22 @@ pub enum Request {
         deadline: BootInstant,
         /// Permits a deadline that is earlier than the current one.
         cut: bool,
+        /// The renewal names supporters. Otherwise, the guard stops enforcing earlier terms.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_support: bool,
+    },
+    /// Tells the guard with whom it exchanges beats.
+    Network(Network),
+    /// Suspends the primary of this epoch whenever the terms are not met, until a renewal after `seen` has none.
+    Enforce {
+        epoch: Epoch,
+        seen: u64,
+        terms: Terms,
+    },
+    /// Answers no more beats of this renewal or of earlier ones; answered by `Status`.
+    Withdraw {
+        epoch: Epoch,
+        renewals: u64,
     },
     /// Removes the deadline until a newer renewal sets one. The agent sends this in maintenance
     /// mode, and when its member no longer holds the lease.
@@ -98,6 +119,19 @@ pub enum Request {
     DropVip,
     /// The agent has stopped everything as requested, and is about to exit.
     Shutdown,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Network {
+    /// The cluster uses early elections.
+    pub is_wanted: bool,
+    pub listen: SocketAddr,
+    pub group: ClusterId,
+    pub key: Key,
+    pub me: NodeId,
+    /// The members that get beats while this one leads.
+    pub peers: BTreeMap<MemberName, (NodeId, SocketAddr)>,
+    pub pace: Pace,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,6 +190,10 @@ pub enum Refusal {
         "the new deadline is earlier than the current one, and the request does not permit this"
     )]
     WouldShorten,
+    #[error("too few supporters answer, so PostgreSQL must not be writable")]
+    NoSupport,
+    #[error("the promise to the leader has not run out")]
+    Promised,
     /// No address is configured, or none was configured when howdah was started.
     #[error(
         "this guard was started without a virtual address; restart howdah to apply the vip settings"
@@ -308,6 +346,8 @@ pub enum Event {
         held: bool,
         trouble: Option<String>,
     },
+    /// Sent when it changes, and to each new agent.
+    Support(SupportReport),
     /// Hand over and stop.
     Terminate {
         /// Do not wait for a switchover.

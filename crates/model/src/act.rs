@@ -161,6 +161,8 @@ fn opens(world: &World, id: Id) -> Option<OpenReason> {
         me: name(id),
         now,
         timings: timings(record.ttl_ms),
+        support: Default::default(),
+        has_offered_terms: false,
         agent: AgentView {
             // A guard that has lost its lease has a new incarnation.
             incarnation: member.lease.incarnation,

@@ -17,6 +17,7 @@ pub mod explore;
 mod log;
 mod start;
 mod step;
+pub mod support;
 
 use std::sync::Arc;
 use std::time::Duration;

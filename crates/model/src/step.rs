@@ -45,6 +45,7 @@ impl World {
                     paused: false,
                     seen,
                     acknowledged: None,
+                    support: None,
                 }));
             }
             Act::ApplyNext(id) => self.apply_next(id),

@@ -86,3 +86,13 @@ fn two_members_never_write_at_the_same_time() {
     println!("{counts}");
     assert!(counts.never().is_empty(), "these steps never occurred: {:?}", counts.never());
 }
+
+#[test]
+fn the_primary_of_an_epoch_that_its_supporters_revoke_is_suspended() {
+    let model = howdah_model::support::Supporters {
+        ticks: 4,
+        renewals: 3,
+        rules: howdah_core::safety_rules::ALL,
+    };
+    holds("early elections", &explore(model, LIMIT));
+}

@@ -7,6 +7,7 @@ use howdah_core::Settings;
 use howdah_core::safety_rules::{ALL, SafetyRules, with_rules};
 use howdah_core::sync::choose::Mode;
 use howdah_model::explore::explore;
+use howdah_model::support::Supporters;
 use howdah_model::{Budget, Clocks};
 use howdah_testkit::sim::explore::{Explorer, Scenario};
 
@@ -89,4 +90,21 @@ fn deadline_before_shorter_ttl() {
         SafetyRules { deadline_before_shorter_ttl: false, ..ALL },
         budget,
     );
+}
+
+macro_rules! early_elections {
+    ($($rule:ident),* $(,)?) => {$(
+        #[test]
+        fn $rule() {
+            let rules = SafetyRules { $rule: false, ..ALL };
+            let explored = explore(Supporters { ticks: 4, renewals: 3, rules }, LIMIT);
+            let violated = explored.violations.first().map(|(name, _)| *name);
+            assert_eq!(violated, Some("the primary of a revoked epoch is suspended"), "{explored}");
+        }
+    )*};
+}
+
+early_elections! {
+    support_from_send, support_drift_margin, suspend_margin, supporter_overlap, final_withdrawal, same_renewal, same_guard,
+    enforce_first, enforce_while_supported, drop_last, supporters_seen,
 }

@@ -80,6 +80,10 @@ impl StatusStore {
         self.is_silent.send_replace(is_silent);
     }
 
+    pub fn silence(&self) -> watch::Receiver<bool> {
+        self.is_silent.subscribe()
+    }
+
     pub async fn wait_while_silent(&self) {
         // Fails only if the sender is gone.
         let _ = self.is_silent.subscribe().wait_for(|is_silent| !is_silent).await;

@@ -19,6 +19,7 @@ spec:
   ports:
     - { name: postgres, port: 5432 }
     - { name: tls-control, port: 7432 }
+    - { name: udp-beats, port: 7432, protocol: UDP }
     - { name: rest, port: 8008 }
     - { name: tls-backup, port: 8432 }
 {{- end }}

@@ -114,6 +114,8 @@ fn view<'a>(draw: &mut Draw<'_>, situation: &'a Situation) -> View<'a> {
         },
         local: local(draw, situation),
         peers,
+        support: howdah_core::support::SupportReport { is_late: draw.flag(), ..Default::default() },
+        has_offered_terms: draw.flag(),
     }
 }
 

@@ -89,7 +89,7 @@ fn check_lease(messages: &[FromAgent]) {
     for FromAgent { id, request } in messages {
         now.boot.0 = now.boot.0.saturating_add((id % 100_000) * 1_000_000);
         match request {
-            Request::Arm { epoch, renewals, deadline, cut } => {
+            Request::Arm { epoch, renewals, deadline, cut, .. } => {
                 let new = Armed { epoch: *epoch, renewals: *renewals, deadline: *deadline };
                 if lease.arm(new, *cut, now).is_ok() {
                     check_armed(&expected, new, *cut);

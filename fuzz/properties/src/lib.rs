@@ -6,6 +6,7 @@
 //! corpus, with earlier failures and with random inputs; `tools/fuzz` runs them with libFuzzer.
 
 mod apply;
+mod beats;
 mod certificate;
 mod cluster_status;
 mod conf_text;
@@ -31,6 +32,7 @@ mod tool_output;
 mod wal_pages;
 
 pub use apply::apply;
+pub use beats::beats;
 pub use certificate::certificate;
 pub use cluster_status::cluster_status;
 pub use conf_text::conf_text;
@@ -56,8 +58,9 @@ pub use wal_pages::wal_pages;
 /// The name of a target, and its function.
 pub type Target = (&'static str, fn(&[u8]) -> bool);
 
-pub const TARGETS: [Target; 22] = [
+pub const TARGETS: [Target; 23] = [
     ("apply", apply),
+    ("beats", beats),
     ("certificate", certificate),
     ("conf_text", conf_text),
     ("config", config),

@@ -154,6 +154,7 @@ macro_rules! tests {
 
 tests!(
     apply,
+    beats,
     certificate,
     conf_text,
     config,

@@ -52,6 +52,7 @@ pub(super) fn blocked_packets(
         Nemesis::OutboundCut => Blackhole::away_from(net, node),
         Nemesis::LinkCut => Blackhole::between(net, node, node % ports.members + 1),
         Nemesis::PeersCut => Blackhole::on_ports(net, node, ports.peers),
+        Nemesis::BeatsCut => Blackhole::of_beats(net, node),
         Nemesis::PostgresCut => Blackhole::on_ports(net, node, ports.postgres),
         _ => Blackhole::of(net, node),
     })

@@ -49,6 +49,8 @@ pub enum Nemesis {
     LinkCut,
     /// The traffic between the agents is cut off, PostgreSQL's is not.
     PeersCut,
+    /// The beats between the guards are lost, all other traffic passes.
+    BeatsCut,
     /// PostgreSQL's traffic is cut off, that between the agents is not.
     PostgresCut,
     /// The member is cut off and connected again, several times a second.
@@ -285,6 +287,7 @@ impl Nemesis {
                 | Self::OutboundCut
                 | Self::LinkCut
                 | Self::PeersCut
+                | Self::BeatsCut
                 | Self::PostgresCut
                 | Self::Flapping
         )

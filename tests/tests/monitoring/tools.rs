@@ -138,6 +138,8 @@ async fn drills_are_measured_notified_and_reported() -> Result<()> {
         "edit-config",
         "-s",
         "synchronous_mode=quorum",
+        "-s",
+        "failover_after=4",
         "-p",
         "restore_command=false -p hunter2",
         "-p",

@@ -291,6 +291,10 @@ impl ControlLoop {
                 }
                 Event::DeadlineFired { new_incarnation }
             }
+            wire::Event::Support(report) => {
+                self.context.metrics.set_suspended(report.is_suspended);
+                Event::Support(report)
+            }
             wire::Event::Terminate { fast } => Event::Terminate { fast },
             wire::Event::Reload => {
                 tokio::spawn(reload::run(self.context.clone(), None));

@@ -58,6 +58,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
     match request {
         Request::Save(identity) => postgres.save_identity(identity).await?,
         Request::Arm(arming) => postgres.arm(arming).await?,
+        Request::Enforce { epoch, seen, terms } => postgres.enforce(epoch, seen, terms).await?,
         Request::Disarm { epoch, renewals, lease_lost } => {
             postgres.disarm(epoch, renewals, lease_lost).await?;
         }

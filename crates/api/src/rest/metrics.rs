@@ -338,6 +338,11 @@ fn agent(page: &mut Page<'_>, counters: &Metrics) {
     for (file, end) in counters.certificate_expiry().into_iter().flatten() {
         page.sample(metric, &[("file", file)], end as f64);
     }
+    page.counter(
+        "howdah_suspensions_total",
+        "Number of times that the guard suspended PostgreSQL because it lacked support",
+        counters.suspensions(),
+    );
     let (rewinds, clones) = counters.rewinds_and_clones();
     page.counter(
         "howdah_rewinds_total",

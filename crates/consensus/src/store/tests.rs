@@ -41,6 +41,7 @@ fn renewal(number: u64) -> Command {
         paused: false,
         seen: 0,
         acknowledged: None,
+        support: None,
     })
 }
 

@@ -193,5 +193,6 @@ pub fn renewal(number: u64) -> Command {
         paused: false,
         seen: 0,
         acknowledged: None,
+        support: None,
     })
 }

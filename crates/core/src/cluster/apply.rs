@@ -105,6 +105,7 @@ pub(super) fn grant(state: &mut ClusterState, to: MemberName, incarnation: Incar
         evicted: false,
         reserved,
         node_replaced: false,
+        support: None,
     });
     state.election = None;
     state.switchover = None;

@@ -19,5 +19,6 @@ pub mod schedule;
 pub mod settings;
 pub mod settings_history;
 pub mod state;
+pub mod support;
 pub mod sync;
 pub mod voters;

@@ -135,6 +135,9 @@ pub struct LeaderRecord {
     /// PostgreSQL is still running.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub node_replaced: bool,
+    /// If this is set, an election can open before the lease has expired.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub support: Option<crate::support::Support>,
 }
 
 /// Why an election was opened.
@@ -146,10 +149,13 @@ pub enum OpenReason {
     /// The new leader has never renewed its lease, and its time limit for the first renewal has expired.
     GrantUnused,
     Operator,
+    /// Enough supporters have received no beat for `failover_after`.
+    SupportWithdrawn,
 }
 
 levels!(enum OpenReason {
     V0_1_0: [LeaseRanOut, Released, GrantUnused, Operator],
+    V0_3_0: [SupportWithdrawn],
 });
 
 /// A vote: the member promises not to acknowledge WAL of older epochs, and states its WAL position.

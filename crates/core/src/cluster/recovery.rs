@@ -209,6 +209,7 @@ impl ClusterState {
             (record.epoch, record.incarnation, record.renewals) = (epoch, Incarnation(0), 1);
             record.ttl_ms = record.ttl_ms.max(self.settings.lease_ms());
             (record.evicted, record.node_replaced, record.paused) = (true, true, false);
+            record.support = None;
         }
         (self.election, self.switchover, self.transfer) = (None, None, None);
         let (candidate, allow_data_loss, holder_is_stopped) = (None, true, true);

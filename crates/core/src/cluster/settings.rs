@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::level::{V0_1_0, V0_3_0, Versioned, levels};
 use crate::sync::choose::{Mode, SyncPolicy};
-use crate::timings::{Profile, Timings};
+use crate::timings::{FAILOVER_AFTER_MIN, Profile, Timings};
 
 /// The parameters that must not be lower on a standby than on the primary that wrote its WAL.
 pub const STANDBY_LIMITS: [&str; 5] = [
@@ -31,6 +31,9 @@ pub struct Settings {
     /// No other member takes over automatically until the leader has failed for this long.
     #[serde(skip_serializing_if = "FailoverDelay::is_none")]
     pub failover_delay: FailoverDelay,
+    /// As it was configured; [`Settings::failover_after`] is the time that applies.
+    #[serde(skip_serializing_if = "FailoverAfter::is_default")]
+    pub failover_after: FailoverAfter,
     /// If true, diverged data is rewound where possible; if false, it is always replaced by a copy.
     pub use_pg_rewind: bool,
     /// Each member has a replication slot.
@@ -53,7 +56,7 @@ pub struct Settings {
     pub backup: BackupSettings,
 }
 
-levels!(struct Settings { profile, synchronous_mode, slots, backup, failover_delay });
+levels!(struct Settings { profile, synchronous_mode, slots, backup, failover_delay, failover_after });
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverDelay {
@@ -73,6 +76,25 @@ impl FailoverDelay {
 impl Versioned for FailoverDelay {
     fn level(&self) -> u32 {
         if self.is_none() { V0_1_0 } else { V0_3_0 }
+    }
+}
+
+/// For how long the leader may be silent until an early election opens.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailoverAfter {
+    /// `None` is the default, and 0 means never.
+    pub ms: Option<u64>,
+}
+
+impl FailoverAfter {
+    pub fn is_default(&self) -> bool {
+        self.ms.is_none()
+    }
+}
+
+impl Versioned for FailoverAfter {
+    fn level(&self) -> u32 {
+        if self.is_default() { V0_1_0 } else { V0_3_0 }
     }
 }
 
@@ -119,6 +141,7 @@ impl Default for Settings {
             maximum_lag_on_failover_bytes: 1024 * 1024,
             primary_start_timeout_ms: START_TIMEOUT_MS,
             failover_delay: FailoverDelay::default(),
+            failover_after: FailoverAfter::default(),
             use_pg_rewind: true,
             use_slots: true,
             parameters: BTreeMap::new(),
@@ -158,6 +181,15 @@ impl Settings {
     /// PostgreSQL by then.
     pub fn lease_ms(&self) -> u64 {
         self.ttl_ms.max(self.failover_delay.ms)
+    }
+
+    /// `None` if elections wait for the lease. That is the default with asynchronous replication, where a needless
+    /// failover loses commits.
+    pub fn failover_after(&self) -> Option<Duration> {
+        let default = (self.synchronous_mode != Mode::Off).then(|| self.timings().failover_after);
+        let time = self.failover_after.ms.map(Duration::from_millis).or(default)?;
+        ((FAILOVER_AFTER_MIN..self.ttl()).contains(&time) && self.failover_delay.is_none())
+            .then_some(time)
     }
 
     /// The time limits that follow from these settings. A lease can still have another `ttl`; see
@@ -203,6 +235,34 @@ mod tests {
         assert!(!settings(Mode::Off, 2).has_slots());
         assert!(!settings(Mode::Quorum, 1).has_slots());
         assert!(settings(Mode::Quorum, 2).has_slots());
+    }
+
+    #[test]
+    fn early_elections_are_the_default_only_with_synchronous_replication() {
+        for (synchronous_mode, ttl_ms, ms, delay_ms, expected_ms) in [
+            (Mode::Quorum, 5000, None, 0, Some(714)),
+            (Mode::On, 2000, None, 0, Some(500)),
+            (Mode::Off, 5000, None, 0, None),
+            (Mode::Off, 5000, Some(900), 0, Some(900)),
+            (Mode::Quorum, 5000, Some(0), 0, None),
+            (Mode::Quorum, 5000, Some(5000), 0, None),
+            (Mode::Quorum, 5000, None, 1000, None),
+        ] {
+            let (failover_after, failover_delay) =
+                (FailoverAfter { ms }, FailoverDelay { ms: delay_ms });
+            let settings = Settings {
+                synchronous_mode,
+                ttl_ms,
+                failover_after,
+                failover_delay,
+                ..Settings::default()
+            };
+            assert_eq!(
+                settings.failover_after().map(|it| it.as_millis()),
+                expected_ms,
+                "{settings:?}"
+            );
+        }
     }
 
     #[test]

@@ -289,6 +289,7 @@ fn opened(reason: OpenReason) -> &'static str {
         OpenReason::Released => "the leader gave its lease back",
         OpenReason::GrantUnused => "the winner did not begin in time",
         OpenReason::Operator => "an operator asked for a failover",
+        OpenReason::SupportWithdrawn => "the leader fell silent",
     }
 }
 

@@ -20,6 +20,8 @@ pub enum Action {
         /// The cluster is in maintenance mode after this renewal. Before a renewal that ends maintenance mode
         /// is proposed, the guard gets a deadline.
         paused: bool,
+        /// The terms of support after this renewal. The guard enforces new ones before they are proposed.
+        support: Option<crate::support::Terms>,
     },
     /// Propose a command for the replicated log.
     Propose(Box<Command>),
@@ -132,8 +134,8 @@ impl Decision {
 impl std::fmt::Display for Action {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Action::Renew { epoch, paused: false } => write!(f, "renew epoch={epoch}"),
-            Action::Renew { epoch, paused: true } => write!(f, "renew epoch={epoch} paused"),
+            Action::Renew { epoch, paused: false, .. } => write!(f, "renew epoch={epoch}"),
+            Action::Renew { epoch, paused: true, .. } => write!(f, "renew epoch={epoch} paused"),
             Action::Propose(command) => write!(f, "propose {}", command.brief()),
             Action::Vote { epoch, ineligible, non_electable } => {
                 write!(f, "vote epoch={epoch}")?;

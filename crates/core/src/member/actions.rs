@@ -9,7 +9,9 @@ use super::{Member, replaces_data, task};
 use crate::action::Action;
 use crate::command::{Command, ProposalKind, Renew};
 use crate::ids::{DataId, Epoch, Nonce};
+use crate::safety_rules::safety_rules;
 use crate::state::ClusterState;
+use crate::support::Terms;
 use crate::timings::holder_limit;
 use crate::view::{DataView, Job};
 
@@ -19,7 +21,9 @@ impl Member {
             return;
         }
         match action {
-            Action::Renew { epoch, paused } => self.renew(state, *epoch, *paused),
+            Action::Renew { epoch, paused, support } => {
+                self.renew(state, *epoch, *paused, support.clone())
+            }
             Action::Propose(command) => self.propose((**command).clone()),
             Action::Vote { epoch, ineligible, non_electable } => {
                 let (epoch, non_electable) = (*epoch, *non_electable);
@@ -69,13 +73,24 @@ impl Member {
         self.begin(Purpose::Job(job), steps);
     }
 
-    pub(super) fn renew(&mut self, state: &ClusterState, epoch: Epoch, paused: bool) {
+    pub(super) fn renew(
+        &mut self,
+        state: &ClusterState,
+        epoch: Epoch,
+        paused: bool,
+        support: Option<Terms>,
+    ) {
         let now = self.now;
         let nonce = Nonce(self.random.draw());
         self.lease.sending(nonce, now);
         let wanted_ms = state.settings.lease_ms();
         let limit = holder_limit(state.settings.profile, Duration::from_millis(wanted_ms));
         let ttl_ms = state.held().map(|record| self.lease.ttl_to_propose(record, wanted_ms, limit));
+        let seen = state.held().map_or(0, |record| record.renewals);
+        let new_terms = support
+            .clone()
+            .filter(|it| state.support_terms() != Some(it) && safety_rules().enforce_first);
+        self.offered = new_terms.as_ref().map(|_| (epoch, seen)).or(self.offered);
         let command = Command::from(Renew {
             epoch,
             incarnation: self.lease.incarnation,
@@ -83,15 +98,19 @@ impl Member {
             ttl_ms: ttl_ms.unwrap_or(wanted_ms),
             wal_lsn: self.postgres.written(),
             paused,
-            seen: state.held().map_or(0, |record| record.renewals),
+            seen,
             acknowledged: self.evidence.acknowledged_in(epoch),
+            support,
         });
-        let mut steps = Vec::new();
+        let mut steps = Vec::from_iter(
+            new_terms.map(|terms| Step::Ask(Request::Enforce { epoch, seen, terms })),
+        );
         // When the renewal that ends maintenance mode is applied, other members rely on the guard's deadline.
         // Therefore, the deadline is set first.
         if let Some(record) = state.held().filter(|record| record.paused && !paused) {
             let (renewals, deadline) = (record.renewals + 1, now + limit);
-            let arming = Arming { epoch, renewals, sent: now, deadline, first: true };
+            let arming =
+                Arming { epoch, renewals, sent: now, deadline, first: true, has_support: false };
             steps.push(Step::Ask(Request::Arm(arming)));
         }
         let (command, limit) = (Box::new(command), self.config.timings.renew_every);

@@ -17,6 +17,7 @@ use crate::ids::{
 use crate::reason::Diagnostic;
 use crate::record::Ballot;
 use crate::state::ClusterState;
+use crate::support::{SupportReport, Terms};
 use crate::sync::{CommitQuorum, Standby};
 use crate::view::{DataView, Job, PeerView, Replay};
 
@@ -36,6 +37,8 @@ pub enum Event {
     DeadlineFired {
         new_incarnation: Incarnation,
     },
+    /// The guard's report has changed.
+    Support(SupportReport),
     /// The agent must stop.
     Terminate {
         /// Without a switchover.
@@ -99,6 +102,8 @@ pub struct Arming {
     /// This is the first deadline after maintenance mode, set before the renewal is proposed. If an earlier attempt has
     /// already set one, the guard keeps that one, which is safe, because it expires sooner.
     pub first: bool,
+    /// The applied record names supporters. Otherwise, the guard stops enforcing earlier terms.
+    pub has_support: bool,
 }
 
 impl Arming {
@@ -190,6 +195,13 @@ pub enum Request {
     /// Replace the identity file, and flush it to disk.
     Save(Identity),
     Arm(Arming),
+    /// From now on, suspend the primary of this epoch whenever the terms are not met. They are proposed next, by a
+    /// renewal that has seen this number of renewals.
+    Enforce {
+        epoch: Epoch,
+        seen: u64,
+        terms: Terms,
+    },
     /// Remove the guard's deadline of this renewal: in maintenance mode, or after the lease was lost.
     Disarm {
         epoch: Epoch,

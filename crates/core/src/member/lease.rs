@@ -138,7 +138,8 @@ impl Lease {
             return Some(ForGuard::Disarm { epoch, renewals, lease_lost: false });
         }
         let deadline = sent + holder_limit(record);
-        Some(ForGuard::Arm(Arming { epoch, renewals, sent, deadline, first: false }))
+        let has_support = record.support.is_some();
+        Some(ForGuard::Arm(Arming { epoch, renewals, sent, deadline, first: false, has_support }))
     }
 
     /// The `ttl` for the next renewal of `record`, if the settings contain `wanted_ms`, which permits writes for `limit`.

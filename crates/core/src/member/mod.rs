@@ -36,6 +36,7 @@ use crate::reason::Reason;
 use crate::record::LeaderRecord;
 use crate::safety_rules::safety_rules;
 use crate::state::ClusterState;
+use crate::support::SupportReport;
 use crate::timings::{Timings, holder_limit};
 use crate::view::{AgentView, Job, PeerView, Stopping, View};
 use evidence::Evidence;
@@ -89,6 +90,11 @@ pub struct Member {
     stopping_since: BootInstant,
     identity: DurableIdentity,
     lease: Lease,
+    support: SupportReport,
+    /// When the last suspension of PostgreSQL ended.
+    resumed: BootInstant,
+    /// See `View::has_offered_terms`: the epoch and the number of renewals at the last offer.
+    offered: Option<(Epoch, u64)>,
     postgres: Postgres,
     tasks: BTreeMap<TaskId, Task>,
     last_task: TaskId,
@@ -116,6 +122,9 @@ impl Member {
             stopping_since: now,
             identity: DurableIdentity::new(adopted.identity),
             lease: Lease::new(adopted.incarnation, now),
+            support: SupportReport::default(),
+            resumed: BootInstant::default(),
+            offered: None,
             postgres: Postgres::new(adopted, now),
             tasks: BTreeMap::new(),
             last_task: 0,
@@ -212,6 +221,12 @@ impl Member {
                     self.abort_job();
                 }
             }
+            Event::Support(report) => {
+                if self.support.is_suspended && !report.is_suspended {
+                    self.resumed = now;
+                }
+                self.support = report;
+            }
             Event::Terminate { fast } => {
                 if self.stopping == Stopping::No {
                     self.stopping_since = now;
@@ -223,6 +238,9 @@ impl Member {
             Event::Probed(probe) if self.job().is_none() && self.postgres.is_unknown(probe.pid) => {
                 self.begin_job(&Action::Kill);
             }
+            // A suspended server does not hang.
+            Event::Probed(probe)
+                if self.support.is_suspended || probe.started_at < self.resumed => {}
             Event::Probed(probe) => {
                 if self.postgres.probed(probe, now) {
                     self.begin(Purpose::Cleanup, [Step::Ask(Request::RemoveOldData)]);
@@ -384,6 +402,10 @@ impl Member {
                 has_moved: own.is_some_and(|it| it.control_address != self.config.control_address),
             },
             lease: self.lease.view(),
+            support: self.support.clone(),
+            has_offered_terms: state
+                .held()
+                .is_some_and(|it| self.offered == Some((it.epoch, it.renewals))),
             local: self.local(),
             peers: peers.collect(),
         }

@@ -103,7 +103,7 @@ impl Member {
             },
             data_id: local.data_id,
             eligible: running && !stopping && !self.state.fenced.contains(me) && !nofailover,
-            admits_clients: running && self.postgres.admits_clients(),
+            admits_clients: running && self.postgres.admits_clients() && !self.support.is_suspended,
             checkpointed: local.checkpointed,
             stopping,
             oldest_wal: None,

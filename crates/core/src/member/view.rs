@@ -29,6 +29,9 @@ pub struct View<'a> {
     pub timings: Timings,
     pub agent: AgentView,
     pub lease: LeaseView,
+    pub support: crate::support::SupportReport,
+    /// A renewal with new terms of support was attempted since the last applied one.
+    pub has_offered_terms: bool,
     pub local: LocalView,
     /// The last status that was received from each other member.
     pub peers: BTreeMap<MemberName, PeerView>,

@@ -226,6 +226,7 @@ impl Display for OpenReason {
             OpenReason::Released => "the leader released its lease",
             OpenReason::GrantUnused => "the new leader did not take over",
             OpenReason::Operator => "an operator requested a failover",
+            OpenReason::SupportWithdrawn => "the leader fell silent, and its supporters withdrew",
         })
     }
 }

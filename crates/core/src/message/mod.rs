@@ -16,6 +16,7 @@ mod rejection;
 mod report;
 mod slots;
 mod summary;
+mod support;
 mod units;
 
 pub use report::{FindingText, postgres_version};

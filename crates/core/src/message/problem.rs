@@ -57,6 +57,7 @@ impl Display for Problem {
                  their tags and lag; until then, only this member has the new writes, and no other can replace it \
                  without their loss (with synchronous_mode_strict, writes would wait instead)",
             ),
+            Self::BeatsUnanswered(_) | Self::NoBeats(_) => super::support::problem(self, f),
             Self::VirtualAddress(cause) => write!(f, "the virtual address has a problem: correct the cause ({cause})"),
             Self::SyncCommitBypassed { first, others } => sync_commit_bypassed(first, *others, f),
             Self::UnknownUpstream(_) | Self::ReplicationLoop(_) | Self::NoRestoreCommand => tags(self, f),

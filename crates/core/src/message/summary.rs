@@ -13,6 +13,9 @@ use crate::report::{
 use crate::text::plain;
 use crate::{Bootstrap, MemberName, WallTime};
 
+/// The usual time from the opening of an election until the winner accepts writes.
+const EARLY_ELECTION: Duration = Duration::from_millis(300);
+
 const NO_WRITES: &str = "Not accepting writes";
 
 struct Writer<'a> {
@@ -154,6 +157,9 @@ impl Writer<'_> {
     /// `failover_delay` counts only as far as it lengthens the lease.
     fn takeover_time(&self) -> Duration {
         let settings = &self.view.state.settings;
+        if let Some(silence) = self.view.state.support_terms().and(settings.failover_after()) {
+            return silence + EARLY_ELECTION;
+        }
         settings.timings().takeover
             + settings.failover_delay.duration().saturating_sub(settings.ttl())
     }

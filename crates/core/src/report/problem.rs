@@ -107,6 +107,10 @@ pub enum Problem {
     CommitsWait(WaitingCommits),
     /// `synchronous_mode` is on, but no connected standby can be synchronous, so commits wait for none.
     NoSynchronousStandby,
+    /// These members run, but their guards do not answer the leader's beats.
+    BeatsUnanswered(Vec<crate::MemberName>),
+    /// Why the guard can neither send nor answer beats.
+    NoBeats(Diagnostic),
     VirtualAddress(Diagnostic),
     /// `raft.password` is so short or simple that it can be guessed with any certificate of the cluster.
     WeakPassword,

@@ -64,6 +64,8 @@ pub enum ProblemKind {
     /// Commits wait for standbys that are not streaming, or for none although synchronous
     /// replication is configured.
     Sync,
+    /// Beats are not sent, or not answered.
+    Support,
     /// The guard cannot manage the virtual address.
     Vip,
     /// The certificates cannot be loaded, or one of them must be replaced.

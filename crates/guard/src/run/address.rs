@@ -3,7 +3,6 @@
 use howdah_core::Epoch;
 
 use super::Guard;
-use crate::clock::Reading;
 use crate::log::log;
 use crate::vip::VipProcess;
 use crate::wire::{Armed, Event, Refusal};
@@ -28,7 +27,7 @@ impl Guard {
         if self.postmaster.is_none() || self.killing.is_some() {
             return Err(Refusal::NoPostmaster);
         }
-        self.lease.authority(epoch, Reading::take())?;
+        self.authority(epoch)?;
         self.address.epoch = Some(epoch);
         self.extend_vip(self.lease.armed());
         Ok(())

@@ -277,6 +277,7 @@ impl Guard {
                     suspected_at: None,
                 };
                 self.report_vip();
+                self.beats.reported = Default::default();
             }
             Err(why) => {
                 log!("cannot start the agent: {why}");

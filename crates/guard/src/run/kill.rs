@@ -138,9 +138,10 @@ impl Guard {
         found.is_ok() && empty && targets.is_empty()
     }
 
-    /// Loads the code for a kill into memory, where it remains; see `memory`.
+    /// Loads the code for a suspension and a kill into memory, where it remains; see `memory`.
     pub(super) fn rehearse_kill(&mut self) {
         send(self.own_pid(), None);
+        self.signal_all(Signal::SIGCONT);
         self.kill_postgres(KillReason::Shutdown, boot_now());
         self.continue_killing();
         self.keep_used_pages();

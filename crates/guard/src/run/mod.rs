@@ -1,10 +1,11 @@
 //! The guard's loop, in a single thread.
 //!
-//! Each turn checks the deadline first, then signals, child processes, a kill in progress, the
+//! Each turn reads the answers to beats and checks the deadline first, then signals, child processes, a kill in progress, the
 //! connection, and everything that is due. Operations that take longer are states that later turns
 //! continue, so that nothing delays the deadline.
 
 mod address;
+mod beats;
 mod children;
 mod init;
 mod kill;
@@ -31,9 +32,11 @@ use crate::clock::{Reading, boot_now, timer_span};
 use crate::lease::Lease;
 use crate::log::{self, log};
 use crate::options::{AgentCommand, GuardOptions};
+use crate::support::Support;
 use crate::vip::VipProcess;
 use crate::wire::{Event, FromGuard, KillPath, LastExit, Postmaster, Refusal, Reply};
 use address::Address;
+use beats::Beats;
 use children::Agent;
 use kill::{KillReason, Killing};
 use link::Link;
@@ -103,6 +106,8 @@ struct Guard {
     command: AgentCommand,
     incarnation: Incarnation,
     lease: Lease,
+    support: Support,
+    beats: Beats,
     /// Only fault injection makes this false.
     enforces_deadline: bool,
     agent: Agent,
@@ -132,6 +137,7 @@ struct Guard {
 impl Guard {
     /// One turn of the loop. Returns the exit code when everything has ended.
     fn turn(&mut self) -> Option<i32> {
+        self.exchange_beats();
         self.check_deadline();
         self.read_signals();
         self.reap();
@@ -143,6 +149,9 @@ impl Guard {
         if let Some(code) = self.continue_shutdown() {
             return Some(code);
         }
+        // A request may have ended the enforcement.
+        self.check_deadline();
+        self.report_support();
         self.set_timer();
         self.sleep();
         None
@@ -155,7 +164,7 @@ impl Guard {
         }
     }
 
-    /// Kills PostgreSQL if the lease has expired or was lost.
+    /// Kills PostgreSQL if the lease has expired or was lost, and suspends it if it lacks support.
     fn check_deadline(&mut self) {
         if !self.enforces_deadline {
             return;
@@ -166,6 +175,7 @@ impl Guard {
                 if lost.suspended { "the machine was suspended" } else { "the lease expired" };
             log!("{cause}: epoch {} has ended, and PostgreSQL is killed", lost.epoch);
         }
+        self.check_support();
     }
 
     fn read_signals(&mut self) {
@@ -274,6 +284,7 @@ impl Guard {
         let dues = [
             self.agent.due(self.options.agent_timeout),
             self.shutdown.due(),
+            self.support.wake_at(self.lease.armed(), now),
             self.killing.as_ref().map(|it| it.due(now)),
         ];
         for due in dues.into_iter().flatten() {
@@ -292,6 +303,7 @@ impl Guard {
         if let Some(fd) = self.address.process.as_ref().and_then(VipProcess::as_fd) {
             fds.push(PollFd::new(fd, PollFlags::POLLIN));
         }
+        fds.extend(self.beats.socket.iter().map(|it| PollFd::new(it.as_fd(), PollFlags::POLLIN)));
         // If poll is interrupted or fails, the next turn checks everything.
         let _ = poll(&mut fds, PollTimeout::from(millis));
         if fds[1].revents().is_some_and(|events| !events.is_empty()) {

@@ -1,7 +1,7 @@
 //! The agent's requests. The lease is checked immediately before each effect.
 
 use std::ffi::OsStr;
-use std::os::fd::RawFd;
+use std::os::fd::{AsRawFd, RawFd};
 use std::path::PathBuf;
 
 use howdah_core::{BootInstant, Epoch};
@@ -63,17 +63,14 @@ impl Guard {
                 Reply::Refused(Refusal::Version { version, least: VERSION_MIN })
             }
             Request::Hello { .. } | Request::Status => Reply::Status(self.status()),
-            Request::Arm { epoch, renewals, deadline, cut } => {
-                let armed = Armed { epoch, renewals, deadline };
-                let first = self.lease.armed().is_none_or(|before| before.epoch != epoch);
-                let result = self.lease.arm(armed, cut, Reading::take());
-                if result.is_ok() {
-                    self.extend_vip(Some(armed));
-                    if first {
-                        self.keep_used_pages();
-                    }
-                }
-                done(result)
+            Request::Arm { epoch, renewals, deadline, cut, has_support } => {
+                done(self.arm(Armed { epoch, renewals, deadline }, cut, has_support))
+            }
+            Request::Network(network) => done(self.configure_beats(network)),
+            Request::Enforce { epoch, seen, terms } => done(self.enforce(epoch, seen, terms)),
+            Request::Withdraw { epoch, renewals } => {
+                let withdrawn = self.support.withdraw(epoch, renewals, boot_now());
+                withdrawn.map_or_else(Reply::Refused, |()| Reply::Status(self.status()))
             }
             Request::Disarm { epoch, renewals, lease_lost } => {
                 done(self.disarm(epoch, renewals, lease_lost))
@@ -124,6 +121,19 @@ impl Guard {
         }
     }
 
+    fn arm(&mut self, armed: Armed, cut: bool, has_support: bool) -> Result<(), Refusal> {
+        let first = self.lease.armed().is_none_or(|before| before.epoch != armed.epoch);
+        self.lease.arm(armed, cut, Reading::take())?;
+        if !has_support {
+            self.support.relax(armed.epoch, armed.renewals);
+        }
+        self.extend_vip(Some(armed));
+        if first {
+            self.keep_used_pages();
+        }
+        Ok(())
+    }
+
     /// Removes the deadline. Only in maintenance mode may a primary run without one.
     fn disarm(&mut self, epoch: Epoch, renewals: u64, lease_lost: bool) -> Result<(), Refusal> {
         let primary = self.postmaster.as_ref().filter(|server| server.authority.is_some());
@@ -131,6 +141,9 @@ impl Guard {
             return Err(Refusal::Running { pid: primary.pid });
         }
         self.lease.disarm(epoch, renewals, Reading::take())?;
+        if !lease_lost {
+            self.support.relax(epoch, renewals);
+        }
         self.extend_vip(None);
         Ok(())
     }
@@ -157,7 +170,7 @@ impl Guard {
         }
         let mut not_after = None;
         if let Some(epoch) = start.authority {
-            self.lease.authority(epoch, Reading::take())?;
+            self.authority(epoch)?;
             not_after = self.lease.armed().map(|armed| armed.deadline);
             signal_file::remove_standby(&start.data_dir)
                 .map_err(|error| system_error("remove standby.signal", error))?;
@@ -182,7 +195,7 @@ impl Guard {
     ) -> Result<i32, Refusal> {
         let (data_dir, authority) = (start.data_dir.clone(), start.authority);
         if let Some(epoch) = authority {
-            self.lease.authority(epoch, Reading::take())?;
+            self.authority(epoch)?;
         }
         let start_instant = boot_now();
         let env = self.postgres_env.iter().chain(&start.env);
@@ -219,7 +232,7 @@ impl Guard {
             }
         }
         if let Some(epoch) = authority {
-            match self.lease.authority(epoch, Reading::take()) {
+            match self.authority(epoch) {
                 // The primary of this epoch has no deadline because of maintenance mode.
                 Err(Refusal::NotArmed) if server.authority == authority => {}
                 permitted => permitted?,
@@ -238,7 +251,7 @@ impl Guard {
         if self.data_dir() != Some(data_dir) {
             return Err(Refusal::WrongDirectory { running: postmaster.data_dir.clone() });
         }
-        self.lease.authority(epoch, Reading::take())?;
+        self.authority(epoch)?;
         Ok(postmaster.pid)
     }
 
@@ -273,7 +286,8 @@ impl Guard {
     /// Connections that must end with the guard, even if a child process hangs on the disk.
     fn fds_to_close(&self) -> Vec<RawFd> {
         let vip_process = self.address.process.as_ref().map(VipProcess::raw);
-        self.link.iter().map(Link::raw).chain(vip_process).collect()
+        let beats = self.beats.socket.as_ref().map(AsRawFd::as_raw_fd);
+        self.link.iter().map(Link::raw).chain(vip_process).chain(beats).collect()
     }
 
     /// Starts the next task, unless one is running.

@@ -75,6 +75,8 @@ pub(super) fn prepare(options: GuardOptions, command: AgentCommand) -> Result<Gu
         command,
         incarnation,
         lease: Lease::new(),
+        support: Default::default(),
+        beats: Default::default(),
         enforces_deadline: crate::fault_injection::enforces_deadline(),
         agent: Agent::new(),
         restarts: 0,

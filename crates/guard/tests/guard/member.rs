@@ -134,7 +134,8 @@ impl Member {
     /// Sets the deadline to `span` from now.
     pub fn arm(&self, epoch: u64, renewals: u64, span: Duration) {
         let deadline = boot_now() + span;
-        let arm = Request::Arm { epoch: Epoch(epoch), renewals, deadline, cut: true };
+        let arm =
+            Request::Arm { epoch: Epoch(epoch), renewals, deadline, cut: true, has_support: false };
         assert_eq!(self.ask(arm), Reply::Done);
     }
 

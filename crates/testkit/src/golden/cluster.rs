@@ -38,10 +38,12 @@ impl Cluster {
     ) -> Result<Option<String>, Box<dyn Error>> {
         if name == "cluster" || name == "healthy" {
             let (settings, expected) = (settings(args)?, args.number("expected")?.unwrap_or(0));
+            let has_beats = args.text("beats") == Some("yes");
             let members: Vec<MemberName> =
                 std::iter::from_fn(|| args.word()).map(MemberName::from).collect();
             self.seen = self.seen();
-            let sim = self.sim.insert(Sim::scripted(settings, &members, expected));
+            let sim = Sim::scripted(settings, &members, expected);
+            let sim = self.sim.insert(if has_beats { sim.with_support() } else { sim });
             if name == "healthy" {
                 sim.run_until_healthy()?;
                 sim.run_for(Duration::from_secs(15))?;
@@ -120,6 +122,7 @@ fn on_member(
         "isolate" => Fault::Isolation,
         "block-port" => Fault::BlockedPort,
         "block-sessions" => Fault::BlockedSessions,
+        "block-udp" => Fault::BlockedUdp,
         "lag" => Fault::Lag,
         "suspend" => Fault::Suspension,
         "fill-disk" => Fault::FullDisk,

@@ -307,6 +307,7 @@ impl World {
             paused,
             seen: seen.unwrap_or(renewals),
             acknowledged,
+            support: None,
         }))
     }
 

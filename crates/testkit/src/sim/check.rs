@@ -12,6 +12,7 @@ impl Sim {
             // While a machine is suspended, its guard cannot enforce the deadline. Its primary is therefore ignored
             // until the guard runs again. Synchronous replication protects the data in the meantime.
             .filter(|(_, machine)| machine.is_primary() && self.now > machine.frozen_until)
+            .filter(|(_, machine)| !machine.guard.support.is_suspended())
             // A script can promote a server by hand.
             .filter(|(_, machine)| {
                 !self.chance.is_script() || machine.guard.lease.armed().is_some()

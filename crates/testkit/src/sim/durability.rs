@@ -93,7 +93,7 @@ impl Sim {
             })
             .collect();
         let Some(member) = self.machines.get_mut(name) else { return };
-        if member.is_frozen(now) {
+        if member.is_halted(now) {
             return;
         }
         let Some(server) = &mut member.server else { return };
@@ -108,7 +108,7 @@ impl Sim {
         let now = self.now;
         let durable = self.commits_are_durable(name);
         let Some(member) = self.machines.get_mut(name) else { return };
-        if member.is_frozen(now) {
+        if member.is_halted(now) {
             return;
         }
         let timeline = member.disk.wal.end.timeline;

@@ -29,6 +29,8 @@ pub(crate) enum Fault {
     BlockedPort,
     /// The agent's probes cannot open a session, but clients can.
     BlockedSessions,
+    /// Beats and their answers are lost.
+    BlockedUdp,
     /// PostgreSQL remains connected, but receives no WAL.
     Lag,
     /// All its processes are suspended.
@@ -54,6 +56,11 @@ impl Sim {
         self.change_membership();
         self.request_restores();
         self.let_outsiders_act();
+        if self.datagrams.is_some() && self.chance.once_in(150) {
+            let fault = [Fault::BlockedUdp, Fault::Isolation][usize::from(self.chance.once_in(2))];
+            let (name, lasts) = (self.any_member(), self.steps(4, 30));
+            self.inject(&name, fault, lasts);
+        }
         if !self.chance.once_in(30) {
             return;
         }
@@ -128,6 +135,10 @@ impl Sim {
             Fault::BlockedSessions => {
                 machine.sessions_blocked_until = until;
                 "its agent cannot open a session"
+            }
+            Fault::BlockedUdp => {
+                machine.udp_blocked_until = until;
+                "UDP is blocked"
             }
             Fault::Lag => {
                 machine.lags_until = until;

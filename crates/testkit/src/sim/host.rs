@@ -14,6 +14,7 @@ use howdah_core::view::{ClusterData, DataView, Replay};
 use howdah_core::{BootInstant, Epoch, Incarnation, Lsn, MemberName, Position, Timeline};
 use howdah_guard::clock::Reading;
 use howdah_guard::lease::Lease;
+use howdah_guard::wire::Refusal;
 
 use super::restore::Runner;
 use crate::wal::{Sender, Wal};
@@ -105,8 +106,36 @@ impl Server {
 pub(super) struct Guard {
     pub incarnation: Incarnation,
     pub lease: Lease,
+    pub support: howdah_guard::support::Support,
     /// It answers no request until this time.
     pub hangs_until: BootInstant,
+}
+
+impl Guard {
+    pub fn enforce(
+        &mut self,
+        epoch: Epoch,
+        seen: u64,
+        terms: &howdah_core::support::Terms,
+        now: BootInstant,
+    ) -> Result<(), Refusal> {
+        self.lease.authority(epoch, reading(now))?;
+        self.support.enforce(self.lease.armed().ok_or(Refusal::NotArmed)?, seen, terms.clone(), now)
+    }
+
+    pub fn disarm(
+        &mut self,
+        epoch: Epoch,
+        renewals: u64,
+        lease_lost: bool,
+        now: BootInstant,
+    ) -> Result<(), Refusal> {
+        self.lease.disarm(epoch, renewals, reading(now))?;
+        if !lease_lost {
+            self.support.relax(epoch, renewals);
+        }
+        Ok(())
+    }
 }
 
 /// A request that the host is carrying out.
@@ -137,6 +166,9 @@ pub(super) struct Agent {
     pub reason: Option<Reason>,
     pub runner: Option<Runner>,
     pub is_stopping: bool,
+    /// The guard's last report.
+    pub support: howdah_core::support::SupportReport,
+    pub next_withdrawal: BootInstant,
 }
 
 impl Agent {
@@ -175,6 +207,8 @@ pub(super) struct Machine {
     pub sends_nothing: (BootInstant, BootInstant),
     /// Other members cannot connect to its PostgreSQL until this time.
     pub port_blocked_until: BootInstant,
+    /// It neither sends nor receives beats until this time.
+    pub udp_blocked_until: BootInstant,
     /// Its agent's probes get no status until this time.
     pub sessions_blocked_until: BootInstant,
     /// Its standby receives no WAL until this time, although it is connected.
@@ -232,6 +266,20 @@ impl Machine {
 
     pub fn is_frozen(&self, now: BootInstant) -> bool {
         now < self.frozen_until
+    }
+
+    /// Whether PostgreSQL is suspended, with or without the other processes.
+    pub fn is_halted(&self, now: BootInstant) -> bool {
+        self.is_frozen(now) || self.guard.support.is_suspended()
+    }
+
+    pub fn guard_runs(&self, now: BootInstant) -> bool {
+        !self.is_frozen(now) && now >= self.guard.hangs_until
+    }
+
+    /// The guards of different Raft groups have different keys.
+    pub fn loses_datagrams(&self, now: BootInstant) -> bool {
+        self.is_cut(now) || self.is_outside || now < self.udp_blocked_until
     }
 
     pub fn streams_from(&self, upstream: &MemberName) -> bool {
@@ -301,6 +349,8 @@ impl Machine {
             reason: None,
             runner: None,
             is_stopping: false,
+            support: Default::default(),
+            next_withdrawal: now,
         });
     }
 
@@ -359,7 +409,7 @@ impl Machine {
             return;
         }
         agent.next_probe = now + every;
-        let result = if server.hung {
+        let result = if server.hung || self.guard.support.is_suspended() {
             ProbeResult::NoResponse
         } else if now < self.sessions_blocked_until {
             let evidence = match server.primary_epoch {

@@ -140,6 +140,10 @@ impl Sim {
         }
         match (&command, &outcome) {
             (Command::Renew(_), Outcome::Applied) => {}
+            (Command::Withdraw(it), Outcome::Applied) => match self.state.election {
+                Some(_) => self.note_situation(&it.member, "it opens an early election"),
+                None => self.note_situation(&it.member, "it withdraws its support"),
+            },
             (_, Outcome::Applied) => {
                 self.note_sync_change(&before);
                 if let Some(change) = self.state.changes.back().filter(|c| c.epoch > before.epoch())

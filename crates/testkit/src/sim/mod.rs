@@ -24,6 +24,7 @@ mod requests;
 mod restore;
 pub(crate) mod script;
 mod settings;
+mod support;
 mod take_over;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -105,6 +106,8 @@ pub struct Sim {
     /// `None` unless the membership changes. All machines vote then.
     group: Option<group::Group>,
     recovery: recovery::Recovery,
+    /// The beats and answers that are under way; `None` if the guards exchange none.
+    datagrams: Option<Vec<support::Datagram>>,
 }
 
 impl Sim {
@@ -136,6 +139,7 @@ impl Sim {
             outsiders: outsiders::Outsiders::for_seed(seed),
             group: None,
             recovery: recovery::Recovery::None,
+            datagrams: None,
         };
         sim.commit(Command::from(FoundGroup {
             cluster_id: ClusterId(1),
@@ -241,6 +245,7 @@ impl Sim {
         self.write_and_stream();
         self.acknowledge();
         self.guards();
+        self.run_support();
         let now = self.now;
         self.machines.values_mut().for_each(|machine| machine.observe(now));
         for name in self.names.clone().iter() {
@@ -331,7 +336,7 @@ impl Sim {
             Source::Script => 0,
             _ => self.chance.between(0, 1000).max(1),
         };
-        for machine in self.machines.values_mut().filter(|machine| !machine.is_frozen(now)) {
+        for machine in self.machines.values_mut().filter(|machine| !machine.is_halted(now)) {
             let server = machine.server.as_mut();
             if let Some(server) = server.filter(|one| !one.in_recovery && one.admits_clients()) {
                 machine.disk.wal.end.lsn.0 += more;
@@ -346,7 +351,7 @@ impl Sim {
             let Some(upstream) = &server.files.upstream else { continue };
             // The archive has the leader's WAL.
             let source = &self.machines[upstream.server().unwrap_or(&upstream.leader)];
-            if source.is_frozen(now) {
+            if source.is_halted(now) {
                 continue;
             }
             let cascades = matches!(upstream.source, WalSource::Standby(_));

@@ -38,6 +38,7 @@ impl Sim {
         let lease = &mut machine.guard.lease;
         if let Some(epoch) = start.primary_epoch {
             lease.authority(epoch, reading(now)).map_err(refused)?;
+            machine.guard.support.permits(epoch, now).map_err(refused)?;
         } else if let Some(armed) = lease.armed().filter(|_| !start.holds_lease) {
             lease.disarm(armed.epoch, armed.renewals, reading(now)).map_err(refused)?;
         }

@@ -22,7 +22,10 @@ pub(super) fn refused(why: impl ToString) -> Diagnostic {
 /// The shortest and the longest duration, in steps, and whether the request needs the guard.
 fn requirements(request: &Request) -> (u64, u64, bool) {
     match request {
-        Request::Arm(_) | Request::Disarm { .. } | Request::FindServer => (0, 0, true),
+        Request::Arm(_)
+        | Request::Enforce { .. }
+        | Request::Disarm { .. }
+        | Request::FindServer => (0, 0, true),
         Request::FindMissingWal => (0, 1, true),
         Request::Kill => (1, 2, true),
         Request::EndWalReceiver { .. } | Request::BlockClients => (1, 4, true),
@@ -199,8 +202,11 @@ impl Sim {
                 }
             }
             Request::Arm(arming) => return arm(machine, arming, now),
-            Request::Disarm { epoch, renewals, .. } => {
-                machine.guard.lease.disarm(*epoch, *renewals, reading(now)).map_err(refused)?;
+            Request::Enforce { epoch, seen, terms } => {
+                machine.guard.enforce(*epoch, *seen, terms, now).map_err(refused)?
+            }
+            Request::Disarm { epoch, renewals, lease_lost } => {
+                machine.guard.disarm(*epoch, *renewals, *lease_lost, now).map_err(refused)?;
             }
             Request::FindServer => {
                 let pid = machine.server.as_ref().map(|server| server.pid);
@@ -327,13 +333,16 @@ pub(super) fn answer_with_end(machine: &Machine) -> Answer {
 }
 
 fn arm(machine: &mut Machine, arming: &Arming, now: howdah_core::BootInstant) -> Result {
-    let Arming { epoch, renewals, deadline, first, .. } = *arming;
+    let Arming { epoch, renewals, deadline, first, has_support, .. } = *arming;
     let lease = &mut machine.guard.lease;
     let cut = lease.armed().is_some_and(|armed| arming.must_cut(armed.deadline, now));
     match lease.arm(Armed { epoch, renewals, deadline }, cut, reading(now)) {
         // An earlier attempt has set the first deadline.
         Err(_) if first && lease.armed().is_some_and(|armed| armed.epoch == epoch) => {}
         answer => answer.map_err(refused)?,
+    }
+    if !has_support {
+        machine.guard.support.relax(epoch, renewals);
     }
     Ok(Answer::Done)
 }

@@ -10,7 +10,9 @@ use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Nonce, Timel
 use crate::level::{V0_1_0, V0_2_0, V0_3_0, Versioned};
 use crate::lineage::LogPosition;
 use crate::record::LeaseState;
+use crate::safety_rules::safety_rules;
 use crate::state::ClusterState;
+use crate::support::{Support, Terms};
 
 /// The holder renews its lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +33,9 @@ pub struct Renew {
     /// The end of a WAL record that the commit quorum has flushed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<Lsn>,
+    /// The guard enforces these terms already. New ones require the right `seen`, too (rule F5).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub support: Option<Terms>,
 }
 
 impl Apply for Renew {
@@ -38,7 +43,20 @@ impl Apply for Renew {
     const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
-        let Self { epoch, incarnation, nonce, ttl_ms, wal_lsn, paused, seen, acknowledged } = self;
+        let Self {
+            epoch,
+            incarnation,
+            nonce,
+            ttl_ms,
+            wal_lsn,
+            paused,
+            seen,
+            acknowledged,
+            support,
+        } = self;
+        let names_supporters = support.is_some()
+            && support.as_ref() != state.support_terms()
+            && safety_rules().supporters_seen;
         let guards_ttl = state.feature_level >= V0_2_0;
         let record = held_record(state, epoch)?;
         if record.incarnation != incarnation {
@@ -48,7 +66,7 @@ impl Apply for Renew {
             return Err(Rejection::Evicted(epoch));
         }
         let changes_terms = record.paused != paused || (guards_ttl && record.ttl_ms != ttl_ms);
-        if changes_terms && record.renewals != seen {
+        if (changes_terms || names_supporters) && record.renewals != seen {
             return Err(Rejection::Stale { epoch, renewals: record.renewals });
         }
         record.renewals += 1;
@@ -56,6 +74,8 @@ impl Apply for Renew {
         record.ttl_ms = ttl_ms;
         record.wal_lsn = record.wal_lsn.max(wal_lsn);
         record.paused = paused;
+        record.support =
+            support.filter(|_| !paused).map(|terms| Support { terms, ..Support::default() });
         // The target of a switchover leads now: the source can no longer reclaim the lease.
         state.transfer = None;
         if state.sync.record().is_some_and(|sync| sync.epoch == epoch) {
@@ -69,6 +89,7 @@ impl Apply for Renew {
 
     fn convert_for(&mut self, level: u32) {
         self.acknowledged.take_if(|_| level < V0_3_0);
+        self.support.take_if(|_| level < V0_3_0);
     }
 
     fn stamp(&mut self, _: WallTime) {}

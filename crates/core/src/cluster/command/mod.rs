@@ -21,6 +21,7 @@ mod removal;
 mod schedule;
 mod settings;
 mod slots;
+mod support;
 mod switchover;
 mod sync;
 
@@ -42,6 +43,7 @@ pub use removal::*;
 pub use schedule::*;
 pub use settings::*;
 pub use slots::*;
+pub use support::*;
 pub use switchover::*;
 pub use sync::*;
 
@@ -90,4 +92,5 @@ commands! {
     RecordDrill(RecordDrill),
     RecordPresence(RecordPresence),
     RecordSlot(RecordSlot),
+    Withdraw(Withdraw),
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{holder, maintenance};
+use super::{holder, maintenance, support};
 use crate::action::{Action, Decision};
 use crate::command::{Command, Reclaim, Release};
 use crate::event::ReleaseReason;
@@ -12,6 +12,9 @@ use crate::reason::Reason;
 use crate::record::{LeaderRecord, LeaseState};
 use crate::timings::Timings;
 use crate::view::{DataView, PgView, Stopping, View};
+
+/// The pause between renewals while a suspension is near.
+const LATE_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) struct Renewal {
     pub action: Option<Action>,
@@ -43,6 +46,8 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     }
     // A crash of PostgreSQL does not stop the renewals: the module `holder` decides whether to release the lease.
     let due = match view.lease.renewal_sent {
+        // If only the beats are lost, a renewal without supporters prevents the suspension.
+        Some(sent) if view.support.is_late => sent + LATE_PAUSE,
         Some(sent) if view.lease.own_renewal && has_extended_deadline(view, record, sent) => {
             sent + view.timings.renew_every
         }
@@ -56,7 +61,8 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     // In maintenance mode, there is normally no deadline. If one has passed nevertheless, the renewal continues the
     // mode, because outside it, a lease whose deadline has passed is never valid again.
     let paused = expired || maintenance::should_pause(view, record);
-    Renewal { action: Some(Action::Renew { epoch: record.epoch, paused }), wake_at: None }
+    let support = support::terms(view, record).filter(|_| !paused);
+    Renewal { action: Some(Action::Renew { epoch: record.epoch, paused, support }), wake_at: None }
 }
 
 fn expired(view: &View<'_>) -> bool {

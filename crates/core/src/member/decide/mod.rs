@@ -16,6 +16,7 @@ mod maintenance;
 mod restarts;
 mod shutdown;
 mod source;
+mod support;
 mod sync;
 #[cfg(test)]
 mod tests;

@@ -34,6 +34,8 @@ fn view<'a>(state: &'a ClusterState, me: &str, pg: PgView) -> View<'a> {
         timings: Timings::for_profile(Profile::Default, Profile::Default.ttl()).unwrap(),
         agent: AgentView { incarnation: Incarnation(2), registered: true, ..AgentView::default() },
         lease: LeaseView::default(),
+        support: Default::default(),
+        has_offered_terms: false,
         local: LocalView {
             pg,
             data: DataView::Cluster(ClusterData::default()),

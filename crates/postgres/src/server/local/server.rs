@@ -89,10 +89,14 @@ impl LocalPostgres {
 
     /// Sets the guard's deadline, after which PostgreSQL must not be writable. See [`Arming`].
     pub async fn arm(&self, arming: Arming) -> Result<(), RequestError> {
-        let Arming { epoch, renewals, deadline, first, .. } = arming;
+        let Arming { epoch, renewals, deadline, first, has_support, .. } = arming;
         let arm = async |cut| {
             expect_done(
-                self.guard(Request::Arm { epoch, renewals, deadline, cut }, GUARD_LIMIT).await?,
+                self.guard(
+                    Request::Arm { epoch, renewals, deadline, cut, has_support },
+                    GUARD_LIMIT,
+                )
+                .await?,
             )
         };
         let result = arm(false).await;
@@ -107,6 +111,16 @@ impl LocalPostgres {
             Some(armed) if first && armed.epoch == epoch => Ok(()),
             _ => result,
         }
+    }
+
+    /// Makes the guard suspend the primary of this epoch whenever these terms are not met.
+    pub async fn enforce(
+        &self,
+        epoch: Epoch,
+        seen: u64,
+        terms: howdah_core::support::Terms,
+    ) -> Result<(), RequestError> {
+        expect_done(self.guard(Request::Enforce { epoch, seen, terms }, GUARD_LIMIT).await?)
     }
 
     /// Sends any request to the guard, because the guard kills an agent that sends none.

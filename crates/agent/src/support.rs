@@ -1,0 +1,181 @@
+//! The agent's part in early elections: it tells the guard with whom to exchange beats, and proposes the guard's withdrawals.
+//! Witnesses do the same.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_core::command::Withdraw;
+use howdah_core::reason::Diagnostic;
+use howdah_core::report::ProblemKind;
+use howdah_core::support::SupportReport;
+use howdah_core::{ClusterState, MemberName, NodeId, Problem, WallTime};
+use howdah_guard::client::GuardClient;
+use howdah_guard::support::Pace;
+use howdah_guard::support::datagram::Key;
+use howdah_guard::wire::{Network, Reply, Request};
+use howdah_node::{NodeHandle, Proposer};
+use howdah_rpc::lookup::Lookup;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+const GUARD_LIMIT: Duration = Duration::from_secs(2);
+/// Names are resolved again, and problems are updated, at this interval.
+const INTERVAL: Duration = Duration::from_secs(2);
+const LOOKUP_LIMIT: Duration = Duration::from_secs(1);
+/// The pause after a withdrawal that has failed, for example during an election of the Raft group.
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+
+type Reports = watch::Receiver<SupportReport>;
+
+/// Returns the sender for the guard's reports.
+pub fn start(node: &Arc<NodeHandle>, guard: GuardClient) -> watch::Sender<SupportReport> {
+    let (sender, reports) = watch::channel(SupportReport::default());
+    let input = (node.clone(), guard, reports);
+    node.tasks.spawn("addresses for beats", input.clone(), configure);
+    node.tasks.spawn("withdrawals", input, withdraw);
+    sender
+}
+
+async fn ask(guard: &GuardClient, request: Request) -> Result<Reply, String> {
+    let (sender, reply) = oneshot::channel();
+    let id = guard
+        .submit(request, move |reply| drop(sender.send(reply)))
+        .map_err(|why| why.to_string())?;
+    match timeout(GUARD_LIMIT, reply).await {
+        Ok(Ok(Reply::Refused(why))) => Err(why.to_string()),
+        Ok(Ok(reply)) => Ok(reply),
+        _ => Err(guard.timed_out(id, GUARD_LIMIT).to_string()),
+    }
+}
+
+async fn withdraw((node, guard, mut reports): (Arc<NodeHandle>, GuardClient, Reports)) {
+    let mut applied = node.log.applied();
+    loop {
+        let report = reports.borrow_and_update().clone();
+        let due = applied.borrow_and_update().state.withdrawal_due(&node.me, &report);
+        if let Some((epoch, renewals)) = due {
+            let is_proposed = match ask(&guard, Request::Withdraw { epoch, renewals }).await {
+                Ok(Reply::Status(status)) => {
+                    let (member, incarnation, at) =
+                        (node.me.clone(), status.incarnation, WallTime::default());
+                    let command = Withdraw { epoch, renewals, member, incarnation, at };
+                    node.propose(command, Proposer::Member, node.timings().election_max)
+                        .await
+                        .is_ok()
+                }
+                _ => false,
+            };
+            if !is_proposed {
+                sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            tracing::info!(%epoch, "the leader is silent, so this member has withdrawn its support");
+        }
+        tokio::select! {
+            Ok(()) = reports.changed() => {}
+            Ok(()) = applied.changed(), if report.silent_epoch == Some(node.state().epoch()) => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
+async fn configure((node, guard, reports): (Arc<NodeHandle>, GuardClient, Reports)) {
+    let (mut applied, mut is_silent) = (node.log.applied(), node.statuses.silence());
+    let (mut lookups, mut unanswered, mut known) = (BTreeMap::new(), BTreeMap::new(), None);
+    loop {
+        let state = node.state();
+        // During a drill, the leader imitates a failed machine.
+        let leads =
+            state.held().is_some_and(|it| it.holder == node.me) && !*is_silent.borrow_and_update();
+        let is_wanted = state.wants_support() || state.support_terms().is_some();
+        let peers = if leads && is_wanted {
+            resolve(&node, &state, &mut lookups).await
+        } else {
+            BTreeMap::new()
+        };
+        let network =
+            state.secrets.as_ref().filter(|_| is_wanted || known.is_some()).map(|secrets| {
+                Network {
+                    is_wanted,
+                    listen: node.config.raft.bind_addr,
+                    group: state.cluster_id,
+                    key: Key::derive(&secrets.rewind, state.cluster_id),
+                    me: node.log.status().node_id,
+                    peers,
+                    pace: Pace::of(&state),
+                }
+            });
+        let mut problem = None;
+        if let Some(network) = network.filter(|it| known.as_ref() != Some(it)) {
+            match ask(&guard, Request::Network(network.clone())).await {
+                Ok(_) => known = Some(network),
+                Err(why) => problem = Some(Problem::NoBeats(Diagnostic(why))),
+            }
+        }
+        let silent = if leads && is_wanted { not_answering(&node, &reports) } else { Vec::new() };
+        node.problems
+            .set(ProblemKind::Support, problem.or(overdue(&node, &mut unanswered, silent)));
+        let inputs = |it: &ClusterState| {
+            (it.epoch(), it.settings_history.version(), it.secrets.as_ref().map(|it| it.version))
+        };
+        tokio::select! {
+            Ok(_) = applied.wait_for(|it| inputs(&it.state) != inputs(&state)) => {}
+            Ok(()) = is_silent.changed() => {}
+            () = sleep(INTERVAL) => {}
+        }
+    }
+}
+
+async fn resolve(
+    node: &NodeHandle,
+    state: &ClusterState,
+    lookups: &mut BTreeMap<String, Lookup>,
+) -> BTreeMap<MemberName, (NodeId, SocketAddr)> {
+    let members: Vec<_> = state
+        .possible_supporters()
+        .filter_map(|name| Some((name, state.any_member(name)?)))
+        .collect();
+    lookups.retain(|address, _| members.iter().any(|(_, it)| it.control_address == *address));
+    // A socket for IPv6 can also send to IPv4.
+    let is_usable =
+        |address: &SocketAddr| address.is_ipv4() || node.config.raft.bind_addr.is_ipv6();
+    let peers = members.into_iter().map(|(name, member)| {
+        let address = &member.control_address;
+        let lookup = lookups.entry(address.clone()).or_insert_with(|| Lookup::new(address)).clone();
+        async move {
+            let found = lookup.addresses_promptly(LOOKUP_LIMIT).await.ok()?;
+            Some((name.clone(), (member.node_id, found.into_iter().find(is_usable)?)))
+        }
+    });
+    futures::future::join_all(peers).await.into_iter().flatten().collect()
+}
+
+/// The possible supporters whose agents run, but whose guards do not answer. In maintenance mode, no beats are sent.
+fn not_answering(node: &NodeHandle, reports: &Reports) -> Vec<MemberName> {
+    let answering = reports.borrow().answering.clone();
+    node.with_view(|view| {
+        let is_silent = |name: &&MemberName| {
+            !answering.contains_key(*name) && view.recent_status(name).is_some()
+        };
+        view.state
+            .possible_supporters()
+            .filter(is_silent)
+            .filter(|_| !view.state.paused())
+            .cloned()
+            .collect()
+    })
+}
+
+/// `since` has the time from which each member has been silent.
+fn overdue(
+    node: &NodeHandle,
+    since: &mut BTreeMap<MemberName, Instant>,
+    mut silent: Vec<MemberName>,
+) -> Option<Problem> {
+    since.retain(|name, _| silent.contains(name));
+    let limit = node.timings().beats_unanswered;
+    silent.retain(|name| since.entry(name.clone()).or_insert_with(Instant::now).elapsed() >= limit);
+    (!silent.is_empty()).then_some(Problem::BeatsUnanswered(silent))
+}

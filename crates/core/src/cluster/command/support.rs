@@ -1,0 +1,62 @@
+//! The end of an epoch before its lease has expired.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, OpenElection, Rejection};
+use crate::cluster::apply::{Entry, held_record};
+use crate::ids::{Epoch, Incarnation, MemberName, WallTime};
+use crate::level::{V0_3_0, Versioned};
+use crate::record::OpenReason;
+use crate::safety_rules::safety_rules;
+use crate::state::ClusterState;
+
+/// A supporter's guard will never again answer a beat of this renewal, or of an earlier one (rules F3 and F4).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Withdraw {
+    pub epoch: Epoch,
+    pub renewals: u64,
+    pub member: MemberName,
+    pub incarnation: Incarnation,
+    pub at: WallTime,
+}
+
+impl Apply for Withdraw {
+    const LEVEL: u32 = V0_3_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { epoch, renewals, member, incarnation, at } = self;
+        let record = held_record(state, epoch)?;
+        let is_current = record.renewals == renewals || !safety_rules().same_renewal;
+        let renewals = record.renewals;
+        let support =
+            record.support.clone().filter(|it| is_current && it.terms.names(&member, incarnation));
+        let mut support = support.ok_or(Rejection::Stale { epoch, renewals })?;
+        support.withdrawn.insert(member.clone());
+        if support.opens_election() {
+            let reason = OpenReason::SupportWithdrawn;
+            OpenElection {
+                observed_epoch: epoch,
+                observed_renewals: renewals,
+                reason,
+                by: member,
+                at,
+            }
+            .apply(state, entry)?;
+        }
+        if let Some(record) = &mut state.leader {
+            record.support = Some(support);
+        }
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("withdraw epoch={} renewals={} by {}", self.epoch, self.renewals, self.member)
+    }
+}

@@ -1,0 +1,100 @@
+//! Support: a second, short lease that the guards renew in memory (docs/early-elections.md).
+//!
+//! The leader's guard suspends PostgreSQL when too few supporters answer it. When enough of them have withdrawn their
+//! support, an election can therefore open before the lease in the log has expired.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Epoch, Incarnation, MemberName};
+use crate::safety_rules::safety_rules;
+use crate::state::ClusterState;
+
+/// Guards, by the names of their members.
+pub type Guards = BTreeMap<MemberName, Incarnation>;
+
+/// Whose support the leader needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Terms {
+    pub supporters: Guards,
+    /// This many withdrawals open an election.
+    pub withdrawals: usize,
+}
+
+impl Terms {
+    /// How many supporters must answer, so that one of them is among any that open an election (rule F2).
+    pub fn answers_needed(&self) -> usize {
+        (self.supporters.len() + 1).saturating_sub(self.withdrawals)
+    }
+
+    /// Whether the guard with this incarnation is a supporter. Another one does not know its promise (rule F3).
+    pub fn names(&self, member: &MemberName, incarnation: Incarnation) -> bool {
+        self.supporters
+            .get(member)
+            .is_some_and(|it| *it == incarnation || !safety_rules().same_guard)
+    }
+}
+
+/// The part of the leader record that permits an early election.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Support {
+    pub terms: Terms,
+    /// These supporters have withdrawn since the last renewal.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub withdrawn: BTreeSet<MemberName>,
+}
+
+impl Support {
+    pub fn opens_election(&self) -> bool {
+        let needed = if safety_rules().supporter_overlap { self.terms.withdrawals } else { 1 };
+        self.withdrawn.len() >= needed
+    }
+}
+
+/// What a guard tells its agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SupportReport {
+    /// On the leader: the guards that have answered within `ttl`.
+    pub answering: Guards,
+    /// Those of them that have answered each beat in time for a while.
+    pub steady: BTreeSet<MemberName>,
+    /// Too few supporters have answered the last beat in time, so a suspension is near.
+    pub is_late: bool,
+    /// The guard has suspended PostgreSQL.
+    pub is_suspended: bool,
+    /// On a supporter: its promise to the leader of this epoch has run out.
+    pub silent_epoch: Option<Epoch>,
+}
+
+impl ClusterState {
+    /// The terms in the record of a lease that is held.
+    pub fn support_terms(&self) -> Option<&Terms> {
+        Some(&self.held()?.support.as_ref()?.terms)
+    }
+
+    /// The members whose guards may support the leader: the other voters.
+    pub fn possible_supporters(&self) -> impl Iterator<Item = &MemberName> {
+        let leader = self.held().map(|record| &record.holder);
+        self.membership.voters.iter().filter(move |name| Some(*name) != leader)
+    }
+
+    /// How many withdrawals are to open an election: a majority of all voters.
+    pub fn withdrawals_needed(&self) -> usize {
+        self.membership.voters.len() / 2 + 1
+    }
+
+    /// Whether the settings and the number of voters permit early elections.
+    pub fn wants_support(&self) -> bool {
+        self.settings.failover_after().is_some() && self.membership.voters.len() >= 3
+    }
+
+    /// The epoch and the renewal for which the supporter `me` is to withdraw.
+    pub fn withdrawal_due(&self, me: &MemberName, report: &SupportReport) -> Option<(Epoch, u64)> {
+        let record = self.held().filter(|record| report.silent_epoch == Some(record.epoch))?;
+        let support = record.support.as_ref()?;
+        let is_due = support.terms.supporters.contains_key(me) && !support.withdrawn.contains(me);
+        is_due.then_some((record.epoch, record.renewals))
+    }
+}

@@ -1,0 +1,42 @@
+//! Which supporters the leader names (rule F7). No choice made here is unsafe: a wrong one only causes a needless
+//! suspension, or a failover that waits for the lease.
+
+use super::holder;
+use crate::record::LeaderRecord;
+use crate::support::Terms;
+use crate::sync::choose::Mode;
+use crate::view::{PgView, View};
+
+/// The terms for the next renewal. A change of them takes two renewals, of which the first has none.
+pub(super) fn terms(view: &View<'_>, record: &LeaderRecord) -> Option<Terms> {
+    let (state, report) = (view.state, &view.support);
+    if !state.wants_support() || report.is_late || !helps(view, record) {
+        return None;
+    }
+    let present = state.support_terms();
+    let supporters = state.possible_supporters().filter_map(|name| {
+        let incarnation = *report.answering.get(name)?;
+        let is_named = present.is_some_and(|it| it.names(name, incarnation));
+        (is_named || report.steady.contains(name)).then(|| (name.clone(), incarnation))
+    });
+    let wanted =
+        Terms { supporters: supporters.collect(), withdrawals: state.withdrawals_needed() };
+    let is_possible = match present {
+        Some(present) => *present == wanted,
+        // A guard that refuses the terms must not cost the lease.
+        None => serves(view) && !view.has_offered_terms,
+    };
+    (is_possible && wanted.answers_needed() > 0).then_some(wanted)
+}
+
+/// Whether an election without this member could end soon.
+fn helps(view: &View<'_>, record: &LeaderRecord) -> bool {
+    match view.state.settings.synchronous_mode {
+        Mode::Off => holder::may_be_replaced(view, record),
+        Mode::On | Mode::Quorum => holder::may_fail_over_at_once(view),
+    }
+}
+
+fn serves(view: &View<'_>) -> bool {
+    matches!(&view.local.pg, PgView::Running(pg) if !pg.in_recovery && pg.admits_clients)
+}

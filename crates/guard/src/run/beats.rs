@@ -1,0 +1,154 @@
+//! Exchanges beats with the other guards, and suspends PostgreSQL while it lacks their support.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+use howdah_core::Epoch;
+use howdah_core::support::{SupportReport, Terms};
+use nix::sys::signal::Signal;
+
+use super::Guard;
+use super::kill::{KillReason, send};
+use crate::clock::{Reading, boot_now};
+use crate::log::log;
+use crate::procfs::Scan;
+use crate::support::datagram::{self, Datagram};
+use crate::wire::{Event, Network, Refusal};
+
+/// A flood of datagrams must not delay the deadline.
+const DATAGRAMS_PER_TURN: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct Beats {
+    /// Opened when early elections are first wanted.
+    pub socket: Option<UdpSocket>,
+    network: Option<Network>,
+    /// What the running agent knows.
+    pub reported: SupportReport,
+}
+
+impl Beats {
+    fn send(&self, datagram: &Datagram, to: SocketAddr) {
+        let (Some(socket), Some(network)) = (&self.socket, &self.network) else { return };
+        let to = match (network.listen, to.ip()) {
+            (SocketAddr::V6(_), IpAddr::V4(ip)) => {
+                SocketAddr::new(ip.to_ipv6_mapped().into(), to.port())
+            }
+            _ => to,
+        };
+        // A datagram that cannot be sent is like one that is lost.
+        let _ = socket.send_to(&datagram.encode(&network.key), to);
+    }
+}
+
+impl Guard {
+    pub(super) fn configure_beats(&mut self, network: Network) -> Result<(), Refusal> {
+        let before = self.beats.network.take();
+        if before.as_ref().is_some_and(|it| it.group != network.group) {
+            self.support.join_other_group();
+        }
+        self.beats.socket.take_if(|_| before.is_some_and(|it| it.listen != network.listen));
+        let (listen, is_wanted) = (network.listen, network.is_wanted);
+        self.support.configure(is_wanted, network.pace, network.peers.keys().cloned().collect());
+        self.beats.network = Some(network);
+        if is_wanted && self.beats.socket.is_none() {
+            let socket =
+                UdpSocket::bind(listen).and_then(|it| it.set_nonblocking(true).map(|()| it));
+            let what = format!("listen on {listen} with UDP");
+            self.beats.socket =
+                Some(socket.map_err(|why| Refusal::System { what, error: why.to_string() })?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn enforce(&mut self, epoch: Epoch, seen: u64, terms: Terms) -> Result<(), Refusal> {
+        self.lease.authority(epoch, Reading::take())?;
+        self.keep_used_pages();
+        self.support.enforce(self.lease.armed().ok_or(Refusal::NotArmed)?, seen, terms, boot_now())
+    }
+
+    /// Whether an action that needs the lease is permitted now. Call it immediately before the effect.
+    pub(super) fn authority(&self, epoch: Epoch) -> Result<(), Refusal> {
+        let now = Reading::take();
+        self.lease.authority(epoch, now).and_then(|()| self.support.permits(epoch, now.boot))
+    }
+
+    pub(super) fn exchange_beats(&mut self) {
+        let mut buffer = [0; datagram::SIZE + 1];
+        for _ in 0..DATAGRAMS_PER_TURN {
+            let (Some(socket), Some(network)) = (&self.beats.socket, &self.beats.network) else {
+                break;
+            };
+            let Ok((length, from)) = socket.recv_from(&mut buffer) else { break };
+            let Some(received) = Datagram::decode(&buffer[..length], &network.key) else {
+                continue;
+            };
+            let Datagram { beat, node, answered_by } = received;
+            if let Some(incarnation) = answered_by {
+                for (name, _) in network.peers.iter().filter(|(_, (id, _))| *id == node) {
+                    self.support.receive_answer(name, incarnation, &beat, boot_now());
+                }
+            } else if node == network.me && self.support.receive_beat(&beat, boot_now()) {
+                self.beats
+                    .send(&Datagram { answered_by: Some(self.incarnation), ..received }, from);
+            }
+        }
+        for (name, beat) in self.support.tick(self.lease.armed(), boot_now()) {
+            if let Some((node, to)) = self.beats.network.as_ref().and_then(|it| it.peers.get(&name))
+            {
+                self.beats.send(&Datagram { beat, node: *node, answered_by: None }, *to);
+            }
+        }
+    }
+
+    pub(super) fn report_support(&mut self) {
+        let report = self.support.report(self.lease.armed(), boot_now());
+        if report != self.beats.reported {
+            self.beats.reported = report.clone();
+            self.send_event(Event::Support(report));
+        }
+    }
+
+    /// Rule F2. Processes that are being killed are not continued.
+    pub(super) fn check_support(&mut self) {
+        let primary =
+            self.postmaster.as_ref().filter(|_| self.killing.is_none() && self.enforces_deadline);
+        match self.support.update_suspension(primary.and_then(|it| it.authority), boot_now()) {
+            Some(true) => {
+                self.signal_all(Signal::SIGSTOP);
+                self.release_vip();
+                log!("too few supporters answer, so PostgreSQL is suspended");
+            }
+            Some(false) => {
+                self.signal_all(Signal::SIGCONT);
+                log!("PostgreSQL has support again, and continues");
+            }
+            None => {}
+        }
+    }
+
+    /// Scans until no new process appears, because one can fork before its signal arrives.
+    pub(super) fn signal_all(&mut self, signal: Signal) {
+        let mut reached = BTreeSet::new();
+        let mut new = Vec::from_iter(self.postmaster.as_ref().map(|it| it.pid));
+        loop {
+            for pid in new.iter().filter(|pid| reached.insert(**pid)) {
+                send(*pid, signal);
+            }
+            match Scan::take() {
+                Ok(scan) => {
+                    new = scan.descendants_except(self.own_pid(), &self.excluded_from_kill())
+                }
+                Err(error) => {
+                    log!("cannot list processes: {error}; PostgreSQL is killed");
+                    return self.kill_postgres(KillReason::Shutdown, boot_now());
+                }
+            }
+            new.retain(|pid| !reached.contains(pid));
+            // Processes that continue can fork at once, and their children are not suspended.
+            if new.is_empty() || signal == Signal::SIGCONT && reached.len() > 1 {
+                return;
+            }
+        }
+    }
+}

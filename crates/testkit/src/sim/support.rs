@@ -1,0 +1,126 @@
+//! The guards exchange beats, suspend PostgreSQL, and withdraw. Without [`Sim::with_support`], no datagram arrives, as if a
+//! firewall blocked UDP.
+
+use std::time::Duration;
+
+use howdah_core::command::{RecordVoters, Withdraw};
+use howdah_core::member::host::Event;
+use howdah_core::{BootInstant, Command, Incarnation, MemberName, WallTime};
+use howdah_guard::support::Pace;
+use howdah_guard::support::promise::Beat;
+
+use super::Sim;
+
+/// An agent repeats a withdrawal that is not applied after this time.
+const WITHDRAWAL_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Debug)]
+pub(super) struct Datagram {
+    from: MemberName,
+    to: MemberName,
+    arrives: BootInstant,
+    beat: Beat,
+    answered_by: Option<Incarnation>,
+}
+
+impl Sim {
+    /// Lets the guards exchange beats.
+    #[must_use]
+    pub fn with_support(mut self) -> Self {
+        self.datagrams = Some(Vec::new());
+        if self.group.is_none() {
+            let voters = self.machines.keys().cloned().collect();
+            self.commit(Command::from(RecordVoters { voters, at: WallTime(0) }));
+        }
+        self
+    }
+
+    pub(super) fn run_support(&mut self) {
+        let Some(datagrams) = self.datagrams.as_mut().map(std::mem::take) else { return };
+        datagrams.into_iter().for_each(|datagram| self.receive_datagram(datagram));
+        for name in self.names.clone().iter() {
+            if !self.machines[name].guard_runs(self.now) {
+                continue;
+            }
+            self.act_for_support(name);
+            self.tick_guard(name);
+        }
+    }
+
+    fn send_datagram(
+        &mut self,
+        from: &MemberName,
+        to: MemberName,
+        beat: Beat,
+        answered_by: Option<Incarnation>,
+    ) {
+        let is_lost = self.machines[from].loses_datagrams(self.now) || self.goes_wrong(8);
+        let delay = if self.goes_wrong(20) { self.steps(1, 30) } else { Duration::ZERO };
+        let datagram =
+            Datagram { from: from.clone(), to, arrives: self.now + delay, beat, answered_by };
+        if !is_lost {
+            self.receive_datagram(datagram);
+        }
+    }
+
+    fn receive_datagram(&mut self, datagram: Datagram) {
+        let now = self.now;
+        let Some(machine) = self.machines.get_mut(&datagram.to) else { return };
+        let guard_exists = machine.guard.incarnation != Incarnation(0);
+        if guard_exists && (now < datagram.arrives || !machine.guard_runs(now)) {
+            return self.datagrams.get_or_insert_default().push(datagram);
+        }
+        let Datagram { from, to, beat, answered_by, .. } = datagram;
+        if machine.loses_datagrams(now) || !guard_exists {
+            return;
+        }
+        let guard = &mut machine.guard;
+        if let Some(incarnation) = answered_by {
+            guard.support.receive_answer(&from, incarnation, &beat, now);
+        } else if guard.support.receive_beat(&beat, now) {
+            let incarnation = guard.incarnation;
+            self.send_datagram(&to, from, beat, Some(incarnation));
+        }
+    }
+
+    /// What the guard does in one turn.
+    fn tick_guard(&mut self, name: &MemberName) -> Option<()> {
+        let (now, guard) = (self.now, &mut self.machines.get_mut(name)?.guard);
+        for (to, beat) in guard.support.tick(guard.lease.armed(), now) {
+            self.send_datagram(name, to, beat, None);
+        }
+        let machine = self.machines.get_mut(name)?;
+        let primary = machine.server.as_ref().and_then(|server| server.primary_epoch);
+        let change = machine.guard.support.update_suspension(primary, now);
+        let report = machine.guard.support.report(machine.guard.lease.armed(), now);
+        if let Some(agent) = machine.agent.as_mut().filter(|agent| agent.support != report) {
+            agent.support = report.clone();
+            agent.inbox.push((now, Event::Support(report)));
+        }
+        self.note_situation(
+            name,
+            if change? { "its guard suspends PostgreSQL" } else { "PostgreSQL continues" },
+        );
+        Some(())
+    }
+
+    /// What the agent does: it configures its guard, and proposes a withdrawal.
+    fn act_for_support(&mut self, name: &MemberName) -> Option<()> {
+        let (now, state) = (self.now, self.applied_by(name)?.clone());
+        let machine = self.machines.get_mut(name)?;
+        let (agent, guard) = (machine.agent.as_mut()?, &mut machine.guard);
+        let peers = state.possible_supporters().filter(|it| *it != name).cloned().collect();
+        guard.support.configure(state.wants_support(), Pace::of(&state), peers);
+        let (epoch, renewals) =
+            state.withdrawal_due(name, &agent.support).filter(|_| now >= agent.next_withdrawal)?;
+        guard.support.withdraw(epoch, renewals, now).ok()?;
+        agent.next_withdrawal = now + WITHDRAWAL_PAUSE;
+        let (member, incarnation, at) = (name.clone(), guard.incarnation, WallTime(0));
+        self.propose(
+            name,
+            None,
+            Command::from(Withdraw { epoch, renewals, member, incarnation, at }),
+        );
+        Some(())
+    }
+}

@@ -1,0 +1,116 @@
+//! The statements of docs/early-elections.md. `failover_after` is longer than by default, because other tests share the
+//! machine.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use howdah_tests::checks::{
+    check_single_writer, lost, start_writer, wait_for_ack_after, wait_for_acks_by,
+};
+use howdah_tests::net::{Blackhole, Net};
+use howdah_tests::{Cluster, Member, Options, wait_for};
+use nix::sys::signal::Signal;
+
+const LIMIT: Duration = Duration::from_secs(60);
+const TTL_S: u64 = 8;
+
+fn options(strict: bool) -> Options {
+    Options {
+        ttl: TTL_S,
+        ..Options::with_early_elections("quorum", strict).and(", failover_after: 2")
+    }
+}
+
+/// Waits until the leader has supporters and does not lead the Raft group, and returns it.
+async fn supported_leader(cluster: &Cluster) -> Result<usize> {
+    wait_for("the leader has supporters", LIMIT, || async {
+        let (list, status) = (cluster.howdah(&["list"])?, cluster.status().await?);
+        ensure!(
+            list.contains("takes over within about 2") && status.raft_leader != status.leader,
+            "{list}"
+        );
+        cluster.index(&status.leader)
+    })
+    .await
+}
+
+async fn is_suspended(member: &Member, expected: bool) -> Result<()> {
+    wait_for(&format!("PostgreSQL is suspended: {expected}"), LIMIT, || async {
+        let postmaster = member.postmaster()?;
+        for process in
+            member.processes().iter().filter(|it| it.pid == postmaster || it.parent == postmaster)
+        {
+            let status = std::fs::read_to_string(format!("/proc/{}/status", process.pid))?;
+            ensure!(status.contains("T (stopped)") == expected, "{}", process.title);
+        }
+        Ok(())
+    })
+    .await
+}
+
+fn was_elected_early(cluster: &Cluster) -> Result<()> {
+    let explanation = cluster.howdah(&["explain"])?;
+    ensure!(explanation.contains("its supporters withdrew"), "{explanation}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_a_leader_that_is_cut_off_is_replaced_early() -> Result<()> {
+    let Some(net) = Net::or_skip()? else { return Ok(()) };
+    let mut cluster = Cluster::in_network("early", options(true), &net)?;
+    cluster.start_all().await?;
+    let leader = supported_leader(&cluster).await?;
+    let (member, node, epoch) =
+        (&cluster.members[leader], u16::try_from(leader + 1)?, cluster.status().await?.epoch);
+    // Such commits would succeed on a primary that is cut off.
+    member.psql("ALTER ROLE tester SET synchronous_commit = local")?;
+    let writer = start_writer(&cluster, 50).await?;
+
+    net.cut(&Blackhole::of_beats(&net, node))?;
+    cluster.wait_for_problem(leader, "beats get no answer", LIMIT).await?;
+    net.restore(&Blackhole::of_beats(&net, node))?;
+    supported_leader(&cluster).await?;
+    member.signal(member.agent()?, Signal::SIGKILL)?;
+    cluster.settle(LIMIT).await?;
+    supported_leader(&cluster).await?;
+    ensure!(!member.log().contains("PostgreSQL is suspended"));
+
+    let others: Vec<_> = cluster.members.iter().filter(|it| it.name != member.name).collect();
+    let pids = others
+        .iter()
+        .flat_map(|it| [it.guard(), it.agent()].map(|pid| Ok((*it, pid?))))
+        .collect::<Result<Vec<_>>>()?;
+    for (signal, expected) in [(Signal::SIGSTOP, true), (Signal::SIGCONT, false)] {
+        pids.iter().try_for_each(|(other, pid)| other.signal(*pid, signal))?;
+        is_suspended(member, expected).await?;
+    }
+    wait_for_ack_after(&writer, Instant::now()).await?;
+    supported_leader(&cluster).await?;
+    ensure!(cluster.status().await?.epoch == epoch, "the leader has changed");
+
+    net.isolate(node)?;
+    let new = cluster.other_leader(leader, LIMIT).await?;
+    wait_for_acks_by(&writer, new, 20).await?;
+    net.heal(node)?;
+    ensure!(cluster.settle(LIMIT).await? == new, "the leader has changed again");
+    was_elected_early(&cluster)?;
+    check_single_writer(&writer.finish().await)?;
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn a_witness_and_a_standby_replace_a_leader_early() -> Result<()> {
+    let options = Options { members: 2, witness: true, ..options(false) };
+    let mut cluster = Cluster::healthy("early-witness", options).await?;
+    let leader = supported_leader(&cluster).await?;
+    let writer = start_writer(&cluster, 50).await?;
+    cluster.members[leader].kill_processes();
+    let new = cluster.other_leader(leader, LIMIT).await.context("no failover")?;
+    wait_for_acks_by(&writer, new, 20).await?;
+    was_elected_early(&cluster)?;
+    ensure!(
+        lost(&cluster, &writer.finish().await).await?.is_empty(),
+        "acknowledged writes are missing"
+    );
+    cluster.check_logs()
+}
