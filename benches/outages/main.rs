@@ -1,7 +1,7 @@
 //! Compares the outages in the demo's tour with their limits. `make perf` starts this program; nothing else may run
 //! on the machine.
 //!
-//! `RUNS` (10) is the number of tours with each profile. The exit code is 1 if an outage
+//! `RUNS` (10) is the number of tours with each profile and replication mode. The exit code is 1 if an outage
 //! exceeds its limit. There are limits for the death of all processes of the leader, for a crash of the postmaster,
 //! and for a switchover (median and maximum).
 
@@ -14,8 +14,7 @@ use howdah_benches::{binary, is_started_by_cargo_bench, number_from_env};
 use serde_json::Value;
 
 /// Longest permitted outages in milliseconds. The other steps have no limit.
-fn limits(profile: &str) -> [(&'static str, u64); 3] {
-    let node_death = if profile == "fast" { 3000 } else { 6000 };
+fn limits(node_death: u64) -> [(&'static str, u64); 3] {
     [
         ("switchover", 1500),
         ("kill -9 of the postmaster", 1500),
@@ -23,11 +22,15 @@ fn limits(profile: &str) -> [(&'static str, u64); 3] {
     ]
 }
 
+/// The profile, `synchronous_mode`, and the limit for the death of all processes of the leader.
+const CLUSTERS: [(&str, &str, u64); 3] =
+    [("default", "quorum", 2500), ("default", "off", 6000), ("fast", "off", 3000)];
+
 const SWITCHOVER_MEDIAN_MS: u64 = 500;
 
-fn tour(howdah: &Path, profile: &str) -> Result<Value> {
+fn tour(howdah: &Path, profile: &str, mode: &str) -> Result<Value> {
     let output = Command::new(howdah)
-        .args(["demo", "--tour", "--synchronous-mode", "off", "--profile", profile, "-o", "json"])
+        .args(["demo", "--tour", "--synchronous-mode", mode, "--profile", profile, "-o", "json"])
         .output()
         .with_context(|| format!("run {}", howdah.display()))?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -43,11 +46,11 @@ fn main() -> Result<ExitCode> {
     let runs = number_from_env("RUNS", 10)?;
     let howdah = binary()?;
     let mut passed = true;
-    for profile in ["default", "fast"] {
+    for (profile, mode, node_death) in CLUSTERS {
         let mut outages: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         let mut rejoin_times: Vec<u64> = Vec::new();
         for run in 1..=runs {
-            let report = tour(&howdah, profile)?;
+            let report = tour(&howdah, profile, mode)?;
             for step in report["steps"].as_array().context("the report has no steps")? {
                 let name = step["step"].as_str().context("a step has no name")?.to_owned();
                 outages
@@ -57,14 +60,14 @@ fn main() -> Result<ExitCode> {
                 rejoin_times
                     .push(step["old_primary_back_ms"].as_u64().context("a step has no time")?);
             }
-            eprintln!("{profile}: run {run} of {runs} completed");
+            eprintln!("{profile}, {mode}: run {run} of {runs} completed");
         }
-        println!("profile {profile}, outages in ms over {runs} runs:");
+        println!("profile {profile}, synchronous_mode {mode}, outages in ms over {runs} runs:");
         for (step, times) in &mut outages {
             times.sort_unstable();
             let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
             println!("  {step:<28} median {median:>6}  worst {worst:>6}");
-            let limit = limits(profile).iter().find(|(name, _)| name == step).map(|(_, ms)| *ms);
+            let limit = limits(node_death).iter().find(|(name, _)| name == step).map(|(_, ms)| *ms);
             let slow = limit.is_some_and(|limit| worst > limit)
                 || (step == "switchover" && median > SWITCHOVER_MEDIAN_MS);
             if slow {
