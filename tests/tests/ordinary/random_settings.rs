@@ -82,6 +82,7 @@ impl Administrator {
             "session" => "SYSTEM",
             other => other,
         };
+        ensure!(name != "default_transaction_read_only", "the cluster would refuse writes");
         let sql = format!("ALTER {place} SET {name} = '{value}'");
         match place {
             "pg_hba" => {
