@@ -1,4 +1,4 @@
-//! The agent's part in early elections: it tells the guard with whom to exchange beats, and proposes the guard's withdrawals.
+//! The agent's part in early elections: it gives the guard the addresses for beats, and proposes the guard's withdrawals.
 //! Witnesses do the same.
 
 use std::collections::BTreeMap;
@@ -75,7 +75,7 @@ async fn withdraw((node, guard, mut reports): (Arc<NodeHandle>, GuardClient, Rep
         }
         tokio::select! {
             Ok(()) = reports.changed() => {}
-            Ok(()) = applied.changed(), if report.silent_epoch == Some(node.state().epoch()) => {}
+            Ok(()) = applied.changed(), if report.silent_epoch >= Some(node.state().epoch()) => {}
             else => std::future::pending().await,
         }
     }

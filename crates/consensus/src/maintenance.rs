@@ -21,8 +21,8 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between two checks at other times. A change of the status causes an earlier one.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause after a transfer that is not urgent, in case it has failed.
-const TRANSFER_PAUSE: Duration = Duration::from_secs(5);
+/// The pause before a transfer that is not urgent. The previous leader may be stopping, and must not get the role back.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 /// How long a single voter that stops waits for its vote to move.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -159,6 +159,9 @@ pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
             }
         } else {
             contacts = Contacts::default();
+            if core.context.state().held().is_some() {
+                next_transfer = Instant::now() + TRANSFER_PAUSE;
+            }
             if address::has_changed(&core) {
                 address::announce(&core).await;
             }

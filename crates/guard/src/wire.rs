@@ -64,7 +64,7 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         has_support: bool,
     },
-    /// Tells the guard with whom it exchanges beats.
+    /// The guards with which beats are exchanged.
     Network(Network),
     /// Suspends the primary of this epoch whenever the terms are not met, until a renewal after `seen` has none.
     Enforce {

@@ -53,7 +53,7 @@ impl ControlLoop {
             replication_state: seen.and_then(replication_state),
             replay_lsn: seen.map(|seen| seen.replayed).filter(|lsn| *lsn != Lsn(0)),
             replay_lag_ms: details.replay_lag_ms,
-            open_epoch: open_epoch(&local.pg),
+            open_epoch: open_epoch(&local.pg).filter(|_| !member.is_suspended()),
             oldest_wal: postgres.oldest_wal(),
             // Rounded to seconds, so that the published status does not change all the time.
             waiting_commits: member

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, Incarnation, MemberName};
+use crate::level::V0_3_0;
 use crate::safety_rules::safety_rules;
 use crate::state::ClusterState;
 
@@ -85,9 +86,11 @@ impl ClusterState {
         self.membership.voters.len() / 2 + 1
     }
 
-    /// Whether the settings and the number of voters permit early elections.
+    /// Whether the settings, the number of voters and the members' versions permit early elections.
     pub fn wants_support(&self) -> bool {
-        self.settings.failover_after().is_some() && self.membership.voters.len() >= 3
+        self.settings.failover_after().is_some()
+            && self.membership.voters.len() >= 3
+            && self.feature_level >= V0_3_0
     }
 
     /// The epoch and the renewal for which the supporter `me` is to withdraw.

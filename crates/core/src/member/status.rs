@@ -32,6 +32,11 @@ impl Member {
         self.lease.view()
     }
 
+    /// Whether the guard has suspended PostgreSQL.
+    pub fn is_suspended(&self) -> bool {
+        self.support.is_suspended
+    }
+
     pub fn local(&self) -> LocalView {
         let probe_timeout = self.config.timings.probe_timeout;
         let view = self.postgres.view(self.identity(), self.job(), self.now, probe_timeout);

@@ -141,7 +141,9 @@ impl Guard {
             return Err(Refusal::Running { pid: primary.pid });
         }
         self.lease.disarm(epoch, renewals, Reading::take())?;
-        if !lease_lost {
+        if lease_lost {
+            self.support.forget_terms();
+        } else {
             self.support.relax(epoch, renewals);
         }
         self.extend_vip(None);

@@ -67,6 +67,16 @@ impl Support {
         self.backing.relax(epoch, renewals);
     }
 
+    /// Called when the lease is lost, and no primary is left. The epoch can occur again in another Raft group.
+    pub fn forget_terms(&mut self) {
+        self.backing = Backing::default();
+    }
+
+    /// The terms that apply to the primary of this epoch.
+    pub fn terms(&self, epoch: Epoch) -> Option<&Terms> {
+        self.backing.terms(epoch)
+    }
+
     /// Whether the primary of this epoch may run now.
     pub fn permits(&self, epoch: Epoch, now: BootInstant) -> Result<(), Refusal> {
         self.backing

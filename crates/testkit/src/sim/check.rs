@@ -24,6 +24,7 @@ impl Sim {
             return self.fail(what);
         }
         self.check_quorums();
+        self.check_terms();
         // A member votes only when its promise is on disk.
         let Some(open) = &self.state.election else { return };
         let broken = open.ballots.iter().find(|(name, ballot)| {

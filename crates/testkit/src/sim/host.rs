@@ -131,7 +131,9 @@ impl Guard {
         now: BootInstant,
     ) -> Result<(), Refusal> {
         self.lease.disarm(epoch, renewals, reading(now))?;
-        if !lease_lost {
+        if lease_lost {
+            self.support.forget_terms();
+        } else {
             self.support.relax(epoch, renewals);
         }
         Ok(())

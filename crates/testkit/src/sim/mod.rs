@@ -323,6 +323,7 @@ impl Sim {
             }
             machine.server = None;
             machine.guard.lease.reset();
+            machine.guard.support.forget_terms();
             machine.guard.incarnation = new_incarnation;
             machine.tell(now, Event::DeadlineFired { new_incarnation });
             self.record(format!("{name}: the guard killed PostgreSQL at the deadline"));

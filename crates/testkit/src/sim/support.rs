@@ -35,6 +35,20 @@ impl Sim {
         self
     }
 
+    /// The leader's guard enforces the terms in the log (rule F5). After a recovery, the log can be outdated.
+    pub(super) fn check_terms(&mut self) -> Option<()> {
+        let (record, terms) = (self.state.held()?, self.state.support_terms()?);
+        let guard = &self.machines.get(&record.holder).filter(|_| self.group.is_none())?.guard;
+        if guard.incarnation == record.incarnation
+            && guard.support.terms(record.epoch) != Some(terms)
+        {
+            let what =
+                format!("the guard of {} does not enforce the terms in the log", record.holder);
+            self.fail(what);
+        }
+        Some(())
+    }
+
     pub(super) fn run_support(&mut self) {
         let Some(datagrams) = self.datagrams.as_mut().map(std::mem::take) else { return };
         datagrams.into_iter().for_each(|datagram| self.receive_datagram(datagram));

@@ -47,7 +47,7 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     // A crash of PostgreSQL does not stop the renewals: the module `holder` decides whether to release the lease.
     let due = match view.lease.renewal_sent {
         // If only the beats are lost, a renewal without supporters prevents the suspension.
-        Some(sent) if view.support.is_late => sent + LATE_PAUSE,
+        Some(sent) if support::must_end(view) => sent + LATE_PAUSE,
         Some(sent) if view.lease.own_renewal && has_extended_deadline(view, record, sent) => {
             sent + view.timings.renew_every
         }
@@ -60,7 +60,9 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     }
     // In maintenance mode, there is normally no deadline. If one has passed nevertheless, the renewal continues the
     // mode, because outside it, a lease whose deadline has passed is never valid again.
-    let paused = expired || maintenance::should_pause(view, record);
+    // A suspension ends before the mode begins, because the guard takes the virtual address only under a deadline.
+    let may_pause = record.paused || !view.support.is_late;
+    let paused = expired || (may_pause && maintenance::should_pause(view, record));
     let support = support::terms(view, record).filter(|_| !paused);
     Renewal { action: Some(Action::Renew { epoch: record.epoch, paused, support }), wake_at: None }
 }

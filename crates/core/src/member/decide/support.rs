@@ -5,12 +5,13 @@ use super::holder;
 use crate::record::LeaderRecord;
 use crate::support::Terms;
 use crate::sync::choose::Mode;
-use crate::view::{PgView, View};
+use crate::view::{PgView, Stopping, View};
 
 /// The terms for the next renewal. A change of them takes two renewals, of which the first has none.
 pub(super) fn terms(view: &View<'_>, record: &LeaderRecord) -> Option<Terms> {
     let (state, report) = (view.state, &view.support);
-    if !state.wants_support() || report.is_late || !helps(view, record) {
+    // In maintenance mode, the guard has no deadline to enforce terms under, and the first one ends all earlier terms.
+    if !state.wants_support() || record.paused || must_end(view) || !helps(view, record) {
         return None;
     }
     let present = state.support_terms();
@@ -24,9 +25,15 @@ pub(super) fn terms(view: &View<'_>, record: &LeaderRecord) -> Option<Terms> {
     let is_possible = match present {
         Some(present) => *present == wanted,
         // A guard that refuses the terms must not cost the lease.
-        None => serves(view) && !view.has_offered_terms,
+        None => serves(view) && !view.has_offered_terms && view.agent.stopping == Stopping::No,
     };
     (is_possible && wanted.answers_needed() > 0).then_some(wanted)
+}
+
+/// Whether a suspension is near. If this member stops, the others may do so, too, and the shutdown of PostgreSQL needs time.
+pub(super) fn must_end(view: &View<'_>) -> bool {
+    view.support.is_late
+        || (view.agent.stopping != Stopping::No && view.state.support_terms().is_some())
 }
 
 /// Whether an election without this member could end soon.

@@ -5,7 +5,9 @@ use crate::ids::{Epoch, Incarnation, Timeline};
 use crate::record::{Bootstrap, LeaseState};
 use crate::state::ClusterState;
 use crate::timings::{Profile, Timings};
-use crate::view::{AgentView, ClusterData, LeaseView, LocalView, PgView, RunningPg};
+use crate::view::{
+    AgentView, ClusterData, LeaseView, LocalView, PeerView, PgView, RunningPg, Stopping,
+};
 
 /// n1 holds the lease of epoch 3, and has recorded its timeline.
 fn state() -> ClusterState {
@@ -77,4 +79,32 @@ fn a_leader_whose_epoch_is_below_the_promise_is_not_followed() {
         view.local.promise = Epoch(promise);
         assert_eq!(decide(&view).reason == Reason::Follows("n1".into()), follows);
     }
+}
+
+#[test]
+fn only_a_leader_that_serves_under_a_deadline_names_supporters() {
+    let mut state = ClusterState { feature_level: crate::FEATURE_LEVEL, ..state() };
+    state.settings.failover_after.ms = Some(700);
+    state.membership.voters = ["n1", "n2", "n3"].map(Into::into).into();
+    state.members.insert("n2".into(), Default::default());
+    let names_supporters = |state: &ClusterState, change: fn(&mut View<'_>)| {
+        let primary = RunningPg { admits_clients: true, ..RunningPg::default() };
+        let mut view = view(state, "n1", PgView::Running(primary));
+        let mut standby =
+            PeerView { running: true, in_recovery: true, eligible: true, ..PeerView::default() };
+        standby.position.timeline = Timeline(1);
+        view.peers.insert("n2".into(), standby);
+        view.support.answering = ["n2", "n3"].map(|it| (it.into(), Incarnation(7))).into();
+        view.support.steady = view.support.answering.keys().cloned().collect();
+        change(&mut view);
+        support::terms(&view, state.held().unwrap()).is_some()
+    };
+    assert!(names_supporters(&state, |_| {}));
+    assert!(!names_supporters(&state, |view| view.support.is_late = true));
+    assert!(!names_supporters(&state, |view| view.support.steady.clear()));
+    assert!(!names_supporters(&state, |view| view.agent.stopping = Stopping::Fast));
+    let with_older_member = ClusterState { feature_level: crate::level::V0_2_0, ..state.clone() };
+    assert!(!names_supporters(&with_older_member, |_| {}));
+    state.leader.as_mut().unwrap().paused = true;
+    assert!(!names_supporters(&state, |_| {}), "the renewal that ends maintenance mode");
 }
