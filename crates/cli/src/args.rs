@@ -119,9 +119,9 @@ pub struct DemoArgs {
     /// Time to live of the lease, in seconds
     #[arg(long, value_parser = seconds)]
     pub ttl: Option<Duration>,
-    /// Whether commits wait for standbys (default: quorum with three or more members, otherwise off)
-    #[arg(long, value_enum)]
-    pub synchronous_mode: Option<SyncArg>,
+    /// Whether commits wait for standbys
+    #[arg(long, value_enum, default_value_t)]
+    pub synchronous_mode: SyncArg,
     /// Cause a switchover and several failures, measure and report the outages, and exit
     #[arg(long)]
     pub tour: bool,
@@ -151,11 +151,6 @@ pub enum SyncArg {
 }
 
 impl SyncArg {
-    /// The mode of a new cluster. With only one standby, its failure would delay all commits.
-    pub fn for_servers(count: usize) -> Self {
-        if count >= 3 { SyncArg::Quorum } else { SyncArg::Off }
-    }
-
     /// The value of `synchronous_mode` in the configuration.
     pub fn as_str(self) -> &'static str {
         match self {

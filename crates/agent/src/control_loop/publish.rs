@@ -11,7 +11,7 @@ use howdah_core::report::{
     ReplicationState, Reported, WalSender,
 };
 use howdah_core::view::{Job, PgView};
-use howdah_core::{ClusterState, Epoch, Lsn, WallTime, cascade, level};
+use howdah_core::{ClusterState, Epoch, Lsn, Position, WallTime, cascade, level};
 use howdah_node::{OwnLease, clock};
 use howdah_postgres::session::Replication;
 use howdah_postgres::statistics::Statistics;
@@ -67,6 +67,10 @@ impl ControlLoop {
             load: postgres.with_statistics(Statistics::load),
             ..own
         };
+        // The agent can end before it has inspected the stopped server's data, and the others keep its last status.
+        if status.stopping && status.position == Position::default() {
+            status.position = node.statuses.own().position;
+        }
         self.add_observations(&mut status);
         self.context.metrics.observe(LocalFacts {
             replay_paused: details.replay_paused,

@@ -88,7 +88,7 @@ impl Layout {
             })
             .collect::<Result<Vec<_>, Failure>>()?;
         let password = random_password();
-        let mode = args.synchronous_mode.unwrap_or(SyncArg::for_servers(members.len()));
+        let mode = args.synchronous_mode;
         let failed = |why: &dyn std::fmt::Display| Failure::Error(why.to_string());
         let ca = CertificateAuthority::create(&dir.join("pki"), SCOPE, ca::CA_LIFETIME);
         let ca = ca.map_err(|why| failed(&why))?;
