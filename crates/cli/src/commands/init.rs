@@ -225,8 +225,8 @@ fn configurations(args: &InitArgs, members: &[MemberArg]) -> Vec<String> {
         );
     }
     tail += TAIL;
-    tail += crate::args::SyncArg::for_servers(args.members.len()).as_str();
-    tail += "\n";
+    // With only one standby, its failure would delay all commits.
+    tail += if args.members.len() >= 3 { "quorum\n" } else { "off\n" };
     members.iter().map(|member| yaml(args, members, member, &tail)).collect()
 }
 
@@ -447,6 +447,15 @@ mod tests {
         assert_eq!(member.postgresql.connect_address.to_string(), "[fd00::3]:6432");
         assert_eq!(member.postgresql.data_dir, Path::new("/srv/a/data"));
         assert_eq!(member.ca_key, None);
+    }
+
+    #[test]
+    fn three_servers_get_quorum_commit() {
+        use howdah_core::sync::choose::Mode;
+        for (third, expected) in [("n3=c", Mode::Quorum), ("--witness n3=c", Mode::Off)] {
+            let member = config(&format!("--scope main n1=a n2=b {third}"), 0);
+            assert_eq!(member.bootstrap.settings.synchronous_mode, expected);
+        }
     }
 
     #[test]
