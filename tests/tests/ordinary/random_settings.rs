@@ -83,6 +83,7 @@ impl Administrator {
             other => other,
         };
         ensure!(name != "default_transaction_read_only", "the cluster would refuse writes");
+        ensure!(name != "max_slot_wal_keep_size", "the stopped member would need a copy");
         let sql = format!("ALTER {place} SET {name} = '{value}'");
         match place {
             "pg_hba" => {
