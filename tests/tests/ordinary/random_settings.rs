@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
+use howdah_core::settings::STANDBY_LIMITS;
 use howdah_tests::cluster::printed;
 use howdah_tests::seeded_rng::{SeededRng, number};
 use howdah_tests::{Cluster, Member, Options, wait_for};
@@ -142,6 +143,7 @@ impl Administrator {
         let (member, mut wanted) = (&cluster.members[index], self.common.clone());
         wanted.retain(|name, _| !IN_EVERY_FILE.contains(&name.as_str()));
         wanted.extend(self.parameters.clone());
+        let leader = cluster.leader().await?;
         wanted.retain(|name, _| !CONTROLLED.contains(&name.as_str()));
         for (name, value) in wanted {
             let mut postgres = cluster.test_env.postgres_command("postgres");
@@ -161,6 +163,11 @@ impl Administrator {
                 found if found == "altered" => {
                     drop(cluster.wait_for_problem(index, "ALTER SYSTEM overrides", LIMIT).await?)
                 }
+                // A standby needs the primary's limit, which ALTER SYSTEM may have raised while this member was stopped.
+                found
+                    if index != leader
+                        && STANDBY_LIMITS.contains(&name.as_str())
+                        && found == cluster.members[leader].psql(&format!("SHOW {name}"))? => {}
                 found => ensure!(
                     [&expected, &value].contains(&&found),
                     "{}: {name} is {found}, not {value}",
