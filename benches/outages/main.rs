@@ -26,7 +26,10 @@ fn limits(node_death: u64) -> [(&'static str, u64); 3] {
 const CLUSTERS: [(&str, &str, u64); 3] =
     [("default", "quorum", 2500), ("default", "off", 6000), ("fast", "off", 3000)];
 
-const SWITCHOVER_MEDIAN_MS: u64 = 500;
+/// With synchronous replication, the new leader also waits for a standby.
+fn switchover_median_ms(mode: &str) -> u64 {
+    if mode == "off" { 500 } else { 1000 }
+}
 
 fn tour(howdah: &Path, profile: &str, mode: &str) -> Result<Value> {
     let output = Command::new(howdah)
@@ -69,7 +72,7 @@ fn main() -> Result<ExitCode> {
             println!("  {step:<28} median {median:>6}  worst {worst:>6}");
             let limit = limits(node_death).iter().find(|(name, _)| name == step).map(|(_, ms)| *ms);
             let slow = limit.is_some_and(|limit| worst > limit)
-                || (step == "switchover" && median > SWITCHOVER_MEDIAN_MS);
+                || (step == "switchover" && median > switchover_median_ms(mode));
             if slow {
                 println!("  {step}: exceeds its limit");
                 passed = false;
