@@ -1,6 +1,6 @@
 //! The part of `base2histogram` that openraft uses for its statistics. These histograms record nothing.
 //!
-//! openraft always creates its histograms, and the original crate then builds 25 MB of lookup tables. Howdah never reads
+//! openraft always creates its histograms, and the original crate then builds 24 MB of lookup tables. Howdah never reads
 //! the statistics. The workspace's `[patch.crates-io]` selects this crate, and can go when openraft makes them optional.
 
 use std::fmt::{Display, Formatter, Result};
