@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::FEATURE_LEVEL;
+use howdah_core::level::V0_3_0;
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -186,7 +187,13 @@ fn delays_early_election(core: &NodeCore) -> bool {
 /// does not start with a log that contains commands it does not know.
 pub(crate) async fn record_feature_level(core: Arc<NodeCore>) {
     let (mut applied, mut recorded) = (core.applied.clone(), core.snapshot_level);
-    while recorded < FEATURE_LEVEL {
+    loop {
+        if recorded >= V0_3_0 {
+            core.context.store().use_recent_file();
+        }
+        if recorded >= FEATURE_LEVEL {
+            return;
+        }
         let (index, level) = {
             let applied = applied.borrow_and_update();
             (applied.index, applied.state.feature_level)

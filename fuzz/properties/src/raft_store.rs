@@ -4,19 +4,25 @@ use howdah_consensus::fuzzing::store::{EntryId, Kind, read_log, reencode, with_c
 
 use crate::draw::Draw;
 
-const KINDS: [Kind; 5] =
-    [Kind::Entry, Kind::Progress, Kind::Identity, Kind::Snapshot, Kind::HighWaterMark];
+const KINDS: [Kind; 6] = [
+    Kind::Entry,
+    Kind::Progress,
+    Kind::Identity,
+    Kind::Snapshot,
+    Kind::HighWaterMark,
+    Kind::Recent,
+];
 /// Maximum number of entries in a log.
 const MAX_ENTRIES: usize = 12;
 
 /// Input: a byte and a file. The byte is twice the index of the file's kind in `KINDS`, plus 1 if
-/// the checksum is to be corrected. Or a byte of 10 or more, and bytes from which a log is derived.
+/// the checksum is to be corrected. Or a byte of 12 or more, and bytes from which a log is derived.
 ///
 /// A file is read as it was written, and rejected if anything follows its content. A log is
 /// rejected if an acknowledged entry or one in the middle is missing.
 pub fn raft_store(bytes: &[u8]) -> bool {
     let Some((what, bytes)) = bytes.split_first() else { return false };
-    if *what >= 10 {
+    if *what >= 12 {
         return check_log(&mut Draw(bytes));
     }
     let (kind, repair) = (KINDS[usize::from(what / 2)], what % 2 == 1);

@@ -130,6 +130,11 @@ pub fn log(
     }
 }
 
+/// The number of the last transaction in the database.
+pub fn last_transaction(contents: &Contents) -> Result<u64, Rejection> {
+    Ok(record::<Progress>(contents, PROGRESS)?.unwrap_or_default().transaction)
+}
+
 pub fn current(contents: &Contents, mark: &HighWaterMark) -> Result<Checked, Rejection> {
     let identity = identity(contents, mark.node_id)?;
     let progress: Progress = record(contents, PROGRESS)?.unwrap_or_default();

@@ -62,7 +62,11 @@ impl Database {
 
     fn try_commit(&self, changes: Vec<Change>) -> Result<(), redb::Error> {
         let mut transaction = self.0.begin_write()?;
-        transaction.set_durability(durability())?;
+        transaction.set_durability(if is_synced() {
+            Durability::Immediate
+        } else {
+            Durability::None
+        })?;
         {
             let mut log = transaction.open_table(LOG)?;
             let mut named = transaction.open_table(NAMED)?;
@@ -121,16 +125,12 @@ impl Database {
 }
 
 #[cfg(not(feature = "fault-injection"))]
-const fn durability() -> Durability {
-    Durability::Immediate
+pub const fn is_synced() -> bool {
+    true
 }
 
-/// Switches off syncs, to show that the tests detect a store that acknowledges data before it is on disk.
+/// Fault injection switches off syncs, to show that the tests detect a store that acknowledges data before it is on disk.
 #[cfg(feature = "fault-injection")]
-fn durability() -> Durability {
-    if std::env::var_os("HOWDAH_TEST_STORE_UNSYNCED").is_some() {
-        Durability::None
-    } else {
-        Durability::Immediate
-    }
+pub fn is_synced() -> bool {
+    std::env::var_os("HOWDAH_TEST_STORE_UNSYNCED").is_none()
 }

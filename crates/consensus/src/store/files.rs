@@ -1,4 +1,4 @@
-//! Opens the files that are changed in place: the database and the high-water mark.
+//! Opens the files that are changed in place: the database, the recent transactions and the high-water mark.
 
 use std::fs::OpenOptions;
 use std::io;

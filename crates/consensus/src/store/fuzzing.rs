@@ -10,7 +10,7 @@ use super::checksum::{RECORD_VERSION, decode_record, encode_record};
 use super::format::EntryForm;
 use super::hwm::{self, Slot};
 use super::log::{decode_entry, log_key};
-use super::snapshot;
+use super::{recent, snapshot};
 use crate::types::{Entry, LogId, Logged};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub enum Kind {
     Snapshot,
     /// One slot of the file `hwm`.
     HighWaterMark,
+    /// A transaction in the file `recent`.
+    Recent,
 }
 
 /// Index of [`Kind::Entry`].
@@ -42,6 +44,7 @@ pub fn reencode(kind: Kind, bytes: &[u8]) -> Result<Vec<u8>, String> {
         }
         Kind::Progress => record::<Progress>(PROGRESS.as_bytes(), bytes),
         Kind::Identity => record::<String>(IDENTITY.as_bytes(), bytes),
+        Kind::Recent => record::<recent::Transaction>(&recent::key(1), bytes),
         Kind::Snapshot => {
             let snapshot = snapshot::decode(bytes).map_err(|error| error.to_string())?;
             snapshot::encode(&snapshot, 0).map_err(|error| error.to_string())
@@ -50,7 +53,7 @@ pub fn reencode(kind: Kind, bytes: &[u8]) -> Result<Vec<u8>, String> {
             let slot = bytes.try_into().map_err(|_| "a slot has 512 bytes".to_owned())?;
             match hwm::decode(slot).map_err(|error| error.to_string())? {
                 Slot::Current(mark) => {
-                    hwm::encode(&mark).map(Vec::from).map_err(|error| error.to_string())
+                    hwm::encode(&mark, true).map(Vec::from).map_err(|error| error.to_string())
                 }
                 Slot::Format1(_) => Err("this format is only read".to_owned()),
             }
@@ -70,6 +73,7 @@ pub fn with_checksum(kind: Kind, bytes: &[u8]) -> Vec<u8> {
         Kind::Entry => log_key(INDEX).to_vec(),
         Kind::Progress => PROGRESS.as_bytes().to_vec(),
         Kind::Identity => IDENTITY.as_bytes().to_vec(),
+        Kind::Recent => recent::key(1),
         Kind::Snapshot => Vec::new(),
         Kind::HighWaterMark => {
             whole.resize(hwm::SLOT - 4, 0);

@@ -15,7 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::format1;
 
 const MAGIC: &[u8; 8] = b"HWDHMARK";
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
+/// The same layout, while the database alone has all transactions. Version 0.2.0 reads only this, and would otherwise take a
+/// store with transactions in the file `recent` for damaged.
+const FORMAT_WITHOUT_RECENT: u32 = 2;
 /// Size of a slot in bytes.
 pub(super) const SLOT: usize = 512;
 /// Positions of the slots in the file. They are far apart, so that an interrupted write damages only one slot.
@@ -59,11 +62,12 @@ pub enum MarkError {
 }
 
 /// Encodes a slot: magic number, format, length, mark (postcard), zeros, and a CRC-32 at the end.
-pub(super) fn encode(mark: &HighWaterMark) -> io::Result<[u8; SLOT]> {
+pub(super) fn encode(mark: &HighWaterMark, is_recent: bool) -> io::Result<[u8; SLOT]> {
+    let format = if is_recent { FORMAT } else { FORMAT_WITHOUT_RECENT };
     let payload = postcard::to_stdvec(mark).map_err(io::Error::other)?;
     let mut slot = [0; SLOT];
     slot[..8].copy_from_slice(MAGIC);
-    slot[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+    slot[8..12].copy_from_slice(&format.to_le_bytes());
     let len = u32::try_from(payload.len()).map_err(io::Error::other)?;
     slot[12..16].copy_from_slice(&len.to_le_bytes());
     slot[16..16 + payload.len()].copy_from_slice(&payload);
@@ -86,7 +90,7 @@ pub(super) fn decode(slot: &[u8; SLOT]) -> Result<Slot, MarkError> {
     let payload = slot.get(16..16 + len).ok_or(MarkError::Damaged)?;
     let (decoded, rest) = match read_u32(slot, 8) {
         1 => postcard::take_from_bytes(payload).map(|(mark, rest)| (Slot::Format1(mark), rest)),
-        FORMAT => {
+        FORMAT_WITHOUT_RECENT | FORMAT => {
             postcard::take_from_bytes(payload).map(|(mark, rest)| (Slot::Current(mark), rest))
         }
         newer => return Err(MarkError::Newer(newer)),
@@ -137,10 +141,11 @@ impl MarkFile {
         &self.mark
     }
 
-    /// Raises the mark to this transaction, and makes it durable. After an error, the store must no longer be used.
-    pub fn raise(&mut self, transaction: u64) -> io::Result<()> {
+    /// Raises the mark to this transaction, and makes it durable. It `is_recent` if it is not in the database. After an error,
+    /// the store must no longer be used.
+    pub fn raise(&mut self, transaction: u64, is_recent: bool) -> io::Result<()> {
         let mark = HighWaterMark { seq: self.mark.seq + 1, transaction, ..self.mark };
-        self.file.write(offset(mark.seq), &encode(&mark)?)?;
+        self.file.write(offset(mark.seq), &encode(&mark, is_recent)?)?;
         self.file.sync_data()?;
         self.mark = mark;
         Ok(())
@@ -148,8 +153,8 @@ impl MarkFile {
 
     /// Writes the mark to both slots.
     pub fn write_both(&mut self) -> io::Result<()> {
-        self.raise(self.mark.transaction)?;
-        self.raise(self.mark.transaction)
+        self.raise(self.mark.transaction, false)?;
+        self.raise(self.mark.transaction, false)
     }
 }
 
@@ -165,7 +170,7 @@ mod tests {
         file.file.set_len(OFFSETS[1] + SLOT as u64).unwrap();
         file.write_both().unwrap();
         for transaction in 1..=transactions {
-            file.raise(transaction).unwrap();
+            file.raise(transaction, transaction % 2 == 0).unwrap();
         }
         file
     }

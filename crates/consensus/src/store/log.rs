@@ -64,6 +64,9 @@ impl Shared {
         // The tail is read first, because entries can move from it to the database between the two reads.
         let tail: BTreeMap<u64, Record> =
             self.tail().range((from, to)).map(|(index, record)| (*index, record.clone())).collect();
+        if matches!(from, Bound::Included(first) if tail.contains_key(&first)) {
+            return Ok(tail);
+        }
         let stored = self.database.read(from, to)?;
         let mut records: BTreeMap<u64, Record> =
             stored.into_iter().map(|(index, record)| (index, record.into())).collect();

@@ -1,6 +1,6 @@
 //! The Raft store: vote, log, identity and applied state of this node, in one directory.
 //!
-//! `db-redb/` contains log, vote and identity. `hwm` is the high-water mark, which records what was acknowledged.
+//! `db-redb/` contains log, vote and identity, in the files `db` and `recent`. `hwm` is the high-water mark, which records what was acknowledged.
 //! `snap-*` contains the applied state. `creating` exists only while the store is created. `refused` marks a store that
 //! was found damaged: it is rejected at every start, because a node that has lost its vote or an acknowledged entry
 //! could help to elect two leaders. The member can then only return as a new node.
@@ -20,6 +20,7 @@ mod machine;
 mod open;
 #[cfg(test)]
 mod power_cuts;
+mod recent;
 mod snapshot;
 mod successor;
 mod writer;

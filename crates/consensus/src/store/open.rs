@@ -23,6 +23,7 @@ use super::files::{Files, RealFiles};
 use super::hwm::{self, HighWaterMark, MarkError, MarkFile, Slot};
 use super::log::{Facts, LogStore, Shared};
 use super::machine::{StateError, StateMachine};
+use super::recent::RecentFile;
 use super::snapshot::{self, SnapshotError};
 use super::successor::{self, Referral, Successor};
 use super::writer::{self, Job, Queue};
@@ -90,6 +91,11 @@ impl StoreHandle {
     pub async fn save_identity(&self, identity: &Identity) -> io::Result<()> {
         let record = encode_identity(identity)?;
         self.queue.submit(|done| Job::Put(IDENTITY, record, done)).await
+    }
+
+    /// Permits the use of the file `recent`, which versions before 0.3.0 do not read.
+    pub fn use_recent_file(&self) {
+        self.queue.use_recent_file();
     }
 
     /// Makes everything durable, and ends the writer.
@@ -299,6 +305,12 @@ impl<F: Files> Opening<'_, F> {
         })
     }
 
+    fn recent(&self, node_id: u64) -> io::Result<RecentFile> {
+        let dir = self.dir.join(DATABASE_DIR);
+        let file = self.files.open(&dir.join("recent"), true)?;
+        sync_dir(&dir).map(|()| RecentFile::new(file, node_id))
+    }
+
     fn missing_or_io(&self, missing: &str, error: io::Error) -> OpenError {
         if error.kind() == io::ErrorKind::NotFound { self.corrupt(missing) } else { self.io(error) }
     }
@@ -335,11 +347,17 @@ impl<F: Files> Opening<'_, F> {
 
     fn check(&self, names: &[String]) -> Result<Parts, OpenError> {
         let mark = self.mark(names)?;
-        let (database, contents) = self.database()?;
+        let (database, mut contents) = self.database()?;
+        let stored = check::last_transaction(&contents).map_err(|why| self.reject(why))?;
+        let recent = self.recent(mark.mark().node_id).map_err(|error| self.io(error))?;
+        let changes = recent.add_to(&mut contents, stored).map_err(|error| self.io(error))?;
         let checked = check::current(&contents, mark.mark());
         let checked = checked.map_err(|rejection| self.reject(rejection))?;
         let snapshot = self.snapshot(checked.progress.purged)?;
-        Ok(Parts { mark, database, checked, snapshot })
+        if !changes.is_empty() {
+            self.read(|| database.commit(changes))?;
+        }
+        Ok(Parts { mark, recent, database, checked, snapshot })
     }
 
     /// If the store is damaged, creates the file `refused`, so that every later start rejects the store, even if its
@@ -369,6 +387,7 @@ impl<F: Files> Opening<'_, F> {
 
 struct Parts {
     mark: MarkFile,
+    recent: RecentFile,
     database: Database,
     checked: Checked,
     snapshot: Option<Snapshot>,
@@ -417,7 +436,8 @@ fn assemble(
     parts: Parts,
     lock: File,
 ) -> Result<Opened, OpenError> {
-    let Parts { mark, database, checked: Checked { identity, progress, last }, snapshot } = parts;
+    let Parts { mark, recent, database, checked: Checked { identity, progress, last }, snapshot } =
+        parts;
     let machine =
         StateMachine::new(opening.dir.to_owned(), snapshot).map_err(|error| match error {
             StateError::Newer(_) => opening.newer(error.to_string()),
@@ -433,7 +453,7 @@ fn assemble(
         facts: Mutex::new(Facts { last, purged, vote, committed }),
         failed,
     });
-    let queue = writer::start(Arc::clone(&shared), progress, mark, lock)
+    let queue = writer::start(Arc::clone(&shared), progress, (mark, recent), lock)
         .map_err(|error| opening.io(error))?;
     let log = LogStore::new(shared, queue.clone());
     let handle = StoreHandle { queue, failed: failed_seen };

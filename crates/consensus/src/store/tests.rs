@@ -83,7 +83,8 @@ impl StoreBuilder<Types, LogStore, StateMachine, tempfile::TempDir> for NewStore
         &self,
     ) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
-        let Opened { log, machine, .. } = open_store(dir.path()).unwrap();
+        let Opened { log, machine, handle, .. } = open_store(dir.path()).unwrap();
+        handle.use_recent_file();
         Ok((dir, log, machine))
     }
 }
@@ -397,6 +398,35 @@ async fn a_store_without_its_last_transaction_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn recent_transactions_survive_a_crash_and_their_loss_is_noticed() {
+    let running = tempfile::tempdir().unwrap();
+    let mut opened = open_store(running.path()).unwrap();
+    opened.handle.use_recent_file();
+    for index in 0..ENTRIES {
+        append(&mut opened.log, vec![entry(2, index)]).await;
+    }
+    opened.log.save_vote(&vote(2)).await.unwrap();
+    // The pages 4 to 17 are in use, and the others are outdated.
+    for (damaged_page, is_rejected) in
+        [(None, false), (Some(3), false), (Some(4), true), (Some(17), true)]
+    {
+        let copy = tempfile::tempdir().unwrap();
+        copy_tree(running.path(), copy.path());
+        let file = fs::OpenOptions::new().write(true).open(copy.path().join("db-redb/recent"));
+        if let Some(page) = damaged_page {
+            file.unwrap().write_all_at(b"damage", page * 4096 + 4).unwrap();
+        }
+        for _ in 0..2 {
+            let what = format!("page {damaged_page:?}");
+            assert_eq!(check_damaged_store(copy.path(), &what).await, is_rejected, "{what}");
+        }
+    }
+    close(opened).await;
+    fs::remove_file(running.path().join("db-redb/recent")).unwrap();
+    assert!(!check_damaged_store(running.path(), "a closed store").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_store_with_missing_or_truncated_files_is_complete_or_rejected() {
     let intact = intact_store().await;
     for (name, cut) in
@@ -444,6 +474,7 @@ const WRITER_DIR: &str = "HOWDAH_TEST_STORE_WRITER";
 /// line break, because the test harness prints text that does not end with one.
 async fn write_until_killed(dir: &Path) -> ! {
     let mut opened = open_store(dir).unwrap();
+    opened.handle.use_recent_file();
     let last = opened.log.get_log_state().await.unwrap().last_log_id;
     let mut next = last.map_or(0, |id| id.index + 1);
     loop {

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::iter;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use openraft::storage::IOFlushed;
@@ -14,9 +15,10 @@ use tokio::sync::oneshot;
 
 use super::check::{PROGRESS, Progress};
 use super::checksum::encode_record;
-use super::database::{Change, Record};
+use super::database::{self, Change, Record};
 use super::hwm::MarkFile;
 use super::log::Shared;
+use super::recent::RecentFile;
 use crate::types::{LogId, Types, Vote};
 
 /// Maximum number of jobs in one transaction.
@@ -41,9 +43,14 @@ pub(super) enum Job {
 #[derive(Clone)]
 pub(super) struct Queue {
     jobs: Sender<Job>,
+    uses_recent_file: Arc<AtomicBool>,
 }
 
 impl Queue {
+    pub fn use_recent_file(&self) {
+        self.uses_recent_file.store(database::is_synced(), Ordering::Relaxed);
+    }
+
     pub fn push(&self, job: Job) -> io::Result<()> {
         self.jobs.send(job).map_err(|_| io::Error::other("the Raft store is closed"))
     }
@@ -59,25 +66,41 @@ impl Queue {
 pub(super) fn start(
     shared: Arc<Shared>,
     progress: Progress,
-    mark: MarkFile,
+    (mark, recent): (MarkFile, RecentFile),
     lock: File,
 ) -> io::Result<Queue> {
     let (jobs, inbox) = channel();
-    let writer = Writer { shared, progress, mark, _lock: lock };
+    let uses_recent_file = Arc::<AtomicBool>::default();
+    let writer = Writer {
+        shared,
+        stored: progress.transaction,
+        progress,
+        mark,
+        recent,
+        uses_recent_file: Arc::clone(&uses_recent_file),
+        recent_entries: Vec::new(),
+        _lock: lock,
+    };
     std::thread::Builder::new().name("raft-store".into()).spawn(move || {
         if let Some((done, result)) = writer.run(&inbox) {
             // `run` has dropped the writer, so the lock of the store is released before the receiver continues.
             Ack::Done(done).send(result);
         }
     })?;
-    Ok(Queue { jobs })
+    Ok(Queue { jobs, uses_recent_file })
 }
 
 struct Writer {
     shared: Arc<Shared>,
     /// As of the last transaction.
     progress: Progress,
+    /// The number of the last transaction in the database.
+    stored: u64,
     mark: MarkFile,
+    recent: RecentFile,
+    uses_recent_file: Arc<AtomicBool>,
+    /// The entries of the transactions after `stored`.
+    recent_entries: Vec<(u64, Record)>,
     _lock: File,
 }
 
@@ -141,7 +164,7 @@ impl Writer {
                     break;
                 }
             }
-            let result = self.write(batch.changes, batch.progress);
+            let result = self.write(batch.changes, batch.progress, batch.close.is_some());
             let result = result.map_err(|error| self.fail(error));
             let copy = || match &result {
                 Ok(()) => Ok(()),
@@ -157,25 +180,40 @@ impl Writer {
         None
     }
 
-    fn write(&mut self, mut changes: Vec<Change>, mut progress: Progress) -> io::Result<()> {
+    /// After the last transaction, the database alone contains everything.
+    fn write(
+        &mut self,
+        changes: Vec<Change>,
+        mut progress: Progress,
+        is_last: bool,
+    ) -> io::Result<()> {
         self.shared.check_usable()?;
-        let appended: Vec<(u64, Record)> = changes
-            .iter()
-            .filter_map(
-                |change| if let Change::Append(records) = change { Some(records) } else { None },
-            )
-            .flatten()
-            .cloned()
-            .collect();
         progress.transaction += 1;
         progress.committed = self.shared.facts().committed;
-        let record = encode_record(PROGRESS.as_bytes(), &progress).map_err(io::Error::other)?;
+        let only_appends = changes.iter().all(|change| matches!(change, Change::Append(_)));
+        let entries = appended(&changes);
+        let may_be_recent =
+            only_appends && !is_last && self.uses_recent_file.load(Ordering::Relaxed);
+        if may_be_recent && self.recent.write(&progress, &entries, self.stored)? {
+            self.recent_entries.extend(entries);
+        } else {
+            self.commit(changes, &progress)?;
+        }
+        self.mark.raise(progress.transaction, progress.transaction > self.stored)?;
+        self.progress = progress;
+        Ok(())
+    }
+
+    /// Writes the recent entries and these changes to the database.
+    fn commit(&mut self, mut changes: Vec<Change>, progress: &Progress) -> io::Result<()> {
+        changes.insert(0, Change::Append(std::mem::take(&mut self.recent_entries)));
+        let entries = appended(&changes);
+        let record = encode_record(PROGRESS.as_bytes(), progress).map_err(io::Error::other)?;
         changes.push(Change::Put(PROGRESS, record));
         self.shared.database.commit(changes)?;
-        self.mark.raise(progress.transaction)?;
-        self.progress = progress;
+        self.stored = progress.transaction;
         let mut tail = self.shared.tail();
-        for (index, record) in appended {
+        for (index, record) in entries {
             // Another entry can have this index now.
             if tail.get(&index).is_some_and(|present| Arc::ptr_eq(present, &record)) {
                 tail.remove(&index);
@@ -196,4 +234,12 @@ impl Writer {
         });
         error
     }
+}
+
+fn appended(changes: &[Change]) -> Vec<(u64, Record)> {
+    let records = changes.iter().filter_map(|change| match change {
+        Change::Append(records) => Some(records),
+        _ => None,
+    });
+    records.flatten().cloned().collect()
 }
