@@ -148,3 +148,17 @@ pub async fn check_uninterrupted_writes(writer: &Writer) -> Result<()> {
     eprintln!("{} writes, longest pause {longest:?}", acks.len());
     Ok(())
 }
+
+/// Waits until the leader has supporters and does not lead the Raft group, and returns it.
+pub async fn supported_leader(cluster: &Cluster) -> Result<usize> {
+    wait_for("the leader has supporters", Duration::from_secs(60), || async {
+        let status = cluster.status().await?;
+        let outlook = status.summary.unwrap_or_default().outlook;
+        let time = outlook.split_once("within about ").and_then(|(_, rest)| rest.split(' ').next());
+        let seconds = time.and_then(|it| it.parse::<f64>().ok());
+        ensure!(seconds.is_some_and(|it| it < cluster.options.ttl as f64), "{outlook}");
+        ensure!(status.raft_leader != status.leader, "{} leads the Raft group", status.leader);
+        cluster.index(&status.leader)
+    })
+    .await
+}

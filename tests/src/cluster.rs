@@ -25,6 +25,8 @@ use crate::test_env::{TestEnv, wait_for};
 
 /// Password of role `tester`.
 pub const PASSWORD: &str = "for-tests-only";
+/// More members than this need network namespaces.
+const PORTS_OF_A_KIND: u16 = 10;
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -33,6 +35,8 @@ pub struct Options {
     pub witness: bool,
     /// Duration of the lease in seconds.
     pub ttl: u64,
+    /// The servers have less memory and fewer connections than by default.
+    pub has_small_servers: bool,
     /// Additional flags of `howdah run`.
     pub flags: Vec<&'static str>,
     /// Additional environment variables of `howdah run`.
@@ -51,6 +55,13 @@ impl Options {
     /// Synchronous replication without early elections, so that a stall of the machine changes no leader.
     pub fn synchronous(mode: &str, strict: bool) -> Self {
         Self::with_early_elections(mode, strict).and(", failover_after: off")
+    }
+
+    /// The settings of `howdah init`, and the usual level of the log, for measurements.
+    pub fn of_new_cluster() -> Self {
+        let log = std::env::var("HOWDAH_LOG").unwrap_or_else(|_| "info,openraft=off".to_owned());
+        let env = [("HOWDAH_LOG".to_owned(), log)].into();
+        Self { has_small_servers: false, env, ..Self::with_early_elections("quorum", false) }
     }
 
     /// Adds entries to `bootstrap.dcs`.
@@ -72,6 +83,7 @@ impl Default for Options {
             members: 3,
             witness: false,
             ttl: 5,
+            has_small_servers: true,
             flags: Vec::new(),
             env: BTreeMap::new(),
             extra: String::new(),
@@ -110,7 +122,14 @@ impl Cluster {
     pub fn new(test: &str, options: Options) -> Result<Self> {
         let test_env = TestEnv::new(test)?;
         let members: Vec<Member> = (0..options.members)
-            .map(|index| Member::new(&test_env, &format!("n{}", index + 1), "127.0.0.1", index))
+            .map(|index| {
+                Member::new(
+                    &test_env,
+                    &format!("n{}", index + 1),
+                    "127.0.0.1",
+                    index % PORTS_OF_A_KIND,
+                )
+            })
             .collect();
         let witness = options.witness.then(|| Member::witness(&test_env, options.members));
         let access = keys::access(&test_env.dir)?;

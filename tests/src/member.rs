@@ -116,6 +116,11 @@ impl Member {
         };
         let profile = if *ttl < 5 { "fast" } else { "default" };
         let partners = partners.join(", ");
+        let small = if options.has_small_servers {
+            "    shared_buffers: 16MB\n    max_connections: 40\n"
+        } else {
+            ""
+        };
         let text = format!(
             "scope: test\nname: {name}\nprofile: {profile}\nstop_timeout: 20\n\
              tls: {{ ca: {tls}/ca.crt, cert: {tls}/tls.crt, key: {tls}/tls.key{ca_key} }}\n\
@@ -124,8 +129,7 @@ impl Member {
              restapi:\n  {{ listen: '{host}:{rest}', connect_address: '{host}:{rest}', authentication:\n    {{ username: {user}, password_file: {tls}/rest.password }}{more} }}\n\
              proxy: {{ read_write: '{host}:{write}', read_only: '{host}:{read}', threads: 1{proxy} }}\n\
              postgresql:\n  listen: {host}:{pg}\n  connect_address: {host}:{pg}\n  \
-             data_dir: {data}\n  bin_dir: {bin}\n  parameters:\n    shared_buffers: 16MB\n    \
-             max_connections: 40\n{parameters}\
+             data_dir: {data}\n  bin_dir: {bin}\n  parameters:\n{small}{parameters}\
              bootstrap:\n  dcs: {{ ttl: {ttl}{dcs} }}\n  pg_hba:\n    - host all tester {net} scram-sha-256\n\
              {extra}",
             name = self.name,
@@ -157,10 +161,11 @@ impl Member {
         let log = File::create(self.logs.join(format!("howdah.{}.log", self.starts)))?;
         let mut command = net::command(self.netns.as_deref(), &self.test_env.howdah);
         command.arg("run").arg("-c").arg(self.dir.join("howdah.yml")).args(flags);
-        command.envs(env).envs(&self.env).env(
+        command.env(
             "HOWDAH_LOG",
             "info,howdah_agent=debug,howdah_api=debug,howdah_backup=debug,howdah_node=debug,howdah_consensus=debug,howdah_postgres=debug,openraft=error",
         );
+        command.envs(env).envs(&self.env);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let child = command.spawn().with_context(|| format!("spawn {}", self.name))?;
         self.child = Some(child);

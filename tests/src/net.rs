@@ -7,6 +7,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, setns};
@@ -96,7 +97,11 @@ impl Net {
 
     /// Creates `members` namespaces for members, numbered from 1, and one for clients.
     pub fn new(members: u16) -> Result<Self> {
-        let net = Self { prefix: format!("hw{}", std::process::id()), members };
+        // The name of an interface has at most 15 characters, so one letter distinguishes the networks of a process.
+        static CREATED: AtomicUsize = AtomicUsize::new(0);
+        let letter =
+            ('a'..='z').cycle().nth(CREATED.fetch_add(1, Ordering::Relaxed)).unwrap_or('a');
+        let net = Self { prefix: format!("hw{}{letter}", std::process::id()), members };
         ip(&format!("netns add {}", net.router()))?;
         ip(&format!("-n {} link set lo up", net.router()))?;
         let forward = format!("netns exec {} sysctl -qw net.ipv4.ip_forward=1", net.router());

@@ -80,6 +80,21 @@ impl TestEnv {
         command
     }
 
+    /// Any program, which runs as PostgreSQL's user, and in this network namespace if there is one.
+    pub fn command_in(&self, netns: Option<&str>, program: impl AsRef<OsStr>) -> Command {
+        let mut command = match self.user {
+            None => Command::new(program),
+            Some((uid, gid)) => {
+                let mut command = crate::net::command(netns, "setpriv");
+                command.args([format!("--reuid={uid}"), format!("--regid={gid}")]);
+                command.arg("--clear-groups").arg(program);
+                command
+            }
+        };
+        command.current_dir("/").stdin(Stdio::null());
+        command
+    }
+
     /// psql as the superuser, over the local socket in `dir`.
     pub fn psql_command(&self, dir: impl AsRef<OsStr>, port: u16, sql: &str) -> Command {
         let mut command = self.postgres_command("psql");

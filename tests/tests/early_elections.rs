@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{
-    check_single_writer, lost, start_writer, wait_for_ack_after, wait_for_acks_by,
+    check_single_writer, lost, start_writer, supported_leader, wait_for_ack_after, wait_for_acks_by,
 };
 use howdah_tests::net::{Blackhole, Net};
 use howdah_tests::{Cluster, Member, Options, wait_for};
@@ -19,19 +19,6 @@ fn options(strict: bool) -> Options {
         ttl: TTL_S,
         ..Options::with_early_elections("quorum", strict).and(", failover_after: 2")
     }
-}
-
-/// Waits until the leader has supporters and does not lead the Raft group, and returns it.
-async fn supported_leader(cluster: &Cluster) -> Result<usize> {
-    wait_for("the leader has supporters", LIMIT, || async {
-        let (list, status) = (cluster.howdah(&["list"])?, cluster.status().await?);
-        ensure!(
-            list.contains("takes over within about 2") && status.raft_leader != status.leader,
-            "{list}"
-        );
-        cluster.index(&status.leader)
-    })
-    .await
 }
 
 async fn is_suspended(member: &Member, expected: bool) -> Result<()> {
@@ -48,9 +35,11 @@ async fn is_suspended(member: &Member, expected: bool) -> Result<()> {
     .await
 }
 
-fn was_elected_early(cluster: &Cluster) -> Result<()> {
+fn was_elected_early(cluster: &Cluster, because: &str) -> Result<()> {
     let explanation = cluster.howdah(&["explain"])?;
-    ensure!(explanation.contains("its supporters withdrew"), "{explanation}");
+    for expected in [because, "withdrew their support"] {
+        ensure!(explanation.contains(expected), "{explanation}");
+    }
     Ok(())
 }
 
@@ -93,7 +82,7 @@ async fn only_a_leader_that_is_cut_off_is_replaced_early() -> Result<()> {
     wait_for_acks_by(&writer, new, 20).await?;
     net.heal(node)?;
     ensure!(cluster.settle(LIMIT).await? == new, "the leader has changed again");
-    was_elected_early(&cluster)?;
+    was_elected_early(&cluster, "the leader fell silent")?;
     check_single_writer(&writer.finish().await)?;
     cluster.check_logs()
 }
@@ -107,7 +96,7 @@ async fn a_witness_and_a_standby_replace_a_leader_early() -> Result<()> {
     cluster.members[leader].kill_processes();
     let new = cluster.other_leader(leader, LIMIT).await.context("no failover")?;
     wait_for_acks_by(&writer, new, 20).await?;
-    was_elected_early(&cluster)?;
+    was_elected_early(&cluster, "the leader's processes ended")?;
     ensure!(
         lost(&cluster, &writer.finish().await).await?.is_empty(),
         "acknowledged writes are missing"

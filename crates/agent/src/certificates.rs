@@ -80,7 +80,7 @@ pub async fn run(
             Err(why) => Some(Problem::CertificatesNotLoaded(Diagnostic(why))),
         };
         keeper.node.problems.set(ProblemKind::Certificates, problem);
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep_until(howdah_node::clock::next_tick(CHECK_INTERVAL)).await;
     }
 }
 

@@ -36,7 +36,7 @@ pub async fn run(context: Arc<Context>) {
         tokio::select! {
             _ = applied.wait_for(|applied| applied.state.members != state.members) => {}
             _ = sources.changed() => {}
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep_until(howdah_node::clock::next_tick(pause)) => {}
         }
     }
 }

@@ -59,6 +59,6 @@ pub(crate) async fn watch(node: Arc<NodeHandle>) {
         let replaced = running.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
         let has_successor = replaced.is_some_and(|path| std::path::Path::new(path).exists());
         node.problems.set(ProblemKind::NewHowdah, has_successor.then_some(Problem::NewHowdah));
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep_until(howdah_node::clock::next_tick(CHECK_INTERVAL)).await;
     }
 }

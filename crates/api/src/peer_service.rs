@@ -5,22 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::{MemberName, level};
-use howdah_node::{LocalCommand, NodeHandle};
+use howdah_node::{LocalCommand, NodeHandle, clock};
 use howdah_rpc::access::ConnectionInfo;
-use howdah_rpc::convert::encode_status;
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer::peer_server::Peer;
 use howdah_rpc::peer::{
     self, ProvisionRequest, ReinitRequest, ReinitResponse, ReloadRequest, ReloadResponse,
     RestartRequest, RestartResponse, TaskResponse, WatchRequest,
 };
+use howdah_rpc::status_stream::StatusSender;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 /// No member has a longer name.
 const MAX_NAME_BYTES: usize = 63;
 /// The shortest time between two messages with a status.
-const STATUS_INTERVAL: Duration = Duration::from_millis(10);
+const STATUS_INTERVAL: Duration = Duration::from_millis(2);
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -54,24 +55,28 @@ impl Peer for PeerService {
         let from = request.extensions().get::<ConnectionInfo>().and_then(|info| info.caller.from);
         let (request, node) = (request.into_inner(), self.0.clone());
         self.check_cluster(&request.scope)?;
+        let mut messages = StatusSender::new(&request);
         if let Some(from) = from.filter(|_| request.member.len() <= MAX_NAME_BYTES) {
             node.statuses.record_source(MemberName(request.member), from.ip().to_canonical());
         }
-        let every = Duration::from_millis(u64::from(request.every_ms.clamp(50, 10_000)));
         let (sender, receiver) = tokio::sync::mpsc::channel(4);
         let mut own = node.statuses.own_changes();
         tokio::spawn(async move {
             loop {
                 node.statuses.wait_while_silent().await;
                 let with_texts = node.state().feature_level < level::V0_2_0;
-                let status = encode_status(&own.borrow_and_update(), with_texts);
+                let sent = Instant::now();
+                let status = messages.encode(&own.borrow_and_update(), with_texts, sent.into_std());
                 if sender.send(Ok(status)).await.is_err() {
                     return;
                 }
-                tokio::time::sleep(STATUS_INTERVAL).await;
-                // If nothing changes, the status is sent again, to show that this member is alive.
-                if let Ok(Err(_)) = tokio::time::timeout(every, own.changed()).await {
-                    return;
+                // If nothing changes, a message shows that this member is alive.
+                match timeout_at(clock::next_tick(messages.every), own.changed()).await {
+                    Ok(Ok(())) if sent.elapsed() < STATUS_INTERVAL => {
+                        sleep_until(sent + STATUS_INTERVAL).await
+                    }
+                    Ok(Err(_)) => return,
+                    _ => {}
                 }
             }
         });

@@ -221,6 +221,7 @@ mod tests {
             former_wal_lsn: Lsn(0),
             allow_data_loss: false,
             synchronous: true,
+            withdrawn: Vec::new(),
         }
     }
 

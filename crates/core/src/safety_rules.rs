@@ -3,7 +3,7 @@
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
 //! names, both when it decides and when it applies the log. S2 to S12 are rules in docs/protocol.md,
-//! and F1 to F5 in docs/early-elections.md.
+//! and F1 to F6 in docs/early-elections.md.
 
 /// Declares each rule once.
 macro_rules! rules {
@@ -139,6 +139,8 @@ rules! {
     drop_last,
     /// A renewal names new supporters only if it has seen the previous renewal (F5).
     supporters_seen,
+    /// A withdrawal before the end of the promise counts only while the log has an election quorum (F6).
+    ended_needs_quorum,
 }
 
 /// The rules in force: all of them.

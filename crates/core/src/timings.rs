@@ -205,6 +205,10 @@ pub struct Timings {
     /// How long a proxy waits until the other proxies have ended their sessions with the old primary.
     pub old_sessions: Duration,
 
+    // Clients
+    /// The interval of keep-alive messages in the strings of `howdah dsn`.
+    pub client_keepalive: Duration,
+
     // Operators' commands
     /// The time limit for writing an entry of the audit log.
     pub audit_entry: Duration,
@@ -301,6 +305,7 @@ impl Timings {
             shutdown_progress: ttl * 2,
             target_catch_up: ttl,
             old_sessions: ttl / 10,
+            client_keepalive: (ttl / 5).clamp(ms(1000), ms(10_000)),
             audit_entry: ttl,
             operator_proposal: ttl * 2,
             member_response: ttl,

@@ -216,8 +216,11 @@ fn failover_delay_loses_no_acknowledged_commit() {
 
 fn elects_early(settings: &Settings, prepare: fn(Sim) -> Sim) {
     let situations = run_all(settings, prepare).situations;
+    let usual =
+        ["its guard suspends PostgreSQL", "PostgreSQL continues", "it opens an early election"];
+    let ended = "it opens an election after the leader's end";
     for situation in
-        ["its guard suspends PostgreSQL", "PostgreSQL continues", "it opens an early election"]
+        usual.into_iter().chain((settings.synchronous_mode != Mode::Off).then_some(ended))
     {
         assert!(
             seeds().count() <= 100 || situations.contains_key(situation),

@@ -5,8 +5,9 @@
 //! tolerates only 1 %. CLOCK_MONOTONIC_RAW keeps its rate, but stops while the machine is suspended. The difference
 //! between the first two clocks is the duration of all suspensions, because both have the same rate.
 
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use howdah_core::BootInstant;
 use nix::time::{ClockId, clock_gettime};
@@ -25,6 +26,15 @@ pub fn boot_now() -> BootInstant {
 /// CLOCK_MONOTONIC: the time since the machine started, without suspension.
 pub fn monotonic_now() -> Duration {
     Duration::from_nanos(nanos(ClockId::CLOCK_MONOTONIC))
+}
+
+/// The next multiple of `every` on a clock that all tasks of this process share. If regular tasks wait for it instead of
+/// for an interval, they run together, and an idle process wakes up less often.
+pub fn next_tick(every: Duration) -> Instant {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let (origin, now) = (*ORIGIN, Instant::now());
+    let past = now.duration_since(origin).as_nanos().checked_rem(every.as_nanos()).unwrap_or(0);
+    now + (every - Duration::from_nanos_u128(past))
 }
 
 /// The duration for a timer of the kernel that must end before `remaining` has passed. It is 10 % shorter, because time

@@ -15,6 +15,8 @@ pub(crate) struct Process {
     pub zombie: bool,
 }
 
+const ENTRIES_AT_ONCE: usize = 32;
+
 /// All processes at about the same time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scan {
@@ -23,8 +25,16 @@ pub(crate) struct Scan {
 
 impl Scan {
     pub fn take() -> std::io::Result<Self> {
+        Self::take_with(|| ())
+    }
+
+    /// Calls `meanwhile` regularly, because a scan can take long on a busy machine with thousands of processes.
+    pub fn take_with(mut meanwhile: impl FnMut()) -> std::io::Result<Self> {
         let mut processes = BTreeMap::new();
-        for entry in fs::read_dir("/proc")? {
+        for (count, entry) in fs::read_dir("/proc")?.enumerate() {
+            if count % ENTRIES_AT_ONCE == 0 {
+                meanwhile();
+            }
             let Ok(entry) = entry else { continue };
             let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
                 continue;
@@ -103,6 +113,13 @@ pub(crate) fn is_postgres(pid: i32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_scan_leaves_time_for_other_work() {
+        let mut calls = 0;
+        let scan = Scan::take_with(|| calls += 1).unwrap();
+        assert!(calls * ENTRIES_AT_ONCE >= scan.processes.len());
+    }
 
     #[test]
     fn program_name_cannot_fake_the_parent() {

@@ -76,6 +76,9 @@ pub enum Request {
     Withdraw {
         epoch: Epoch,
         renewals: u64,
+        /// The leader's processes have ended, so the promise need not run out first.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_ended: bool,
     },
     /// Removes the deadline until a newer renewal sets one. The agent sends this in maintenance
     /// mode, and when its member no longer holds the lease.

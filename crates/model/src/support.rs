@@ -94,6 +94,7 @@ impl World {
             renewals,
             member: name(by),
             incarnation,
+            has_ended: false,
             at: WallTime(0),
         });
     }

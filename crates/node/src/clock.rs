@@ -19,3 +19,8 @@ pub fn rfc3339(at: WallTime) -> String {
     let ms = i64::try_from(at.0).unwrap_or(i64::MAX);
     jiff::Timestamp::from_millisecond(ms).map(|at| at.to_string()).unwrap_or_default()
 }
+
+/// The time for the next round of a regular task; see [`howdah_guard::clock::next_tick`].
+pub fn next_tick(every: std::time::Duration) -> tokio::time::Instant {
+    howdah_guard::clock::next_tick(every).into()
+}

@@ -98,7 +98,7 @@ impl NodeHandle {
 pub(crate) async fn record_presence(node: Arc<NodeHandle>) {
     let started = clock::boot();
     loop {
-        sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep_until(clock::next_tick(CHECK_INTERVAL)).await;
         let state = node.state();
         let leads = state.held().is_some_and(|record| record.holder == node.me);
         if !leads || state.feature_level < level::V0_3_0 {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::MemberName;
+use howdah_rpc::status_stream::{StatusStream, StreamEnd};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
@@ -15,6 +16,7 @@ use crate::clock;
 use crate::handle::NodeHandle;
 
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(50);
+const FEW_MEMBERS: usize = 7;
 
 /// Runs until the agent ends.
 pub async fn run(node: Arc<NodeHandle>) {
@@ -54,17 +56,8 @@ async fn watch(node: Arc<NodeHandle>, name: MemberName) {
         // A member sends each change immediately, and an unchanged status at an interval, to show that it is alive. A new
         // member learns the cluster's ttl only when it has joined.
         let timings = node.timings();
-        if let Some(mut stream) = remote.watch(&node.me, timings.status_every).await {
-            let receiving = async {
-                // A silent stream is broken, even if TCP has not detected this.
-                while let Ok(Some(status)) =
-                    timeout(timings.status_stream_silence, stream.next()).await
-                {
-                    if status.member == name {
-                        node.statuses.record(status, clock::boot());
-                    }
-                }
-            };
+        if let Some(stream) = remote.watch(&node.me, timings.status_every).await {
+            let receiving = receive(&node, &name, stream, timings.status_stream_silence);
             let mut applied = node.log.applied();
             let has_other_ttl =
                 applied.wait_for(|it| it.state.timings().is_some_and(|now| now.ttl != timings.ttl));
@@ -75,4 +68,36 @@ async fn watch(node: Arc<NodeHandle>, name: MemberName) {
         }
         tokio::time::sleep(MIN_RETRY_PAUSE.max(timings.heartbeat)).await;
     }
+}
+
+/// Returns when the stream has ended. A silent stream is broken, even if TCP has not detected this.
+async fn receive(
+    node: &NodeHandle,
+    name: &MemberName,
+    mut stream: StatusStream,
+    silence: Duration,
+) {
+    loop {
+        match timeout(silence, stream.next()).await {
+            Ok(Ok(status)) if status.member == *name => {
+                node.statuses.record(status, clock::boot(), awaits_positions(node));
+            }
+            Ok(Ok(_)) => {}
+            Ok(Err(StreamEnd::Abandoned))
+                if node.state().held().is_some_and(|it| it.holder == *name) =>
+            {
+                return node.statuses.note_end_of_leaders_agent();
+            }
+            _ => return,
+        }
+    }
+}
+
+/// Whether a new WAL position is processed at once. That takes longer with each member, so a large cluster does it only
+/// during a change of leader, and otherwise once a second.
+fn awaits_positions(node: &NodeHandle) -> bool {
+    let state = node.state();
+    state.members.len() <= FEW_MEMBERS
+        || state.election.is_some()
+        || node.statuses.own().proxy.handing_over
 }

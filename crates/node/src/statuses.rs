@@ -31,6 +31,7 @@ pub struct StatusStore {
     lease: watch::Sender<OwnLease>,
     peers: Mutex<BTreeMap<MemberName, ReceivedStatus>>,
     peer_changed: watch::Sender<()>,
+    leaders_agent_ended: watch::Sender<()>,
     sources: watch::Sender<BTreeMap<MemberName, IpAddr>>,
 }
 
@@ -107,13 +108,33 @@ impl StatusStore {
         self.own.subscribe()
     }
 
-    /// Records the status of another member.
-    pub(crate) fn record(&self, status: MemberStatus, at: BootInstant) {
-        let received = ReceivedStatus { status: Arc::new(status), at };
-        let previous = self.peers.lock().insert(received.status.member.clone(), received.clone());
-        if previous.is_none_or(|previous| previous.status != received.status) {
+    /// Records the status of another member. Unless `awaits_positions`, new WAL positions alone cause no notification.
+    pub(crate) fn record(
+        &self,
+        status: Arc<MemberStatus>,
+        at: BootInstant,
+        awaits_positions: bool,
+    ) {
+        let received = ReceivedStatus { status: status.clone(), at };
+        let previous = self.peers.lock().insert(status.member.clone(), received);
+        let is_news = |old: Arc<MemberStatus>| {
+            let MemberStatus { position, replay_lsn, replay_lag_ms, load, .. } = *status;
+            let moved =
+                || MemberStatus { position, replay_lsn, replay_lag_ms, load, ..(*old).clone() };
+            old != status && (awaits_positions || moved() != *status)
+        };
+        if previous.is_none_or(|previous| is_news(previous.status)) {
             self.peer_changed.send_replace(());
         }
+    }
+
+    pub(crate) fn note_end_of_leaders_agent(&self) {
+        self.leaders_agent_ended.send_replace(());
+    }
+
+    /// Notifies when the leader's machine closes the connection as it does when the agent has died.
+    pub fn ends_of_leaders_agent(&self) -> watch::Receiver<()> {
+        self.leaders_agent_ended.subscribe()
     }
 
     /// The latest status of each other member.

@@ -35,7 +35,7 @@ impl Changes {
             Ok(()) = self.applied.changed() => {}
             Ok(()) = self.peers.changed() => {}
             Ok(()) = self.own.changed() => {}
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = tokio::time::sleep_until(crate::clock::next_tick(CHECK_INTERVAL)) => {}
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Durable file operations: when a function returns successfully, its change is on disk. Only
-//! [`overwrite`] and [`remove_tree`] do not sync.
+//! [`overwrite`], [`regenerate`] and [`remove_tree`] do not ensure this.
 //!
 //! After a crash during [`write_atomic`], a file has its old or its new contents, and possibly a
 //! `.tmp` file beside it that the next write replaces. A failed fsync is never retried; the caller
@@ -70,6 +70,10 @@ fn share_with_group(file: &File, path: &Path, mode: u32) -> io::Result<()> {
 
 /// Replaces the contents of a file atomically and durably. `mode` sets the file's permissions.
 pub fn write_atomic(path: &Path, content: &[u8], mode: u32) -> Result<(), FileError> {
+    replace(path, content, mode).and_then(|()| sync_parent(path))
+}
+
+fn replace(path: &Path, content: &[u8], mode: u32) -> Result<(), FileError> {
     let tmp = beside(path, ".tmp");
     // The permissions of a leftover temporary file could expose a secret.
     remove_if_there(&tmp)?;
@@ -80,8 +84,7 @@ pub fn write_atomic(path: &Path, content: &[u8], mode: u32) -> Result<(), FileEr
         file.sync_all()
     };
     write().context("write", &tmp)?;
-    fs::rename(&tmp, path).context("rename to", path)?;
-    sync_parent(path)
+    fs::rename(&tmp, path).context("rename to", path)
 }
 
 /// Replaces the contents of a file without a sync. After a power failure, they can be old, new or a mixture.
@@ -103,6 +106,16 @@ pub fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, 
     }
     write_atomic(path, content, mode)?;
     Ok(true)
+}
+
+/// Like [`write_if_changed`], for a file that is written again before each start of the server. It needs only one sync,
+/// because the previous contents may return after a power failure.
+pub fn regenerate(path: &Path, content: &[u8], mode: u32) -> Result<bool, FileError> {
+    match read_if_there(path)? {
+        Some(old) if old == content => Ok(false),
+        Some(_) => replace(path, content, mode).map(|()| true),
+        None => write_atomic(path, content, mode).map(|()| true),
+    }
 }
 
 /// Removes a file durably. Returns whether it existed.

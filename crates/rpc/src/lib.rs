@@ -13,6 +13,7 @@ pub mod log_throttle;
 pub mod lookup;
 pub mod peer_client;
 pub mod permissions;
+pub mod status_stream;
 
 /// Messages and services of `howdah.raft.v1`.
 pub mod raft {

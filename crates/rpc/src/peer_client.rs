@@ -6,15 +6,13 @@ use howdah_core::MemberName;
 use howdah_core::operation::{OperationError, ReloadError, Reloaded};
 use howdah_core::provision::Objects;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::MemberStatus;
 use tonic::transport::Channel;
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Status};
 
 use crate::convert::decode_refusal;
 use crate::peer::peer_client::PeerClient;
-use crate::peer::{
-    self, ProvisionRequest, ReinitRequest, ReloadRequest, RestartRequest, WatchRequest,
-};
+use crate::peer::{ProvisionRequest, ReinitRequest, ReloadRequest, RestartRequest, WatchRequest};
+use crate::status_stream::StatusStream;
 
 /// What a member has changed, or why it could not.
 pub type TaskResult = Result<Vec<howdah_core::provision::Change>, Diagnostic>;
@@ -26,16 +24,6 @@ pub struct RemoteMember {
     name: MemberName,
 }
 
-/// The status of another member, whenever it sends one.
-pub struct StatusStream(Streaming<peer::Status>);
-
-impl StatusStream {
-    /// `None` if the stream has ended or is broken.
-    pub async fn next(&mut self) -> Option<MemberStatus> {
-        self.0.message().await.ok().flatten().map(MemberStatus::from)
-    }
-}
-
 impl RemoteMember {
     pub fn new(channel: Channel, scope: String, name: MemberName) -> Self {
         Self { client: PeerClient::new(channel), scope, name }
@@ -45,9 +33,14 @@ impl RemoteMember {
     /// cannot be reached within that time.
     pub async fn watch(&mut self, me: &MemberName, every: Duration) -> Option<StatusStream> {
         let every_ms = u32::try_from(every.as_millis()).unwrap_or(u32::MAX);
-        let request = WatchRequest { scope: self.scope.clone(), member: me.0.clone(), every_ms };
+        let request = WatchRequest {
+            scope: self.scope.clone(),
+            member: me.0.clone(),
+            every_ms,
+            accepts_parts: true,
+        };
         let opened = tokio::time::timeout(every, self.client.watch(request)).await.ok()?.ok()?;
-        Some(StatusStream(opened.into_inner()))
+        Some(StatusStream::new(opened.into_inner()))
     }
 
     /// Returns when the member has accepted the request.

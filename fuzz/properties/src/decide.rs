@@ -211,6 +211,7 @@ fn data(draw: &mut Draw<'_>, situation: &Situation) -> DataView {
             history: history(draw),
             can_rewind: draw.flag(),
             was_writable: false,
+            is_provisional: false,
             shutdown_end: draw.flag().then(|| position(draw).lsn),
             damage: (other == 9).then(|| Diagnostic("invalid page".into())),
         }),

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -113,18 +113,10 @@ postgresql:
 
     /// Starts a program in the node's network, as PostgreSQL's user.
     fn spawn(&self, name: &str, args: &[&str]) -> Result<KillOnDrop> {
-        let mut command = match self.test_env.user {
-            None => Command::new(program(name)?),
-            Some((uid, gid)) => {
-                let mut command = net::command(self.netns.as_deref(), "setpriv");
-                command.args([format!("--reuid={uid}"), format!("--regid={gid}")]);
-                command.arg("--clear-groups").arg(program(name)?);
-                command
-            }
-        };
+        let mut command = self.test_env.command_in(self.netns.as_deref(), program(name)?);
         let log = self.dir.join(format!("{name}.log"));
         let log = File::options().create(true).append(true).open(log)?;
-        command.args(args).current_dir("/").stdin(Stdio::null());
+        command.args(args);
         command.stdout(log.try_clone()?).stderr(log).process_group(0);
         Ok(KillOnDrop(command.spawn().with_context(|| format!("start {name}"))?))
     }

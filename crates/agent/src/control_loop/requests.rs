@@ -50,6 +50,7 @@ async fn carry_out(context: &Context, request: Request) -> Result<Answer, Reques
     {
         context.metrics.renewals.observe(clock::boot().since(began));
     }
+    tracing::trace!(took = ?clock::boot().since(began), ?request, "request ended");
     result
 }
 
@@ -130,7 +131,11 @@ async fn propose(context: &Context, command: Command, limit: Duration) -> Result
         context.postgres.kill_server_in_data_dir().await?;
     }
     let proposed = context.node.propose(command, Proposer::Member, limit).await;
-    proposed.map(drop).map_err(|why| RequestError::Unknown(why.to_string()))
+    let index = proposed.map_err(|why| RequestError::Unknown(why.to_string()))?;
+    // The Raft leader's answer usually arrives a moment before the entry. The member would then begin the same work again.
+    let (mut applied, limit) = (context.node.log.applied(), context.node.timings().rpc_timeout);
+    let _ = tokio::time::timeout(limit, applied.wait_for(|it| it.index >= index)).await;
+    Ok(())
 }
 
 /// Logs a failed request. If the failure ends a job, the message is only for debugging, because the

@@ -13,7 +13,7 @@ use crate::args::{DsnArgs, Global, Role, TargetArgs};
 use crate::client;
 use crate::failure::{DONE, Failure};
 use crate::output;
-use crate::output::dsn::{self, Target, Verification};
+use crate::output::dsn::{self, Limits, Target, Verification};
 
 /// The output for programs.
 #[derive(Debug, Serialize)]
@@ -58,6 +58,7 @@ pub(super) fn target(
         dbname: args.dbname.clone(),
         username: args.username.clone(),
         verification: verification(global, status, args),
+        limits: Limits::of(status.ttl_ms, status.synchrony.is_some()),
     })
 }
 

@@ -1,6 +1,9 @@
 //! Connection strings with all members, in the formats of several drivers.
 
+use std::time::Duration;
+
 use howdah_config::HostPort;
+use howdah_core::{Profile, Timings};
 
 use crate::args::{DsnFormat, Role};
 
@@ -15,6 +18,27 @@ pub struct Target {
     /// If empty, the driver's default applies.
     pub username: String,
     pub verification: Option<Verification>,
+    pub limits: Limits,
+}
+
+/// When the client gives up a machine that has disappeared. `tcp_user_timeout` is not among these limits, because it would
+/// also end a load that waits for a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    connect_s: u64,
+    /// The time before the first keep-alive message, and between two of them.
+    keepalive_s: u64,
+    keepalive_count: u64,
+}
+
+impl Limits {
+    /// Clients wait about as long as the cluster does, which is less with synchronous replication. The drivers count whole
+    /// seconds, and a connection must survive the loss of one packet.
+    pub fn of(ttl_ms: u64, is_synchronous: bool) -> Self {
+        let (connect_s, keepalive_count) = if is_synchronous { (2, 2) } else { (3, 4) };
+        let timings = Timings::new(Profile::default(), Duration::from_millis(ttl_ms));
+        Self { connect_s, keepalive_s: timings.client_keepalive.as_secs(), keepalive_count }
+    }
 }
 
 /// How the client verifies the server's certificate.
@@ -87,9 +111,11 @@ fn libpq(target: &Target) -> String {
     if let Some(it) = &target.verification {
         text += &format!(" sslmode={} sslrootcert={}", it.sslmode(), quoted(&it.ca_file));
     }
-    // The timeouts let the client detect a server that has disappeared. `tcp_user_timeout` would also end a
-    // load that waits for a lock.
-    text + " connect_timeout=3 keepalives_idle=30 keepalives_interval=5 keepalives_count=3"
+    let Limits { connect_s, keepalive_s, keepalive_count } = target.limits;
+    format!(
+        "{text} connect_timeout={connect_s} keepalives_idle={keepalive_s} keepalives_interval={keepalive_s} \
+         keepalives_count={keepalive_count}"
+    )
 }
 
 /// Percent-encodes characters that are special in a URI.
@@ -118,7 +144,8 @@ fn uri(target: &Target) -> String {
         name => format!("{}@", encoded(name)),
     };
     let mut text = format!("postgresql://{user}{}/{}", hosts.join(","), encoded(&target.dbname));
-    text += "?connect_timeout=3";
+    // Drivers without libpq would pass its keep-alive parameters to the server, which rejects them.
+    text += &format!("?connect_timeout={}", target.limits.connect_s);
     if let Some(attrs) = session_attrs(target.role) {
         text += &format!("&target_session_attrs={attrs}");
     }
@@ -134,9 +161,10 @@ fn jdbc(target: &Target) -> String {
         Role::Any => "any",
     };
     let mut text = format!(
-        "jdbc:postgresql://{}/{}?targetServerType={server}&connectTimeout=3&tcpKeepAlive=true",
+        "jdbc:postgresql://{}/{}?targetServerType={server}&connectTimeout={}&tcpKeepAlive=true",
         hosts.join(","),
-        encoded(&target.dbname)
+        encoded(&target.dbname),
+        target.limits.connect_s
     );
     if !target.username.is_empty() {
         text += &format!("&user={}", encoded(&target.username));
@@ -175,7 +203,10 @@ fn npgsql(target: &Target) -> String {
         let mode = if it.checks_host { "VerifyFull" } else { "VerifyCA" };
         text += &format!(";SSL Mode={mode};Root Certificate={}", quote(&it.ca_file));
     }
-    text + ";Timeout=3;TCP Keepalive=true"
+    let Limits { connect_s, keepalive_s, .. } = target.limits;
+    format!(
+        "{text};Timeout={connect_s};TCP Keepalive=true;TCP Keepalive Time={keepalive_s};TCP Keepalive Interval={keepalive_s}"
+    )
 }
 
 #[cfg(test)]
@@ -184,7 +215,23 @@ mod tests {
 
     fn target(role: Role) -> Target {
         let hosts = ["10.0.0.1:5432", "[fe80::2]:5433"].map(host_and_port).to_vec();
-        Target { hosts, role, dbname: "a b".into(), username: "o'x".into(), verification: None }
+        let limits = Limits::of(5000, true);
+        Target {
+            hosts,
+            role,
+            dbname: "a b".into(),
+            username: "o'x".into(),
+            verification: None,
+            limits,
+        }
+    }
+
+    #[test]
+    fn clients_of_a_patient_cluster_are_patient() {
+        let target = Target { limits: Limits::of(30_000, false), ..target(Role::Any) };
+        let expected =
+            "connect_timeout=3 keepalives_idle=6 keepalives_interval=6 keepalives_count=4";
+        assert!(render(DsnFormat::Libpq, &target).ends_with(expected));
     }
 
     #[test]
@@ -207,23 +254,24 @@ mod tests {
             (
                 DsnFormat::Libpq,
                 "host=10.0.0.1,fe80::2 port=5432,5433 dbname='a b' user='o\\'x' \
-                 target_session_attrs=read-write connect_timeout=3 keepalives_idle=30 \
-                 keepalives_interval=5 keepalives_count=3",
+                 target_session_attrs=read-write connect_timeout=2 keepalives_idle=1 \
+                 keepalives_interval=1 keepalives_count=2",
             ),
             (
                 DsnFormat::Uri,
-                "postgresql://o%27x@10.0.0.1:5432,[fe80::2]:5433/a%20b?connect_timeout=3\
+                "postgresql://o%27x@10.0.0.1:5432,[fe80::2]:5433/a%20b?connect_timeout=2\
                  &target_session_attrs=read-write",
             ),
             (
                 DsnFormat::Jdbc,
                 "jdbc:postgresql://10.0.0.1:5432,[fe80::2]:5433/a%20b?targetServerType=primary\
-                 &connectTimeout=3&tcpKeepAlive=true&user=o%27x",
+                 &connectTimeout=2&tcpKeepAlive=true&user=o%27x",
             ),
             (
                 DsnFormat::Npgsql,
                 "Host=10.0.0.1:5432,[fe80::2]:5433;Database=a b;Username=\"o'x\";\
-                 Target Session Attributes=Primary;Timeout=3;TCP Keepalive=true",
+                 Target Session Attributes=Primary;Timeout=2;TCP Keepalive=true;TCP Keepalive Time=1;\
+                 TCP Keepalive Interval=1",
             ),
         ];
         for (format, wanted) in cases {
@@ -239,10 +287,10 @@ mod tests {
             role: Role::Primary,
             dbname: " a".into(),
             username: "b ".into(),
-            verification: None,
+            ..target(Role::Any)
         };
-        let wanted = "Host=[::1]:5433;Database=\" a\";Username=\"b \";Timeout=3;TCP Keepalive=true";
-        assert_eq!(render(DsnFormat::Npgsql, &target), wanted);
+        let wanted = "Host=[::1]:5433;Database=\" a\";Username=\"b \";Timeout=";
+        assert!(render(DsnFormat::Npgsql, &target).starts_with(wanted));
     }
 
     #[test]

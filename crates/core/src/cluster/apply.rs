@@ -145,5 +145,6 @@ pub(super) fn change_of(
         former_wal_lsn: state.leader.as_ref().map(|record| record.wal_lsn).unwrap_or_default(),
         allow_data_loss: false,
         synchronous: state.protection() != Protection::None,
+        withdrawn: Vec::new(),
     }
 }

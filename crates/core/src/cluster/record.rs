@@ -151,11 +151,13 @@ pub enum OpenReason {
     Operator,
     /// Enough supporters have received no beat for `failover_after`.
     SupportWithdrawn,
+    /// Enough supporters have withdrawn, and one or more because the leader's processes have ended.
+    LeaderEnded,
 }
 
 levels!(enum OpenReason {
     V0_1_0: [LeaseRanOut, Released, GrantUnused, Operator],
-    V0_3_0: [SupportWithdrawn],
+    V0_3_0: [SupportWithdrawn, LeaderEnded],
 });
 
 /// A vote: the member promises not to acknowledge WAL of older epochs, and states its WAL position.
@@ -330,6 +332,9 @@ pub struct Change {
     /// `synchronous_mode` was on, and no operator allowed data loss: no acknowledged commit is lost.
     #[serde(default)]
     pub synchronous: bool,
+    /// The supporters whose withdrawals opened the election. Feature level 3.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withdrawn: Vec<MemberName>,
 }
 
 /// How the cluster gets its first data.

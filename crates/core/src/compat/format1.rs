@@ -290,6 +290,7 @@ fn opened(reason: OpenReason) -> &'static str {
         OpenReason::GrantUnused => "the winner did not begin in time",
         OpenReason::Operator => "an operator asked for a failover",
         OpenReason::SupportWithdrawn => "the leader fell silent",
+        OpenReason::LeaderEnded => "the leader's processes ended",
     }
 }
 

@@ -53,8 +53,9 @@ impl Member {
                 | Action::Rewind { .. }
                 | Action::Clone { .. }
         );
+        let is_provisional = self.postgres.cluster().is_some_and(|data| data.is_provisional);
         let outdated = self.postgres.pid().is_none()
-            && self.now.since(self.postgres.inspected_at) > INSPECTION_VALID;
+            && (is_provisional || self.now.since(self.postgres.inspected_at) > INSPECTION_VALID);
         if !uses_data || !outdated || !safety_rules().recent_inspection {
             return false;
         }

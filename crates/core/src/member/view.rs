@@ -169,6 +169,8 @@ pub struct ClusterData {
     pub was_writable: bool,
     /// The last servers have ended with this error, which shows that the data is damaged.
     pub damage: Option<Diagnostic>,
+    /// Only the end of the WAL was read. That is sufficient to release the lease, but not to use the data.
+    pub is_provisional: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

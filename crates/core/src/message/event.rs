@@ -227,6 +227,7 @@ impl Display for OpenReason {
             OpenReason::GrantUnused => "the new leader did not take over",
             OpenReason::Operator => "an operator requested a failover",
             OpenReason::SupportWithdrawn => "the leader fell silent, and its supporters withdrew",
+            OpenReason::LeaderEnded => "the leader's processes ended, and its supporters withdrew",
         })
     }
 }

@@ -118,6 +118,10 @@ fn describe_change(
         change.reason_text()
     )];
     lines.extend(release_before(state, change).map(|text| format!("  Before that, {text}.")));
+    if !change.withdrawn.is_empty() {
+        let names = super::units::joined(&change.withdrawn, "and");
+        lines.push(format!("  {names} withdrew their support before the lease had expired."));
+    }
     lines.extend(failed_script(state, Epoch(change.epoch.0.saturating_sub(1))));
     for verdict in &change.verdicts {
         let result = match (&verdict.ineligible, verdict.chosen) {
@@ -262,6 +266,7 @@ mod tests {
             missing: Vec::new(),
             timeline: None,
             former_wal_lsn: Lsn(0),
+            withdrawn: Vec::new(),
             allow_data_loss: false,
             synchronous: true,
         }

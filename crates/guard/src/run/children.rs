@@ -15,7 +15,6 @@ use super::link::Link;
 use crate::clock::boot_now;
 use crate::log::log;
 use crate::options::EXIT_FOR_INSTALLED;
-use crate::procfs::Scan;
 use crate::spawn::{Program, spawn};
 use crate::vip::VipProcess;
 use crate::wire::LastExit;
@@ -251,7 +250,7 @@ impl Guard {
     fn kill_helpers(&mut self) {
         let mut excluded = self.excluded_from_kill();
         excluded.extend(self.postmaster.as_ref().map(|postmaster| postmaster.pid));
-        let Ok(scan) = Scan::take() else { return };
+        let Ok(scan) = self.scan() else { return };
         let left = scan.descendants_except(self.own_pid(), &excluded);
         for pid in &left {
             send(*pid, Signal::SIGKILL);

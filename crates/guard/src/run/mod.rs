@@ -32,6 +32,7 @@ use crate::clock::{Reading, boot_now, timer_span};
 use crate::lease::Lease;
 use crate::log::{self, log};
 use crate::options::{AgentCommand, GuardOptions};
+use crate::procfs::Scan;
 use crate::support::Support;
 use crate::vip::VipProcess;
 use crate::wire::{Event, FromGuard, KillPath, LastExit, Postmaster, Refusal, Reply};
@@ -176,6 +177,14 @@ impl Guard {
             log!("{cause}: epoch {} has ended, and PostgreSQL is killed", lost.epoch);
         }
         self.check_support();
+    }
+
+    /// Lists the processes without delaying the beats or the deadline.
+    fn scan(&mut self) -> std::io::Result<Scan> {
+        Scan::take_with(|| {
+            self.exchange_beats();
+            self.check_deadline();
+        })
     }
 
     fn read_signals(&mut self) {

@@ -13,7 +13,7 @@ use super::link::Link;
 use crate::clock::{Reading, boot_now};
 use crate::lock_file;
 use crate::log::log;
-use crate::procfs::{self, Scan};
+use crate::procfs;
 use crate::signal_file;
 use crate::spawn::{self, Program};
 use crate::vip::VipProcess;
@@ -68,8 +68,8 @@ impl Guard {
             }
             Request::Network(network) => done(self.configure_beats(network)),
             Request::Enforce { epoch, seen, terms } => done(self.enforce(epoch, seen, terms)),
-            Request::Withdraw { epoch, renewals } => {
-                let withdrawn = self.support.withdraw(epoch, renewals, boot_now());
+            Request::Withdraw { epoch, renewals, has_ended } => {
+                let withdrawn = self.support.withdraw(epoch, renewals, has_ended, boot_now());
                 withdrawn.map_or_else(Reply::Refused, |()| Reply::Status(self.status()))
             }
             Request::Disarm { epoch, renewals, lease_lost } => {
@@ -222,13 +222,13 @@ impl Guard {
         let bad = Refusal::BadSignal { signal: number };
         let signal = Signal::try_from(number).map_err(|_| bad.clone())?;
         let server = self.postmaster.as_ref().ok_or(Refusal::NoPostmaster)?;
-        let postmaster = server.pid;
+        let (postmaster, primary_epoch) = (server.pid, server.authority);
         // SIGUSR1 promotes if the directory contains the file `promote`.
         if pid == postmaster && signal == Signal::SIGUSR1 {
             return Err(bad);
         }
         if pid != postmaster {
-            let scan = Scan::take().map_err(|error| system_error("list processes", error))?;
+            let scan = self.scan().map_err(|error| system_error("list processes", error))?;
             if pid <= 0 || !scan.descendants(postmaster).contains(&pid) {
                 return Err(Refusal::NotOurs { pid });
             }
@@ -236,7 +236,7 @@ impl Guard {
         if let Some(epoch) = authority {
             match self.authority(epoch) {
                 // The primary of this epoch has no deadline because of maintenance mode.
-                Err(Refusal::NotArmed) if server.authority == authority => {}
+                Err(Refusal::NotArmed) if primary_epoch == authority => {}
                 permitted => permitted?,
             }
         }
@@ -257,11 +257,11 @@ impl Guard {
         Ok(postmaster.pid)
     }
 
-    fn processes(&self) -> Reply {
-        let Some(postmaster) = &self.postmaster else {
+    fn processes(&mut self) -> Reply {
+        let Some(postmaster) = self.postmaster.clone() else {
             return Reply::Refused(Refusal::NoPostmaster);
         };
-        let scan = match Scan::take() {
+        let scan = match self.scan() {
             Ok(scan) => scan,
             Err(error) => return Reply::Refused(system_error("list processes", error)),
         };

@@ -92,7 +92,9 @@ impl Support {
         if std::mem::replace(&mut self.is_suspended, must_suspend) == must_suspend {
             return None;
         }
-        if !must_suspend {
+        if must_suspend {
+            self.rounds.note_silent_leader(primary?, now);
+        } else {
             primary?;
             self.rounds.be_cautious(now);
         }
@@ -143,14 +145,20 @@ impl Support {
         self.rounds.answered(by, incarnation, beat.sent.min(now), now);
     }
 
-    /// See [`Promise::withdraw`].
+    /// See [`Promise::withdraw`]. A promise does not bind if the leader `has_ended` (rule F6).
     pub fn withdraw(
         &mut self,
         epoch: Epoch,
         renewals: u64,
+        has_ended: bool,
         now: BootInstant,
     ) -> Result<(), Refusal> {
-        self.promise.withdraw(epoch, renewals, now)
+        if has_ended {
+            return self.promise.withdraw(epoch, renewals, self.promise.until());
+        }
+        self.promise.withdraw(epoch, renewals, now)?;
+        self.rounds.note_silent_leader(epoch, now);
+        Ok(())
     }
 
     pub fn is_suspended(&self) -> bool {

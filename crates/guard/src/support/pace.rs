@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 const REPEAT: Duration = Duration::from_millis(25);
 /// A guard is steady when it has answered each beat in time for this long.
 const STEADY_AFTER: Duration = Duration::from_secs(2);
-/// For this time after a needless suspension, promises are twice as long.
+/// For this time after a needless suspension, or after a second early election, promises are twice as long.
 const CAUTION: Duration = Duration::from_secs(600);
 /// A supporter must have listened this often without a stall of its own, before it takes the leader for silent.
 const CHECKS: u32 = 4;
@@ -47,6 +47,8 @@ pub(super) struct Rounds {
     repeated: BootInstant,
     /// The longer promise after a needless suspension, and until when it applies.
     caution: (Duration, BootInstant),
+    /// The last epoch whose leader fell silent, and when.
+    silent_leader: Option<(Epoch, BootInstant)>,
 }
 
 impl Rounds {
@@ -57,6 +59,14 @@ impl Rounds {
 
     pub fn be_cautious(&mut self, now: BootInstant) {
         self.caution = (self.promise(now) * 2, now + CAUTION);
+    }
+
+    /// Called for a withdrawal or a suspension. If two leaders fall silent within minutes, the machines probably stall.
+    pub fn note_silent_leader(&mut self, epoch: Epoch, now: BootInstant) {
+        let earlier = self.silent_leader.replace((epoch, now));
+        if earlier.is_some_and(|(of, at)| of != epoch && now.since(at) < CAUTION) {
+            self.be_cautious(now);
+        }
     }
 
     /// Called while this member does not lead.
@@ -223,5 +233,12 @@ mod tests {
             assert_eq!(rounds.promise(at(4000)).as_millis(), expected);
         }
         assert_eq!(rounds.promise(at(604_000)), promise);
+
+        for (epoch, seconds, expected) in
+            [(1, 700, 700), (1, 710, 700), (2, 1400, 700), (3, 1500, 1400)]
+        {
+            rounds.note_silent_leader(Epoch(epoch), at(seconds * 1000));
+            assert_eq!(rounds.promise(at(seconds * 1000)).as_millis(), expected);
+        }
     }
 }

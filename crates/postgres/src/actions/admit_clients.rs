@@ -7,11 +7,12 @@ use howdah_core::Epoch;
 use super::stop::CHECKPOINT_LIMIT;
 use crate::conf::hba::HbaMode;
 use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::Session;
 
 const SESSION_LIMIT: Duration = Duration::from_secs(10);
+/// The time in which the clients that have waited for a new primary log in and commit.
+const FIRST_CLIENTS: Duration = Duration::from_millis(50);
 
-/// Admits clients. On a primary, it then creates the replication slots.
+/// Admits clients. They do not wait for the replication slots, which each probe of a primary maintains.
 pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
     postgres.complete_new_data().await?;
     if let Err(why) = postgres.adopt_slots().await {
@@ -20,31 +21,14 @@ pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let (role_settings, _) = postgres.last_written();
     postgres.write_files(role_settings, HbaMode::Open)?;
     postgres.reload().await?;
-    // Clients must not wait for the slots. A standby that finds no slot on the primary tries again
-    // a moment later.
-    let session = postgres.session(SESSION_LIMIT).await?;
     // If PostgreSQL refuses one line, it keeps the file that blocks clients.
-    postgres.check_access_rules(&session).await?;
-    try_to_ensure_slots(postgres, &session).await;
+    postgres.check_access_rules(&postgres.any_session(SESSION_LIMIT).await?).await?;
+    // The postmaster reads its files before it accepts another connection.
+    postgres.accepts(SESSION_LIMIT).await?;
     if !postgres.state().settings.slots.is_empty() {
         postgres.check_now.send_replace(());
     }
     Ok(())
-}
-
-/// Like `ensure_slots`, but a failure does not keep clients out. Each probe tries again, and reports the problem.
-async fn try_to_ensure_slots(postgres: &LocalPostgres, session: &Session) {
-    if let Err(why) = ensure_slots(postgres, session).await {
-        tracing::debug!(%why, "cannot create the replication slots");
-    }
-}
-
-/// On a primary, creates a slot for each other member, and drops those of former members.
-pub(super) async fn ensure_slots(
-    postgres: &LocalPostgres,
-    session: &Session,
-) -> Result<(), RequestError> {
-    Ok(postgres.maintain_slots(session, &session.probe().await?).await?)
 }
 
 /// Prepares the primary: `standby.signal`, roles, slots, and a checkpoint. After a promotion,
@@ -53,13 +37,17 @@ pub(super) async fn ensure_slots(
 pub async fn prepare(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestError> {
     // A promotion removes this file.
     postgres.put_standby_signal().await?;
+    tokio::time::sleep(FIRST_CLIENTS).await;
     let session = postgres.session(SESSION_LIMIT).await?;
     // Otherwise, the roles exist, because the session uses one of them.
     if session.is_superuser {
         postgres.set_roles(&postgres.state(), epoch).await?;
         postgres.complete_new_data().await?;
     }
-    try_to_ensure_slots(postgres, &session).await;
+    // Each probe tries again, and reports the problem.
+    if let Err(why) = postgres.maintain_slots(&session, &session.probe().await?).await {
+        tracing::debug!(%why, "cannot create the replication slots");
+    }
     tracing::debug!(%epoch, "roles and slots are set");
     session.checkpoint_if_allowed(CHECKPOINT_LIMIT).await?;
     Ok(())

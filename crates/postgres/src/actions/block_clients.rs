@@ -19,34 +19,26 @@ use crate::server::session::Session;
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
-/// Rule S9 and the promise require two checks of the process table, with a reload in between,
-/// because a process list is not a snapshot of one moment.
-pub(super) const CHECKS: u32 = 2;
-
 /// Blocks clients: writes the HBA file, proves its reload, and terminates every older session,
 /// including those that are still authenticating under the old file. Sessions of a hot standby
 /// survive a promotion, and could then write. No session on a standby waits for synchronous
 /// standbys, so terminating it cannot make an unacknowledged commit visible.
-///
-/// Returns a session that was opened after the reload.
-pub(super) async fn block(postgres: &LocalPostgres) -> Result<Session, RequestError> {
+pub(super) async fn block(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let pid = postgres.postmaster().await?;
     if postgres.are_clients_blocked(pid) {
-        return Ok(postgres.session(RELOAD_LIMIT).await?);
+        return Ok(());
     }
     let (role_settings, _) = postgres.last_written();
     postgres.write_files(role_settings, HbaMode::ClientsBlocked)?;
-    let mut session = postgres.session(RELOAD_LIMIT).await?;
-    for _ in 0..CHECKS {
-        (session, _) = reload_and_end_sessions(postgres, pid, session).await?;
-    }
+    let before = postgres.session(RELOAD_LIMIT).await?;
+    reload_and_end_sessions(postgres, pid, before).await?;
     postgres.set_clients_blocked(pid);
-    Ok(session)
+    Ok(())
 }
 
 /// Reloads the files that block clients, proves that PostgreSQL has read them, and terminates every
-/// older session. `before` was opened before this reload, the returned session after it, and the
-/// returned process list is newer than both.
+/// older session. `before` was opened after the files were written, and the returned session after this
+/// reload. The returned process list is newer than both.
 pub(super) async fn reload_and_end_sessions(
     postgres: &LocalPostgres,
     postmaster: i32,
@@ -55,10 +47,23 @@ pub(super) async fn reload_and_end_sessions(
     let deadline = tokio::time::Instant::now() + RELOAD_LIMIT;
     let (session, own_pid) =
         session_after_reload(postgres, postmaster, before, None, deadline).await?;
+    // A process list is not a snapshot of one moment, so a second one confirms it.
+    end_sessions(postgres, own_pid, deadline).await?;
+    Ok((session, end_sessions(postgres, own_pid, deadline).await?))
+}
+
+/// Terminates the present sessions, except `own_pid` and that of the probes. Returns the last process list.
+async fn end_sessions(
+    postgres: &LocalPostgres,
+    own_pid: i32,
+    deadline: tokio::time::Instant,
+) -> Result<Processes, RequestError> {
     // Processes that are not in this list are forked later, and read the new file.
     let mut processes = postgres.processes().await?;
     let mut old = possible_clients(&processes.children());
-    old.retain(|pid| *pid != own_pid);
+    // The session answers after the list was taken, so its id belongs to no client that is still running.
+    let of_probes = postgres.kept_session().await.map(|(_, pid)| pid);
+    old.retain(|pid| *pid != own_pid && Some(*pid) != of_probes);
     while !old.is_empty() {
         end_clients(postgres, &processes.children(), &old).await;
         if tokio::time::Instant::now() >= deadline {
@@ -69,12 +74,13 @@ pub(super) async fn reload_and_end_sessions(
         let left = possible_clients(&processes.children());
         old.retain(|pid| left.contains(pid));
     }
-    Ok((session, processes))
+    Ok(processes)
 }
 
 /// Reloads PostgreSQL's configuration, and opens a session whose process the postmaster has forked
 /// after it had read the files. Returns the session and its process id. If `authority` is set, the
-/// guard sends the signal only before the deadline of this epoch.
+/// guard sends the signal only before the deadline of this epoch. `before` is a new session, so that it
+/// has the postmaster's time of the last reload.
 pub(super) async fn session_after_reload(
     postgres: &LocalPostgres,
     postmaster: i32,

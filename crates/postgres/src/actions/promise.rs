@@ -19,6 +19,8 @@ use crate::server::local::{LocalPostgres, Processes, RequestError};
 const WALRECEIVER_LIMIT: Duration = Duration::from_secs(2);
 /// On a busy machine, each reload and each session can take long. Killing PostgreSQL would take even longer.
 const PROOF_LIMIT: Duration = Duration::from_secs(10);
+/// The least number of checks of the process table, with a reload before each.
+const CHECKS: u32 = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// Ends the WAL receiver, and proves that none is running. `epoch` is the epoch of the promise.
@@ -64,8 +66,8 @@ async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestErro
     let mode = if serves_clients { HbaMode::Open } else { HbaMode::ClientsBlocked };
     postgres.write_files(role_settings.promised(), mode)?;
     let postmaster = postgres.postmaster().await?;
-    // The proof that clients are blocked needs a session from before each reload.
-    let mut before = if has_lease { Some(postgres.session(PROOF_LIMIT).await?) } else { None };
+    // The proof that clients are blocked needs the session of the previous check.
+    let mut before = None;
     for check in 1.. {
         let (session, processes) = if let Some(before) = before.take() {
             block_clients::reload_and_end_sessions(postgres, postmaster, before).await?
@@ -78,7 +80,7 @@ async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestErro
         // One check is not sufficient: the postmaster may still start a WAL receiver that was
         // requested before the first reload took effect.
         let proven = !had_walreceiver && session.has_no_wal_source().await?;
-        if proven && check >= block_clients::CHECKS {
+        if proven && check >= CHECKS {
             if has_lease {
                 postgres.set_clients_blocked(postmaster);
             }

@@ -6,15 +6,15 @@
 
 use std::time::Duration;
 
-use howdah_core::member::host::{Answer, ServerStatus};
+use howdah_core::member::host::Answer;
 use howdah_core::{Epoch, Problem, Timeline};
 
-use super::{admit_clients, block_clients};
+use super::block_clients;
 use crate::data::control::ControlData;
 use crate::failpoint;
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::problems::ProblemKind;
-use crate::server::session::Session;
+use crate::server::session::{Probe, Session};
 
 /// Time limit for opening a session.
 const SESSION_LIMIT: Duration = Duration::from_secs(5);
@@ -28,13 +28,13 @@ pub async fn block_clients(postgres: &LocalPostgres) -> Result<Answer, RequestEr
         result.map_err(|why| RequestError::Failed(format!("pre_promote: {why}")))?;
     }
     // After the promise, no more WAL arrives, so the disk end does not change while sessions are
-    // terminated. It is read from the files, because a session would be terminated as well.
+    // terminated. It is read from the files.
     let disk_end = async {
         let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
         postgres.disk_end_after(&control, postgres.details().replayed).await
     };
-    let (session, end) = tokio::join!(block_clients::block(postgres), disk_end);
-    let (_, (position, history)) = (session?, end?);
+    let (blocked, end) = tokio::join!(block_clients::block(postgres), disk_end);
+    let (position, history) = blocked.and(end)?;
     Ok(Answer::End { position, history })
 }
 
@@ -45,12 +45,13 @@ pub async fn promote(
     from: Timeline,
     timeline: Timeline,
 ) -> Result<Answer, RequestError> {
-    let session = postgres.session(SESSION_LIMIT).await?;
+    let session = postgres.any_session(SESSION_LIMIT).await?;
     postgres.reserve_timeline(from, timeline).await?;
     failpoint::point("Promote", "reserved");
     postgres.leave_recovery(epoch).await?;
     failpoint::point("Promote", "requested");
-    let status = until_promoted(postgres, &session).await?;
+    let probe = until_promoted(postgres, &session).await?;
+    let status = postgres.status_from(&probe);
     failpoint::point("Promote", "promoted");
     if status.timeline != timeline {
         return Err(RequestError::Failed(format!(
@@ -60,10 +61,10 @@ pub async fn promote(
     }
     // The slots must exist before the timeline is recorded, because the other members follow as
     // soon as it is. A member that finds no slot tries again only after a pause.
-    if let Err(why) = admit_clients::ensure_slots(postgres, &session).await {
+    if let Err(why) = postgres.maintain_slots(&session, &probe).await {
         tracing::warn!(
             %why,
-            "cannot create the other members' slots yet; the next attempt follows when clients are admitted"
+            "cannot create the other members' slots yet; each probe tries again"
         );
     }
     Ok(Answer::Status(Box::new(status)))
@@ -74,7 +75,7 @@ pub async fn promote(
 async fn until_promoted(
     postgres: &LocalPostgres,
     session: &Session,
-) -> Result<ServerStatus, RequestError> {
+) -> Result<Probe, RequestError> {
     let limit = postgres.timings().promotion_failed;
     let (mut replayed, mut since) = (String::new(), tokio::time::Instant::now());
     loop {
@@ -82,7 +83,7 @@ async fn until_promoted(
                    ELSE 'promoted' END";
         let now = session.row(sql).await?.text(0, "the replayed position")?.to_owned();
         if now == "promoted" {
-            return Ok(postgres.status_from(&session.probe().await?));
+            return Ok(session.probe().await?);
         }
         if now != replayed {
             (replayed, since) = (now, tokio::time::Instant::now());

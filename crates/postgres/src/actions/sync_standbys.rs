@@ -44,8 +44,7 @@ pub async fn set(
     commit_quorum: CommitQuorum,
 ) -> Result<Answer, RequestError> {
     let postmaster = postgres.postmaster().await?;
-    let before = postgres.session(RELOAD_LIMIT).await?;
-    let previous = current_setting(&before).await?;
+    let previous = current_setting(&postgres.any_session(RELOAD_LIMIT).await?).await?;
     if parse_sync_names(&previous).is_some_and(|previous| previous.acks == 0) {
         // The setting was empty, perhaps because an operator changed it, and the checkpointer may have read it.
         postgres.set_sync_check_proven(0);
@@ -55,14 +54,7 @@ pub async fn set(
     role_settings.synchronous_standby_names.clone_from(&wanted);
     postgres.forget_settings_proof()?;
     postgres.write_files(role_settings, mode)?;
-    let deadline = tokio::time::Instant::now() + RELOAD_LIMIT;
-    let (session, _) =
-        block_clients::session_after_reload(postgres, postmaster, before, Some(epoch), deadline)
-            .await?;
-    if current_setting(&session).await? != wanted {
-        let text = "PostgreSQL did not apply synchronous_standby_names; see its log";
-        return Err(RequestError::Failed(text.into()));
-    }
+    let session = session_with(postgres, postmaster, epoch, &wanted, previous != wanted).await?;
     if commit_quorum.acks > 0 {
         if !postgres.sync_check_proven(postmaster) {
             session.checkpoint(CHECKPOINT_LIMIT).await?;
@@ -82,8 +74,36 @@ pub async fn set(
     let row = session.row("SELECT pg_current_wal_flush_lsn()").await?;
     let since: Lsn = row.value(0, "the flushed position")?;
     postgres.save_settings_proof(postmaster, &commit_quorum, since)?;
+    let session = postgres.any_session(RELOAD_LIMIT).await?;
     let status = until_flushed(postgres, &session, &commit_quorum, since).await?;
     Ok(Answer::CommitQuorum { since, status: Box::new(status) })
+}
+
+/// Reloads the configuration, and returns a new session that has the `wanted` setting. If the setting `has_changed`, that
+/// proves the reload.
+async fn session_with(
+    postgres: &LocalPostgres,
+    postmaster: i32,
+    epoch: Epoch,
+    wanted: &str,
+    has_changed: bool,
+) -> Result<Session, RequestError> {
+    if has_changed {
+        postgres.signal(postmaster, libc::SIGHUP, Some(epoch)).await?;
+    }
+    let first = postgres.session(RELOAD_LIMIT).await?;
+    if has_changed && current_setting(&first).await? == wanted {
+        return Ok(first);
+    }
+    let deadline = tokio::time::Instant::now() + RELOAD_LIMIT;
+    let (session, _) =
+        block_clients::session_after_reload(postgres, postmaster, first, Some(epoch), deadline)
+            .await?;
+    if current_setting(&session).await? != wanted {
+        let text = "PostgreSQL did not apply synchronous_standby_names; see its log";
+        return Err(RequestError::Failed(text.into()));
+    }
+    Ok(session)
 }
 
 /// The value of `synchronous_standby_names` that this session sees.
@@ -134,14 +154,18 @@ async fn until_flushed(
     since: Lsn,
 ) -> Result<ServerStatus, RequestError> {
     let deadline = tokio::time::Instant::now() + FLUSH_LIMIT;
+    // A probe costs much more than this query, and would take CPU time from the standbys' logins.
+    let count =
+        format!("SELECT count(*) FROM pg_stat_get_wal_senders() WHERE flush_lsn >= '{since}'");
     loop {
-        let seen = postgres.status_from(&session.probe().await?);
-        let flushed = seen.standbys.iter().map(|(standby, lsn)| (standby, *lsn));
-        if commit_quorum.is_blocked()
-            || commit_quorum.is_flushed(since, flushed)
-            || tokio::time::Instant::now() >= deadline
+        let is_last = commit_quorum.is_blocked() || tokio::time::Instant::now() >= deadline;
+        if is_last || session.row(&count).await?.value::<usize>(0, "a count")? >= commit_quorum.acks
         {
-            return Ok(seen);
+            let seen = postgres.status_from(&session.probe().await?);
+            let flushed = seen.standbys.iter().map(|(standby, lsn)| (standby, *lsn));
+            if is_last || commit_quorum.is_flushed(since, flushed) {
+                return Ok(seen);
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -47,9 +47,9 @@ pub fn prepare(
     for (name, text) in
         [(hba::HBA_FILE, &hba), (hba::IDENT_FILE, &ident), ("howdah.conf", &conf.text)]
     {
-        changed |= files::write_if_changed(&data.join(name), text.as_bytes(), 0o600)?;
+        changed |= files::regenerate(&data.join(name), text.as_bytes(), 0o600)?;
     }
-    changed |= files::write_if_changed(&settings.main_file(), conf.main.as_bytes(), 0o600)?;
+    changed |= files::regenerate(&settings.main_file(), conf.main.as_bytes(), 0o600)?;
     let configured: Vec<&str> = settings.parameters.keys().map(String::as_str).collect();
     changed |=
         edit_postgresql_conf(data, |text| settings::without_patronis_values(text, &configured))?;

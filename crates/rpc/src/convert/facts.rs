@@ -13,6 +13,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::status::Part;
+
 #[derive(Serialize)]
 struct Sent<'a> {
     reason: Option<&'a Reason>,
@@ -30,7 +32,7 @@ struct Sent<'a> {
     settings_version: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     backups: Option<&'a BackupFacts>,
-    receives: Option<&'a BTreeMap<MemberName, Incarnation>>,
+    receives: Option<BTreeMap<&'a MemberName, &'a Incarnation>>,
     readiness: Option<Readiness>,
     uses_member_certificate: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,7 +50,8 @@ struct Sent<'a> {
     load: Load,
 }
 
-pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
+pub(super) fn encode(status: &MemberStatus, part: Part<'_>) -> Vec<u8> {
+    let no_slots = BTreeMap::new();
     let facts = Sent {
         reason: status.reason.known(),
         problems: status.problems.iter().filter_map(Reported::known).collect(),
@@ -57,10 +60,13 @@ pub(super) fn encode(status: &MemberStatus) -> Vec<u8> {
         copied_slots: status.copied_slots.as_ref(),
         lacks_slot: status.lacks_slot,
         unlogged: status.unlogged.as_ref(),
-        slot_positions: &status.slot_positions,
+        slot_positions: if part.lacks_lists { &no_slots } else { &status.slot_positions },
         settings_version: status.settings_version,
         backups: status.backups.as_ref(),
-        receives: status.receives.as_ref(),
+        receives: status.receives.as_ref().map(|all| match part.receiver {
+            Some(receiver) => all.get_key_value(receiver).into_iter().collect(),
+            None => all.iter().collect(),
+        }),
         readiness: status.readiness,
         uses_member_certificate: status.uses_member_certificate,
         inspected_in: status.inspected_in,

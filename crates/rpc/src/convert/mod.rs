@@ -15,7 +15,7 @@ use howdah_core::report::PendingChange;
 
 pub use history::change;
 pub(crate) use operation::decode_refusal;
-pub use status::encode_status;
+pub(crate) use status::{Part, encode_status};
 
 /// The member that a field names; `None` if the field is empty.
 pub fn named(name: &str) -> Option<MemberName> {

@@ -18,8 +18,17 @@ use serde::Deserialize as _;
 use super::{decode_pending, encode_pending, facts, present, text_or_empty};
 use crate::peer::{Ancestor, Standby, Status};
 
+/// What one receiver gets of the fields that grow with the number of members.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Part<'a> {
+    /// It needs only its own entry of `receives`.
+    pub receiver: Option<&'a MemberName>,
+    pub lacks_lists: bool,
+}
+
 /// `with_texts` adds the facts as texts, for members of version 0.1.0, which can read only those.
-pub fn encode_status(status: &MemberStatus, with_texts: bool) -> Status {
+pub(crate) fn encode_status(status: &MemberStatus, with_texts: bool, part: Part<'_>) -> Status {
+    let senders = if part.lacks_lists { &[] } else { status.wal_senders.as_slice() };
     let waiting_commits = status.waiting_commits.as_ref();
     let waited_ms = waiting_commits.map_or(0, |(_, waited)| waited.as_millis());
     let problems = status.problems.iter().filter(|_| with_texts);
@@ -51,7 +60,9 @@ pub fn encode_status(status: &MemberStatus, with_texts: bool) -> Status {
         pending_restart: encode_pending(&status.pending_restart),
         replication_state: text_or_empty(status.replication_state.as_ref()),
         oldest_wal_lsn: status.oldest_wal.unwrap_or_default().0,
-        replication: status.wal_senders.iter().cloned().map(Standby::from).collect(),
+        is_unchanged: false,
+        lacks_lists: part.lacks_lists,
+        replication: senders.iter().cloned().map(Standby::from).collect(),
         replay_lag_ms: status.replay_lag_ms,
         writes_wait_ms: u64::try_from(waited_ms).unwrap_or(u64::MAX),
         open_epoch: status.open_epoch.unwrap_or_default().0,
@@ -61,7 +72,7 @@ pub fn encode_status(status: &MemberStatus, with_texts: bool) -> Status {
         secrets_version: status.secrets_version,
         ancestors: status.history.iter().map(encode_ancestor).collect(),
         was_writable: status.was_writable,
-        facts: facts::encode(status),
+        facts: facts::encode(status, part),
         reason: text_or_empty(with_texts.then_some(&status.reason)),
         troubles: problems.map(ToString::to_string).collect(),
         writes_wait: text_or_empty(waiting_commits.filter(|_| with_texts).map(|(why, _)| why)),
@@ -286,15 +297,19 @@ mod tests {
     fn status_arrives_unchanged() {
         for status in [full_status(), MemberStatus::default()] {
             for with_texts in [false, true] {
-                assert_eq!(MemberStatus::from(encode_status(&status, with_texts)), status);
+                assert_eq!(
+                    MemberStatus::from(encode_status(&status, with_texts, Part::default())),
+                    status
+                );
             }
         }
     }
 
     #[test]
     fn version_0_1_0_exchanges_texts() {
-        assert_eq!(encode_status(&full_status(), false).reason, "");
-        let old = Status { facts: Vec::new(), ..encode_status(&full_status(), true) };
+        assert_eq!(encode_status(&full_status(), false, Part::default()).reason, "");
+        let old =
+            Status { facts: Vec::new(), ..encode_status(&full_status(), true, Part::default()) };
         let status = MemberStatus::from(old);
         assert_eq!(status.reason, Reported::Text("leading in epoch 7".into()));
         assert_eq!(status.problems, [Reported::Text(Problem::NoSynchronousStandby.to_string())]);

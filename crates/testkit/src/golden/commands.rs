@@ -365,6 +365,7 @@ pub(super) fn settings(args: &mut Args<'_>) -> Result<Settings, Box<dyn Error>> 
     if let Some(limit) = args.number("start-timeout")? {
         settings.primary_start_timeout_ms = limit;
     }
+    settings.failover_after.ms = args.number("failover-after")?;
     settings.synchronous_mode_strict = args.text("strict").is_some();
     settings.synchronous_node_count = args.number("count")?.unwrap_or(1);
     Ok(settings)

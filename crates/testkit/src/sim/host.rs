@@ -211,6 +211,8 @@ pub(super) struct Machine {
     pub port_blocked_until: BootInstant,
     /// It neither sends nor receives beats until this time.
     pub udp_blocked_until: BootInstant,
+    /// Until this time, a firewall makes it seem as if its processes had ended.
+    pub rejects_until: BootInstant,
     /// Its agent's probes get no status until this time.
     pub sessions_blocked_until: BootInstant,
     /// Its standby receives no WAL until this time, although it is connected.
@@ -374,6 +376,7 @@ impl Machine {
             history: if stopped { self.disk.wal.history.clone() } else { Vec::new() },
             can_rewind: true,
             was_writable: self.disk.was_writable,
+            is_provisional: false,
             damage: self.disk.damaged.then(|| Diagnostic("invalid checkpoint record".into())),
             shutdown_end: self.disk.shut_down.then_some(self.disk.wal.end.lsn),
         })

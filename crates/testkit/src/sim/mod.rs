@@ -108,6 +108,8 @@ pub struct Sim {
     recovery: recovery::Recovery,
     /// The beats and answers that are under way; `None` if the guards exchange none.
     datagrams: Option<Vec<support::Datagram>>,
+    /// The last epoch that was revoked by rule F6 while the log had an election quorum.
+    ended_under_quorum: Option<howdah_core::Epoch>,
 }
 
 impl Sim {
@@ -140,6 +142,7 @@ impl Sim {
             group: None,
             recovery: recovery::Recovery::None,
             datagrams: None,
+            ended_under_quorum: None,
         };
         sim.commit(Command::from(FoundGroup {
             cluster_id: ClusterId(1),

@@ -59,6 +59,7 @@ fn first_state(at: WallTime) -> ClusterState {
         former_wal_lsn: Lsn(0),
         allow_data_loss: false,
         synchronous: false,
+        withdrawn: Vec::new(),
     };
     let mut state = ClusterState {
         scope: "main".into(),

@@ -187,6 +187,9 @@ impl Apply for CloseElection {
         change.verdicts = count.verdicts;
         change.waited_ms = waited_ms;
         change.missing = missing;
+        let support = state.leader.as_ref().and_then(|record| record.support.as_ref());
+        let early = support.filter(|it| it.opens_election());
+        change.withdrawn.extend(early.into_iter().flat_map(|it| it.withdrawn.clone()));
         change.allow_data_loss = election.allow_data_loss;
         change.synchronous &= !election.allow_data_loss;
         let ballot = &election.ballots[&winner];

@@ -17,6 +17,9 @@ pub struct Withdraw {
     pub renewals: u64,
     pub member: MemberName,
     pub incarnation: Incarnation,
+    /// Its promise has not ended, but the leader's processes have (rule F6).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_ended: bool,
     pub at: WallTime,
 }
 
@@ -25,7 +28,7 @@ impl Apply for Withdraw {
     const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
-        let Self { epoch, renewals, member, incarnation, at } = self;
+        let Self { epoch, renewals, member, incarnation, has_ended, at } = self;
         let record = held_record(state, epoch)?;
         let is_current = record.renewals == renewals || !safety_rules().same_renewal;
         let renewals = record.renewals;
@@ -33,8 +36,16 @@ impl Apply for Withdraw {
             record.support.clone().filter(|it| is_current && it.terms.names(&member, incarnation));
         let mut support = support.ok_or(Rejection::Stale { epoch, renewals })?;
         support.withdrawn.insert(member.clone());
+        support.has_ended |= has_ended;
+        if support.has_ended && !state.accepts_evidence_of_end() {
+            return Err(Rejection::Stale { epoch, renewals });
+        }
         if support.opens_election() {
-            let reason = OpenReason::SupportWithdrawn;
+            let reason = if support.has_ended {
+                OpenReason::LeaderEnded
+            } else {
+                OpenReason::SupportWithdrawn
+            };
             OpenElection {
                 observed_epoch: epoch,
                 observed_renewals: renewals,

@@ -89,6 +89,9 @@ fn stopped(view: &View<'_>, data: &ClusterData, leader: Option<&LeaderRecord>) -
     if view.local.reinit {
         return clone(view, Reason::ClonesOnRequest);
     }
+    if let Some(decision) = await_barrier(view, record) {
+        return decision;
+    }
     let Some(end) = data.disk_end else {
         return clone_because(view, CloneCause::UnreadableWal);
     };
@@ -114,6 +117,21 @@ fn await_promotion(view: &View<'_>) -> Option<Decision> {
         return None;
     }
     Some(Decision::wait(Reason::AwaitsPromotion(record.holder.clone())).until(until))
+}
+
+/// For the same reason, the former leader waits for a moment while the new one can admit clients without it.
+fn await_barrier(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
+    let was_leader = view.state.changes.back()?.from.as_ref() == Some(&view.me);
+    let until = view.local.pg_since + view.timings.window;
+    let can_follow = |name: &&MemberName| {
+        **name != record.holder && view.recent_peer(name).is_some_and(|it| it.eligible)
+    };
+    let standbys = view.state.members.iter().filter(|(_, it)| !it.tags.nosync).map(|it| it.0);
+    let is_needed = standbys.filter(can_follow).count() < view.state.settings.sync_policy().count;
+    let is_ready = view.recent_peer(&record.holder)?.checkpointed;
+    let is_synchronous = view.state.sync.record().is_some();
+    (was_leader && is_synchronous && !is_needed && !is_ready && view.now < until)
+        .then(|| Decision::wait(Reason::AwaitsPromotion(record.holder.clone())).until(until))
 }
 
 fn rewind(view: &View<'_>, data: &ClusterData, record: &LeaderRecord, fork: Position) -> Decision {

@@ -16,6 +16,8 @@ pub struct ServerDetails {
     pub replay_paused: bool,
     /// On a standby: the end of the replayed WAL.
     pub replayed: Option<howdah_core::Lsn>,
+    /// On a primary: the end of the flushed WAL.
+    pub flushed: Option<howdah_core::Lsn>,
     /// Whether the server replays the leader's WAL with a delay. `None` if this is not known, because it follows no
     /// leader: it may be a former leader that must win the next election.
     pub is_delayed: Option<bool>,

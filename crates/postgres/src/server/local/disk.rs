@@ -8,7 +8,7 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::view::{ClusterData, DataView};
 use howdah_core::{HistoryEntry, Lsn, Position};
 
-use super::{LocalPostgres, RequestError};
+use super::{LocalPostgres, RequestError, lock};
 use crate::data::control::{ClusterControlState, ControlData, ControlError};
 use crate::data::datadir::{self, DataDir, Marker};
 use crate::data::identity::{self, Loaded};
@@ -214,10 +214,13 @@ impl LocalPostgres {
         running: bool,
         has_backup_label: bool,
     ) -> Result<ClusterData, RequestError> {
+        // A failover waits for the first inspection after a crash, so that one skips the WAL that the server had flushed.
+        let has_crashed = !running && control.state == ClusterControlState::InProduction;
+        let flushed = lock(&self.details).flushed.take().filter(|_| has_crashed);
         let (disk_end, history) = if running {
             (None, Vec::new())
         } else {
-            match self.disk_end(control).await {
+            match self.disk_end_after(control, flushed).await {
                 Ok((end, history)) => (Some(end), history),
                 Err(why) => {
                     tracing::warn!(%why, "cannot determine the end of the WAL on disk");
@@ -236,6 +239,7 @@ impl LocalPostgres {
             // A base backup has the control file of the server from which it was taken.
             was_writable: control.state.is_of_primary() && !has_backup_label,
             damage: if running { None } else { self.damage().await },
+            is_provisional: flushed.is_some(),
         })
     }
 
@@ -249,7 +253,7 @@ impl LocalPostgres {
         for _ in 0..5 {
             let data_dir = self.data_dir();
             let (control, session) =
-                tokio::join!(ControlData::read(&self.install, &data_dir), self.session(limit));
+                tokio::join!(ControlData::read(&self.install, &data_dir), self.any_session(limit));
             let session = match session {
                 Ok(session) => session,
                 Err(_) if !self.server_runs().await? => return self.disk_end(&control?).await,
@@ -286,7 +290,7 @@ impl LocalPostgres {
         self.disk_end_after(control, None).await
     }
 
-    /// Like [`Self::disk_end`], but skips the WAL that the running server has `replayed`. The duration of an election
+    /// Like [`Self::disk_end`], but skips the WAL that the server has `replayed` or written. The duration of an election
     /// then does not depend on the time since the last restartpoint.
     pub async fn disk_end_after(
         &self,

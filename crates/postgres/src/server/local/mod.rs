@@ -125,6 +125,8 @@ pub struct LocalPostgres {
     roles_set: tokio::sync::Mutex<Option<(access::RolesSet, crate::conf::passfile::Secret)>>,
     /// Version of the cluster's passwords that the roles of the local primary have.
     secrets_version: AtomicU64,
+    /// The session that the probes keep open.
+    kept_session: Mutex<Option<Session>>,
     probe_now: Notify,
     probe_often: AtomicBool,
     /// Wakes the regular checks.
@@ -193,6 +195,7 @@ impl LocalPostgres {
             segment_size: AtomicU64::new(0),
             roles_set: tokio::sync::Mutex::default(),
             secrets_version: AtomicU64::new(0),
+            kept_session: Mutex::default(),
             probe_now: Notify::new(),
             read_disk_now: Notify::new(),
             probe_often: AtomicBool::new(false),

@@ -83,7 +83,7 @@ impl LocalPostgres {
     }
 
     /// Checks that the postmaster accepts a connection and starts a process for it.
-    pub(super) async fn accepts(&self, limit: Duration) -> Result<(), SessionError> {
+    pub(crate) async fn accepts(&self, limit: Duration) -> Result<(), SessionError> {
         let port = self.config.port;
         session::accepts_connections(&self.config.socket_dir, port, limit).await
     }
@@ -170,6 +170,7 @@ impl LocalPostgres {
             replay_lag_ms: replay_lag_ms(probe),
             replay_paused: probe.replay_paused,
             replayed: probe.replay_lsn,
+            flushed: probe.flush_lsn,
             is_delayed: (follows || !probe.has_apply_delay).then_some(probe.has_apply_delay),
             last_replayed: probe.last_replayed,
             replication: probe.replication.clone(),

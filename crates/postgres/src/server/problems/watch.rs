@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::Problem;
+use howdah_guard::clock::next_tick;
+use tokio::time::{sleep_until, timeout_at};
 
 use super::libraries::Libraries;
 use super::{ProblemKind, archive, replication, server, unlogged, volumes, writes};
@@ -45,7 +47,7 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
         let (mut not_streaming_since, mut woken) = (None, postgres.check_now.subscribe());
         loop {
             check(&postgres, &mut not_streaming_since).await;
-            let _ = tokio::time::timeout(INTERVAL, woken.changed()).await;
+            let _ = timeout_at(next_tick(INTERVAL).into(), woken.changed()).await;
         }
     };
     let writes = async {
@@ -53,7 +55,7 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
             let is_urgent =
                 postgres.state().held().is_some_and(|record| record.holder == postgres.config.name)
                     && !volumes::shares_volume_with_log(&postgres);
-            tokio::time::sleep(if is_urgent { LEADER_INTERVAL } else { INTERVAL }).await;
+            sleep_until(next_tick(if is_urgent { LEADER_INTERVAL } else { INTERVAL }).into()).await;
             if postgres.postmaster().await.is_ok() {
                 volumes::check_writes(&postgres).await;
             }
@@ -61,14 +63,14 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
     };
     let archiving = async {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            sleep_until(next_tick(INTERVAL).into()).await;
             log_failure(archive::archive_remaining(&postgres).await);
         }
     };
     let logical_slots = async {
         let mut woken = postgres.check_now.subscribe();
         loop {
-            let _ = tokio::time::timeout(INTERVAL, woken.changed()).await;
+            let _ = timeout_at(next_tick(INTERVAL).into(), woken.changed()).await;
             log_failure(postgres.provide_logical_slots().await);
         }
     };
@@ -77,7 +79,7 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
         loop {
             // Until the first result, a new member would serve readers with any collation.
             let is_first = postgres.has_other_collation.borrow().is_none();
-            tokio::time::sleep(if is_first { LEADER_INTERVAL } else { INTERVAL }).await;
+            sleep_until(next_tick(if is_first { LEADER_INTERVAL } else { INTERVAL }).into()).await;
             log_failure(libraries.check(&postgres).await);
         }
     };

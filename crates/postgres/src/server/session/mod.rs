@@ -9,6 +9,7 @@ mod text_row;
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::Lsn;
@@ -156,13 +157,15 @@ impl SessionError {
     }
 }
 
+/// Clones share one connection, which is closed when the last of them is dropped.
+#[derive(Clone)]
 pub struct Session {
-    client: Client,
+    client: Arc<Client>,
     timeout: Duration,
     pub database: &'static str,
     pub is_superuser: bool,
     /// Dropped with the session. [`drive`] then has `CLOSE_LIMIT` to close the connection.
-    _open: oneshot::Sender<()>,
+    _open: Arc<oneshot::Sender<()>>,
 }
 
 /// Runs the connection until the session is dropped, and then closes it properly. If a client
@@ -280,9 +283,15 @@ impl Session {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (_open, ended) = oneshot::channel();
+        let (open, ended) = oneshot::channel();
         tokio::spawn(drive(connection, ended));
+        let (client, _open) = (Arc::new(client), Arc::new(open));
         Self { client, timeout, database: DATABASES[0], is_superuser: false, _open }
+    }
+
+    /// The same connection, with another time limit for the answers. The server keeps its `statement_timeout`.
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     async fn limited<T>(
@@ -299,6 +308,10 @@ impl Session {
         sql: &str,
         params: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, SessionError> {
+        // This needs one round trip instead of three.
+        if params.is_empty() {
+            return self.limited(self.client.query_typed(sql, &[])).await;
+        }
         self.limited(self.client.query(sql, params)).await
     }
 

@@ -1,6 +1,8 @@
 //! The agent's part in early elections: it gives the guard the addresses for beats, and proposes the guard's withdrawals.
 //! Witnesses do the same.
 
+mod closed_ports;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use howdah_core::command::Withdraw;
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::ProblemKind;
 use howdah_core::support::SupportReport;
-use howdah_core::{ClusterState, MemberName, NodeId, Problem, WallTime};
+use howdah_core::{ClusterState, Epoch, MemberName, NodeId, Problem, WallTime};
 use howdah_guard::client::GuardClient;
 use howdah_guard::support::Pace;
 use howdah_guard::support::datagram::Key;
@@ -34,6 +36,7 @@ pub fn start(node: &Arc<NodeHandle>, guard: GuardClient) -> watch::Sender<Suppor
     let (sender, reports) = watch::channel(SupportReport::default());
     let input = (node.clone(), guard, reports);
     node.tasks.spawn("addresses for beats", input.clone(), configure);
+    node.tasks.spawn("end of the leader", input.clone(), withdraw_after_end);
     node.tasks.spawn("withdrawals", input, withdraw);
     sender
 }
@@ -50,24 +53,68 @@ async fn ask(guard: &GuardClient, request: Request) -> Result<Reply, String> {
     }
 }
 
+/// Returns whether the withdrawal was applied.
+async fn propose_withdrawal(
+    node: &NodeHandle,
+    guard: &GuardClient,
+    (epoch, renewals): (Epoch, u64),
+    has_ended: bool,
+) -> bool {
+    let Ok(Reply::Status(status)) =
+        ask(guard, Request::Withdraw { epoch, renewals, has_ended }).await
+    else {
+        return false;
+    };
+    let (member, incarnation, at) = (node.me.clone(), status.incarnation, WallTime::default());
+    let command = Withdraw { epoch, renewals, member, incarnation, has_ended, at };
+    node.propose(command, Proposer::Member, node.timings().election_max).await.is_ok()
+}
+
+/// Rule F6. If this fails, the member withdraws when its promise has ended.
+async fn withdraw_after_end((node, guard, _): (Arc<NodeHandle>, GuardClient, Reports)) {
+    let (mut ends, mut applied) = (node.statuses.ends_of_leaders_agent(), node.log.applied());
+    let untried = |state: &ClusterState, tried| {
+        let renewal = state.possible_withdrawal(&node.me);
+        renewal.filter(|_| renewal != tried && state.accepts_evidence_of_end())
+    };
+    // The kernel resets the connection of a dying process if data is unread, so another supporter may be the only one that
+    // has the first sign.
+    let is_reported = |state: &ClusterState| {
+        state.held().and_then(|it| it.support.as_ref()).is_some_and(|it| it.has_ended)
+    };
+    let mut tried = None;
+    loop {
+        tokio::select! {
+            Ok(()) = ends.changed() => {}
+            Ok(_) = applied.wait_for(|it| is_reported(&it.state) && untried(&it.state, tried).is_some()) => {}
+            else => std::future::pending().await,
+        }
+        // The leader's last renewal can be applied after its end, and makes the first withdrawal void.
+        for _ in 0..2 {
+            let state = node.state();
+            let Some(renewal) = untried(&state, tried) else { break };
+            tried = Some(renewal);
+            let Some(leader) = state.held().and_then(|it| state.members.get(&it.holder)) else {
+                break;
+            };
+            if !closed_ports::has_ended(leader).await {
+                break;
+            }
+            if propose_withdrawal(&node, &guard, renewal, true).await {
+                tracing::info!(epoch = %renewal.0, "the leader's processes have ended, so this member has withdrawn its support");
+                break;
+            }
+        }
+    }
+}
+
 async fn withdraw((node, guard, mut reports): (Arc<NodeHandle>, GuardClient, Reports)) {
     let mut applied = node.log.applied();
     loop {
         let report = reports.borrow_and_update().clone();
         let due = applied.borrow_and_update().state.withdrawal_due(&node.me, &report);
         if let Some((epoch, renewals)) = due {
-            let is_proposed = match ask(&guard, Request::Withdraw { epoch, renewals }).await {
-                Ok(Reply::Status(status)) => {
-                    let (member, incarnation, at) =
-                        (node.me.clone(), status.incarnation, WallTime::default());
-                    let command = Withdraw { epoch, renewals, member, incarnation, at };
-                    node.propose(command, Proposer::Member, node.timings().election_max)
-                        .await
-                        .is_ok()
-                }
-                _ => false,
-            };
-            if !is_proposed {
+            if !propose_withdrawal(&node, &guard, (epoch, renewals), false).await {
                 sleep(RETRY_PAUSE).await;
                 continue;
             }
@@ -123,7 +170,7 @@ async fn configure((node, guard, reports): (Arc<NodeHandle>, GuardClient, Report
         tokio::select! {
             Ok(_) = applied.wait_for(|it| inputs(&it.state) != inputs(&state)) => {}
             Ok(()) = is_silent.changed() => {}
-            () = sleep(INTERVAL) => {}
+            () = tokio::time::sleep_until(howdah_node::clock::next_tick(INTERVAL)) => {}
         }
     }
 }
