@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo tour build release image images dist check test compat lint supply perf jepsen takeover long
+.PHONY: help demo tour build release image images dist check test compat lint supply perf compare idle jepsen takeover long
 
 # Like a cluster from `howdah init`. `howdah demo` itself keeps the default on which existing scripts rely.
 DEMO_ARGS = $(if $(findstring --synchronous-mode,$(ARGS)),,--synchronous-mode quorum) $(ARGS)
@@ -77,6 +77,12 @@ supply: ## check the dependencies (deny.toml), and list them in target/sbom/howd
 
 perf: ## check the limits of outages, on an idle machine; RUNS (10), BINARY (the release build)
 	@tools/long perf
+
+compare: ## measure outages beside Patroni and pg_auto_failover, as root on an idle machine; RUNS (5), BINARY
+	@tools/long compare
+
+idle: ## measure an idle cluster beside etcd and Patroni; IDLE_SECONDS (600), BINARY
+	@tools/long idle
 
 jepsen: ## run the chaos test; MINUTES (10), MODE, SEED, ROUNDS, THROUGH=proxy, AGAINST=patroni|postgres
 	@tools/long jepsen $(ARGS)

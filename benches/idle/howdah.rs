@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::{Node, SETTLE};
 
 pub(crate) fn measure(time: Duration) -> Result<Vec<Node>> {
-    let demo = Demo::start(&[])?;
+    let demo = Demo::start(&["--synchronous-mode", "quorum"])?;
     std::thread::sleep(SETTLE);
     let mut groups: Groups<(String, &'static str)> = Groups::new();
     let mut logs = Vec::new();

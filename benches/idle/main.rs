@@ -1,10 +1,8 @@
-//! Measures the resource usage of an idle cluster: `make long RUN=idle`.
+//! Measures the resource usage of an idle cluster: `make idle`.
 //!
-//! Starts the demo with three members, and measures the memory (PSS), the CPU time and the log
-//! lines of agent and guard, and for comparison the memory and the CPU time of PostgreSQL. If `etcd`
-//! and `patroni` are installed, three nodes of them are measured in the same way, but without log
-//! lines, and with the default timings of their packages. The exit code is 1 if Howdah exceeds a
-//! limit.
+//! Measures the memory (PSS), the CPU time, the disk writes and the log lines of agent and guard in a demo with three members
+//! and quorum commit, and for comparison those of PostgreSQL. Three nodes of etcd and Patroni are then measured in the same
+//! way, with their default timings. The exit code is 1 if Howdah exceeds a limit.
 //!
 //! `IDLE_SECONDS` (600) sets the duration of each measurement.
 
@@ -15,14 +13,20 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use howdah_benches::{is_started_by_cargo_bench, number_from_env, usage};
+use howdah_benches::usage::Usage;
+use howdah_benches::{is_started_by_cargo_bench, number_from_env};
 
 /// After this time, the first base backups and checkpoints of a new cluster are complete.
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// Limits for agent and guard of one member: memory, share of one core, and log lines.
-const MAX_PSS_MIB: f64 = 50.0;
-const MAX_CPU_PERCENT: f64 = 1.0;
+type Figure = fn(&Usage) -> f64;
+
+/// The largest permitted ratios to etcd and Patroni.
+const LIMITS: [(&str, Figure, f64); 3] = [
+    ("memory", |it| it.pss_mib, 0.25),
+    ("CPU time", |it| it.cpu_percent, 0.25),
+    ("disk writes", |it| it.written_kb_per_second, 3.0),
+];
 const MAX_LINES_PER_MINUTE: f64 = 1.0;
 
 /// The results of one member.
@@ -30,65 +34,32 @@ struct Node {
     name: String,
     role: String,
     /// The resource usage of agent and guard, or of etcd and Patroni.
-    parts: Vec<(&'static str, usage::Usage)>,
-    postgres: usage::Usage,
+    parts: Vec<(&'static str, Usage)>,
+    postgres: Usage,
     log_lines_per_minute: Option<f64>,
 }
 
-impl Node {
-    fn pss_mib(&self) -> f64 {
-        self.parts.iter().map(|(_, usage)| usage.pss_mib).sum()
-    }
-
-    fn cpu_percent(&self) -> f64 {
-        self.parts.iter().map(|(_, usage)| usage.cpu_percent).sum()
-    }
-
-    fn wakeups_per_second(&self) -> f64 {
-        self.parts.iter().map(|(_, usage)| usage.wakeups_per_second).sum()
-    }
-
-    fn print(&self) {
-        let lines = self.log_lines_per_minute.map_or("-".to_owned(), |n| format!("{n:.2}"));
-        println!(
-            "  {:<4} {:<8} {:>8.1} {:>8.2} {:>12} {:>14.1} {:>12.2}",
-            self.name,
-            self.role,
-            self.pss_mib(),
-            self.cpu_percent(),
-            lines,
-            self.postgres.pss_mib,
-            self.postgres.cpu_percent
-        );
-        for (part, usage) in &self.parts {
-            let (pss, cpu, wakeups) = (usage.pss_mib, usage.cpu_percent, usage.wakeups_per_second);
-            let each = if wakeups > 0.0 { cpu * 10_000.0 / wakeups } else { 0.0 };
+fn print(title: &str, nodes: &[Node]) {
+    println!("{title:<44} {:>6} {:>6} {:>6} {:>10}", "MiB", "CPU %", "kB/s", "wakeups/s");
+    for node in nodes {
+        for (part, it) in node.parts.iter().chain([&("PostgreSQL", node.postgres)]) {
             println!(
-                "       {part:<8} {pss:>8.1} {cpu:>8.2}   {wakeups:.0} wakeups per second, {each:.0} us each"
+                "  {:<4} {:<16} {part:<20} {:>6.1} {:>6.2} {:>6.1} {:>10.0}",
+                node.name,
+                node.role,
+                it.pss_mib,
+                it.cpu_percent,
+                it.written_kb_per_second,
+                it.wakeups_per_second
             );
         }
     }
-
-    fn meets_limits(&self) -> bool {
-        self.pss_mib() <= MAX_PSS_MIB
-            && self.cpu_percent() <= MAX_CPU_PERCENT
-            && self.log_lines_per_minute.is_none_or(|lines| lines <= MAX_LINES_PER_MINUTE)
-    }
 }
 
-fn print(title: &str, nodes: &[Node]) {
-    println!("{title}");
-    println!(
-        "  {:<13} {:>8} {:>8} {:>12} {:>14} {:>12}",
-        "node", "MiB", "CPU %", "lines/min", "PostgreSQL MiB", "CPU %"
-    );
-    for node in nodes {
-        node.print();
-    }
-}
-
-fn mean(nodes: &[Node], value: impl Fn(&Node) -> f64) -> f64 {
-    nodes.iter().map(value).sum::<f64>() / nodes.len().max(1) as f64
+/// The mean of the nodes, without PostgreSQL.
+fn mean(nodes: &[Node], figure: Figure) -> f64 {
+    let parts = nodes.iter().flat_map(|node| &node.parts);
+    parts.map(|(_, usage)| figure(usage)).sum::<f64>() / nodes.len().max(1) as f64
 }
 
 fn main() -> Result<ExitCode> {
@@ -96,32 +67,21 @@ fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let seconds = number_from_env("IDLE_SECONDS", 600)?;
-    let time = Duration::from_secs(seconds);
-    let ours = howdah::measure(time)?;
-    print(&format!("Howdah, idle for {seconds} s, per member:"), &ours);
-    match patroni::measure(time)? {
-        Some(patroni) => {
-            print("etcd and Patroni, per node:", &patroni);
-            println!(
-                "Howdah uses {:.2} times the memory and {:.2} times the CPU time of etcd and Patroni",
-                mean(&ours, Node::pss_mib) / mean(&patroni, Node::pss_mib),
-                mean(&ours, Node::cpu_percent) / mean(&patroni, Node::cpu_percent)
-            );
-        }
-        None => println!("SKIPPED: the comparison, because etcd or Patroni is not installed"),
+    let ours = howdah::measure(Duration::from_secs(seconds))?;
+    print(&format!("Howdah, idle for {seconds} s"), &ours);
+    let theirs = patroni::measure(Duration::from_secs(seconds))?;
+    print("etcd and Patroni", &theirs);
+    let lines = ours.iter().filter_map(|node| node.log_lines_per_minute).fold(0.0, f64::max);
+    println!("log lines: {lines:.1} a minute; at most {MAX_LINES_PER_MINUTE}");
+    let mut is_met = lines <= MAX_LINES_PER_MINUTE;
+    for (name, figure, limit) in LIMITS {
+        let (own, other) = (mean(&ours, figure), mean(&theirs, figure));
+        println!(
+            "{name}: {own:.2} beside {other:.2}, which is {:.2} times as much; at most {limit}",
+            own / other
+        );
+        is_met &= own <= other * limit;
     }
-    println!(
-        "limits per member: {MAX_PSS_MIB} MiB, {MAX_CPU_PERCENT} % of a core, \
-         {MAX_LINES_PER_MINUTE} log line per minute"
-    );
-    let (cpu, wakeups) = (mean(&ours, Node::cpu_percent), mean(&ours, Node::wakeups_per_second));
-    println!(
-        "{wakeups:.0} wakeups per second use {cpu:.2} % of a core; the limit corresponds to {:.0} wakeups, \
-         and half the CPU time to {:.0}",
-        wakeups * MAX_CPU_PERCENT / cpu,
-        wakeups / 2.0
-    );
-    let met = ours.iter().all(Node::meets_limits);
-    println!("{}", if met { "limits met" } else { "LIMIT EXCEEDED" });
-    Ok(if met { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    println!("{}", if is_met { "limits met" } else { "LIMIT EXCEEDED" });
+    Ok(if is_met { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

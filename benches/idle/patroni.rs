@@ -4,20 +4,16 @@ use std::time::Duration;
 
 use anyhow::Result;
 use howdah_benches::usage::{self, Groups};
-use howdah_tests::patroni::{Patroni, program};
+use howdah_tests::patroni::Patroni;
 use howdah_tests::process::tree_pids;
 use howdah_tests::{Cluster, Options};
 
 use crate::{Node, SETTLE};
 
-/// Returns `None` if the packages are not installed.
 #[tokio::main(flavor = "current_thread")]
-pub(crate) async fn measure(time: Duration) -> Result<Option<Vec<Node>>> {
-    if program("etcd").and(program("patroni")).is_err() {
-        return Ok(None);
-    }
+pub(crate) async fn measure(time: Duration) -> Result<Vec<Node>> {
     let cluster = Cluster::new("idle-patroni", Options::default())?;
-    let mut patroni = Patroni::new(&cluster, "off")?;
+    let mut patroni = Patroni::new(&cluster, "quorum")?;
     patroni.start().await?;
     tokio::time::sleep(SETTLE).await;
     let mut groups: Groups<(usize, &'static str)> = Groups::new();
@@ -40,5 +36,5 @@ pub(crate) async fn measure(time: Duration) -> Result<Option<Vec<Node>>> {
         log_lines_per_minute: None,
     });
     cluster.passed();
-    Ok(Some(nodes.collect()))
+    Ok(nodes.collect())
 }

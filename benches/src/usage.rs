@@ -17,6 +17,8 @@ pub struct Usage {
     pub cpu_percent: f64,
     /// How often a sleeping thread was woken up, which determines the CPU time of an idle process.
     pub wakeups_per_second: f64,
+    /// What the processes have caused to be written to a disk.
+    pub written_kb_per_second: f64,
 }
 
 /// Process ids, by the name of their group.
@@ -29,8 +31,8 @@ pub type Groups<K> = BTreeMap<K, Vec<i32>>;
 /// If the first process of a group ends.
 pub fn measure<K: Ord + Clone>(groups: &Groups<K>, time: Duration) -> Result<BTreeMap<K, Usage>> {
     let began = Instant::now();
-    let counters = |pids: &[i32]| (cpu_seconds(pids), wakeups(pids));
-    let before: BTreeMap<&K, (f64, f64)> =
+    let counters = |pids: &[i32]| (cpu_seconds(pids), wakeups(pids), written_bytes(pids));
+    let before: BTreeMap<&K, (f64, f64, f64)> =
         groups.iter().map(|(key, pids)| (key, counters(pids))).collect();
     let mut pss: BTreeMap<&K, f64> = BTreeMap::new();
     let interval = (time / 60).max(Duration::from_secs(1));
@@ -50,8 +52,9 @@ pub fn measure<K: Ord + Clone>(groups: &Groups<K>, time: Duration) -> Result<BTr
     groups
         .iter()
         .map(|(key, pids)| {
-            let (cpu_before, wakeups_before) = before.get(key).copied().unwrap_or_default();
-            let (cpu, wakeups) = counters(pids);
+            let (cpu_before, wakeups_before, written_before) =
+                before.get(key).copied().unwrap_or_default();
+            let (cpu, wakeups, written) = counters(pids);
             let first = pids.first().context("a group without processes")?;
             stat_fields(*first)
                 .with_context(|| format!("process {first} ended during the measurement"))?;
@@ -60,6 +63,7 @@ pub fn measure<K: Ord + Clone>(groups: &Groups<K>, time: Duration) -> Result<BTr
                 pss_mib,
                 cpu_percent: (cpu - cpu_before) / elapsed * 100.0,
                 wakeups_per_second: (wakeups - wakeups_before) / elapsed,
+                written_kb_per_second: (written - written_before) / 1000.0 / elapsed,
             };
             Ok((key.clone(), usage))
         })
@@ -90,6 +94,14 @@ fn wakeups(pids: &[i32]) -> f64 {
         line.trim().parse::<f64>().ok()
     };
     threads.flatten().flatten().filter_map(of_thread).sum()
+}
+
+fn written_bytes(pids: &[i32]) -> f64 {
+    let of_process = |pid: &i32| {
+        let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+        text.lines().find_map(|line| line.strip_prefix("write_bytes:"))?.trim().parse::<f64>().ok()
+    };
+    pids.iter().filter_map(of_process).sum()
 }
 
 fn ticks_per_second() -> f64 {

@@ -1,0 +1,71 @@
+//! Measures for how long the same faults interrupt the same clients with Howdah and with its alternatives: `make compare`.
+//!
+//! Each system has three servers in network namespaces, of which one standby confirms each commit. Each of the `RUNS` (5)
+//! creates a cluster, and injects each fault once. `SYSTEMS` and `FAULTS` select those whose names contain one of their
+//! words. The exit code is 1 if Howdah loses a write, has two primaries, does not recover, or misses a goal.
+
+mod auto_failover;
+mod by_hand;
+mod client;
+mod howdah;
+mod patroni;
+mod report;
+mod system;
+mod trial;
+
+use std::panic::resume_unwind;
+use std::process::ExitCode;
+use std::sync::RwLock;
+
+use anyhow::Result;
+use howdah_benches::{is_started_by_cargo_bench, number_from_env};
+
+use crate::report::Results;
+use crate::system::System;
+use crate::trial::Run;
+
+fn is_selected(variable: &str, name: &str) -> bool {
+    std::env::var(variable).map_or(true, |it| it.split_whitespace().any(|word| name.contains(word)))
+}
+
+/// Each run has a thread, because the thread enters the network of its clients.
+fn measure<S: System>(runs: u32, results: &mut Results) {
+    if !is_selected("SYSTEMS", S::NAME) {
+        return;
+    }
+    let mut faults = S::FAULTS.to_vec();
+    faults.retain(|fault| is_selected("FAULTS", fault.name()));
+    let (machine, faults) = (&RwLock::new(()), &faults);
+    let numbers: Vec<u32> = (0..runs).collect();
+    for together in numbers.chunks(if S::RUNS_SIDE_BY_SIDE { 5 } else { 1 }) {
+        std::thread::scope(|scope| {
+            let start = |number: &u32| {
+                let run = Run { phase: f64::from(*number) / f64::from(runs), machine };
+                scope.spawn(move || {
+                    let mut outcomes = Vec::new();
+                    (run.inject::<S>(faults, &mut outcomes), outcomes)
+                })
+            };
+            for thread in together.iter().map(start).collect::<Vec<_>>() {
+                let (result, outcomes) = thread.join().unwrap_or_else(|it| resume_unwind(it));
+                let result = result.inspect_err(|why| eprintln!("{}: {why:#}", S::NAME));
+                results.add(S::NAME, outcomes, result.is_ok());
+            }
+        });
+    }
+}
+
+fn main() -> Result<ExitCode> {
+    if !is_started_by_cargo_bench() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let (runs, mut results) = (u32::try_from(number_from_env("RUNS", 5)?)?, Results::default());
+    measure::<howdah::Howdah<false>>(runs, &mut results);
+    measure::<howdah::Howdah<true>>(runs, &mut results);
+    measure::<by_hand::ByHand>(runs, &mut results);
+    measure::<patroni::Patroni<false>>(runs, &mut results);
+    measure::<patroni::Patroni<true>>(runs, &mut results);
+    measure::<auto_failover::AutoFailover>(runs, &mut results);
+    results.print();
+    Ok(if results.check_goals() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}

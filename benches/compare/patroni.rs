@@ -1,0 +1,71 @@
+//! Patroni with etcd, in quorum mode.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use howdah_tests::net::Net;
+use howdah_tests::{Cluster, Options, wait_for};
+use serde_json::json;
+
+use crate::system::{LIMIT, System, create_table};
+
+/// With `FASTEST`, it has the shortest timers that Patroni accepts.
+pub struct Patroni<const FASTEST: bool> {
+    patroni: howdah_tests::patroni::Patroni,
+    cluster: Cluster,
+}
+
+impl<const FASTEST: bool> System for Patroni<FASTEST> {
+    const NAME: &str = if FASTEST { "Patroni, fastest" } else { "Patroni, default" };
+    const PERIOD: Duration = Duration::from_secs(if FASTEST { 1 } else { 10 });
+    const RUNS_SIDE_BY_SIDE: bool = true;
+
+    async fn start(net: &Net) -> Result<Self> {
+        let cluster = Cluster::in_network("compare-patroni", Options::default(), net)?;
+        let mut patroni = howdah_tests::patroni::Patroni::new(&cluster, "quorum")?;
+        patroni.start().await?;
+        let primary = &patroni.nodes[patroni.wait_until_healthy().await?];
+        primary.psql(&create_table())?;
+        if FASTEST {
+            let timers = json!({ "ttl": 20, "loop_wait": 1, "retry_timeout": 3 });
+            primary.request("PATCH", "/config", Some(&timers)).await?;
+        }
+        Ok(Self { patroni, cluster })
+    }
+
+    fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    async fn wait_until_healthy(&self) -> Result<usize> {
+        wait_for("both standbys are synchronous", LIMIT, || async {
+            let (leader, members) = (self.patroni.wait_until_healthy().await?, self.patroni.members().await?);
+            ensure!(members.iter().filter(|it| it.role == "quorum_standby").count() == 2, "{members:?}");
+            // The reports of the members can be from before the last fault.
+            let sql = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum' AND state = 'streaming'";
+            ensure!(self.patroni.nodes[leader].psql(sql)? == "2");
+            Ok(leader)
+        })
+        .await
+    }
+
+    async fn switch_over(&self, from: usize, to: usize) -> Result<()> {
+        let nodes = &self.patroni.nodes;
+        let body = json!({ "leader": nodes[from].name, "candidate": nodes[to].name });
+        nodes[from].request("POST", "/switchover", Some(&body)).await.map(drop)
+    }
+
+    fn postmaster(&self, server: usize) -> Result<i32> {
+        self.patroni.nodes[server].postmaster()
+    }
+
+    fn pids(&self, server: usize) -> Vec<i32> {
+        self.patroni.nodes[server].all_pids()
+    }
+
+    fn restart(&mut self, server: usize) -> Result<()> {
+        self.patroni.nodes[server].kill();
+        self.patroni.start_etcd(server)?;
+        self.patroni.nodes[server].start_patroni()
+    }
+}

@@ -1,0 +1,108 @@
+//! Prints the results, and compares them with Howdah's goals.
+
+use std::time::Duration;
+
+use crate::by_hand::ByHand;
+use crate::howdah::Howdah;
+use crate::patroni::Patroni;
+use crate::system::{Fault, System};
+use crate::trial::Outcome;
+
+/// The system with which Howdah is compared, and the largest permitted ratio of their outages, as a fraction.
+const GOALS: [(Fault, &str, (u32, u32)); 5] = [
+    (Fault::Switchover, ByHand::NAME, (3, 2)),
+    (Fault::Crash, Patroni::<false>::NAME, (1, 20)),
+    (Fault::Killed, Patroni::<false>::NAME, (1, 80)),
+    (Fault::Isolation, Patroni::<false>::NAME, (1, 27)),
+    (Fault::Silence, Patroni::<false>::NAME, (1, 27)),
+];
+
+#[derive(Default)]
+pub struct Results {
+    outcomes: Vec<(&'static str, Outcome)>,
+    /// The system of each run, and whether the run is complete.
+    runs: Vec<(&'static str, bool)>,
+}
+
+impl Results {
+    pub fn add(&mut self, system: &'static str, outcomes: Vec<Outcome>, is_complete: bool) {
+        self.runs.push((system, is_complete));
+        self.outcomes.extend(outcomes.into_iter().map(|outcome| (system, outcome)));
+    }
+
+    fn of(&self, system: &str) -> impl Iterator<Item = &Outcome> {
+        self.outcomes.iter().filter(move |(name, _)| *name == system).map(|(_, outcome)| outcome)
+    }
+
+    fn failed_runs(&self, system: &str) -> usize {
+        self.runs.iter().filter(|it| **it == (system, false)).count()
+    }
+
+    /// The median and the longest outage.
+    fn outage(&self, system: &str, fault: Fault) -> Option<(Duration, Duration)> {
+        let mut all: Vec<_> =
+            self.of(system).filter(|it| it.fault == fault).map(|it| it.outage).collect();
+        all.sort_unstable();
+        Some((*all.get(all.len() / 2)?, *all.last()?))
+    }
+
+    pub fn print(&self) {
+        let mut systems: Vec<&str> = self.runs.iter().map(|(name, _)| *name).collect();
+        systems.dedup();
+        let row = |title: &str, cell: &dyn Fn(&str) -> String| {
+            let cells: Vec<String> = systems.iter().map(|system| cell(system)).collect();
+            println!("| {title} | {} |", cells.join(" | "));
+        };
+        row("seconds without writes: median (longest)", &str::to_owned);
+        row("---", &|_| "---".to_owned());
+        for fault in Fault::ALL {
+            let text = |(median, longest): (Duration, Duration)| {
+                format!("{:.2} ({:.2})", median.as_secs_f64(), longest.as_secs_f64())
+            };
+            row(fault.name(), &|system| self.outage(system, fault).map(text).unwrap_or_default());
+        }
+        row("lost writes", &|system| {
+            self.of(system).map(|it| it.lost_writes).sum::<usize>().to_string()
+        });
+        row("runs that did not recover", &|system| self.failed_runs(system).to_string());
+        row("longest time with two primaries", &|system| {
+            let longest = self.of(system).map(|it| it.two_primaries).max();
+            format!("{:.2}", longest.unwrap_or_default().as_secs_f64())
+        });
+    }
+
+    /// Prints the ratios, and returns whether all goals are met. A goal is skipped if one of its systems was not selected.
+    pub fn check_goals(&self) -> bool {
+        let (howdah, pooled) = (Howdah::<false>::NAME, Howdah::<true>::NAME);
+        let mut all_are_met = true;
+        let mut report = |text: String, is_met: bool| {
+            println!("{text}: {}", if is_met { "met" } else { "MISSED" });
+            all_are_met &= is_met;
+        };
+        for (fault, other, (above, below)) in GOALS {
+            let Some(((own, _), (theirs, _))) =
+                self.outage(howdah, fault).zip(self.outage(other, fault))
+            else {
+                continue;
+            };
+            let ratio = own.div_duration_f64(theirs);
+            let ratio =
+                if ratio < 0.5 { format!("1/{:.0}", ratio.recip()) } else { format!("{ratio:.2}") };
+            let text = format!("{}: {ratio} of \"{other}\"; at most {above}/{below}", fault.name());
+            report(text, own * below <= theirs * above);
+        }
+        report(
+            "each run recovers".to_owned(),
+            self.failed_runs(howdah) + self.failed_runs(pooled) == 0,
+        );
+        let is_safe = |it: &Outcome| it.lost_writes == 0 && it.two_primaries.is_zero();
+        report(
+            "no lost write, and never two primaries".to_owned(),
+            self.of(howdah).chain(self.of(pooled)).all(is_safe),
+        );
+        if let Some(errors) = self.of(pooled).map(|it| it.errors).reduce(|sum, it| sum + it) {
+            report(format!("{errors} errors behind PgBouncer; none"), errors == 0);
+        }
+        all_are_met
+    }
+}

@@ -1,0 +1,159 @@
+//! Injects faults into one cluster, and measures what its clients notice.
+
+use std::collections::BTreeSet;
+use std::sync::RwLock;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use howdah_tests::net::Net;
+use howdah_tests::wait_for;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::client::{Answer, Client, Work};
+use crate::system::{Fault, LIMIT, System};
+
+/// An outage is over when writes have continued for this time.
+const STEADY: Duration = Duration::from_millis(1500);
+
+#[derive(Clone, Copy, Debug)]
+pub struct Outcome {
+    pub fault: Fault,
+    /// The longest time without an acknowledged write.
+    pub outage: Duration,
+    pub lost_writes: usize,
+    /// For how long the old primary answered reads or local commits after the new one's first commit.
+    pub two_primaries: Duration,
+    pub errors: i64,
+}
+
+#[derive(Clone, Copy)]
+pub struct Run<'a> {
+    /// From 0 to 1: when the faults occur within the system's period.
+    pub phase: f64,
+    /// Short outages are measured while no other run does anything.
+    pub machine: &'a RwLock<()>,
+}
+
+impl Run<'_> {
+    /// Adds an outcome for each fault, until the cluster does not recover from one.
+    #[allow(clippy::await_holding_lock, reason = "each run has its own thread")]
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn inject<S: System>(
+        self,
+        faults: &[Fault],
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<()> {
+        let starting = self.machine.read();
+        let net = Net::new(3)?;
+        let mut system = Box::pin(S::start(&net)).await?;
+        drop(starting);
+        for fault in faults.iter().copied() {
+            let recovering = self.machine.read();
+            let primary = system.wait_until_healthy().await?;
+            drop(recovering);
+            tokio::time::sleep(S::PERIOD.mul_f64(self.phase)).await;
+            let is_short = matches!(fault, Fault::Switchover | Fault::Crash);
+            let lock =
+                (is_short.then(|| self.machine.write()), (!is_short).then(|| self.machine.read()));
+            let outcome = trial(&system, &net, primary, fault).await.context(fault.name())?;
+            drop(lock);
+            eprintln!("{}: {outcome:.3?}", S::NAME);
+            outcomes.push(outcome);
+            if matches!(fault, Fault::Isolation | Fault::Silence) {
+                net.heal(node(primary)?)?;
+            }
+            if matches!(fault, Fault::Killed | Fault::Silence) && Some(&fault) != faults.last() {
+                system.restart(primary)?;
+            }
+        }
+        system.cluster().passed();
+        Ok(())
+    }
+}
+
+fn node(server: usize) -> Result<u16> {
+    Ok(u16::try_from(server + 1)?)
+}
+
+fn answers_of(clients: &[Client]) -> Vec<Answer> {
+    let mut answers: Vec<Answer> = clients.iter().flat_map(Client::answers).collect();
+    answers.sort_by_key(|answer| answer.received);
+    answers
+}
+
+async fn trial<S: System>(system: &S, net: &Net, primary: usize, fault: Fault) -> Result<Outcome> {
+    let old = &system.cluster().members[primary];
+    let start = |address| Client::start(net.name(Net::CLIENTS), address, Work::Write);
+    let writers: Vec<Client> = system.addresses(primary).into_iter().map(start).collect();
+    // These run on the primary's machine, so that they still reach it when it is cut off.
+    let (machine, address) = (net.name(node(primary)?), (old.host.clone(), old.pg_port));
+    let local = [Work::Read, Work::WriteLocally]
+        .map(|work| Client::start(machine.clone(), address.clone(), work));
+    wait_for("the clients work", LIMIT, || async {
+        ensure!(
+            answers_of(&writers).len() >= 50 && local.iter().all(|it| !it.answers().is_empty())
+        );
+        Ok(())
+    })
+    .await?;
+    let began = inject(system, net, primary, fault).await?;
+    let answers = wait_for("writes continue", LIMIT, || async {
+        let answers = answers_of(&writers);
+        let (_, end) = longest_gap(&answers, began).context("no write since the fault")?;
+        let last = answers.last().context("no write")?;
+        ensure!(
+            last.received >= end + STEADY && (last.port != old.pg_port || fault == Fault::Crash)
+        );
+        Ok(answers)
+    })
+    .await?;
+    let first_of_new = answers.iter().find(|it| it.port != old.pg_port);
+    let overlap = first_of_new.zip(answers_of(&local).pop());
+    Ok(Outcome {
+        fault,
+        outage: longest_gap(&answers, began).map(|(gap, _)| gap).unwrap_or_default(),
+        lost_writes: lost_writes(system, &answers)?,
+        two_primaries: overlap.map(|(new, old)| old.received - new.received).unwrap_or_default(),
+        errors: writers.iter().map(Client::errors).sum(),
+    })
+}
+
+/// Returns when the fault began.
+async fn inject<S: System>(system: &S, net: &Net, primary: usize, fault: Fault) -> Result<Instant> {
+    let victims = match fault {
+        Fault::Crash => vec![system.postmaster(primary)?],
+        Fault::Killed | Fault::Silence => system.pids(primary),
+        Fault::Switchover | Fault::Isolation => Vec::new(),
+    };
+    let began = Instant::now();
+    // The time at which to look in the logs.
+    eprintln!("{}: {} at {:?}", S::NAME, fault.name(), std::time::UNIX_EPOCH.elapsed()?);
+    match fault {
+        Fault::Switchover => system.switch_over(primary, (primary + 1) % 3).await?,
+        Fault::Isolation | Fault::Silence => net.isolate(node(primary)?)?,
+        Fault::Crash | Fault::Killed => {}
+    }
+    for pid in victims {
+        // A process can end together with its parent.
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
+    Ok(began)
+}
+
+/// The longest time between two answers that ends after `began`, and its end.
+fn longest_gap(answers: &[Answer], began: Instant) -> Option<(Duration, Instant)> {
+    let gaps =
+        answers.windows(2).map(|pair| (pair[1].received - pair[0].received, pair[1].received));
+    gaps.filter(|(_, end)| *end > began).max()
+}
+
+fn lost_writes<S: System>(system: &S, answers: &[Answer]) -> Result<usize> {
+    let port = answers.last().map(|answer| answer.port);
+    let primary = system.cluster().members.iter().find(|it| Some(it.pg_port) == port);
+    let rows = primary
+        .context("no server has this port")?
+        .psql_as_client("postgres", "SELECT id FROM t")?;
+    let present = rows.lines().map(str::parse).collect::<Result<BTreeSet<i64>, _>>()?;
+    Ok(answers.iter().filter(|answer| !present.contains(&answer.id)).count())
+}
