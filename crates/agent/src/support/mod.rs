@@ -84,9 +84,10 @@ async fn withdraw_after_end((node, guard, _): (Arc<NodeHandle>, GuardClient, Rep
     };
     let mut tried = None;
     loop {
+        let is_due = |state: &ClusterState| is_reported(state) && untried(state, tried).is_some();
         tokio::select! {
             Ok(()) = ends.changed() => {}
-            Ok(_) = applied.wait_for(|it| is_reported(&it.state) && untried(&it.state, tried).is_some()) => {}
+            true = async { applied.wait_for(|it| is_due(&it.state)).await.is_ok() } => {}
             else => std::future::pending().await,
         }
         // The leader's last renewal can be applied after its end, and makes the first withdrawal void.
