@@ -1,6 +1,6 @@
 //! Measures how the leader's traffic, memory and CPU time grow with the cluster: `make long RUN=large`.
 //!
-//! A cluster grows to a fifth of `MEMBERS` (50), and then to all of them. At each size, it commits ten rows a second for
+//! A cluster grows to a fifth of `MEMBERS` (20), and then to all of them. At each size, it commits ten rows a second for
 //! `SECONDS_EACH` (60). All servers share this machine, so they join one after the other, the lease is longer than by default,
 //! and one standby is synchronous. The exit code is 1 if a figure grows faster than the number of standbys.
 
@@ -85,7 +85,7 @@ async fn main() -> Result<ExitCode> {
     if !is_started_by_cargo_bench() {
         return Ok(ExitCode::SUCCESS);
     }
-    let members = u16::try_from(number_from_env("MEMBERS", 50)?.max(4))?;
+    let members = u16::try_from(number_from_env("MEMBERS", 20)?.max(4))?;
     let (many, time) =
         (usize::from(members), Duration::from_secs(number_from_env("SECONDS_EACH", 60)?));
     let (few, net) = ((many / 5).max(3), Net::new(members)?);

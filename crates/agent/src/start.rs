@@ -63,9 +63,6 @@ pub enum ExitCode {
     Foreign = 78,
 }
 
-/// Free memory is returned to the kernel at this interval, for example after the start, or after many sessions of the proxy.
-const RELEASE_INTERVAL: Duration = Duration::from_secs(15);
-
 /// Runs the agent until it is stopped. `guard` is the connection that the guard has passed to this
 /// process.
 pub fn run(
@@ -294,12 +291,6 @@ async fn start_node(
     served.map_err(|why| StartError::Other(why.to_string()))?;
     node.start();
     node.tasks.spawn("installed program", node.clone(), program::watch);
-    node.tasks.spawn("free memory", (), |()| async {
-        loop {
-            tokio::time::sleep_until(howdah_node::clock::next_tick(RELEASE_INTERVAL)).await;
-            howdah_guard::release_free_memory();
-        }
-    });
     Ok(())
 }
 

@@ -42,4 +42,3 @@ pub mod wire;
 pub use options::{AgentCommand, CgroupMode, EXIT_FOR_INSTALLED, GuardOptions};
 pub use procfs::title as process_title;
 pub use run::{GuardError, run};
-pub use sys::release_free_memory;

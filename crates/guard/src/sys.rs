@@ -82,15 +82,6 @@ pub(crate) fn random_incarnation() -> io::Result<Incarnation> {
     }
 }
 
-/// Returns the free parts of the heap to the kernel. The GNU C library otherwise keeps most of them.
-pub fn release_free_memory() {
-    // SAFETY: takes only a number, and changes no allocation that is in use.
-    #[cfg(target_env = "gnu")]
-    unsafe {
-        libc::malloc_trim(0);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #[test]
