@@ -88,6 +88,33 @@ async fn only_a_leader_that_is_cut_off_is_replaced_early() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_agent_suspends_postgres_if_the_guard_hangs() -> Result<()> {
+    let cluster = Cluster::healthy("early-guard", options(true)).await?;
+    let leader = supported_leader(&cluster).await?;
+    let (member, epoch) = (&cluster.members[leader], cluster.status().await?.epoch);
+    member.psql("ALTER ROLE tester SET synchronous_commit = local")?;
+    let writer = start_writer(&cluster, 50).await?;
+
+    // No guard can withdraw, so PostgreSQL must continue afterwards.
+    let guards = cluster.members.iter().map(Member::guard).collect::<Result<Vec<_>>>()?;
+    for (signal, expected) in [(Signal::SIGSTOP, true), (Signal::SIGCONT, false)] {
+        cluster.members.iter().zip(&guards).try_for_each(|(it, pid)| it.signal(*pid, signal))?;
+        is_suspended(member, expected).await?;
+    }
+    wait_for_ack_after(&writer, Instant::now()).await?;
+    supported_leader(&cluster).await?;
+    ensure!(cluster.status().await?.epoch == epoch, "the leader has changed");
+
+    member.signal(guards[leader], Signal::SIGSTOP)?;
+    let new = cluster.other_leader(leader, LIMIT).await?;
+    wait_for_acks_by(&writer, new, 20).await?;
+    member.signal(guards[leader], Signal::SIGCONT)?;
+    cluster.settle(LIMIT).await?;
+    check_single_writer(&writer.finish().await)?;
+    cluster.check_logs()
+}
+
+#[tokio::test]
 async fn a_witness_and_a_standby_replace_a_leader_early() -> Result<()> {
     let options = Options { members: 2, witness: true, ..options(false) };
     let mut cluster = Cluster::healthy("early-witness", options).await?;

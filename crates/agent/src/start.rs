@@ -188,6 +188,8 @@ impl Agent {
         events: std::sync::mpsc::Receiver<Event>,
     ) -> Result<Self, StartError> {
         let other = |why: String| StartError::Other(why);
+        crate::support::watch_guard(guard.clone(), config.postgresql.data_dir.clone())
+            .map_err(|why| other(format!("cannot start a thread: {why}")))?;
         let bin_dir = Some(config.postgresql.bin_dir.as_path());
         let install = Install::find(bin_dir, Some(&config.postgresql.data_dir));
         let install = install.map_err(|why| StartError::Foreign(why.to_string()))?;

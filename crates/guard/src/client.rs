@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::Shutdown;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
@@ -17,6 +17,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::socket::{MsgFlags, send};
+use nix::sys::timerfd::TimerFd;
 
 use crate::frame::{FrameError, Frames, encode};
 use crate::version1::{self, Direction};
@@ -75,6 +76,7 @@ struct Shared {
     waiting: Mutex<Waiting>,
     /// The guard's version of the messages.
     version: AtomicU32,
+    watchdog: Mutex<Option<TimerFd>>,
 }
 
 impl Drop for Shared {
@@ -113,23 +115,32 @@ impl GuardClient {
         let (client, events) = Self::connect(fd)?;
         match client.call(Request::Hello { version: VERSION }, HELLO)? {
             Reply::Refused(why) => return Err(ConnectError::Refused(why)),
-            Reply::Status(status) => client.shared.version.store(status.version, Ordering::Relaxed),
+            Reply::Status(status) => {
+                client.shared.version.store(status.version, Ordering::Relaxed);
+                // SAFETY: the guard has passed this timer to this process, and `TAKEN` ensures that nothing else owns it.
+                let timer = status.watchdog_fd.map(|it| unsafe { TimerFd::from_raw_fd(it) });
+                timer.iter().try_for_each(close_on_exec)?;
+                *lock(&client.shared.watchdog) = timer;
+            }
             _ => {}
         }
         Ok((client, events))
     }
 
+    pub(crate) fn take_watchdog(&self) -> Option<TimerFd> {
+        lock(&self.shared.watchdog).take()
+    }
+
     /// Uses a socket whose other end is a guard.
     pub fn connect(fd: OwnedFd) -> Result<(Self, EventReceiver), ConnectError> {
-        // The agent's child processes must not keep the connection open.
-        fcntl(&fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).map_err(std::io::Error::from)?;
+        close_on_exec(&fd)?;
         let writer = UnixStream::from(fd);
         writer.set_write_timeout(Some(WRITE))?;
         let reader = writer.try_clone()?;
         let waiting = Waiting { next: 0, calls: Some(BTreeMap::new()) };
         let (writer, waiting) = (Mutex::new(writer), Mutex::new(waiting));
-        let shared = Shared { writer, waiting, version: AtomicU32::new(VERSION) };
-        let shared = Arc::new(shared);
+        let (version, watchdog) = (AtomicU32::new(VERSION), Mutex::default());
+        let shared = Arc::new(Shared { writer, waiting, version, watchdog });
         let (outbox, events) = mpsc::channel();
         let weak = Arc::downgrade(&shared);
         std::thread::Builder::new().name("guard".into()).spawn(move || {
@@ -203,6 +214,11 @@ impl GuardClient {
             GuardCallError::Gone
         })
     }
+}
+
+/// The agent's child processes must not keep the guard's descriptors open.
+fn close_on_exec(fd: impl AsFd) -> std::io::Result<()> {
+    Ok(fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).map(drop)?)
 }
 
 fn read(mut reader: UnixStream, shared: &std::sync::Weak<Shared>, events: &mpsc::Sender<Event>) {

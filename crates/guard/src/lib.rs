@@ -37,6 +37,7 @@ pub mod support;
 mod sys;
 mod version1;
 pub mod vip;
+pub mod watchdog;
 pub mod wire;
 
 pub use options::{AgentCommand, CgroupMode, EXIT_FOR_INSTALLED, GuardOptions};

@@ -1,4 +1,4 @@
-//! Kills a PostgreSQL server without the guard.
+//! Kills or suspends a PostgreSQL server without the guard.
 //!
 //! The agent does this when its guard has died or does not answer, and when a server is running
 //! that the guard has not started: such a server is never adopted, because it could be writable
@@ -68,6 +68,29 @@ pub fn kill_postgres_of(data_dir: &Path) -> Result<usize, OrphanError> {
         std::thread::sleep(PAUSE);
     }
     Ok(killed.len())
+}
+
+/// Suspends the processes of the server in `data_dir` that the guard continues: its descendants, except those of the agent.
+pub(crate) fn suspend_postgres_of(data_dir: &Path) -> Result<(), OrphanError> {
+    let read = |path: &Path, error| OrphanError::Read { path: path.to_owned(), error };
+    let data_dir_id = fs::metadata(data_dir).map_err(|error| read(data_dir, error))?;
+    let (guard, agent) = (nix::unistd::getppid().as_raw(), std::process::id().cast_signed());
+    let mut reached = std::collections::BTreeSet::new();
+    // A process can fork before its signal arrives.
+    loop {
+        let mut scan = Scan::take().map_err(|error| read(Path::new("/proc"), error))?;
+        let mut ours = scan.descendants_except(guard, &[agent]);
+        ours.sort_unstable();
+        scan.processes.retain(|pid, _| ours.binary_search(pid).is_ok());
+        let mut new = targets(&scan, data_dir, &data_dir_id);
+        new.retain(|pid| reached.insert(*pid));
+        if new.is_empty() {
+            return Ok(());
+        }
+        for pid in new {
+            let _ = kill(Pid::from_raw(pid), Signal::SIGSTOP);
+        }
+    }
 }
 
 /// Whether a server runs in `data_dir`, no matter which process has started it.

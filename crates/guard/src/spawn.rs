@@ -34,8 +34,8 @@ pub(crate) struct Program<'a> {
     /// Added to the guard's own environment.
     pub env: Vec<(OsString, OsString)>,
     pub cwd: Option<&'a Path>,
-    /// A descriptor that stays open in the program, which finds it with `HOWDAH_GUARD_FD`.
-    pub inherited_fd: Option<RawFd>,
+    /// Only the agent inherits descriptors.
+    pub inherited: Option<Inherited>,
     /// Descriptors that must not stay open in a child that hangs before exec.
     pub close: Vec<RawFd>,
     pub cgroup: Option<&'a Cgroup>,
@@ -45,6 +45,15 @@ pub(crate) struct Program<'a> {
     pub log: Option<&'a Path>,
     /// After this time, the program must not be started.
     pub not_after: Option<BootInstant>,
+}
+
+/// The descriptors that stay open in the agent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Inherited {
+    /// The agent finds it with `HOWDAH_GUARD_FD`.
+    pub link: RawFd,
+    /// The agent finds it in the guard's status.
+    pub watchdog: RawFd,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -120,12 +129,12 @@ fn environment(program: &Program<'_>) -> Vec<(OsString, OsString)> {
     let given = |name: &OsStr| program.env.iter().any(|(known, _)| known == name);
     let mut all: Vec<_> = std::env::vars_os()
         .filter(|(name, _)| name != FD_VARIABLE && !given(name))
-        // Only the agent, which inherits a file descriptor, needs the passwords of the configuration.
-        .filter(|(name, _)| program.inherited_fd.is_some() || !is_password(name))
+        // Only the agent needs the passwords of the configuration.
+        .filter(|(name, _)| program.inherited.is_some() || !is_password(name))
         .chain(program.env.iter().cloned())
         .collect();
-    if let Some(fd) = program.inherited_fd {
-        all.push((FD_VARIABLE.into(), fd.to_string().into()));
+    if let Some(inherited) = program.inherited {
+        all.push((FD_VARIABLE.into(), inherited.link.to_string().into()));
     }
     all
 }
@@ -161,7 +170,7 @@ fn prepare(program: &Program<'_>, parent: u32) -> io::Result<()> {
         std::env::set_current_dir(cwd)?;
     }
     redirect(program.log)?;
-    if let Some(fd) = program.inherited_fd {
+    for fd in program.inherited.into_iter().flat_map(|it| [it.link, it.watchdog]) {
         // SAFETY: the parent keeps this descriptor open until after the fork.
         let fd = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
         fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty()))?;

@@ -81,6 +81,7 @@ mod tests {
             last_exit: None,
             kill_path: KillPath::Subreaper,
             agent_restarts: 0,
+            watchdog_fd: None,
         });
         convert_reply(&mut reply, Direction::Sent);
         let Reply::Status(status) = reply else { panic!("{reply:?}") };

@@ -80,6 +80,8 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         has_ended: bool,
     },
+    /// The agent has suspended PostgreSQL, because the guard was late.
+    ContinueIfSupported,
     /// Removes the deadline until a newer renewal sets one. The agent sends this in maintenance
     /// mode, and when its member no longer holds the lease.
     Disarm {
@@ -257,6 +259,9 @@ pub struct Status {
     pub kill_path: KillPath,
     /// How often the agent was restarted.
     pub agent_restarts: u32,
+    /// Number of the timer's descriptor, which the agent has inherited; see [`crate::watchdog`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watchdog_fd: Option<i32>,
 }
 
 /// A deadline, with the renewal of the leader record that set it.

@@ -5,6 +5,7 @@ mod closed_ports;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +40,14 @@ pub fn start(node: &Arc<NodeHandle>, guard: GuardClient) -> watch::Sender<Suppor
     node.tasks.spawn("end of the leader", input.clone(), withdraw_after_end);
     node.tasks.spawn("withdrawals", input, withdraw);
     sender
+}
+
+/// Suspends PostgreSQL whenever the guard is too late for that.
+pub fn watch_guard(guard: GuardClient, data_dir: PathBuf) -> std::io::Result<()> {
+    howdah_guard::watchdog::start(guard, data_dir, |result| match result {
+        Ok(()) => tracing::warn!("the guard is late, so the agent has suspended PostgreSQL"),
+        Err(why) => tracing::error!(%why, "the guard is late, and PostgreSQL cannot be suspended"),
+    })
 }
 
 async fn ask(guard: &GuardClient, request: Request) -> Result<Reply, String> {

@@ -64,7 +64,11 @@ impl Guard {
     pub(super) fn enforce(&mut self, epoch: Epoch, seen: u64, terms: Terms) -> Result<(), Refusal> {
         self.lease.authority(epoch, Reading::take())?;
         self.keep_used_pages();
-        self.support.enforce(self.lease.armed().ok_or(Refusal::NotArmed)?, seen, terms, boot_now())
+        let armed = self.lease.armed().ok_or(Refusal::NotArmed)?;
+        self.support.enforce(armed, seen, terms, boot_now())?;
+        // Sets the watchdog before the agent proposes the terms.
+        self.check_support();
+        Ok(())
     }
 
     /// Whether an action that needs the lease is permitted now. Call it immediately before the effect.
@@ -113,17 +117,32 @@ impl Guard {
     pub(super) fn check_support(&mut self) {
         let primary =
             self.postmaster.as_ref().filter(|_| self.killing.is_none() && self.enforces_deadline);
-        match self.support.update_suspension(primary.and_then(|it| it.authority), boot_now()) {
-            Some(true) => {
-                self.signal_all(Signal::SIGSTOP);
-                self.release_vip();
-                log!("too few supporters answer, so PostgreSQL is suspended");
-            }
-            Some(false) => {
-                self.signal_all(Signal::SIGCONT);
-                log!("PostgreSQL has support again, and continues");
-            }
-            None => {}
+        let epoch = primary.and_then(|it| it.authority);
+        let change = self.support.update_suspension(epoch, boot_now());
+        if change == Some(true) {
+            self.signal_all(Signal::SIGSTOP);
+            self.release_vip();
+            log!("too few supporters answer, so PostgreSQL is suspended");
+        }
+        // The watchdog is set during all the time in which PostgreSQL can run.
+        let end = epoch.and_then(|it| self.support.ends_at(it));
+        self.watchdog.set(end.filter(|_| !self.support.is_suspended()), boot_now());
+        if change == Some(false) {
+            self.signal_all(Signal::SIGCONT);
+            log!("PostgreSQL has support again, and continues");
+        }
+    }
+
+    /// Undoes a suspension by the agent, unless the guard's own has replaced it.
+    pub(super) fn continue_if_supported(&mut self) {
+        let Ok(scan) = self.scan() else {
+            log!("cannot list processes, which may be suspended; PostgreSQL is killed");
+            return self.kill_postgres(KillReason::Shutdown, boot_now());
+        };
+        self.check_deadline();
+        if !self.support.is_suspended() && self.killing.is_none() {
+            let processes = scan.descendants_except(self.own_pid(), &self.excluded_from_kill());
+            processes.into_iter().for_each(|pid| send(pid, Signal::SIGCONT));
         }
     }
 

@@ -15,7 +15,7 @@ use super::link::Link;
 use crate::clock::boot_now;
 use crate::log::log;
 use crate::options::EXIT_FOR_INSTALLED;
-use crate::spawn::{Program, spawn};
+use crate::spawn::{Inherited, Program, spawn};
 use crate::vip::VipProcess;
 use crate::wire::LastExit;
 
@@ -190,6 +190,10 @@ impl Guard {
         self.link = None;
         self.agent = Agent::Dead { restart: None, clean_scans: 0, why: None };
         self.kill_helpers();
+        // The agent may have suspended PostgreSQL, and ended before it could say so.
+        if self.watchdog.take_was_set() {
+            self.continue_if_supported();
+        }
         if self.shuts_down_after_agent(code) {
             return;
         }
@@ -295,7 +299,7 @@ impl Guard {
             args: self.command.args.iter().map(|arg| arg.as_os_str()).collect(),
             env: Vec::new(),
             cwd: None,
-            inherited_fd: Some(theirs.as_raw_fd()),
+            inherited: Some(Inherited { link: theirs.as_raw_fd(), watchdog: self.watchdog.raw() }),
             close: vec![link.raw()],
             cgroup: None,
             // The agent outlives the guard, to kill what the guard could not.

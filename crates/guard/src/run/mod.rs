@@ -35,6 +35,7 @@ use crate::options::{AgentCommand, GuardOptions};
 use crate::procfs::Scan;
 use crate::support::Support;
 use crate::vip::VipProcess;
+use crate::watchdog::Watchdog;
 use crate::wire::{Event, FromGuard, KillPath, LastExit, Postmaster, Refusal, Reply};
 use address::Address;
 use beats::Beats;
@@ -109,6 +110,7 @@ struct Guard {
     lease: Lease,
     support: Support,
     beats: Beats,
+    watchdog: Watchdog,
     /// Only fault injection makes this false.
     enforces_deadline: bool,
     agent: Agent,

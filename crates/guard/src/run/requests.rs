@@ -72,6 +72,10 @@ impl Guard {
                 let withdrawn = self.support.withdraw(epoch, renewals, has_ended, boot_now());
                 withdrawn.map_or_else(Reply::Refused, |()| Reply::Status(self.status()))
             }
+            Request::ContinueIfSupported => {
+                self.continue_if_supported();
+                Reply::Done
+            }
             Request::Disarm { epoch, renewals, lease_lost } => {
                 done(self.disarm(epoch, renewals, lease_lost))
             }
@@ -118,6 +122,7 @@ impl Guard {
             last_exit: self.last_exit.clone(),
             kill_path: self.kill_path(),
             agent_restarts: self.restarts,
+            watchdog_fd: Some(self.watchdog.raw()),
         }
     }
 
@@ -206,7 +211,7 @@ impl Guard {
             args: start.args.iter().map(OsStr::new).collect(),
             env: env.map(|(name, value)| (name.into(), value.into())).collect(),
             cwd: Some(&start.cwd),
-            inherited_fd: None,
+            inherited: None,
             close: self.link.iter().map(|link| link.raw()).collect(),
             cgroup: self.cgroup.as_ref(),
             death_signal: Some(Signal::SIGQUIT),

@@ -21,6 +21,7 @@ use crate::log::{self, log};
 use crate::options::{AgentCommand, CgroupMode, GuardOptions};
 use crate::sys;
 use crate::vip::VipProcess;
+use crate::watchdog::Watchdog;
 
 /// The kernel should kill the guard and the agent last when memory is short.
 const OOM_SCORE: &str = "-900";
@@ -77,6 +78,7 @@ pub(super) fn prepare(options: GuardOptions, command: AgentCommand) -> Result<Gu
         lease: Lease::new(),
         support: Default::default(),
         beats: Default::default(),
+        watchdog: Watchdog::new().or_else(system("create a timer for the agent"))?,
         enforces_deadline: crate::fault_injection::enforces_deadline(),
         agent: Agent::new(),
         restarts: 0,

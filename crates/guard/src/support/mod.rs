@@ -79,11 +79,12 @@ impl Support {
 
     /// Whether the primary of this epoch may run now.
     pub fn permits(&self, epoch: Epoch, now: BootInstant) -> Result<(), Refusal> {
-        self.backing
-            .ends_at(epoch)
-            .is_none_or(|end| now < end)
-            .then_some(())
-            .ok_or(Refusal::NoSupport)
+        self.ends_at(epoch).is_none_or(|end| now < end).then_some(()).ok_or(Refusal::NoSupport)
+    }
+
+    /// See [`Backing::ends_at`].
+    pub fn ends_at(&self, epoch: Epoch) -> Option<BootInstant> {
+        self.backing.ends_at(epoch)
     }
 
     /// Returns whether PostgreSQL is to be suspended, if this has changed. `primary` is the epoch of the running primary.
