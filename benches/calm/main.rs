@@ -22,8 +22,8 @@ use tokio::time::sleep;
 const STALL: Duration = Duration::from_millis(400);
 /// The duration of each disturbance of the network.
 const LOSS: Duration = Duration::from_secs(15);
-const LOSE_BEATS: &str = "add table ip loss; add chain ip loss all { type filter hook forward priority 0; }; \
-                          add rule ip loss all meta l4proto udp numgen random mod 100 < 20 drop";
+const LOSE_BEATS: &str = "add table ip loss; add chain ip loss beats { type filter hook forward priority 0; }; \
+                          add rule ip loss beats meta l4proto udp numgen random mod 100 < 20 counter drop";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Disturbance {
@@ -35,14 +35,14 @@ enum Disturbance {
 
 async fn disturb(cluster: &Cluster, net: &Net, index: usize, how: Disturbance) -> Result<()> {
     let member = &cluster.members[index];
-    let nft =
-        |rules| printed(net::command(Some(&net.router()), "/usr/sbin/nft").arg(rules)).map(drop);
+    let nft = |rules| printed(net::command(Some(&net.router()), "/usr/sbin/nft").arg(rules));
     match how {
         Disturbance::Stall => suspend(&tree_pids(member.guard()?), STALL).await,
         Disturbance::LostBeats => {
             nft(LOSE_BEATS)?;
             sleep(LOSS).await;
-            nft("delete table ip loss")
+            ensure!(!nft("list table ip loss")?.contains("packets 0 "), "no beat was lost");
+            nft("delete table ip loss").map(drop)
         }
         Disturbance::BlockedUdp => {
             let beats = Blackhole::of_beats(net, u16::try_from(index + 1)?);
