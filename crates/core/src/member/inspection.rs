@@ -106,3 +106,31 @@ impl Member {
         };
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::member::Config;
+    use crate::member::host::Adopted;
+    use crate::{BootInstant, Incarnation, NodeId, Settings};
+
+    #[test]
+    fn no_server_starts_after_a_provisional_inspection() {
+        for is_provisional in [false, true] {
+            let config = Config {
+                me: "a".into(),
+                node_id: NodeId(1),
+                control_address: String::new(),
+                timings: Settings::default().timings(),
+                members_expected: 1,
+            };
+            let adopted =
+                Adopted { incarnation: Incarnation(1), identity: Default::default(), server: None };
+            let mut member = Member::new(config, &adopted, 1, BootInstant(1));
+            let data = ClusterData { is_provisional, ..ClusterData::default() };
+            member.inspected(Ok(Some(DataView::Cluster(data))));
+            assert_eq!(member.inspect_before(&Action::StartIsolated), is_provisional);
+            assert_eq!(member.runs(Purpose::Inspection), is_provisional);
+        }
+    }
+}
