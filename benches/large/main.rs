@@ -94,8 +94,16 @@ async fn main() -> Result<ExitCode> {
         many + 10
     );
     let dcs = Options::with_early_elections("on", false).and(&limits).dcs;
-    let options =
-        Options { members, ttl: 15, has_small_servers: true, dcs, ..Options::of_new_cluster() };
+    // Each copy of the data ends a segment of WAL, which all standbys then receive and keep.
+    let extra = "  initdb: [data-checksums, { wal-segsize: 1 }]\n".to_owned();
+    let options = Options {
+        members,
+        ttl: 15,
+        has_small_servers: true,
+        dcs,
+        extra,
+        ..Options::of_new_cluster()
+    };
     let mut cluster = Cluster::in_network("large", options, &net)?;
     grow(&mut cluster, few).await?;
     let small = measure(&cluster, few, time).await?;
