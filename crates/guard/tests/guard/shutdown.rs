@@ -142,18 +142,19 @@ pub fn broken_connection_ends_only_the_agent() {
 pub fn hanging_agent_is_replaced() {
     let mut member = Member::new("short-timeout");
     let postmaster = member.start_busy();
-    let first = member.agent_pid();
+    // The agent sends no request while PostgreSQL starts, so it may have been replaced already.
+    let (restarts, first) = (member.status().agent_restarts, member.agent_pid());
     // An agent that sends requests is not killed, even after its timeout has passed.
     let began = std::time::Instant::now();
     until("four seconds of requests", || {
-        assert_eq!(member.status().agent_restarts, 0);
+        assert_eq!(member.status().agent_restarts, restarts);
         (began.elapsed() > Duration::from_secs(4)).then_some(())
     });
     signal(first, Signal::SIGSTOP);
     let second = member.next_agent(first);
     assert_ne!(first, second);
     assert!(member.log().contains("it hangs and is killed"), "{}", member.log());
-    assert_eq!(member.status().agent_restarts, 1);
+    assert_eq!(member.status().agent_restarts, restarts + 1);
     // This does not affect PostgreSQL.
     assert!(is_alive(postmaster));
 }
