@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use howdah_core::{Epoch, Reason};
 use howdah_pki::{CertificateAuthority, Role};
 use howdah_rpc::access::Access;
 use howdah_rpc::control::control_client::ControlClient;
@@ -355,6 +356,10 @@ impl Cluster {
             let status = self.status_of(leader).await?;
             // After the death of an agent, the next one continues its switchover.
             ensure!(status.switchover.is_none(), "a switchover is pending");
+            // It may not know of the switchover until it has applied a renewal of its own.
+            let of_new_agent = [Reason::Probing, Reason::AwaitsRenewal(Epoch(status.epoch))];
+            let is_new = of_new_agent.iter().any(|it| it.to_string() == status.reason);
+            ensure!(!is_new, "the leader is {}", status.reason);
             for member in &status.members {
                 let streams = member.name == status.leader || member.state == "streaming";
                 ensure!(streams, "{} is {}: {}", member.name, member.state, member.reason);
