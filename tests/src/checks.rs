@@ -1,12 +1,14 @@
 //! Compares the acknowledgements of the writers with the data, and waits for acknowledgements.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::ClusterStatus;
 
 use crate::cluster::Cluster;
+use crate::process::KillOnDrop;
 use crate::test_env::wait_for;
 use crate::writer::{Ack, LIST, Writer, longest_gap};
 
@@ -161,4 +163,18 @@ pub async fn supported_leader(cluster: &Cluster) -> Result<usize> {
         cluster.index(&status.leader)
     })
     .await
+}
+
+/// Opens `count` sessions of a client on a member. Those beyond `max_connections` fail.
+pub fn open_sessions(cluster: &Cluster, index: usize, count: usize) -> Result<Vec<KillOnDrop>> {
+    let member = &cluster.members[index];
+    let dsn = format!("host={} port={} user=tester dbname=postgres", member.host, member.pg_port);
+    let open = |_| {
+        let mut psql = Command::new(cluster.test_env.bin_dir.join("psql"));
+        psql.args(["-X", "-q", "-d", &dsn, "-c", "SELECT pg_sleep(120)"]);
+        psql.env("PGPASSWORD", crate::cluster::PASSWORD);
+        psql.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        psql.spawn().map(KillOnDrop).context("psql")
+    };
+    (0..count).map(open).collect()
 }

@@ -2,12 +2,12 @@
 //! Each must be reported with a remedy, and must not cause an unnecessary failover.
 
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::FailoverRequest;
-use howdah_tests::checks::{lost, start_writer, wait_for_ack_after};
+use howdah_tests::checks::{lost, open_sessions, start_writer, wait_for_ack_after};
 use howdah_tests::process::KillOnDrop;
 use howdah_tests::{Cluster, Disks, Options, Volume, skip, wait_for};
 use nix::sys::signal::Signal;
@@ -165,33 +165,13 @@ async fn wrong_owner_of_the_data_is_reported_and_wrong_mode_is_corrected() -> Re
     cluster.check_logs()
 }
 
-/// Opens `count` sessions on the leader. Those beyond `max_connections` fail.
-fn clients(cluster: &Cluster, leader: usize, count: usize) -> Result<Vec<KillOnDrop>> {
-    let member = &cluster.members[leader];
-    let psql = cluster.test_env.bin_dir.join("psql");
-    let sessions = (0..count).map(|_| {
-        let dsn =
-            format!("host={} port={} user=tester dbname=postgres", member.host, member.pg_port);
-        Command::new(&psql)
-            .args(["-X", "-q", "-d", &dsn, "-c", "SELECT pg_sleep(120)"])
-            .env("PGPASSWORD", howdah_tests::cluster::PASSWORD)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .map(KillOnDrop)
-            .context("psql")
-    });
-    sessions.collect()
-}
-
 #[tokio::test]
 async fn exhausted_connections_and_locked_catalogs_cause_no_restart() -> Result<()> {
     let cluster = Cluster::healthy("connections", Options::default()).await?;
     let leader = cluster.leader().await?;
     let postmaster = cluster.members[leader].postmaster()?;
     {
-        let _clients = clients(&cluster, leader, 60)?;
+        let _clients = open_sessions(&cluster, leader, 60)?;
         let problem = cluster.wait_for_problem(leader, "clients use", SOON).await?;
         ensure!(problem.contains("max_connections"), "{problem}");
         check_leader_stays(&cluster, leader, Duration::from_secs(11)).await?;

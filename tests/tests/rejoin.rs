@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::{FailoverRequest, LostRequest};
+use howdah_tests::checks::open_sessions;
 use howdah_tests::process::KillOnDrop;
 use howdah_tests::{Cluster, Member, Options, wait_for};
 use nix::sys::signal::Signal;
@@ -20,7 +21,9 @@ async fn diverge(cluster: &mut Cluster) -> Result<(usize, usize)> {
     for pid in cluster.members[old].psql("SELECT pid FROM pg_stat_replication")?.lines() {
         cluster.members[old].signal(pid.parse()?, Signal::SIGSTOP)?;
     }
-    cluster.members[old].psql("INSERT INTO t SELECT generate_series(900000, 901000)")?;
+    cluster.members[old].psql(
+        "SET synchronous_commit = local; INSERT INTO t SELECT generate_series(900000, 901000)",
+    )?;
     cluster.members[old].kill_processes();
     let new = cluster.other_leader(old, Duration::from_secs(30)).await?;
     Ok((old, new))
@@ -58,6 +61,27 @@ async fn diverged_leader_is_rewound_and_its_diverged_wal_is_saved() -> Result<()
     ensure!(log.contains("rewinding to"), "the old leader was not rewound");
     let mut kept = std::fs::read_dir(cluster.members[old].data.with_extension("kept-log"))?;
     ensure!(kept.next().is_some(), "PostgreSQL's log from before the rewind was not kept");
+    check_lost_commit(&cluster, old).await?;
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn diverged_member_rejoins_while_clients_wait_for_it_on_all_connections() -> Result<()> {
+    let mut cluster = Cluster::healthy("rewind-full", Options::synchronous("quorum", true)).await?;
+    let leader = cluster.leader().await?;
+    let standbys: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
+    cluster.wait_for_sync_standbys(&standbys, SETTLE).await?;
+    let (old, new) = diverge(&mut cluster).await?;
+    let third = 3 - old - new;
+    cluster.fence_via(new, &cluster.members[third].name, true).await?;
+    let _clients = open_sessions(&cluster, new, 60)?;
+    cluster.wait_for_problem(new, "clients use", SETTLE).await?;
+    cluster.start(old)?;
+    cluster.wait_for_sync_standbys(&[old], SETTLE).await?;
+    cluster.members[new].psql("INSERT INTO t VALUES (1)")?;
+    // Later versions reserve connections for the rewind role.
+    let must_copy = cluster.members[new].psql("SHOW server_version_num")?.parse::<u32>()? < 160_000;
+    ensure!(cluster.members[old].log().contains("no connection for the rewind role") == must_copy);
     check_lost_commit(&cluster, old).await?;
     cluster.check_logs()
 }

@@ -170,6 +170,8 @@ pub struct Timings {
     pub standbys_absent: Duration,
     /// The leader releases the lease if standbys are ready, but none has connected for this time.
     pub standbys_cannot_connect: Duration,
+    /// When commits have waited for this time, a member whose rewind gets no connection copies the data instead.
+    pub full_leader: Duration,
 
     // PostgreSQL
     /// The interval between probes.
@@ -290,6 +292,7 @@ impl Timings {
             standbys_reconnect: ttl,
             standbys_absent: ttl * 2 / 5,
             standbys_cannot_connect: ttl,
+            full_leader: ttl * 3,
             probe_every: ttl / 10,
             probe_timeout: (ttl / 2).max(ms(1000)),
             checkpoint_login: ttl,

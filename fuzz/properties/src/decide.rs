@@ -193,6 +193,7 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
         inspected_in: situation.state.bootstrap.attempt().filter(|_| draw.flag()),
         promoted_by_hand: draw.byte().is_multiple_of(8).then_some(Timeline(2)),
         useless_copies: (0..draw.byte() % 5).map(|_| instant(draw)).collect(),
+        leader_is_full: draw.flag(),
     }
 }
 

@@ -51,7 +51,10 @@ async fn carry_out(context: &Context, request: Request) -> Result<Answer, Reques
         context.metrics.renewals.observe(clock::boot().since(began));
     }
     tracing::trace!(took = ?clock::boot().since(began), ?request, "request ended");
-    result
+    match result {
+        Err(RequestError::SourceIsFull(why)) => Ok(Answer::SourceIsFull(Diagnostic(why))),
+        other => other,
+    }
 }
 
 async fn run(context: &Context, request: Request) -> Result<Answer, RequestError> {

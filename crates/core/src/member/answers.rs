@@ -74,6 +74,11 @@ impl Member {
         if let Request::HandOver { must_stop, .. } = &mut request {
             *must_stop = self.must_stop();
         }
+        if let Request::CompareWal { .. } | Request::PrepareRewind { .. } | Request::Copy { .. } =
+            request
+        {
+            self.postgres.copies.leader_is_full = false;
+        }
         if let Some(task) = self.tasks.get_mut(&id) {
             task.asked = Some(request.clone());
         }
@@ -239,6 +244,10 @@ impl Member {
                 return self.compared(id, &source, fork, same);
             }
             (_, Answer::MissingWal(end)) => return self.choose_start(id, end),
+            (_, Answer::SourceIsFull(why)) => {
+                self.postgres.copies.leader_is_full = true;
+                return Err(why);
+            }
             (_, Answer::CopyBroke(why)) => {
                 self.postgres.copies.useless.push(now);
                 return Err(why);

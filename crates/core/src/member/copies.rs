@@ -13,6 +13,8 @@ pub(super) struct Copies {
     pub failed: u32,
     /// See `LocalView::useless_copies`.
     pub useless: Vec<BootInstant>,
+    /// See `LocalView::leader_is_full`.
+    pub leader_is_full: bool,
 }
 
 impl Copies {

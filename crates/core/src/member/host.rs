@@ -349,6 +349,8 @@ pub enum Answer {
     MissingWal(Option<Lsn>),
     /// `None` if the WAL to be compared no longer exists on one of the two members.
     SameWal(Option<bool>),
+    /// A comparison or a rewind has failed, because its source has no free connection.
+    SourceIsFull(Diagnostic),
     Copied {
         /// All WAL that only this member has was saved.
         wal_saved: bool,

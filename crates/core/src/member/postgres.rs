@@ -359,6 +359,7 @@ impl Postgres {
             upstream_failed: self.upstream_failed,
             gives_up: self.gives_up.clone(),
             useless_copies: self.copies.useless.clone(),
+            leader_is_full: self.copies.leader_is_full,
             reinit: self.reinit,
             restart: self.restart,
             restart_due: self.server.restart_due,

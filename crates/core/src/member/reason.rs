@@ -28,10 +28,13 @@ pub enum CloneCause {
     WalRemoved { from: Lsn },
     /// PostgreSQL reports this about the leader's WAL.
     WalDoesNotFit(Diagnostic),
+    /// A rewind or a comparison of the WAL gets no connection, and the leader's commits wait for a standby.
+    LeaderIsFull,
 }
 
 levels!(enum CloneCause {
     V0_2_0: [Damaged, UnreadableWal, CannotRewind, WalRemoved, WalDoesNotFit],
+    V0_3_0: [LeaderIsFull],
 });
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

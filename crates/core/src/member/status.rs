@@ -112,6 +112,7 @@ impl Member {
             checkpointed: local.checkpointed,
             stopping,
             oldest_wal: None,
+            commits_waited: self.waiting_commits().map(|(_, waited)| waited).unwrap_or_default(),
             history: match self.postgres.cluster().filter(|_| is_new) {
                 Some(data) => newest_ancestors(&data.history).to_vec(),
                 None => Vec::new(),

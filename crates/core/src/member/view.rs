@@ -119,6 +119,8 @@ pub struct LocalView {
     pub gives_up: Option<(Epoch, ReleaseReason)>,
     /// When each copy of this epoch ended that has not led to streaming, although it put load on the leader.
     pub useless_copies: Vec<BootInstant>,
+    /// The last attempt to compare or rewind the data got no connection to the leader, and no copy has begun since.
+    pub leader_is_full: bool,
     /// An operator has requested a new copy of the data.
     pub reinit: bool,
     /// An operator has requested a restart of PostgreSQL, and it has not started again yet.
@@ -362,6 +364,8 @@ pub struct PeerView {
     pub stopping: bool,
     /// On a primary: the oldest WAL that it still has.
     pub oldest_wal: Option<Lsn>,
+    /// On a primary: how long its commits have been waiting, because too few standbys stream.
+    pub commits_waited: Duration,
     /// Until the cluster has its first data: the newest timelines from which the timeline of `position` descends.
     pub history: Vec<HistoryEntry>,
     /// Until the cluster has its first data: the last server that used the data was not in recovery.

@@ -16,6 +16,9 @@ impl Display for CloneCause {
             Self::CannotRewind { fork } => {
                 write!(f, "the data has diverged at {fork}, and pg_rewind cannot be used")
             }
+            Self::LeaderIsFull => f.write_str(
+                "the leader's commits wait for a standby, and its clients leave no connection for the rewind role",
+            ),
             Self::WalRemoved { from } => write!(f, "the leader no longer has the WAL from {from}"),
             Self::WalDoesNotFit(cause) => {
                 write!(f, "the leader's WAL does not continue the local data ({cause})")

@@ -37,6 +37,7 @@ pub async fn compare(
     let ended = |&(timeline, end): &(_, Option<_>)| Some(HistoryEntry { timeline, end: end? });
     let history: Vec<HistoryEntry> = chain.iter().filter_map(ended).collect();
     let (_, password) = postgres.passwords()?;
-    let leader = rewind::connect(&rewind_source(postgres, source)?, &password, LIMIT).await?;
+    let leader = rewind::connect(&rewind_source(postgres, source)?, &password, LIMIT).await;
+    let leader = leader.map_err(RequestError::of_source)?;
     Ok(Answer::SameWal(sample.matches(&own, &leader, &history, *newest).await?))
 }

@@ -308,7 +308,8 @@ async fn check_source(
     source: &clone::Source,
 ) -> Result<&'static str, RequestError> {
     let (_, password) = postgres.passwords()?;
-    let check = rewind::check_source(source, &password, Duration::from_secs(5)).await?;
+    let check = rewind::check_source(source, &password, Duration::from_secs(5)).await;
+    let check = check.map_err(RequestError::of_source)?;
     if check.in_recovery {
         return Err(RequestError::Failed("the source of the rewind is in recovery".into()));
     }

@@ -3,8 +3,8 @@
 //! Diverged data is rewound or replaced before it follows a leader (rule S10). An unfinished copy and data with an
 //! unfinished rewind are never started. A member follows only a leader whose timeline is recorded.
 //!
-//! Data is replaced only if there is evidence that it cannot be used. A failure is not sufficient: its cause may be
-//! a setting, a password or a full disk, and a copy would not help.
+//! Data is replaced only if there is evidence that it cannot be used, or that only a copy can end an outage. A failure is
+//! not sufficient: its cause may be a setting, a password or a full disk, and a copy would not help.
 
 use std::time::Duration;
 
@@ -146,7 +146,17 @@ fn rewind(view: &View<'_>, data: &ClusterData, record: &LeaderRecord, fork: Posi
         return Decision::wait(Reason::RewindAwaits(source));
     }
     let action = Action::Rewind { source, epoch: record.epoch, fork };
-    view.unless_failed(Job::Rewind, Decision::act(action, Reason::Rewinds(fork)))
+    let rewind = Decision::act(action, Reason::Rewinds(fork));
+    view.unless_failed(Job::Rewind, copy_if_locked_out(view, record).unwrap_or(rewind))
+}
+
+/// Clients whose commits wait for a standby keep their connections, so the member would wait for one for ever. A copy
+/// uses a WAL sender instead, which `max_connections` does not limit.
+fn copy_if_locked_out(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
+    let has_waited = primary_status(view, record)?.commits_waited >= view.timings.full_leader;
+    let can_help = view.state.members.get(&view.me).is_some_and(|me| !me.tags.nosync);
+    (view.local.leader_is_full && has_waited && can_help)
+        .then(|| clone_because(view, CloneCause::LeaderIsFull))
 }
 
 fn running(
@@ -179,8 +189,8 @@ fn running(
         WalSource::Leader => Reason::Follows(leader.clone()),
         other => activity(other, false, &leader),
     };
-    let follow = Action::Follow { leader, epoch: record.epoch, source };
-    view.unless_failed(Job::Follow, Decision::act(follow, reason))
+    let follow = Decision::act(Action::Follow { leader, epoch: record.epoch, source }, reason);
+    view.unless_failed(Job::Follow, copy_if_locked_out(view, record).unwrap_or(follow))
 }
 
 fn activity(source: &WalSource, streaming: bool, leader: &MemberName) -> Reason {

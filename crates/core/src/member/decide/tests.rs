@@ -108,3 +108,24 @@ fn only_a_leader_that_serves_under_a_deadline_names_supporters() {
     state.leader.as_mut().unwrap().paused = true;
     assert!(!names_supporters(&state, |_| {}), "the renewal that ends maintenance mode");
 }
+
+#[test]
+fn a_member_that_gets_no_connection_copies_only_if_commits_have_waited_for_it() {
+    let mut state = state();
+    state.members.insert("n2".into(), Default::default());
+    let copies = |state: &ClusterState, leader_is_full, seconds| {
+        let standby =
+            RunningPg { in_recovery: true, timeline: Timeline(1), ..RunningPg::default() };
+        let mut view = view(state, "n2", PgView::Running(standby));
+        view.local.leader_is_full = leader_is_full;
+        let commits_waited = Duration::from_secs(seconds);
+        let leader =
+            PeerView { running: true, checkpointed: true, commits_waited, ..PeerView::default() };
+        view.peers.insert("n1".into(), leader);
+        matches!(decide(&view).actions[..], [Action::Clone { .. }])
+    };
+    assert!(copies(&state, true, 15));
+    assert!(!copies(&state, true, 14) && !copies(&state, false, 15));
+    state.members.get_mut(&"n2".into()).unwrap().tags.nosync = true;
+    assert!(!copies(&state, true, 15));
+}

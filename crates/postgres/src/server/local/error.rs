@@ -14,6 +14,9 @@ pub enum RequestError {
     /// PostgreSQL or the guard has answered, and has refused the request.
     #[error("{0}")]
     Refused(String),
+    /// The server of another member has no free connection for the rewind role.
+    #[error("{0}")]
+    SourceIsFull(String),
     /// There was no answer in time. The request may have taken effect, or may do so later.
     #[error("{0}")]
     Unknown(String),
@@ -23,6 +26,14 @@ pub enum RequestError {
 }
 
 impl RequestError {
+    /// The error for a session with the server of another member.
+    pub(crate) fn of_source(error: SessionError) -> Self {
+        match error {
+            SessionError::TooManyClients(_) => Self::SourceIsFull(error.to_string()),
+            other => other.into(),
+        }
+    }
+
     /// The error for a reply of the guard other than the expected one.
     pub(super) fn of_reply(reply: Reply) -> Self {
         match reply {
