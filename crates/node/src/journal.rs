@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::command::{RecordIncident, RecordPresence};
+use howdah_core::event::EventDetail;
 use howdah_core::incident::Incident;
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::ClusterView;
 use howdah_core::report::ProblemKind;
-use howdah_core::{BootInstant, Command, Problem, WallTime, level};
+use howdah_core::{BootInstant, ClusterState, Command, Problem, WallTime, level};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -79,19 +80,29 @@ impl NodeHandle {
         if command.required_level() > self.state().feature_level {
             return;
         }
-        // Only incidents would be recorded twice.
-        let may_repeat = !matches!(command, Command::RecordIncident(_));
         tokio::spawn(timeout(WAIT_LIMIT, async move {
             loop {
                 node.until(|view| view.raft.quorum.then_some(())).await;
+                if has_incident(&node.state(), &command) {
+                    return;
+                }
                 match node.propose(command.clone(), Proposer::Member, PROPOSAL_LIMIT).await {
-                    Err(NotApplied::Log(_)) if may_repeat => sleep(CHECK_INTERVAL).await,
+                    Err(NotApplied::Log(_)) => sleep(CHECK_INTERVAL).await,
                     Err(why) => return tracing::debug!(%why, "cannot record an event"),
                     Ok(_) => return,
                 }
             }
         }));
     }
+}
+
+/// A proposal whose result is unknown is repeated. Unlike the other commands, an incident would then be recorded twice.
+fn has_incident(state: &ClusterState, command: &Command) -> bool {
+    let Command::RecordIncident(RecordIncident { member, incident, at }) = command else {
+        return false;
+    };
+    let detail = EventDetail::Incident(incident.clone());
+    state.events.iter().any(|it| it.member == *member && it.at == *at && it.detail == detail)
 }
 
 /// While this member leads, it keeps the list of absent members in the log equal to what it sees.
@@ -129,4 +140,24 @@ fn presence_change(view: &ClusterView<'_>, is_new: bool) -> Option<RecordPresenc
             at: now - age.unwrap_or_default(),
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use howdah_core::{Epoch, Event};
+
+    use super::*;
+
+    #[test]
+    fn an_incident_is_proposed_again_only_if_the_log_lacks_it() {
+        let (incident, at) = (Incident::LeaseExpired, WallTime(7));
+        let detail = EventDetail::Incident(incident.clone());
+        let event = Event { index: 1, at, epoch: Epoch(1), member: "n1".into(), detail };
+        let state = ClusterState { events: [event].into(), ..ClusterState::default() };
+        for (member, at, is_known) in [("n1", 7, true), ("n1", 8, false), ("n2", 7, false)] {
+            let (member, incident, at) = (member.into(), incident.clone(), WallTime(at));
+            let command = RecordIncident { member, incident, at }.into();
+            assert_eq!(has_incident(&state, &command), is_known);
+        }
+    }
 }
