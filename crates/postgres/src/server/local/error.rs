@@ -14,7 +14,7 @@ pub enum RequestError {
     /// PostgreSQL or the guard has answered, and has refused the request.
     #[error("{0}")]
     Refused(String),
-    /// The server of another member has no free connection for the rewind role.
+    /// The leader has no free connection for the rewind role.
     #[error("{0}")]
     SourceIsFull(String),
     /// There was no answer in time. The request may have taken effect, or may do so later.
@@ -26,10 +26,12 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// The error for a session with the server of another member.
+    /// The error for a session with the leader, as the source of a rewind or a comparison.
     pub(crate) fn of_source(error: SessionError) -> Self {
         match error {
-            SessionError::TooManyClients(_) => Self::SourceIsFull(error.to_string()),
+            SessionError::TooManyClients(_) => {
+                Self::SourceIsFull(format!("on the leader, {error}"))
+            }
             other => other.into(),
         }
     }
