@@ -7,7 +7,7 @@
 //! with its 95 % bootstrap interval. The exit code is 1 if the upper end of the interval reaches
 //! the limit.
 //!
-//! `COMMIT_RUNS` (7) sets the number of runs, `COMMIT_SECONDS` (30) the duration of each of their
+//! `COMMIT_RUNS` (60) sets the number of runs, `COMMIT_SECONDS` (2) the duration of each of their
 //! two measurements.
 
 use std::path::{Path, PathBuf};
@@ -29,8 +29,8 @@ fn main() -> Result<ExitCode> {
     if !is_started_by_cargo_bench() {
         return Ok(ExitCode::SUCCESS);
     }
-    let runs = number_from_env("COMMIT_RUNS", 7)?;
-    let seconds = number_from_env("COMMIT_SECONDS", 30)?;
+    let runs = number_from_env("COMMIT_RUNS", 60)?;
+    let seconds = number_from_env("COMMIT_SECONDS", 2)?;
     let dir = tempfile::Builder::new().prefix("commit-").tempdir_in("/var/tmp")?;
     let demo = Demo::start(&["--synchronous-mode", "quorum"])?;
     let client = Client::new(&demo, dir.path())?;
