@@ -2,7 +2,7 @@
 //!
 //! Each system has three servers in network namespaces, of which one standby confirms each commit. Each of the `RUNS` (5)
 //! creates a cluster, and injects each fault once. `SYSTEMS` and `FAULTS` select those whose names contain one of their
-//! words. The exit code is 1 if Howdah loses a write, has two primaries, does not recover, or misses a goal.
+//! words. The exit code is 1 if Howdah loses a write, has two primaries, does not recover, or exceeds a limit.
 
 mod auto_failover;
 mod by_hand;
@@ -67,5 +67,5 @@ fn main() -> Result<ExitCode> {
     measure::<patroni::Patroni<true>>(runs, &mut results);
     measure::<auto_failover::AutoFailover>(runs, &mut results);
     results.print();
-    Ok(if results.check_goals() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if results.check_limits() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

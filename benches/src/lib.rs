@@ -1,6 +1,7 @@
 //! Functions that the benchmarks share. Each benchmark is a program of its own.
 
 pub mod demo;
+pub mod limit;
 pub mod usage;
 
 use std::path::PathBuf;
