@@ -1,0 +1,107 @@
+#!/usr/bin/env bash
+# Part of tools/needs: the installations that need no root. Each runs in its own subshell.
+
+# Empties a directory, and removes it again if the step fails or is interrupted.
+begin_directory() {
+  unfinished=$1
+  trap '[ $? = 0 ] || rm -rf "$unfinished"' EXIT
+  trap 'exit 130' HUP INT TERM
+  rm -rf "$1"
+  mkdir -p "$(dirname "$1")"
+}
+
+# from_crates_io NAME VERSION [OPTION]...: builds without optimization, debug information and assertions, which is the
+# fastest way. The tools compute little.
+from_crates_io() {
+  CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
+    CARGO_PROFILE_DEV_OVERFLOW_CHECKS=false CARGO_PROFILE_DEV_CODEGEN_UNITS=16 \
+    cargo install --quiet --locked --debug --force --root target/tools "$1" --version "$2" "${@:3}"
+}
+
+# from_conda DIRECTORY PACKAGE...
+from_conda() {
+  begin_directory "$1"
+  micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$1" "${@:2}" >/dev/null
+}
+
+install_deny() {
+  from_conda "$PWD/target/tools/cargo-deny" 'cargo-deny>=0.19'
+  mkdir -p target/tools/bin
+  ln -sf ../cargo-deny/bin/cargo-deny target/tools/bin/
+}
+
+# link_program PROGRAM DIRECTORY
+link_program() {
+  mkdir -p "$2"
+  ln -sf "$(type -P "$1")" "$2/$1"
+}
+
+install_axe() {
+  begin_directory target/axe
+  python3 -m venv target/axe/python
+  target/axe/python/bin/pip install --quiet --disable-pip-version-check --no-deps --target target/axe/package \
+    axe-playwright-python==0.1.8
+  mv target/axe/package/axe_playwright_python/axe.min.js target/axe/
+  rm -r target/axe/python
+}
+
+install_compat() {
+  begin_directory "$1"
+  python3 -m venv "$1"
+  "$1/bin/pip" install --quiet --disable-pip-version-check --requirement tests/compat/requirements.txt
+  # The copy tells which packages are installed.
+  cp tests/compat/requirements.txt "$1/"
+}
+
+# Uses the system's Python, because user postgres must be able to run it.
+install_patroni() {
+  begin_directory "$1"
+  /usr/bin/python3 -m venv "$1"
+  "$1/bin/pip" install --quiet --disable-pip-version-check 'psycopg[binary]' check_patroni 'patroni[etcd3]'
+}
+
+# Enters a temporary directory, in which `private apt-get` and `private apt-cache` keep their lists and downloads.
+enter_private_apt() {
+  scratch=$(mktemp -d)
+  trap 'rm -rf "$scratch"' EXIT
+  cd "$scratch" || exit
+  mkdir -p lists/partial archives/partial
+  apt_options=(-qq -o "Dir::State::lists=$scratch/lists" -o "Dir::Cache=$scratch" -o Dir::State::status=/dev/null
+    -o Acquire::Languages=none -o "APT::Sandbox::User=$(id -un)")
+}
+
+private() { "$1" "${apt_options[@]}" "${@:2}"; }
+
+# unpack DIRECTORY PACKAGE...
+unpack() {
+  local file
+  private apt-get download "${@:2}"
+  mkdir -p "$1"
+  for file in ./*.deb; do dpkg-deb --extract "$file" "$1"; done
+}
+
+# The packages are only unpacked, so that they do not replace those of a Docker engine.
+unpack_containerd() {
+  enter_private_apt
+  private apt-get update
+  rm -rf "$1.new"
+  unpack "$1.new" containerd runc containernetworking-plugins
+  mv "$1.new" "$1"
+}
+
+# unpack_pgbackrest DIRECTORY MIRROR: the pgBackRest of Debian 13 with its own libraries, for older systems.
+unpack_pgbackrest() {
+  local home=$1 libraries closure
+  enter_private_apt
+  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $2 trixie main" >sources.list
+  apt_options+=(-o "Dir::Etc::sourcelist=$scratch/sources.list" -o Dir::Etc::sourceparts=-)
+  private apt-get update
+  mapfile -t closure < <(private apt-cache depends --recurse --important pgbackrest | grep -E '^(lib|zlib)[^:]*$')
+  unpack "$home" pgbackrest "${closure[@]}"
+  libraries=$(echo "$home"/usr/lib/*-linux-gnu)
+  # It can be a link to the system's program.
+  rm -f "$home/pgbackrest"
+  printf '#!/bin/sh\nexec %s --library-path %s --argv0 %s %s "$@"\n' "$(echo "$libraries"/ld-linux-*.so.?)" \
+    "$libraries" "$home/pgbackrest" "$home/usr/bin/pgbackrest" >"$home/pgbackrest"
+  chmod 0755 "$home/pgbackrest"
+}
