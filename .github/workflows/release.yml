@@ -7,7 +7,14 @@ on:
 permissions:
   contents: read
 jobs:
+  # Unlike .ci/run, this includes the security advisories.
+  dependencies:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - run: tools/supply
   build:
+    needs: dependencies
     strategy:
       matrix:
         # With their C library, the program also runs on Debian 12 and RHEL 9.
