@@ -27,7 +27,11 @@ impl Perform for RestartAgent {
         let member = self.0;
         let before =
             run.node.with_view(|view| view.recent_status(&member).map(|it| it.agent.clone()));
-        run.node.request_new_agent(&member).await?;
+        match run.node.request_new_agent(&member).await {
+            // The agent can end before its answer is sent. Its status shows whether it was replaced.
+            Err(OperationError::MemberUnreachable { .. }) if before.is_some() => {}
+            answer => answer?,
+        }
         let look = |view: &ClusterView<'_>| {
             let is_new = |status: &&MemberStatus| {
                 Some(&status.agent) != before.as_ref() && status.has_quorum
