@@ -4,6 +4,7 @@ import argparse
 import sys
 from pathlib import Path
 
+from howdah_compat.chart import check_chart, read_chart
 from howdah_compat.cluster_scenario import observe_clusters
 from howdah_compat.command_line import check_command_line
 from howdah_compat.compare import compare
@@ -13,7 +14,7 @@ from howdah_compat.observer import Observer
 from howdah_compat.operations_scenario import observe_operations
 from howdah_compat.process import Program
 from howdah_compat.report import Report, progress_log, run_checks
-from howdah_compat.versions import recorded_versions
+from howdah_compat.versions import REPOSITORY, recorded_versions
 
 
 def check_syntax(program: Program, report: Report) -> None:
@@ -25,6 +26,8 @@ def check_syntax(program: Program, report: Report) -> None:
             check_command_line(program, contract, report)
             log(f"configuration of {version.name}")
             check_configuration(probe, contract, version.directory / "examples", report)
+            if "chart" in contract:
+                check_chart(contract["chart"], read_chart(REPOSITORY), report)
 
 
 def check_cluster(program: Program, report: Report) -> None:

@@ -3,6 +3,7 @@
 import argparse
 import sys
 from pathlib import Path
+from typing import Any
 
 from howdah_compat.fixtures import (
     DATA_PARTS,
@@ -14,7 +15,14 @@ from howdah_compat.fixtures import (
 )
 from howdah_compat.members import NAMES, Members
 from howdah_compat.report import Log, Report, progress_log, run_checks
-from howdah_compat.sql_client import read_ledger, run_as_application
+from howdah_compat.sql_client import insist_as_application, read_ledger
+from howdah_compat.stored_membership import (
+    check_recovery,
+    check_removed,
+    check_witnesses,
+    compare_membership,
+    read_membership,
+)
 from howdah_compat.stored_operations import (
     check_restore,
     compare_operations,
@@ -28,8 +36,11 @@ from howdah_compat.stored_state import (
     postgres_major,
     read_expected,
     read_state,
+    wait_for_tokens,
 )
 from howdah_compat.versions import ROOT
+
+LONG_TTL = 10
 
 
 def check_log(fixture: Path, expected: Expected, binary: Path, report: Report) -> None:
@@ -39,10 +50,25 @@ def check_log(fixture: Path, expected: Expected, binary: Path, report: Report) -
     with restored_members(fixture, *LOG_PARTS) as root, Members(root, binary) as members:
         members.start()
         members.wait_for_quorum()
+        wait_for_tokens(members, expected)
         compare_state(old, read_state(members), (expected["root"], root), subject, report)
         if "backups" in old:
             compare_operations(old, read_operations(members), subject, report)
         check_credentials(expected["tokens"], subject, report)
+        if "members" in old:
+            compare_membership(old, read_membership(members), subject, report)
+            check_witnesses(members, expected, subject, report)
+        if "lost" in expected:
+            check_recovery(members, fixture, expected, subject, report)
+        if "removed" in expected:
+            check_removed(members, expected["removed"], subject, report)
+
+
+def lengthen_lease(members: Members, settings: dict[str, Any]) -> None:
+    """The older fixtures would change their leader after each stall of a busy machine."""
+    if settings["ttl"] < LONG_TTL:
+        members.insist("edit-config", "-s", f"ttl={LONG_TTL}", "-s", "failover_after=off", "--yes")
+        settings["ttl"] = LONG_TTL
 
 
 def check_cluster(
@@ -61,6 +87,7 @@ def check_cluster(
             # `pause` is false until the leader has started; `pause_wanted` is the stored value.
             report.check(status["pause_wanted"], f"{name}, maintenance mode", "has ended")
             members.insist("resume")
+        lengthen_lease(members, old["config"])
         leader = members.wait_until_healthy(running=len(NAMES) - bool(fenced))
         compare_state(old, read_state(members), roots, name, report)
         check_credentials(expected["tokens"], name, report)
@@ -72,15 +99,19 @@ def check_cluster(
             members.wait_until_healthy()
             for member in old["list"]["members"]:
                 member["fenced"] = False
-        run_as_application("insert into written values (1000000)")
+        insist_as_application("insert into written values (1000000) on conflict do nothing")
 
         log(f"{name}: switchover, and restart of all members")
         members.insist("switchover", "--yes")
         members.wait_until_healthy()
-        report.check_equal(f"{name}, exit codes", [0, 0, 0], members.stop(*NAMES))
+        codes = members.stop(*members.running)
+        report.check_equal(f"{name}, exit codes", [0] * len(codes), codes)
         members.start()
         members.wait_until_healthy()
         compare_state(old, read_state(members), roots, f"{name}, second start", report)
+        if "members" in old:
+            compare_membership(old, read_membership(members), f"{name}, second start", report)
+            check_witnesses(members, expected, f"{name}, second start", report)
         if "restore_point" in expected:
             compare_operations(old, read_operations(members), f"{name}, second start", report)
             log(f"{name}: restore from the recorded backup")

@@ -11,25 +11,29 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from howdah_compat.chart import check_chart
 from howdah_compat.command_line import check_command_line
 from howdah_compat.compare import agrees, compare, compare_document
 from howdah_compat.configuration import check_configuration_key, configuration_probe
 from howdah_compat.contract import Observations
 from howdah_compat.feature_level import HEADER, snapshot_level
-from howdah_compat.fixtures import FIXTURES
+from howdah_compat.fixtures import FIXTURES, extract
 from howdah_compat.mixed_commands import audit_problem
 from howdah_compat.observer import Observer
-from howdah_compat.process import Program, scratch_directory
+from howdah_compat.process import ClusterError, Program, scratch_directory
+from howdah_compat.recent_file import require_only_in_recent
 from howdah_compat.report import Report
 from howdah_compat.situations import describe_findings
+from howdah_compat.stored_membership import compare_membership
 from howdah_compat.stored_operations import compare_operations
-from howdah_compat.stored_state import compare_state, read_expected
+from howdah_compat.stored_state import RECENT_TOKEN, compare_state, read_expected
 from howdah_compat.versions import ROOT, RecordedVersion, recorded_versions
 
 BINARY = Path(os.environ["HOWDAH"])
 VERSION = RecordedVersion(ROOT / "654b183")
 CONTRACT = VERSION.contract()
 SECOND_VERSION = RecordedVersion(ROOT / "6b2bed83")
+THIRD_VERSION = RecordedVersion(ROOT / "4ad74821")
 Changes = list[tuple[str, Callable[[Any], object]]]
 
 
@@ -226,6 +230,39 @@ class OperationsTest(ChecksTest):
         )
 
 
+class ChartTest(ChecksTest):
+    def test_only_incompatible_changes_are_detected(self) -> None:
+        recorded = THIRD_VERSION.contract()["chart"]
+        # The path of an object in the chart, keys to set in it, and the expected failures.
+        values = "schema.properties"
+        changes: list[tuple[str, dict[str, Any], list[str]]] = [
+            (values, {"new": {"type": "string"}}, []),
+            (f"{values}.instances", {"maximum": 99, "type": ["number", "string"]}, []),
+            (f"{values}.clusterDomain", {"pattern": "^[a-z0-9.-]*[a-z0-9]$|^$"}, []),
+            ("defaults.podLabels", {"new": "x"}, []),
+            (f"{values}.rbac", {"properties": {}}, ["`rbac.create`: no longer exists"]),
+            (f"{values}.instances", {"minimum": 2}, ["`instances`: minimum was 1, is 2"]),
+            (f"{values}.instances", {"maximum": 9}, ["`instances`: maximum was 50, is 9"]),
+            (f"{values}.hibernate", {"type": "string"}, ["`hibernate`: type was"]),
+            (f"{values}.imagePullPolicy", {"enum": ["Always"]}, ["`imagePullPolicy`: enum was"]),
+            (f"{values}.image", {"pattern": ":"}, ["`image`: pattern was null"]),
+            (f"{values}.storage", {"required": ["size", "new"]}, ["`storage`: required was"]),
+            (f"{values}.env.items", {"type": "string"}, ["`env.*`: type was"]),
+            (f"{values}.config", {"additionalProperties": False}, ["`config.*`: is no longer"]),
+            (f"{values}.config.properties", {"log": False}, ["`config.log`: is no longer"]),
+            ("defaults.storage", {"size": "1Gi"}, ['`storage.size`: was "10Gi", is "1Gi"']),
+        ]
+        for path, keys, expected in changes:
+            with self.subTest(path=path, keys=keys):
+                current, report = copy.deepcopy(recorded), Report()
+                target: Any = current
+                for name in path.split("."):
+                    target = target[name]
+                target.update(keys)
+                check_chart(recorded, current, report)
+                self.assert_failures(report, *expected)
+
+
 class UpgradeTest(ChecksTest):
     def test_the_level_is_that_of_the_cluster(self) -> None:
         for state, level in (
@@ -380,6 +417,46 @@ class StoredDataTest(ChecksTest):
                 change(current)
                 compare_operations(recorded, current, "async", report)
                 self.assert_failures(report, *expected)
+
+    def test_lost_members_and_outages_are_detected(self) -> None:
+        recorded = read_expected(THIRD_VERSION.directory, "async")["seen"]
+
+        def first(seen: Any, items: str, field: str) -> Any:
+            return next(one for one in seen[items] if one[field])
+
+        history = "extended_history"
+        changes: list[tuple[list[str], Callable[[Any], object]]] = [
+            ([], lambda seen: first(seen, history, "outage")["outage"].update(cause="reworded")),
+            (["member list"], lambda seen: first(seen, "members", "witness").update(witness=False)),
+            (
+                ["member list"],
+                lambda seen: seen["members"].append(seen["members"][0] | {"name": "n4"}),
+            ),
+            (["outages"], lambda seen: first(seen, history, "outage").update(outage=None)),
+            (["outages"], lambda seen: first(seen, history, "outage")["outage"]["steps"].pop()),
+            (["drills"], lambda seen: first(seen, history, "drill")["drill"].update(passed=False)),
+        ]
+        for expected, change in changes:
+            with self.subTest(expected):
+                current, report = copy.deepcopy(recorded), Report()
+                change(current)
+                compare_membership(recorded, current, "async", report)
+                self.assert_failures(report, *expected)
+
+    def test_only_the_killed_members_have_recent_transactions(self) -> None:
+        token = RECENT_TOKEN.encode()
+        with scratch_directory() as root:
+            extract(THIRD_VERSION.directory / "fixtures/async/raft.tar.zst", root)
+            for name in ("n1", "n2", "n3", "w"):
+                require_only_in_recent(root / name / "raft", token)
+            with self.assertRaisesRegex(ClusterError, "none of"):
+                require_only_in_recent(root / "n1/raft", b"another token")
+            (root / "n1/raft/copy").write_bytes(token)
+            with self.assertRaisesRegex(ClusterError, "too"):
+                require_only_in_recent(root / "n1/raft", token)
+            extract(THIRD_VERSION.directory / "fixtures/quorum/raft.tar.zst", root)
+            with self.assertRaisesRegex(ClusterError, "the mark has format 2"):
+                require_only_in_recent(root / "n1/raft", token)
 
 
 if __name__ == "__main__":

@@ -9,18 +9,20 @@ from howdah_compat.report import Log
 
 # The files of each archive, as patterns for their path below the directory of the cluster.
 CONTENTS = {
-    "configuration": rf"n\d/({re.escape(STORED_CONFIGURATION)}|rest\.password)",
-    "certificates": r"pki/.*|admin/.*|n\d/tls/.*",
-    "raft": r"n\d/raft/(?!lock$|control$).*",
+    "configuration": rf"\w+/({re.escape(STORED_CONFIGURATION)}|rest\.password)",
+    "certificates": r"pki/.*|admin/.*|\w+/tls/.*",
+    "raft": r"\w+/raft/(?!lock$|control$).*",
     "state": r"n\d/data\.(?!sock).*",
-    "data": r"n\d/data/(?!log/.).*",
+    "data": r"n\d/data/(?!log/.|postmaster\.pid$).*",
 }
 WAL_FILE = re.compile(r"[0-9A-F]{24}")
 
 
 def write_archives(root: Path, fixture: Path, log: Log) -> None:
-    """Omits PostgreSQL's log files, and the WAL files that are only kept for reuse."""
-    fixture.mkdir(parents=True)
+    """Omits PostgreSQL's log files, and the WAL files that are only kept for reuse.
+
+    Also omits the lock file of a killed server, because its process id can be in use later.
+    """
     # A directory ends with "/". The archives contain the directories to keep their modes.
     paths = [
         f"{path.relative_to(root)}{'/' if path.is_dir() else ''}"

@@ -14,6 +14,7 @@ from howdah_compat.grpc_api import read_grpc_api
 from howdah_compat.observer import Observer
 from howdah_compat.process import ClusterError, poll, write_private
 from howdah_compat.rest_api import parse_metrics, send
+from howdah_compat.tools_scenario import observe_tools
 
 IS_STANDBY = "select pg_is_in_recovery()"
 SYNCHRONOUS_PATHS = [
@@ -30,19 +31,23 @@ SYNCHRONOUS_PATHS = [
 
 def observe_clusters(observer: Observer, rest_paths: list[str]) -> None:
     """Runs the scenario with asynchronous, and a part of it with synchronous replication."""
-    with demo_cluster(observer.program) as cluster, watched_list(observer, cluster):
-        observe_rest_queries(observer, cluster, rest_paths)
-        observe_queries(observer, cluster)
-        observe_connections(observer, cluster)
-        tokens = observe_tokens(observer, cluster)
-        observe_rest_operations(observer, cluster, tokens)
-        observe_leader_changes(observer, cluster)
-        observe_maintenance(observer, cluster)
-        observe_credentials(observer, cluster, tokens)
-        observe_records(observer, cluster)
-    for mode in ("on", "quorum"):
-        observer.log(f"synchronous_mode: {mode}")
-        with demo_cluster(observer.program, "--synchronous-mode", mode) as cluster:
+    with demo_cluster(observer.program) as cluster:
+        with watched_list(observer, cluster):
+            observe_rest_queries(observer, cluster, rest_paths)
+            observe_queries(observer, cluster)
+            observe_connections(observer, cluster)
+            tokens = observe_tokens(observer, cluster)
+            observe_rest_operations(observer, cluster, tokens)
+            observe_leader_changes(observer, cluster)
+            observe_maintenance(observer, cluster)
+            observe_credentials(observer, cluster, tokens)
+            observe_records(observer, cluster)
+        observe_tools(observer, cluster)
+        for mode in ("on", "quorum"):
+            observer.log(f"synchronous_mode: {mode}")
+            # An early election would follow each stall of a busy machine.
+            settings = ("-s", f"synchronous_mode={mode}", "-s", "failover_after=off")
+            cluster.insist("edit-config", *settings, "--yes")
             observe = partial(observe_synchronous_mode, cluster=cluster, mode=mode)
             observer.settled(observe, f"synchronous_mode {mode}")
 
@@ -94,6 +99,11 @@ def observe_queries(observer: Observer, cluster: DemoCluster) -> None:
     endpoint = cluster.access["endpoint"].partition(",")[0]
     observer.grpc = read_grpc_api(endpoint, Path(cluster.access["keys"]))
     roles = cluster.wait_until_healthy()
+    # The member must answer within 2 s, and needs longer the more it has logged.
+    # The keys are names of files, and that of PostgreSQL contains the day of the week.
+    logs = observer.insist("~logs", "logs", roles.standbys[0], "-n", "5") or {}
+    observer.values["logs has lines of howdah.log"] = bool(logs.get("howdah.log"))
+    observer.exit_code("logs of an unknown member", "logs", "unknown")
     status = observer.command("list", "list")
     members = {member["name"]: member for member in status["members"]}
     for role, member in (("the leader", roles.leader), ("a standby", roles.standbys[0])):

@@ -34,8 +34,9 @@ AZURE = {
     "backup.azure_credentials.storage_account": "account",
     "backup.azure_credentials.storage_key_file": FILE,
 }
+WEBHOOK = {"notifications.url": "https://127.0.0.1:9000"}
 # Keys that are valid only together with other keys.
-REQUIRED_WITH = {
+REQUIRED_WITH: dict[str, Mapping[str, Any]] = {
     "restapi.authentication.username": {"restapi.authentication.password": "word"},
     "restapi.authentication.password": {"restapi.authentication.username": "ops"},
     "restapi.authentication.password_file": {"restapi.authentication.username": "ops"},
@@ -57,6 +58,10 @@ REQUIRED_WITH = {
     "backup.region": S3,
     "backup.s3_credentials.access_key_id_file": S3,
     "backup.s3_credentials.secret_access_key_file": S3,
+    "backup.uri_style": S3,
+    "backup.s3_credentials.session_token_file": S3,
+    "backup.s3_encryption.kms_key_id": S3,
+    "backup.s3_encryption.customer_key_file": S3,
     "backup.s3_credentials.inherit_from_iam_role": {"backup.destination_path": "s3://bucket/x"},
     "backup.google_credentials.application_credentials_file": {
         "backup.destination_path": "gs://bucket/x"
@@ -65,6 +70,10 @@ REQUIRED_WITH = {
     "backup.azure_credentials.storage_key_file": AZURE,
     "backup.encryption_key_file": {"backup.encryption": "AES256"},
     "backup.bootstrap.archive": {"backup.bootstrap.time": "latest"},
+    "backup.bootstrap.accept_gap": {"backup.bootstrap.time": "latest"},
+    "notifications.authorization_file": WEBHOOK,
+    "notifications.ca": WEBHOOK,
+    "tls.extra_hosts": {"insecure": False, "raft.password_file": FILE},
     "vip.address": {"vip.interface": "lo"},
     "vip.interface": {"vip.address": "10.0.0.100/24"},
 }
@@ -108,6 +117,8 @@ class ConfigurationProbe:
         self.ca_key = str(pki / "ca.key")
         self.password_file = directory / "password"
         write_private(self.password_file, "word\n")
+        self.url_file = directory / "url"
+        write_private(self.url_file, WEBHOOK["notifications.url"])
 
     def write(self, keys: Mapping[str, Any]) -> Path:
         """Writes a file with these keys in addition to the minimal ones. JSON is valid YAML."""
@@ -129,7 +140,7 @@ class ConfigurationProbe:
 
     def complete(self, key: str, value: Any) -> dict[str, Any]:
         """Returns the key and all keys that it requires. Replaces a sample path by a real one."""
-        keys = dict(BACKUP) if key.startswith("backup.") else {}
+        keys = dict(BACKUP) if "backup" in key.split(".") else {}
         keys |= REQUIRED_WITH.get(key, {})
         keys[key] = value
         if key in REQUIRED_WITH_TLS:
@@ -138,8 +149,10 @@ class ConfigurationProbe:
                 keys[key] = value
             elif key == "tls.ca_key":
                 keys[key] = self.ca_key
-        secrets = [name for name in keys if name.endswith("_file")]
-        return keys | dict.fromkeys(secrets, str(self.password_file))
+        for name in keys:
+            if name.endswith("_file"):
+                keys[name] = str(self.url_file if name.endswith("url_file") else self.password_file)
+        return keys
 
     def check_file(self, path: Path) -> Verdict:
         """Runs `config check`."""

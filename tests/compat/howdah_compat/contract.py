@@ -93,6 +93,12 @@ class Observations(TypedDict):
     grpc: GrpcApi
 
 
+class Chart(TypedDict):
+    # The contents of values.schema.json, with its references resolved, and of values.yaml.
+    schema: dict[str, Any]
+    defaults: dict[str, Any]
+
+
 class Contract(Observations):
     format: int
     recorded: dict[str, str]
@@ -103,6 +109,8 @@ class Contract(Observations):
     rest_paths: list[str]
     # The results of the scenario "operations". Version 0.1.0 has none.
     operations: NotRequired[Observations]
+    # The Helm chart, since version 0.3.0.
+    chart: NotRequired[Chart]
 
 
 def read_contract(path: Path) -> Contract:

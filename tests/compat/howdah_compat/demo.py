@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 from howdah_compat.process import ClusterError, Program, poll, scratch_directory
 
 START_LIMIT = 300
-# The lease is long enough for a busy machine.
-TIMERS = ("--profile", "fast", "--ttl", "4")
+# The lease and the timers of Raft are long enough for a busy machine.
+TIMERS = ("--profile", "default", "--ttl", "10")
 
 
 class Roles(NamedTuple):
@@ -50,6 +50,11 @@ class DemoCluster:
         url: str = self.access["rest"][names.index(member)]
         return url
 
+    def insist(self, *arguments: str) -> None:
+        """Repeats a command while it is refused."""
+        if not poll(lambda: self.program.run(*arguments).code == 0):
+            raise ClusterError(f"{arguments} fails: {self.program.run(*arguments)}")
+
     def wait_until_healthy(self) -> Roles:
         def roles() -> Roles | None:
             done = self.program.run("list", "-o", "json")
@@ -62,14 +67,14 @@ class DemoCluster:
 
 
 @contextmanager
-def demo_cluster(program: Program, *options: str) -> Iterator[DemoCluster]:
+def demo_cluster(program: Program) -> Iterator[DemoCluster]:
     """Starts a cluster, and makes it the one that the commands of `program` connect to."""
     with scratch_directory() as directory:
         output, log = directory / "demo.json", directory / "demo.log"
         command = ["demo", "--dir", str(directory / "demo"), *TIMERS, "-o", "json"]
         with output.open("w") as stdout, log.open("w") as stderr:
             process = subprocess.Popen(
-                [program.binary, *command, *options],
+                [program.binary, *command],
                 env=program.env,
                 stdin=subprocess.DEVNULL,
                 stdout=stdout,

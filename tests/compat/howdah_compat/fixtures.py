@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from howdah_compat.members import NAMES
 from howdah_compat.process import (
     NotInstalledError,
     give_to_postgres,
@@ -27,6 +26,8 @@ ROOT, USER, PGBACKREST = "@ROOT@", "@USER@", "@PGBACKREST@"
 # The log names the destination of the backups, and another one would begin a new archive.
 STORE = Path("/var/tmp/howdah-compat-store")
 STORE_ARCHIVE = "store.tar.zst"
+# The Raft directory that a lost member had before `howdah recover`.
+LOST_ARCHIVE = "lost.tar.zst"
 
 
 @contextmanager
@@ -74,11 +75,10 @@ def create_store(path: Path) -> None:
     give_to_postgres(path)
 
 
-def write_configuration(root: Path) -> None:
+def write_configuration(root: Path, name: str = "*") -> None:
     """Replaces the placeholders, and gives the members' files to the user of PostgreSQL."""
-    for name in NAMES:
-        home = root / name
-        text = (home / STORED_CONFIGURATION).read_text()
+    for stored in root.glob(f"{name}/{STORED_CONFIGURATION}"):
+        home, text = stored.parent, stored.read_text()
         text = text.replace(ROOT, str(root)).replace(USER, postgres_user())
         if PGBACKREST in text:
             text = text.replace(PGBACKREST, find_pgbackrest())

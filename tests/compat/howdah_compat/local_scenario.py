@@ -4,12 +4,14 @@ import json
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 from pathlib import Path
 
 from howdah_compat.observer import Observer
 from howdah_compat.process import (
     WAIT_LIMIT,
+    ClusterError,
     give_to_postgres,
     poll,
     postgres_user,
@@ -23,6 +25,16 @@ AGENT_CHECK_PORT = 7974
 # Fields of a log line whose keys depend on the message.
 LOG_DETAILS = ("fields", "span", "spans")
 STILL_RUNNING = -1
+RAFT_PASSWORD = "tG7kq2Zr9xWb4Nc8Lm3Vd6Hs1Jf5Yp0A"
+# In a certificate: the name of the curve, and the bytes before the coordinates of the key.
+P256_KEY = bytes.fromhex("06082a8648ce3d030107 03420004")
+# Keys that the variables of the image set, or whose defaults they change.
+CONTAINER_KEYS = (
+    *("scope", "raft.self_addr", "raft.data_dir", "restapi.listen", "log.postgresql"),
+    *("bootstrap.database", "bootstrap.initdb"),
+    *("bootstrap.pg_hba", "bootstrap.init_dir", "postgresql.data_dir", "postgresql.listen"),
+    *("postgresql.system_socket", "postgresql.authentication.superuser.username"),
+)
 
 
 def observe_local_commands(observer: Observer) -> None:
@@ -31,6 +43,7 @@ def observe_local_commands(observer: Observer) -> None:
         observe_certificates(observer, directory)
         observe_invalid_usage(observer, directory)
         observe_documentation(observer, directory)
+        observe_container(observer, directory)
     observer.log("a single member")
     with scratch_directory() as directory:
         observe_single_member(observer, directory)
@@ -61,6 +74,20 @@ def observe_certificates(observer: Observer, directory: Path) -> None:
     name = "pki issue of an existing certificate"
     observer.exit_code(name, "pki", "issue", *issue, cwd=directory)
 
+    servers = ("n1=10.0.0.1", "n2=10.0.0.2", "--witness", "w=10.0.0.3")
+    init = ("init", "--scope", "main", *servers, "--dir", "small")
+    observer.command("init --witness", *init, cwd=directory)
+    for path in (directory / "small/w").rglob("*.*"):
+        observer.values[f"init --witness writes {path.relative_to(directory)}"] = True
+    write_private(directory / "raft.password", RAFT_PASSWORD)
+    ca = ("--scope", "main", "--password-file", "raft.password")
+    run("pki ca", *ca)
+    # Clients keep this certificate, so the same password must always give the same key.
+    certificate = ssl.PEM_cert_to_DER_cert(
+        observer.program.run("pki", "ca", *ca, cwd=directory).out
+    )
+    observer.values["public key of pki ca"] = certificate.partition(P256_KEY)[2][:64].hex()
+
 
 def observe_invalid_usage(observer: Observer, directory: Path) -> None:
     exit_code = observer.exit_code
@@ -72,6 +99,9 @@ def observe_invalid_usage(observer: Observer, directory: Path) -> None:
     explain = ("config", "explain", "unknown", "-c", str(path))
     exit_code("config explain of an unknown key", *explain)
     exit_code("list without a reachable member", "list", "--endpoint", "127.0.0.1:1")
+    ready = ("ready", "--endpoint", "127.0.0.1:1")
+    observer.command("ready without a reachable member", *ready, expected_code=1)
+    exit_code("proxy with an invalid file", "proxy", "-c", str(path))
     exit_code("unknown command", "unknown")
     exit_code("unknown option", "list", "--unknown")
 
@@ -84,6 +114,36 @@ def observe_documentation(observer: Observer, directory: Path) -> None:
     pages.mkdir()
     observer.exit_code("man --dir", "man", "--dir", str(pages))
     observer.values["man --dir writes howdah.1"] = (pages / "howdah.1").exists()
+
+
+def observe_container(observer: Observer, directory: Path) -> None:
+    """Records the configuration that results from the variables of the image."""
+    # `config explain` requires a file.
+    path = directory / "container.yml"
+    write_private(path, "name: n1\n")
+    write_private(directory / "superuser.password", "super-today\n")
+    env = {
+        "HOWDAH_CONTAINER": "true",
+        "HOWDAH_CONFIG": str(path),
+        "HOWDAH_RAFT_MEMBERS": "n1=127.0.0.1:7977,n2=127.0.0.2,n3=127.0.0.3",
+        "HOWDAH_RAFT_PASSWORD": RAFT_PASSWORD,
+        # The default ports of the proxy are refused for a member with a loopback address.
+        "HOWDAH_PROXY_READ_WRITE": "127.0.0.1:7978",
+        "HOWDAH_PROXY_READ_ONLY": "127.0.0.1:7979",
+        "PGDATA": "/var/tmp/compat-none/data",
+        "POSTGRES_USER": "owner",
+        "POSTGRES_PASSWORD_FILE": str(directory / "superuser.password"),
+        "POSTGRES_DB": "shop",
+        "POSTGRES_INITDB_ARGS": "--locale=C",
+        "POSTGRES_INITDB_WALDIR": "/var/tmp/compat-none/wal",
+        "POSTGRES_HOST_AUTH_METHOD": "md5",
+    }
+    observer.exit_code("config check in a container", "config", "check", "--static", env=env)
+    for key in CONTAINER_KEYS:
+        done = observer.program.run("config", "explain", key, "-o", "json", env=env)
+        if done.code != 0:
+            raise ClusterError(f"config explain {key} in a container: {done.err}")
+        observer.values[f"{key} in a container"] = json.loads(done.out)["value"]
 
 
 def observe_single_member(observer: Observer, directory: Path) -> None:
@@ -99,6 +159,7 @@ def observe_single_member(observer: Observer, directory: Path) -> None:
         "insecure": True,
         "profile": "fast",
         "user": postgres_user(),
+        "bootstrap": {"dcs": {"ttl": 10}},
         "raft": {"data_dir": str(home / "raft"), "self_addr": "127.0.0.1:7971"},
         "restapi": {"listen": REST_ADDRESS},
         "proxy": {"agent_check": f"127.0.0.1:{AGENT_CHECK_PORT}"},

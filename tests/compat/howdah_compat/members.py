@@ -1,6 +1,6 @@
-"""Runs a cluster with three members whose files are in one directory.
+"""Runs a cluster with three servers, and perhaps further members, whose files are in one directory.
 
-The members use the ports 27101 to 27131 on 127.0.0.1, because a restored cluster must have the
+The members use the ports 27101 to 27157 on 127.0.0.1, because a restored cluster must have the
 addresses in its log.
 """
 
@@ -20,12 +20,15 @@ from howdah_compat.demo import Roles, roles_if_healthy
 from howdah_compat.process import WAIT_LIMIT, ClusterError, Program, Result, poll
 
 NAMES = ("n1", "n2", "n3")
+# Members that join later: a witness, and a server that is removed again.
+WITNESS, FOURTH = "w", "n4"
+FIRST_PORTS = {"n1": 27101, "n2": 27111, "n3": 27121, WITNESS: 27141, FOURTH: 27151}
 PORTS = ("control", "rest", "postgres", "read_write", "read_only", "any", "agent_check")
 ADDRESSES = {
-    name: {port: f"127.0.0.1:{27101 + 10 * member + offset}" for offset, port in enumerate(PORTS)}
-    for member, name in enumerate(NAMES)
+    name: {port: f"127.0.0.1:{first + offset}" for offset, port in enumerate(PORTS)}
+    for name, first in FIRST_PORTS.items()
 }
-ENDPOINT = ",".join(addresses["control"] for addresses in ADDRESSES.values())
+ENDPOINT = ",".join(ADDRESSES[name]["control"] for name in NAMES)
 BACKUP_PORT = 27131
 KILLED = -signal.SIGKILL
 
@@ -54,7 +57,8 @@ class Members:
 
     def start(self, *names: str, binary: Path | None = None) -> None:
         """Starts these members, or all, with another binary if one is given."""
-        for name in names or NAMES:
+        witnesses = [WITNESS] if (self.root / WITNESS).exists() else []
+        for name in names or [*NAMES, *witnesses]:
             with self.log(name).open("a") as log:
                 self.running[name] = subprocess.Popen(
                     [
@@ -86,9 +90,13 @@ class Members:
                 codes.append(KILLED)
         return codes
 
-    def kill(self, name: str) -> None:
-        """Kills all processes of a member, as when its machine fails."""
-        kill_with_descendants(self.running.pop(name))
+    def kill(self, *names: str) -> None:
+        """Kills all processes of these members, as when their machines fail at the same time."""
+        processes = [self.running.pop(name) for name in names]
+        # None of them must react to the end of another.
+        send_signal(signal.SIGSTOP, [pid for one in processes for pid in with_descendants(one.pid)])
+        for process in processes:
+            kill_with_descendants(process)
 
     def exited(self) -> list[str]:
         """Returns the members that exited although they were not stopped."""
@@ -113,14 +121,17 @@ class Members:
         """Returns an error with the last lines of the members' logs."""
         tails = [
             f"{name}: {' | '.join(self.log(name).read_text().splitlines()[-4:])}"
-            for name in NAMES
+            for name in ADDRESSES
             if self.log(name).exists()
         ]
         return ClusterError("\n".join([message, *tails]))
 
     def wait_for_quorum(self) -> Any:
-        """Waits until a member responds and reaches a majority. Returns the status."""
-        return self.wait_for(lambda status: status["quorum"], "no quorum")
+        """Waits until each server responds and reaches a majority. Returns a status."""
+        for name in NAMES:
+            command = f"list --endpoint {ADDRESSES[name]['control']}"
+            status = self.wait_for(lambda one: one["quorum"], f"{name} has no quorum", command)
+        return status
 
     def wait_until_healthy(self, running: int = len(NAMES), without: str | None = None) -> str:
         """Waits until `running` members are running and the cluster accepts writes.
@@ -168,12 +179,16 @@ def require_free_ports() -> None:
 
 
 def kill_with_descendants(process: subprocess.Popen[bytes]) -> None:
-    for pid in with_descendants(process.pid):
+    send_signal(signal.SIGKILL, with_descendants(process.pid))
+    process.wait(WAIT_LIMIT)
+
+
+def send_signal(number: int, pids: list[int]) -> None:
+    for pid in pids:
         try:
-            os.kill(pid, signal.SIGKILL)
+            os.kill(pid, number)
         except ProcessLookupError:
             continue
-    process.wait(10)
 
 
 def with_descendants(pid: int) -> list[int]:

@@ -4,14 +4,13 @@ import shutil
 from pathlib import Path
 
 from howdah_compat.fixtures import PGBACKREST, ROOT, STORED_CONFIGURATION, USER, write_configuration
-from howdah_compat.members import ADDRESSES, BACKUP_PORT, NAMES, Members
+from howdah_compat.members import ADDRESSES, BACKUP_PORT, FOURTH, NAMES, WITNESS, Members
 from howdah_compat.process import ClusterError, Program, write_private
 from howdah_compat.sql_client import APPLICATION_PASSWORD, run_as_application, run_as_superuser
 
-CONFIGURATION = """\
+COMMON_CONFIGURATION = """\
 scope: shop
 name: {name}
-profile: fast
 user: {USER}
 log: {{ level: info, type: plain }}
 tls:
@@ -28,6 +27,9 @@ restapi:
   listen: {rest}
   connect_address: {rest}
   authentication: {{ username: ops, password_file: {ROOT}/{name}/rest.password }}
+tags: {{ zone: {zone}, failover_priority: {priority} }}
+"""
+SERVER_CONFIGURATION = """\
 proxy:
   read_write: {read_write}
   read_only: {read_only}
@@ -45,7 +47,8 @@ postgresql:
   pg_hba: [ host all all 127.0.0.0/8 scram-sha-256 ]
 bootstrap:
   dcs:
-    ttl: 4s
+    ttl: {ttl}
+    {failover_after}
     maximum_lag_on_failover: 2MB
     primary_start_timeout: 60s
     synchronous_mode: {mode}
@@ -60,8 +63,12 @@ bootstrap:
         log_min_duration_statement: 1s
       pg_hba: [ local all all peer, host all all 127.0.0.0/8 scram-sha-256 ]
   initdb: [ encoding: UTF8, locale: C, data-checksums, wal-segsize: 1 ]
-tags: {{ zone: {zone}, failover_priority: {priority} }}
 """
+# The lease is long enough for a busy machine, and so are the Raft timers of the default profile.
+TTL = "10s"
+# By synchronous mode. By default, an early election would follow each stall of such a machine.
+FAILOVER_AFTER = {"off": "", "quorum": "failover_after: 9s"}
+ZONES = {"n1": "a", "n2": "b", "n3": "a", FOURTH: "b", WITNESS: "c"}
 # The member of the fixture "quorum" that has the CA key and an expired certificate.
 RENEWING_MEMBER = "n3"
 # The longest validity of a certificate.
@@ -84,40 +91,60 @@ backup:
 """
 
 
-def create_configuration(root: Path, program: Program, mode: str, more: str = "") -> None:
+def create_configuration(
+    root: Path, program: Program, mode: str, more: str = "", ttl: str = TTL
+) -> None:
     """Creates the certificates and the configuration files as a user does. `more` adds sections."""
+    run_pki(root, program, "init", "--scope", "shop")
+    run_pki(root, program, "issue", "admin", "anna", "--out", str(root / "admin"))
+    for name in NAMES:
+        create_member(root, program, name, mode, more, ttl)
 
-    def run(*arguments: str) -> None:
-        done = program.run("pki", *arguments, "--dir", str(root / "pki"))
-        if done.code != 0:
-            raise ClusterError(f"howdah pki {' '.join(arguments)}: {done.err}")
 
-    run("init", "--scope", "shop", "--days", VALID_DAYS)
-    run("issue", "admin", "anna", "--out", str(root / "admin"), "--days", VALID_DAYS)
-    for position, name in enumerate(NAMES):
-        home = root / name
-        home.mkdir()
-        issue = ("issue", "member", name, "--host", "127.0.0.1", "--days", VALID_DAYS)
-        run(*issue, "--out", str(home / "tls"))
-        ca_key = ""
-        if mode == "quorum" and name == RENEWING_MEMBER:
-            shutil.copy(root / "pki/ca.key", home / "tls/ca.key")
-            ca_key = f"ca_key: {ROOT}/{name}/tls/ca.key"
-        partners = [ADDRESSES[other]["control"] for other in NAMES if other != name]
-        text = CONFIGURATION.format(
-            name=name,
-            mode=mode,
-            ca_key=ca_key,
-            partners=", ".join(partners),
-            zone="ab"[position % 2],
-            priority=2 if name == "n2" else 1,
-            ROOT=ROOT,
-            USER=USER,
-            **ADDRESSES[name],
-        )
-        (home / STORED_CONFIGURATION).write_text(text + more)
-        write_private(home / "rest.password", "rest-today\n")
-    write_configuration(root)
+def run_pki(root: Path, program: Program, *arguments: str) -> None:
+    done = program.run("pki", *arguments, "--dir", str(root / "pki"), "--days", VALID_DAYS)
+    if done.code != 0:
+        raise ClusterError(f"howdah pki {' '.join(arguments)}: {done.err}")
+
+
+def create_member(
+    root: Path, program: Program, name: str, mode: str, more: str = "", ttl: str = TTL
+) -> None:
+    home = root / name
+    home.mkdir()
+    run_pki(root, program, "issue", "member", name, "--host", "127.0.0.1", "--out", f"{home}/tls")
+    ca_key = ""
+    if mode == "quorum" and name == RENEWING_MEMBER:
+        shutil.copy(root / "pki/ca.key", home / "tls/ca.key")
+        ca_key = f"ca_key: {ROOT}/{name}/tls/ca.key"
+    kind = "witness: true\n" if name == WITNESS else SERVER_CONFIGURATION
+    text = (COMMON_CONFIGURATION + kind).format(
+        name=name,
+        mode=mode,
+        ttl=ttl,
+        failover_after=FAILOVER_AFTER[mode],
+        ca_key=ca_key,
+        partners=", ".join(ADDRESSES[other]["control"] for other in NAMES if other != name),
+        zone=ZONES[name],
+        priority=2 if name == "n2" else 1,
+        ROOT=ROOT,
+        USER=USER,
+        **ADDRESSES[name],
+    )
+    (home / STORED_CONFIGURATION).write_text(text + more)
+    write_private(home / "rest.password", "rest-today\n")
+    write_configuration(root, name)
+
+
+def add_member(members: Members, name: str, mode: str, more: str = "") -> None:
+    """Starts a further member, and waits until it is ready."""
+    create_member(members.root, members.program, name, mode, more)
+    members.start(name)
+    members.insist("ready", "--endpoint", ADDRESSES[name]["control"])
+
+
+def add_witness(members: Members) -> None:
+    add_member(members, WITNESS, "off")
 
 
 def create_tables(members: Members) -> None:

@@ -18,10 +18,9 @@ from howdah_compat.rest_api import Response, send
 from howdah_compat.structure import StructureRecorder
 
 # REST paths that return their own document. All others are health checks with a common document.
-DOCUMENT_PATHS = {"/cluster", "/history", "/config", "/events", "/explain", "/writable"}
-# Seconds for which a recording requires equal results, and after which a check accepts other ones.
+DOCUMENT_PATHS = {"/cluster", "/history", "/config", "/events", "/explain", "/writable", "/ready"}
+# Seconds for which a recording requires equal results.
 STABLE_TIME = 3
-SETTLE_LIMIT = 45
 
 
 class Observer:
@@ -67,8 +66,8 @@ class Observer:
                 since = time.monotonic()
             return time.monotonic() - since >= STABLE_TIME
 
-        if not poll(is_settled, SETTLE_LIMIT):
-            self.log(f"  {tag or 'the results'}: not settled after {SETTLE_LIMIT} s")
+        if not poll(is_settled):
+            self.log(f"  {tag or 'the results'}: not settled after {WAIT_LIMIT} s")
             self.log(self.program.run("doctor").out)
         self.structure.update(last.structure)
         self.exit_codes.update(last.exit_codes)
@@ -96,6 +95,21 @@ class Observer:
         for document in documents:
             self.structure.add(name, document)
         return documents[0]
+
+    def insist(self, name: str, *arguments: str) -> Any:
+        """Like `command`, but repeats it while it fails, as it can on a busy machine."""
+        attempts: list[tuple[Observer, Any]] = []
+
+        def succeeds() -> bool:
+            trial = Observer(self.program, self.log)
+            attempts.append((trial, trial.command(name, *arguments)))
+            return trial.exit_codes[name] == 0
+
+        poll(succeeds)
+        last, document = attempts[-1]
+        self.structure.update(last.structure)
+        self.exit_codes.update(last.exit_codes)
+        return document
 
     def exit_code(
         self,

@@ -2,10 +2,12 @@
 
 import re
 import shutil
+from itertools import chain
 from pathlib import Path
 
 from howdah_compat.fixtures import create_store
 from howdah_compat.members import ADDRESSES, NAMES, Members
+from howdah_compat.membership_scenario import observe_membership
 from howdah_compat.new_cluster import (
     backup_section,
     create_configuration,
@@ -14,10 +16,12 @@ from howdah_compat.new_cluster import (
 )
 from howdah_compat.observer import Observer
 from howdah_compat.process import Program, scratch_directory, write_private
-from howdah_compat.situations import observe_doctor, observe_situation
+from howdah_compat.situations import TTL_MARGIN, observe_doctor, observe_situation
 from howdah_compat.sql_client import read_ledger, run_as_superuser
 from howdah_compat.stored_operations import FAR_FUTURE, wait_for_backup
+from howdah_compat.webhook import Webhook, webhook
 
+TTL = 4 + TTL_MARGIN
 PAST = "2020-05-01T02:00:00Z"
 PATRONI_FILE = """\
 scope: main
@@ -30,10 +34,11 @@ postgresql: { listen: 127.0.0.1:5432, connect_address: 127.0.0.1:5432, data_dir:
 
 def observe_operations(observer: Observer) -> None:
     binary = observer.program.binary
-    with scratch_directory() as root:
+    with scratch_directory() as root, webhook() as receiver:
         observe_without_cluster(observer, root)
         create_store(root / "store")
-        create_configuration(root, Program(binary), "off", backup_section(root / "store"))
+        more = backup_section(root / "store") + f"notifications: {{ url: '{receiver.url}' }}\n"
+        create_configuration(root, Program(binary), "off", more, ttl=f"{TTL}s")
         with Members(root, binary) as members:
             observer.program = members.program
             members.start()
@@ -43,7 +48,10 @@ def observe_operations(observer: Observer) -> None:
             observe_settings(observer, members, token)
             observe_schedules(observer, members, token)
             observe_restore(observer, members)
-            observe_problems(observer, members)
+            roles = current_roles(members)
+            observe_problems(observer, members, roles)
+            observe_notifications(observer, receiver)
+            observe_membership(observer, members, *roles)
 
 
 def current_roles(members: Members) -> dict[str, str]:
@@ -114,10 +122,10 @@ def observe_settings(observer: Observer, members: Members, token: str) -> None:
 
     url = f"http://{ADDRESSES[members.wait_until_healthy()]['rest']}"
     settings = members.insist("show-config")
-    observer.operation("PUT /config", url, "PUT", "/config", {**settings, "ttl": 5}, token)
-    observer.operation("PATCH /config", url, "PATCH", "/config", {"ttl": 4}, token)
+    observer.operation("PUT /config", url, "PUT", "/config", {**settings, "ttl": TTL + 1}, token)
+    observer.operation("PATCH /config", url, "PATCH", "/config", {"ttl": TTL}, token)
     observer.operation("PATCH /config, invalid", url, "PATCH", "/config", {"ttl": "x"}, token)
-    observer.operation("PATCH /config without a token", url, "PATCH", "/config", {"ttl": 4})
+    observer.operation("PATCH /config without a token", url, "PATCH", "/config", {"ttl": TTL})
 
     path = members.root / "change.yml"
     path.write_text("slots: { barman: { type: physical } }\n")
@@ -125,7 +133,15 @@ def observe_settings(observer: Observer, members: Members, token: str) -> None:
     command("edit-config", *apply)
     observer.values["slots in show-config"] = command("show-config", "show-config")["slots"]
     versions = command("config history", "config", "history")
-    observer.values["changes in config history"] = [version["changes"] for version in versions]
+    changes = [version["changes"] for version in versions]
+    for one in chain.from_iterable(changes):
+        if one["key"] == "ttl":
+            one.update({side: without_margin(one[side]) for side in ("old", "new")})
+    observer.values["changes in config history"] = changes
+
+
+def without_margin(ttl: str) -> str:
+    return str(int(ttl) - TTL_MARGIN)
 
 
 def observe_schedules(observer: Observer, members: Members, token: str) -> None:
@@ -165,6 +181,9 @@ def observe_restore(observer: Observer, members: Members) -> None:
     observer.exit_code("restore --cancel without a restore", "restore", "--cancel")
     observer.exit_code("restore before the first backup", "restore", "--at", PAST, "-y")
     observer.command("restore --dry-run", "restore", "--latest", "--dry-run")
+    configuration = str(members.root / leader / "howdah.yml")
+    private = ("--to-dir", str(members.root / "before"), "-c", configuration, "--dry-run")
+    observer.command("restore --to-dir --dry-run", "restore", "--latest", *private)
     task(observer, members, "restore", "--to-name", "before", "--yes")
     members.wait_until_healthy()
     observer.values["restore --to-name restores the rows"] = read_ledger() == ledger
@@ -187,8 +206,8 @@ def remove_kept_data(observer: Observer, members: Members, *standbys: str) -> No
             shutil.rmtree(kept)
 
 
-def observe_problems(observer: Observer, members: Members) -> None:
-    roles = current_roles(members)
+def observe_problems(observer: Observer, members: Members, roles: dict[str, str]) -> None:
+    """Ends without a majority: only the leader is running."""
     leader, first, second = roles
     observe_situation(observer, members, "healthy", roles)
     members.insist("pause")
@@ -204,3 +223,12 @@ def observe_problems(observer: Observer, members: Members) -> None:
     (members.root / "store").chmod(0)
     observer.command("~backup list without a store", "backup", "list", expected_code=1)
     (members.root / "store").chmod(0o700)
+
+
+def observe_notifications(observer: Observer, receiver: Webhook) -> None:
+    for event in ("leader_changed", "outage_ended"):
+        observer.structure.add(f"notification {event}", receiver.first(event))
+    # Which problem is the first to last long enough depends on the timing.
+    problem = receiver.first("problem")
+    observer.structure.add("~notification problem", problem)
+    observer.values["a notification of a problem has a remedy"] = bool(problem["remedy"])

@@ -77,9 +77,10 @@ class Program:
 def scratch_directory() -> Iterator[Path]:
     """Creates a directory and removes it at the end, unless KEEP is set.
 
-    It is in /var/tmp and readable by all users because PostgreSQL can run as another user.
+    It is readable by all users because PostgreSQL can run as another user.
     """
-    path = Path(tempfile.mkdtemp(prefix="howdah-compat-", dir="/var/tmp"))
+    parent = os.environ.get("HOWDAH_TEST_ROOT", "/var/tmp")
+    path = Path(tempfile.mkdtemp(prefix="howdah-compat-", dir=parent))
     path.chmod(0o755)
     try:
         yield path

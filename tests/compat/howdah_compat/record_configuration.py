@@ -43,6 +43,13 @@ TYPE_SAMPLES: dict[str, list[Any]] = {
     "name of a member": ["n2"],
     "list of addresses, networks or names": [["127.0.0.1", "10.0.0.0/8"]],
     "text, number or boolean": ["a", 3, True],
+    "list of [NAME=]HOST[:PORT]": [["n1=127.0.0.1:7932", "n2=127.0.0.2", "n3=127.0.0.3:7932"]],
+    "list of names or addresses": [["db.example.org", "127.0.0.2"]],
+    "version": ["4.0.4"],
+    "name, such as Europe/Madrid": ["Europe/Madrid"],
+    "duration, or off": ["1s", "off"],
+    "cron expression, or never": ["0 2 * * 0", "never"],
+    "number with d, w or m (31 days)": ["7d", "4w", "2m"],
 }
 # Sample values for the keys whose type does not determine them.
 KEY_SAMPLES: dict[str, list[Any]] = {
@@ -58,8 +65,7 @@ KEY_SAMPLES: dict[str, list[Any]] = {
     "proxy.hold_limit": [100],
     "backup.destination_path": ["/var/tmp/compat-none/x"],
     "backup.host": ["n1"],
-    "backup.time_zone": ["Europe/Madrid"],
-    "backup.retention_policy": ["7d", "4w", "2m"],
+    "backup.options.compress-level": [6],
     "backup.port": [8433],
     "backup.s3_credentials.inherit_from_iam_role": [True],
     "backup.bootstrap.time": ["latest", "2020-05-01 14:30:00+02"],
@@ -75,6 +81,7 @@ KEY_SAMPLES: dict[str, list[Any]] = {
 # The last part of a documented key that stands for any name, and a real name for it.
 ANY_NAME = {
     "parameters.NAME": "parameters.work_mem",
+    "options.NAME": "options.compress-level",
     "tags.NAME": "tags.zone",
     "slots.NAME": "slots.barman",
 }

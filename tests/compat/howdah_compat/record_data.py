@@ -1,12 +1,15 @@
 """Creates clusters with a howdah binary and records their stored data as fixtures.
 
-The fixture "async" has a log that was compacted into a snapshot, a failover with a lost
-transaction, and a fenced member. Its settings, slots, schedules and backups are partly in the
-snapshot, and partly in the log after it. The fixture "quorum" is in maintenance mode; a member has
-an expired certificate, which it must renew when it starts.
+Both clusters were recovered from the loss of their majority, at which Howdah writes a snapshot.
+
+The fixture "async" has a failover with a lost transaction, a fenced member, a witness and a removed
+member. Its settings, slots, schedules, outages and backups are partly in the snapshot, and partly
+in the log after it. Its members were killed, so their last transactions are in the file `recent`.
+
+In the fixture "quorum", a lost member was removed after the recovery. It is in maintenance mode; a
+member has an expired certificate, which it must renew when it starts.
 """
 
-import http.client
 import json
 import os
 import shutil
@@ -16,42 +19,52 @@ from pathlib import Path
 from typing import Any
 
 from howdah_compat.archive import write_archive, write_archives
-from howdah_compat.fixtures import STORE, STORE_ARCHIVE, empty_store
-from howdah_compat.members import ADDRESSES, NAMES, Members, with_descendants
+from howdah_compat.fixtures import LOST_ARCHIVE, STORE, STORE_ARCHIVE, empty_store
+from howdah_compat.members import ADDRESSES, FOURTH, NAMES, WITNESS, Members, with_descendants
 from howdah_compat.new_cluster import (
     RENEWING_MEMBER,
     VALID_DAYS,
+    add_member,
+    add_witness,
     backup_section,
     create_configuration,
     create_tables,
     insert_rows,
 )
 from howdah_compat.process import ClusterError, Program, poll, scratch_directory
+from howdah_compat.recent_file import require_only_in_recent
 from howdah_compat.report import Log
 from howdah_compat.sql_client import read_ledger, run_as_application, run_as_superuser
+from howdah_compat.stored_membership import read_membership
 from howdah_compat.stored_operations import FAR_FUTURE, read_operations, read_slots, wait_for_backup
-from howdah_compat.stored_state import Expected, RestorePoint, read_state
+from howdah_compat.stored_state import RECENT_TOKEN, Expected, RestorePoint, read_state
 
-# Enough for 5000 log entries, after which Howdah creates a snapshot.
-REQUEST_LIMIT = 20_000
+# The directory for the copy of a lost member's store.
+BEFORE_RECOVERY = "before-recovery"
 
 
 def record_data(binary: Path, directory: Path, log: Log) -> None:
-    """Writes the directories `fixtures` and `expected`."""
-    (directory / "expected").mkdir()
+    """Writes the directories `fixtures` and `expected`. Skips the fixtures that exist."""
+    (directory / "expected").mkdir(exist_ok=True)
     for name, mode, create, more in (
         ("async", "off", create_async, backup_section(STORE)),
         ("quorum", "quorum", create_quorum, ""),
     ):
-        log(f"fixture {name}")
         fixture = directory / "fixtures" / name
+        if fixture.exists():
+            continue
+        log(f"fixture {name}")
         with scratch_directory() as root, empty_store():
             create_configuration(root, Program(binary), mode, more)
             with Members(root, binary) as members:
                 members.start()
                 expected = create(members, log)
+            fixture.mkdir(parents=True)
             if name == "quorum":
                 expire_certificate(root, binary)
+                lost = [f"{expected['lost']}/raft"]
+                write_archive(root / BEFORE_RECOVERY, lost, fixture / LOST_ARCHIVE, log)
+                shutil.rmtree(root / BEFORE_RECOVERY)
             text = json.dumps(expected, indent=1) + "\n"
             (directory / f"expected/{name}.json").write_text(text)
             write_archives(root, fixture, log)
@@ -60,7 +73,6 @@ def record_data(binary: Path, directory: Path, log: Log) -> None:
 
 
 def create_async(members: Members, log: Log) -> Expected:
-    leader = members.wait_until_healthy()
     create_tables(members)
 
     def create_token(name: str, role: str, *options: str) -> str:
@@ -74,25 +86,18 @@ def create_async(members: Members, log: Log) -> Expected:
     create_token("revoked", "admin")
     members.run("token", "revoke", "revoked")
 
-    log("  switchover, and maintenance mode")
-    members.run("switchover", "--candidate", "n2" if leader != "n2" else "n1", "--yes")
-    leader = members.wait_until_healthy()
-    members.run("pause")
-    members.run("resume")
-    members.wait_until_healthy()
+    log("  a removed member, a witness, a drill, a switchover, and maintenance mode")
+    change_members_and_leader(members)
 
     log("  settings, slots, a scheduled restart, and a full backup")
     create_slots(members)
-    members.run("edit-config", "-p", "statement_timeout=1h", "-s", "ttl=5", "--yes")
+    members.run("edit-config", "-p", "statement_timeout=1h", "-s", "ttl=11", "--yes")
     members.run("restart", "n1", "--pg-version", "99.0", "--scheduled", FAR_FUTURE, "--yes")
     wait_for_backup(members)
     members.run("backup", "key")
-    leader = members.wait_until_healthy()
 
-    log("  requests until the log is compacted")
-    token = create_token("batch", "operator")
-    send_until_snapshot(members, leader, token)
-    members.run("token", "revoke", "batch")
+    log("  a recovery, which writes all this into a snapshot")
+    recover_with_all(members)
 
     log("  an incremental backup, and further settings")
     insert_rows(2001, 2020)
@@ -101,12 +106,14 @@ def create_async(members: Members, log: Log) -> Expected:
     members.run("edit-config", "-p", "lock_timeout=1h", "-s", "primary_start_timeout=90", "--yes")
 
     log("  failure of the leader with a lost transaction")
+    wait_for_voters(members)
+    leader = members.wait_until_healthy()
     lose_transaction(members, leader)
     leader = members.wait_until_healthy(running=2, without=leader)
     members.start(*(name for name in NAMES if name not in members.running))
     leader = members.wait_until_healthy()
 
-    log("  new passwords, a drill, further schedules, and a fenced member")
+    log("  new passwords, a restore drill, further schedules, and a fenced member")
     members.run("rotate-passwords")
     point = create_restore_point()
     members.insist("backup", "drill")
@@ -122,16 +129,39 @@ def create_async(members: Members, log: Log) -> Expected:
     members.wait_for(is_stopped, f"{fenced} is not stopped")
     operations = read_operations(members)
     slots = read_slots(members, members.wait_until_healthy(running=2))
-    expected = finish(members, tokens, fenced)
+    leader = members.wait_until_healthy(running=2)
+    run_as_superuser(members, leader, "checkpoint")
+    expected = describe(members, tokens, fenced)
+    # This comes last, because the file `recent` has room for only 128 transactions.
+    tokens[RECENT_TOKEN] = create_token(RECENT_TOKEN, "viewer")
+    expected["seen"]["tokens"] = members.insist("token", "list")
+    kill_with_recent_transactions(members)
     expected["seen"] |= operations
     return {**expected, "slots": slots, "restore_point": point}
+
+
+def change_members_and_leader(members: Members) -> None:
+    add_member(members, FOURTH, "off", backup_section(STORE))
+    remove_fourth(members)
+    add_witness(members)
+    wait_for_backup(members)
+    members.insist("drill", "switchover", "--yes")
+    leader = members.wait_until_healthy()
+    members.run("switchover", "--candidate", "n2" if leader != "n2" else "n1", "--yes")
+    members.wait_until_healthy()
+    members.run("pause")
+    members.run("resume")
+    members.wait_until_healthy()
 
 
 def create_slots(members: Members) -> None:
     """Creates permanent slots, and waits until the standbys have their copies."""
     logical = "slots.cdc={type: logical, database: postgres, plugin: test_decoding}"
     members.run("edit-config", "-s", "slots.barman.type=physical", "-s", logical, "--yes")
+    wait_for_slots(members)
 
+
+def wait_for_slots(members: Members) -> None:
     def has_copies() -> bool:
         count = "select count(*) from pg_replication_slots where slot_name in ('barman', 'cdc')"
         try:
@@ -163,38 +193,91 @@ def create_quorum(members: Members, log: Log) -> Expected:
     members.wait_until_healthy(running=2, without=leader)
     members.start(leader)
     members.wait_until_healthy()
+    log("  loss of the majority, recovery, and removal of a lost member")
+    lost = recover(members)
     insert_rows(2001, 2100)
-    return finish(members, {"deploy": token}, None, pause=True)
-
-
-def finish(
-    members: Members, tokens: dict[str, str], fenced: str | None, pause: bool = False
-) -> Expected:
-    """Records what the cluster shows, and stops all members."""
-    running = len(NAMES) - bool(fenced)
-    leader = members.wait_until_healthy(running)
+    leader = members.wait_until_healthy()
     run_as_superuser(members, leader, "checkpoint")
-    if pause:
-        members.run("pause")
-    seen: dict[str, Any] = {**read_state(members), "ledger": read_ledger()}
+    members.run("pause")
+    expected = describe(members, {"deploy": token}, None)
     members.stop(*(name for name in NAMES if name != leader))
     members.stop(leader)
-    return {"seen": seen, "tokens": tokens, "fenced": fenced, "root": str(members.root)}
+    return {**expected, "lost": lost}
 
 
-def send_until_snapshot(members: Members, leader: str, token: str) -> None:
-    """Sends requests whose conditions are not met. Each adds two entries to the log."""
-    headers = {"Authorization": f"Bearer {token}"}
-    body = json.dumps({"role": "replica"})
-    for _ in range(REQUEST_LIMIT // 100):
-        connection = http.client.HTTPConnection(ADDRESSES[leader]["rest"], timeout=20)
-        for _ in range(100):
-            connection.request("POST", "/restart", body, headers)
-            connection.getresponse().read()
-        connection.close()
-        if all(any((members.root / name / "raft").glob("snap-*")) for name in NAMES):
-            return
-    raise ClusterError(f"no snapshot after {REQUEST_LIMIT} requests")
+def lose_majority(members: Members) -> list[str]:
+    """Kills all members except the leader, and returns their names."""
+    leader = members.wait_until_healthy()
+    lost = sorted(members.running.keys() - {leader})
+    members.kill(*lost)
+    members.wait_for(lambda status: not status["writable"], f"{leader} remains writable")
+    return lost
+
+
+def recover_with_all(members: Members) -> None:
+    """Recovers the cluster with its leader alone, and waits until the others have returned."""
+    lost = lose_majority(members)
+    members.insist("recover", "--lost", ",".join(lost), "--yes")
+    members.start(*lost)
+    members.insist("ready", "--endpoint", ADDRESSES[WITNESS]["control"])
+    wait_for_slots(members)
+
+
+def recover(members: Members) -> str:
+    """Recovers the cluster with its leader alone. Returns the member whose old store it keeps."""
+    add_member(members, FOURTH, "quorum")
+    members.wait_until_healthy(running=4)
+    lost = [name for name in lose_majority(members) if name != FOURTH]
+    shutil.copytree(
+        members.root / lost[0] / "raft",
+        members.root / BEFORE_RECOVERY / lost[0] / "raft",
+        ignore=shutil.ignore_patterns("lock", "control"),
+    )
+    members.insist("recover", "--lost", ",".join([*lost, FOURTH]), "--yes")
+    members.start(*lost)
+    members.wait_until_healthy()
+    remove_fourth(members)
+    wait_for_voters(members)
+    return lost[0]
+
+
+def wait_for_voters(members: Members) -> None:
+    def has_three(listed: Any) -> bool:
+        return sum(member["vote"] == "voter" for member in listed) == 3
+
+    members.wait_for(has_three, "the number of voters is not 3", "member list")
+
+
+def remove_fourth(members: Members) -> None:
+    """Removes the member. The fixture keeps only its configuration and its certificate."""
+    members.insist("member", "remove", FOURTH, "--yes")
+    if FOURTH in members.running:
+        members.stop(FOURTH)
+    home = members.root / FOURTH
+    subprocess.run(["rm", "-r", home / "raft", *home.glob("data*")], check=True)
+
+
+def describe(members: Members, tokens: dict[str, str], fenced: str | None) -> Expected:
+    """Records what the cluster shows."""
+    seen = {**read_state(members), **read_membership(members), "ledger": read_ledger()}
+    if not any(entry["outage"] for entry in seen["extended_history"]):
+        raise members.error("the history has no outage")
+    root = str(members.root)
+    return {"seen": seen, "tokens": tokens, "fenced": fenced, "root": root, "removed": FOURTH}
+
+
+def kill_with_recent_transactions(members: Members) -> None:
+    """An orderly stop would move the transactions from the file `recent` to the database."""
+    names = list(members.running)
+    for name in names:
+        members.wait_for(
+            lambda tokens: any(token["name"] == RECENT_TOKEN for token in tokens),
+            f"{name} lacks the last token",
+            f"token list --endpoint {ADDRESSES[name]['control']}",
+        )
+    members.kill(*names)
+    for name in names:
+        require_only_in_recent(members.root / name / "raft", RECENT_TOKEN.encode())
 
 
 def lose_transaction(members: Members, leader: str) -> None:

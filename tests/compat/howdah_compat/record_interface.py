@@ -1,7 +1,7 @@
 """Records the interface of a howdah binary as a contract.
 
-The configuration keys and the REST paths come from the documentation. Everything else is observed
-on the running program.
+The configuration keys and the REST paths come from the documentation, and the values of the Helm
+chart from its files. Everything else is observed on the running program.
 """
 
 import datetime
@@ -9,6 +9,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
+from howdah_compat.chart import read_chart
 from howdah_compat.cluster_scenario import observe_clusters
 from howdah_compat.command_line import accepts, read_commands, spellings
 from howdah_compat.contract import (
@@ -33,6 +34,8 @@ OTHER_COMMAND_LINES = [
     "dsn --door 5000",
     "pause --wait",
     "resume --wait",
+    "reinit n2 --wait --from-leader",
+    "flush restart --force",
     "restart --role leader",
     "restart --role master",
     "restart --role standby",
@@ -64,10 +67,14 @@ OPTION_SAMPLES = {
     "<LSN>": "0/3000148",
     "<KEY=VALUE>": "ttl=10",
     "<NAME=VALUE>": "work_mem=8MB",
+    "<NAME=HOST>": "w=10.0.0.9",
+    "<LINES>": "100",
     "<ADDRESS>": "*:5000",
 }
 ARGUMENT_SAMPLES = {
     "<NAME=HOST>...": ["n1=10.0.0.1", "n2=10.0.0.2"],
+    "<NAME[=HOST]>": ["n4=10.0.0.4"],
+    "<KIND>": ["switchover"],
     "<HOLDER>": ["member"],
     "<ROLE>": ["member"],
     "<OPERATION>": ["restart"],
@@ -89,10 +96,15 @@ UNCOVERED_PATHS = {
     "/nonsense",
     "/foo-primary",
 }
+# The elements of lists that can be empty at any moment on a busy machine.
+OPTIONAL_ELEMENTS = ("candidates[]", "summary.details[]", "not_heard[]")
 
 
-def record_interface(program: Program, docs: Path, commit: str, runs: int, log: Log) -> Contract:
+def record_interface(
+    program: Program, checkout: Path, commit: str, runs: int, log: Log
+) -> Contract:
     """Runs the scenario several times, and merges the results."""
+    docs = checkout / "docs"
     log("command line")
     commands = record_commands(program, log)
     other_command_lines = [line for line in OTHER_COMMAND_LINES if accepts(program, *line.split())]
@@ -124,16 +136,25 @@ def record_interface(program: Program, docs: Path, commit: str, runs: int, log: 
         "rest_paths": rest_paths,
         **merge_runs(observed, log),
         "operations": merge_runs(operations, log),
+        "chart": read_chart(checkout),
     }
 
 
 def merge_runs(observed: list[Observations], log: Log) -> Observations:
+    for role, metrics in observed[0]["metrics"].items():
+        if "standby" in role:
+            # When a standby has its copies of the slots depends on the timing.
+            metrics.pop("howdah_slot_active", None)
+            metrics.pop("howdah_slot_retained_bytes", None)
     return {
         "documents": merge_documents([one["documents"] for one in observed]),
         "exit_codes": common("exit codes", [one["exit_codes"] for one in observed], log),
         "values": common("values", [one["values"] for one in observed], log),
         "rest": common("REST", [one["rest"] for one in observed], log),
-        "metrics": observed[0]["metrics"],
+        "metrics": {
+            role: common(f"metrics of {role}", [one["metrics"][role] for one in observed], log)
+            for role in observed[0]["metrics"]
+        },
         "grpc": observed[0]["grpc"],
     }
 
@@ -161,23 +182,24 @@ def record_commands(program: Program, log: Log) -> dict[str, Command]:
 
 
 def documented_rest_paths(text: str) -> list[str]:
-    """Returns the paths in the table of docs/rest.md that the contract covers."""
+    """Returns the paths in the table of docs/rest.md that the contract covers, and `/ready`."""
     table = re.search(r"^```table\n.*\n([^`]*)^```", text, re.MULTILINE)
     if not table:
         raise ClusterError("docs/rest.md contains no table of the paths")
     paths = [line.split()[0] for line in table[1].splitlines()]
-    return [*(path for path in paths if path not in UNCOVERED_PATHS | {"/metrics"}), "/metrics"]
+    covered = (path for path in paths if path not in UNCOVERED_PATHS | {"/metrics"})
+    return [*covered, "/ready", "/metrics"]
 
 
 def merge_documents(runs: list[dict[str, KeyPaths]]) -> dict[str, KeyPaths]:
     """Merges the key paths of all runs. The field `every_run` marks those that are in all."""
 
-    def merge(entries: list[KeyPath]) -> KeyPath:
+    def merge(path: str, entries: list[KeyPath]) -> KeyPath:
         types = {name for entry in entries for name in entry["type"].split("|")}
         return {
             "type": "|".join(sorted(types)),
             "always": all(entry["always"] for entry in entries),
-            "every_run": len(entries) == len(runs),
+            "every_run": len(entries) == len(runs) and not path.endswith(OPTIONAL_ELEMENTS),
         }
 
     documents = {}
@@ -185,7 +207,7 @@ def merge_documents(runs: list[dict[str, KeyPaths]]) -> dict[str, KeyPaths]:
         found = [run.get(name, {}) for run in runs]
         paths = sorted({path for one in found for path in one})
         documents[name] = {
-            path: merge([one[path] for one in found if path in one]) for path in paths
+            path: merge(path, [one[path] for one in found if path in one]) for path in paths
         }
     return documents
 

@@ -1,7 +1,9 @@
 """Upgrades the members of a cluster one by one while a client inserts rows."""
 
 import json
+import shutil
 from pathlib import Path
+from typing import Any
 
 from howdah_compat.feature_level import stored_levels
 from howdah_compat.fixtures import (
@@ -19,6 +21,7 @@ from howdah_compat.new_cluster import backup_section
 from howdah_compat.process import WAIT_LIMIT, ClusterError, Program, poll
 from howdah_compat.report import Log, Report
 from howdah_compat.sql_client import Writer
+from howdah_compat.stored_membership import compare_membership, read_membership
 from howdah_compat.stored_operations import wait_for_backup
 from howdah_compat.stored_state import compare_state, postgres_major, read_expected, read_state
 from howdah_compat.versions import RecordedVersion
@@ -38,6 +41,7 @@ def check_rolling_upgrade(
         restored_members(version.directory / "fixtures" / FIXTURE, *LOG_PARTS, *DATA_PARTS) as root,
         Members(root, old_binary, postgres_bin) as members,
     ):
+        has_agent_restart = "--agents" in contract["commands"]["restart"]["options"]
         start(members, with_backups=has_operations)
         old_level = max(stored_levels(root).values())
         writer = Writer()
@@ -45,7 +49,10 @@ def check_rolling_upgrade(
             first = select_first(members, members.wait_until_healthy())
             second, last = (name for name in NAMES if name != first)
             log(f"upgrade {first}, a standby")
-            upgrade(members, first, binary)
+            if has_agent_restart:
+                upgrade_agent(members, first, binary, report)
+            else:
+                upgrade(members, first, binary)
             roots = (expected["root"], root)
             compare_state(expected["seen"], read_state(members), roots, "one new member", report)
             # Each program talks to a member of the other version.
@@ -53,6 +60,9 @@ def check_rolling_upgrade(
             check_commands(members, clients, has_operations, "old leader", report)
 
             log(f"make {first} the leader and the Raft leader")
+            if "bootstrap.dcs.failover_after" in contract["configuration"]:
+                # With early elections, the leader would pass the role of the Raft leader on.
+                members.insist("edit-config", "-s", "failover_after=off", "--yes")
             move_leaders(members, first)
             check_commands(members, clients, has_operations, "new leader", report)
             if has_operations:
@@ -74,6 +84,8 @@ def check_rolling_upgrade(
             writer.stop()
         check_rows(writer, report, log)
         check_histories(members, report)
+        if "members" in expected["seen"]:
+            compare_membership(expected["seen"], read_membership(members), "new members", report)
         if Program(binary).run("--version").out.split()[-1] != contract["recorded"]["version"]:
             check_new_level(members, old_level, last, report)
 
@@ -86,7 +98,8 @@ def start(members: Members, with_backups: bool) -> None:
             path = members.root / name / STORED_CONFIGURATION
             path.write_text(path.read_text() + backup_section(members.root / "store"))
         write_configuration(members.root)
-    members.start()
+    for name in NAMES:
+        members.start(name, binary=install(members, name, members.binary))
     members.wait_for_quorum()
     members.insist("resume")
     members.wait_until_healthy()
@@ -109,6 +122,33 @@ def upgrade(members: Members, name: str, binary: Path) -> None:
     members.stop(name)
     members.start(name, binary=binary)
     members.wait_until_healthy()
+
+
+def install(members: Members, name: str, binary: Path) -> Path:
+    """Replaces a member's own copy of the program, as a package does. Returns its path."""
+    path = members.root / f"{name}.howdah"
+    shutil.copy(binary, f"{path}.new")
+    return Path(f"{path}.new").replace(path)
+
+
+def upgrade_agent(members: Members, name: str, binary: Path, report: Report) -> None:
+    """Upgrades a member while its PostgreSQL and its old guard continue to run."""
+
+    def entry(listed: list[Any]) -> Any:
+        return next(member for member in listed if member["name"] == name)
+
+    started = entry(members.insist("list")["members"])["postmaster_start"]
+    install(members, name, binary)
+    members.insist("restart", "--agents", name, "--yes")
+    version = Program(binary).run("--version").out.split()[-1]
+    members.wait_for(
+        lambda listed: entry(listed)["howdah_version"] == version,
+        f"{name} does not run version {version}",
+        "member list",
+    )
+    members.wait_until_healthy()
+    current = entry(members.insist("list")["members"])["postmaster_start"]
+    report.check_equal("start of PostgreSQL after `restart --agents`", started, current)
 
 
 def move_leaders(members: Members, name: str) -> None:
@@ -155,7 +195,7 @@ def check_rows(writer: Writer, report: Report, log: Log) -> None:
 
 def check_histories(members: Members, report: Report) -> None:
     def are_equal() -> bool:
-        endpoints = [addresses["control"] for addresses in ADDRESSES.values()]
+        endpoints = [ADDRESSES[name]["control"] for name in NAMES]
         return (
             len({members.run("history", "-o", "json", "--endpoint", one) for one in endpoints}) == 1
         )

@@ -9,8 +9,11 @@ from howdah_compat.members import ADDRESSES, Members
 from howdah_compat.observer import Observer
 from howdah_compat.rest_api import parse_metrics, send
 
+# The contracts contain the ttl that the scenario has set: 4 s, and briefly 5 s. Such a lease can
+# expire on a busy machine. The scenario adds these seconds, and subtracts them from the results.
+TTL_MARGIN = 8
 STATUS_FIELDS = (
-    *("lease", "writable", "quorum", "quorum_reached", "quorum_size", "ttl_ms"),
+    *("lease", "writable", "quorum", "quorum_reached", "quorum_size"),
     *("synchronous_mode", "pause", "pause_wanted"),
 )
 MEMBER_FIELDS = (
@@ -28,6 +31,7 @@ GAUGES = (
     *("patroni_postgres_streaming", "patroni_cluster_unlocked", "patroni_pending_restart"),
     *("patroni_postgres_state", "howdah_writable", "howdah_raft_quorum", "howdah_raft_voters"),
     *("howdah_troubles", "howdah_member_up", "howdah_wal_archive_gap"),
+    *("howdah_members", "howdah_member_fenced", "howdah_witness_up"),
 )
 
 
@@ -57,6 +61,9 @@ def observe_status(observer: Observer, tag: str, roles: dict[str, str]) -> None:
     observer.values[f"list {tag}: leader"] = roles.get(status.get("leader", ""))
     for field in STATUS_FIELDS:
         observer.values[f"list {tag}: {field}"] = status.get(field)
+    observer.values[f"list {tag}: ttl_ms"] = status.get("ttl_ms", 0) - TTL_MARGIN * 1000
+    for field in ("state", "level"):
+        observer.values[f"list {tag}: summary, {field}"] = status.get("summary", {}).get(field)
     scheduled = (f"{one['operation']} {one['at']}" for one in status.get("scheduled", []))
     observer.values[f"list {tag}: scheduled"] = sorted(scheduled)
     for member in status.get("members", []):

@@ -4,8 +4,8 @@ import os
 import subprocess
 import threading
 
-from howdah_compat.members import ADDRESSES, Members
-from howdah_compat.process import WAIT_LIMIT, ClusterError, postgres_user
+from howdah_compat.members import ADDRESSES, NAMES, Members
+from howdah_compat.process import WAIT_LIMIT, ClusterError, poll, postgres_user
 
 APPLICATION_PASSWORD = "stored-today"
 WRITE_INTERVAL = 0.2
@@ -28,7 +28,7 @@ def run_as_superuser(members: Members, name: str, sql: str) -> str:
 
 def run_as_application(sql: str) -> str:
     """Runs SQL through the read-write ports of the members. Returns the output."""
-    addresses = [one["read_write"].split(":") for one in ADDRESSES.values()]
+    addresses = [ADDRESSES[name]["read_write"].split(":") for name in NAMES]
     hosts, ports = (",".join(parts) for parts in zip(*addresses, strict=True))
     connection = f"host={hosts} port={ports} user=app dbname=postgres connect_timeout=30"
     done = subprocess.run(
@@ -44,10 +44,22 @@ def run_as_application(sql: str) -> str:
     return done.stdout.strip()
 
 
+def insist_as_application(sql: str) -> str:
+    """Like `run_as_application`, but repeats the SQL while it fails, as during an election."""
+
+    def attempt() -> list[str]:
+        try:
+            return [run_as_application(sql)]
+        except ClusterError:
+            return []
+
+    return (poll(attempt) or [run_as_application(sql)])[0]
+
+
 def read_ledger() -> str:
     """Returns the number of rows of the table `ledger`, and checksums of its columns."""
     columns = "count(*), sum(amount), md5(string_agg(word, '' order by id))"
-    return run_as_application(f"select {columns} from ledger")
+    return insist_as_application(f"select {columns} from ledger")
 
 
 class Writer:
@@ -57,7 +69,7 @@ class Writer:
         self.attempts = 0
         self.acknowledged: list[int] = []
         self.stopped = threading.Event()
-        self.first = int(run_as_application("select coalesce(max(id), 0) from written")) + 1
+        self.first = int(insist_as_application("select coalesce(max(id), 0) from written")) + 1
         self.thread = threading.Thread(target=self._write, daemon=True)
         self.thread.start()
 
@@ -79,5 +91,5 @@ class Writer:
 
     def lost_rows(self) -> list[int]:
         """Returns the rows that were acknowledged but are not in the table."""
-        rows = set(map(int, run_as_application("select id from written").split()))
+        rows = set(map(int, insist_as_application("select id from written").split()))
         return [row for row in self.acknowledged if row not in rows]

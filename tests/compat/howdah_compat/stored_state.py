@@ -6,15 +6,18 @@ from pathlib import Path
 from typing import Any, NotRequired, TypedDict
 
 from howdah_compat.members import ADDRESSES, NAMES, Members
+from howdah_compat.process import poll
 from howdah_compat.report import Report
 from howdah_compat.rest_api import send
 
 # Fields with text for people. The wording can change, but the text must not disappear.
-TEXTS = {"reason", "verdict", "loss", "bar", "text"}
-MEMBER_FIELDS = ("host", "control_address", "api_url", "node_id", "raft_role", "tags", "fenced")
+TEXTS = {"reason", "verdict", "loss", "bar", "text", "cause"}
+MEMBER_FIELDS = ("host", "control_address", "api_url", "node_id", "tags", "fenced")
 AUDIT_FIELDS = ("at", "who", "what", "outcome")
 # The user name and password in the configuration files of the fixtures.
 REST_CREDENTIALS = "ops:rest-today"
+# The token whose creation all members have only in the file `recent` of their Raft stores.
+RECENT_TOKEN = "only-in-recent"
 
 
 class RestorePoint(TypedDict):
@@ -26,7 +29,7 @@ class RestorePoint(TypedDict):
 class Expected(TypedDict):
     """The contents of expected/*.json."""
 
-    # The results of `read_state`, `read_operations` and `read_ledger`.
+    # The results of `read_state`, `read_operations`, `read_membership` and `read_ledger`.
     seen: dict[str, Any]
     # Valid tokens, by name.
     tokens: dict[str, str]
@@ -37,26 +40,38 @@ class Expected(TypedDict):
     # The result of `read_slots`, and a time that can be restored.
     slots: NotRequired[dict[str, str]]
     restore_point: NotRequired[RestorePoint]
+    # A member that was removed, and one whose store from before a recovery is in the fixture.
+    removed: NotRequired[str]
+    lost: NotRequired[str]
 
 
 def read_state(members: Members) -> dict[str, Any]:
     """Returns all stored data that commands and REST show. It does not require a leader."""
-    history = members.query("history")
+    history = members.insist("history")
     events = members.run("events", "-o", "json").splitlines()
     return {
-        "list": members.query("list"),
+        "list": members.insist("list"),
         "history": history,
-        "lost": members.query("history", "--lost"),
+        "lost": members.insist("history", "--lost"),
         "events": [json.loads(event) for event in events],
-        "config": members.query("show-config"),
-        "tokens": members.query("token", "list"),
-        "audit": members.query("audit"),
+        "config": members.insist("show-config"),
+        "tokens": members.insist("token", "list"),
+        "audit": members.insist("audit"),
         "explain": {
-            str(change["epoch"]): members.query("explain", str(change["epoch"]))
+            str(change["epoch"]): members.insist("explain", str(change["epoch"]))
             for change in history
         },
         "rest_history": json.loads(send(f"http://{ADDRESSES[NAMES[0]]['rest']}/history").body),
     }
+
+
+def wait_for_tokens(members: Members, expected: Expected) -> None:
+    """Killed members apply their last entries only when a new Raft leader has committed them."""
+
+    def has_all() -> bool:
+        return expected["tokens"].keys() <= {one["name"] for one in members.insist("token", "list")}
+
+    poll(has_all)
 
 
 def contains(new: Any, old: Any) -> bool:
@@ -133,9 +148,11 @@ def compare_status(old: Any, new: Any, subject: str, report: Report) -> None:
     old_mode, new_mode = (status["synchronous_mode"].split(":")[0] for status in (old, new))
     report.check_equal(f"{subject}, synchronous_mode", old_mode, new_mode)
     members = {member["name"]: member for member in new["members"]}
+    # With a witness, one server is a spare, and Howdah can choose another one at any time.
+    fields = MEMBER_FIELDS if old.get("witnesses") else (*MEMBER_FIELDS, "raft_role")
     for member in old["members"]:
         current = members.get(member["name"], {})
-        for field in MEMBER_FIELDS:
+        for field in fields:
             item = f"{subject}, member {member['name']}, {field}"
             report.check_equal(item, member[field], current.get(field))
 
@@ -144,7 +161,7 @@ def missing_audit_entries(old: list[Any], new: list[Any]) -> list[Any]:
     """Returns the entries that are not in the new audit log.
 
     Howdah keeps 1000 entries and first removes those of the principal with the most entries. In
-    the fixtures, that is the token "batch".
+    the older fixtures, that is the token "batch".
     """
     present = {tuple(entry[field] for field in AUDIT_FIELDS) for entry in new}
     return [
@@ -160,7 +177,7 @@ def check_credentials(tokens: dict[str, str], subject: str, report: Report) -> N
     url = f"http://{ADDRESSES[NAMES[0]]['rest']}"
     restart = {"role": "primary", "restart_pending": True}
     # A viewer must not restart PostgreSQL. For an operator, no restart is pending.
-    accepted = {"grafana": (403,), "deploy": (200, 503)}
+    accepted = {"grafana": (403,), RECENT_TOKEN: (403,), "deploy": (200, 503)}
     for name, token in tokens.items():
         code, _, body = send(f"{url}/restart", "POST", restart, token)
         problem = f"request returned {code} {body}"

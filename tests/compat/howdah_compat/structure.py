@@ -17,8 +17,9 @@ MAPS = {
     "postgresql.parameters",
     "slots",
 }
-# Null for a time that a scenario can miss: from the start of a standby until it replays a commit.
-BRIEFLY_NULL = {"xlog.replayed_timestamp"}
+# Null for a time that a scenario can miss: from the start of a standby until it replays a commit,
+# while the leader's status is late, and until an outage is recorded.
+BRIEFLY_NULL = {"xlog.replayed_timestamp", "candidates", "howdah.candidates", "[].outage"}
 ROOT = "."
 
 

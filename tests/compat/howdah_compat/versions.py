@@ -8,6 +8,7 @@ from howdah_compat.contract import Contract, read_contract
 from howdah_compat.report import Report
 
 ROOT = Path(__file__).resolve().parent.parent
+REPOSITORY = ROOT.parent.parent
 RELEASES = ROOT / "RELEASES"
 CHECKSUMS = "SHA256SUMS"
 
