@@ -8,16 +8,20 @@ use howdah_core::command::{self, MembersTooOld, UpsertMember};
 use howdah_core::level::{V0_1_0, V0_2_0, V0_3_0, Versioned};
 use howdah_core::{
     ClusterState, Command, EventDetail, FEATURE_LEVEL, Member, Outcome, Rejection, WallTime,
-    backup, eligibility, event, incident, lineage, operation, reason, record, schedule, sync, view,
+    backup, eligibility, event, incident, journal, lineage, membership, operation, reason, record,
+    schedule, sync, view,
 };
 
 /// The variants that each release has added, by their names in the source.
-const RELEASES: [(u32, &str); 2] = [
+const RELEASES: [(u32, &str); 3] = [
     (V0_1_0, include_str!("released/variants-0.1.0.txt")),
     (V0_2_0, include_str!("released/variants-0.2.0.txt")),
+    (V0_3_0, include_str!("released/variants-0.3.0.txt")),
 ];
 /// Each command, as version 0.2.0 writes it to the log.
 const COMMANDS: &str = include_str!("released/commands-0.2.0.jsonl");
+/// The commands that version 0.3.0 has added.
+const COMMANDS_0_3_0: &str = include_str!("released/commands-0.3.0.jsonl");
 
 /// `Command`, and the enums that it can contain.
 fn variant_levels() -> Vec<(&'static str, &'static [(&'static str, u32)])> {
@@ -41,6 +45,8 @@ fn variant_levels() -> Vec<(&'static str, &'static [(&'static str, u32)])> {
         schedule: Plan;
         choose: Mode;
         view: Job;
+        journal: OutageCause WriteRefusal DrillKind;
+        membership: MembershipRefusal;
     }
 }
 
@@ -76,14 +82,18 @@ fn a_released_level_has_exactly_the_variants_of_its_release() {
 #[test]
 fn every_released_command_keeps_its_json() {
     let mut names = BTreeSet::new();
-    for json in COMMANDS.lines() {
+    let of_release =
+        |(level, commands): (u32, &'static str)| commands.lines().map(move |it| (level, it));
+    for (first_level, json) in
+        [(V0_2_0, COMMANDS), (V0_3_0, COMMANDS_0_3_0)].into_iter().flat_map(of_release)
+    {
         let command = decode(json);
         names.insert(command.name());
-        for level in [V0_2_0, FEATURE_LEVEL] {
+        for level in first_level..=FEATURE_LEVEL {
             assert_eq!(encode(&command.clone().for_level(level).unwrap()), json);
         }
     }
-    let released = Command::VARIANT_LEVELS.iter().filter(|(_, level)| *level <= V0_2_0);
+    let released = Command::VARIANT_LEVELS.iter().filter(|(_, level)| *level < FEATURE_LEVEL);
     assert_eq!(names, released.map(|(name, _)| *name).collect());
 }
 
