@@ -9,7 +9,7 @@ use howdah_core::Problem;
 use howdah_core::problem::{Volume, VolumeState};
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::Usage;
-use nix::sys::stat::futimens;
+use nix::sys::stat::{futimens, major, minor};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::sys::time::TimeSpec;
 
@@ -137,7 +137,9 @@ fn volume(volume: Volume, path: &Path) -> Option<Problem> {
             return Some(problem(VolumeState::Inaccessible(cause)));
         }
     };
-    if stat.flags().contains(FsFlags::ST_RDONLY) {
+    let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let has_failed = |device| is_read_only_after_error(&String::from_utf8_lossy(&mounts), device);
+    if stat.flags().contains(FsFlags::ST_RDONLY) || device(path).is_some_and(has_failed) {
         return Some(problem(VolumeState::ReadOnly));
     }
     let block_size = stat.fragment_size();
@@ -148,6 +150,16 @@ fn volume(volume: Volume, path: &Path) -> Option<Problem> {
     let needed = (total / 100 * MIN_FREE_PERCENT).min(1 << 30).max(MIN_FREE.min(total / 5));
     (free < needed)
         .then(|| problem(VolumeState::NearlyFull { free_mb: free >> 20, total_mb: total >> 20 }))
+}
+
+/// After an error, ext4 in recent kernels refuses writes without marking the mount as read-only. Only the last field of
+/// its line in `mountinfo` shows this.
+fn is_read_only_after_error(mountinfo: &str, device: u64) -> bool {
+    let number = format!("{}:{}", major(device), minor(device));
+    let of_device = mountinfo.lines().filter(|line| line.split(' ').nth(2) == Some(&number));
+    let mut options =
+        of_device.filter_map(|line| line.rsplit(' ').next()).flat_map(|it| it.split(','));
+    options.any(|option| option == "emergency_ro")
 }
 
 /// The problem of the data directory's owner or mode, if any. PostgreSQL does not start if the
@@ -164,6 +176,16 @@ fn permissions(data_dir: &Path) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_volume_that_had_an_error_is_read_only() {
+        let mounts = "25 1 254:0 / /emergency_ro rw,relatime - ext4 /dev/vda rw,errors=remount-ro\n\
+                      90 25 7:1 / /data rw,relatime shared:5 - ext4 /dev/loop1 rw,errors=remount-ro,emergency_ro\n";
+        for (major, minor, expected) in [(7, 1, true), (254, 0, false), (7, 10, false)] {
+            let device = nix::sys::stat::makedev(major, minor);
+            assert_eq!(is_read_only_after_error(mounts, device), expected, "{major}:{minor}");
+        }
+    }
 
     #[test]
     fn missing_volume_is_reported() {
