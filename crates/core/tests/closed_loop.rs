@@ -1,6 +1,6 @@
 //! Runs the simulation of a cluster under faults, and prints the seeds that fail.
 //!
-//! `HOWDAH_SIM_SEED=17 cargo nextest run -p howdah-core -E 'binary(closed_loop)'` runs one seed, and
+//! `HOWDAH_SIM_SEED=17 cargo nextest run -p howdah-core closed_loop::` runs one seed, and
 //! `HOWDAH_SIM_SEED=0-5000` runs many.
 
 use std::collections::BTreeMap;
@@ -64,8 +64,14 @@ fn commit() -> String {
         .unwrap_or_default()
 }
 
-#[allow(clippy::disallowed_methods, reason = "the speed is for display only")]
+/// The guards exchange beats, as they do by default.
 fn run_all(settings: &Settings, prepare: fn(Sim) -> Sim) -> Totals {
+    run_without_beats(settings, |sim| prepare(sim).with_support())
+}
+
+/// As if a firewall blocked UDP, so that each failover waits for the lease.
+#[allow(clippy::disallowed_methods, reason = "the speed is for display only")]
+fn run_without_beats(settings: &Settings, prepare: impl Fn(Sim) -> Sim) -> Totals {
     let began = Instant::now();
     let (mut failed, mut totals) = (Vec::new(), Totals::default());
     for seed in seeds() {
@@ -95,7 +101,7 @@ fn run_all(settings: &Settings, prepare: fn(Sim) -> Sim) -> Totals {
         let mode = settings.synchronous_mode;
         panic!(
             "mode {mode}: seeds {numbers:?} failed at commit {}; seed {seed}: {trace}\n\
-             to repeat: HOWDAH_SIM_SEED={seed} cargo nextest run -p howdah-core -E 'binary(closed_loop)'",
+             to repeat: HOWDAH_SIM_SEED={seed} cargo nextest run -p howdah-core closed_loop::",
             commit()
         );
     }
@@ -116,9 +122,18 @@ fn after_faults_one_member_leads_and_the_others_stream() {
     }
 }
 
+fn in_mode(synchronous_mode: Mode, synchronous_mode_strict: bool) -> Settings {
+    Settings { synchronous_mode, synchronous_mode_strict, ..Settings::default() }
+}
+
 fn no_acknowledged_commit_is_lost(synchronous_mode: Mode, synchronous_mode_strict: bool) {
-    let settings = Settings { synchronous_mode, synchronous_mode_strict, ..Settings::default() };
+    let settings = in_mode(synchronous_mode, synchronous_mode_strict);
     let totals = run_all(&settings, identity);
+    check_early_elections(&settings, &totals);
+    check_commits(&totals);
+}
+
+fn check_commits(totals: &Totals) {
     if seeds().count() > 100 {
         let acknowledged = totals.acknowledged;
         assert!(acknowledged > 10_000, "only {acknowledged} commits were acknowledged");
@@ -138,35 +153,49 @@ fn quorum_loses_no_acknowledged_commit() {
 }
 
 #[test]
+fn quorum_without_beats_loses_no_acknowledged_commit() {
+    check_commits(&run_without_beats(&in_mode(Mode::Quorum, false), identity));
+}
+
+#[test]
 fn on_strict_loses_no_acknowledged_commit() {
     no_acknowledged_commit_is_lost(Mode::On, true);
 }
 
 #[test]
 fn changes_of_the_settings_lose_no_acknowledged_commit() {
-    let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
-    let acknowledged = run_all(&settings, Sim::with_changing_settings).acknowledged;
+    let settings = in_mode(Mode::Quorum, false);
+    let totals = run_all(&settings, Sim::with_changing_settings);
+    check_early_elections(&settings, &totals);
+    let acknowledged = totals.acknowledged;
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
 
 #[test]
 fn cascading_loses_no_acknowledged_commit() {
-    let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+    let settings = in_mode(Mode::Quorum, false);
     let acknowledged = run_all(&settings, Sim::with_cascading).acknowledged;
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
 
 #[test]
 fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
-    let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+    let settings = in_mode(Mode::Quorum, false);
     let mut totals = run_all(&settings, |sim| sim.with_changing_settings().with_restores());
     let restores = totals.changes.remove("restore").unwrap_or(0);
     assert!(seeds().count() <= 100 || restores > 100, "only {restores} restores have succeeded");
 }
 
 fn members_come_and_go(synchronous_mode: Mode, synchronous_mode_strict: bool) {
-    let settings = Settings { synchronous_mode, synchronous_mode_strict, ..Settings::default() };
-    let situations = run_all(&settings, Sim::with_membership).situations;
+    let settings = in_mode(synchronous_mode, synchronous_mode_strict);
+    let totals = run_all(&settings, Sim::with_membership);
+    if synchronous_mode != Mode::Off {
+        check_early_elections(&settings, &totals);
+    }
+    check_changes_of_members(&totals);
+}
+
+fn check_changes_of_members(Totals { situations, .. }: &Totals) {
     for situation in [
         "it is added",
         "it was removed",
@@ -202,20 +231,34 @@ fn membership_in_mode_quorum_strict() {
 }
 
 #[test]
+fn membership_without_beats() {
+    check_changes_of_members(&run_without_beats(
+        &in_mode(Mode::Quorum, true),
+        Sim::with_membership,
+    ));
+}
+
+#[test]
+fn a_recovery_during_a_rewind_loses_no_more_than_announced() {
+    let totals = run_all(&in_mode(Mode::Quorum, false), Sim::with_recoveries_during_rewinds);
+    let occurred = totals.situations.contains_key("it recovers the cluster during a rewind");
+    assert!(seeds().count() <= 100 || occurred, "only these occurred: {:?}", totals.situations);
+}
+
+#[test]
 fn membership_in_mode_on_strict() {
     members_come_and_go(Mode::On, true);
 }
 
 #[test]
 fn failover_delay_loses_no_acknowledged_commit() {
-    let mut settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+    let mut settings = in_mode(Mode::Quorum, false);
     settings.failover_delay.ms = 10_000;
     let acknowledged = run_all(&settings, Sim::with_membership).acknowledged;
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
 
-fn elects_early(settings: &Settings, prepare: fn(Sim) -> Sim) {
-    let situations = run_all(settings, prepare).situations;
+fn check_early_elections(settings: &Settings, Totals { situations, .. }: &Totals) {
     let usual =
         ["its guard suspends PostgreSQL", "PostgreSQL continues", "it opens an early election"];
     let ended = "it opens an election after the leader's end";
@@ -230,24 +273,8 @@ fn elects_early(settings: &Settings, prepare: fn(Sim) -> Sim) {
 }
 
 #[test]
-fn early_elections_in_mode_quorum() {
-    let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
-    elects_early(&settings, |sim| sim.with_changing_settings().with_support());
-}
-
-#[test]
-fn early_elections_in_mode_on_with_changing_members() {
-    let settings = Settings {
-        synchronous_mode: Mode::On,
-        synchronous_mode_strict: true,
-        ..Settings::default()
-    };
-    elects_early(&settings, |sim| sim.with_membership().with_support());
-}
-
-#[test]
 fn early_elections_in_mode_off() {
     let mut settings = Settings::default();
     settings.failover_after.ms = Some(700);
-    elects_early(&settings, Sim::with_support);
+    check_early_elections(&settings, &run_all(&settings, identity));
 }

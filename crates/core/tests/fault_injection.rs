@@ -1,5 +1,5 @@
 //! Shows that the simulation notices a missing safety rule: with a rule switched off, some run must fail.
-//! `cargo nextest run -p howdah-core --features fault-injection -E 'binary(fault_injection)'`
+//! `cargo nextest run -p howdah-core --features fault-injection fault_injection::`
 
 use howdah_core::Settings;
 use howdah_core::safety_rules::{ALL, SafetyRules, with_rules};
@@ -86,16 +86,22 @@ rules!(
     maintenance,
 );
 
+/// Checks that a seed fails without the named rule, and passes with it.
+fn assert_seed_detects(name: &str, sim: impl Fn(u64) -> Sim) {
+    let rules = SafetyRules::all_but(name).expect("the rule exists");
+    let mut seeds = (first_seed(name)..).take(SEEDS);
+    let failure = seeds.find_map(|seed| Some((seed, with_rules(rules, || sim(seed).run()).err()?)));
+    let (seed, trace) = failure.unwrap_or_else(|| panic!("no test seed fails without {name}"));
+    println!("{name}: seed {seed}: {}", trace.lines().next().unwrap_or_default());
+    assert!(sim(seed).run().is_ok(), "seed {seed} also fails with all rules");
+}
+
 #[test]
 fn restores() {
     for name in ["restore_decided", "restore_id"] {
-        let rules = SafetyRules::all_but(name).unwrap();
-        let failure = (first_seed(name)..).take(SEEDS).find_map(|seed| {
-            let run = || Sim::with(seed, settings(Mode::Quorum, false)).with_restores().run();
-            Some((seed, with_rules(rules, run).err()?))
+        assert_seed_detects(name, |seed| {
+            Sim::with(seed, settings(Mode::Quorum, false)).with_restores()
         });
-        let (seed, trace) = failure.unwrap_or_else(|| panic!("no test seed fails without {name}"));
-        println!("{name}: seed {seed}: {}", trace.lines().next().unwrap_or_default());
     }
 }
 
@@ -103,16 +109,10 @@ fn restores() {
 fn membership() {
     for name in ["removal_waits", "recovery_waits", "recovery_skips_timelines", "recovery_ballots"]
     {
-        let rules = SafetyRules::all_but(name).unwrap();
         // A new agent waits for `ttl` anyway, which hides the absence of `recovery_waits` unless the lease is longer.
         let mut settings = settings(Mode::Quorum, true);
         settings.failover_delay.ms = if name == "recovery_waits" { 15_000 } else { 0 };
-        let run = |seed| Sim::with(seed, settings.clone()).with_membership().run();
-        let mut seeds = (first_seed(name)..).take(SEEDS);
-        let failure = seeds.find_map(|seed| Some((seed, with_rules(rules, || run(seed)).err()?)));
-        let (seed, trace) = failure.unwrap_or_else(|| panic!("no test seed fails without {name}"));
-        println!("{name}: seed {seed}: {}", trace.lines().next().unwrap_or_default());
-        assert!(run(seed).is_ok(), "seed {seed} also fails with all rules");
+        assert_seed_detects(name, |seed| Sim::with(seed, settings.clone()).with_membership());
     }
 }
 

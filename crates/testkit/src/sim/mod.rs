@@ -106,6 +106,7 @@ pub struct Sim {
     /// `None` unless the membership changes. All machines vote then.
     group: Option<group::Group>,
     recovery: recovery::Recovery,
+    recovers_during_rewinds: bool,
     /// The beats and answers that are under way; `None` if the guards exchange none.
     datagrams: Option<Vec<support::Datagram>>,
     /// The last epoch that was revoked by rule F6 while the log had an election quorum.
@@ -141,6 +142,7 @@ impl Sim {
             outsiders: outsiders::Outsiders::for_seed(seed),
             group: None,
             recovery: recovery::Recovery::None,
+            recovers_during_rewinds: false,
             datagrams: None,
             ended_under_quorum: None,
         };

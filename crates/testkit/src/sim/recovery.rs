@@ -15,7 +15,6 @@ use howdah_core::{
 use super::Sim;
 use super::durability::DurableCommits;
 use super::group::WITNESS;
-use super::host::Agent;
 
 #[derive(Clone, Debug, Default)]
 pub(super) enum Recovery {
@@ -43,6 +42,13 @@ pub(super) fn is_first_of_recovery(record: &LeaderRecord) -> bool {
 }
 
 impl Sim {
+    /// Like [`Self::with_membership`], but the majority is often lost during a rewind, and the operator acts at once.
+    /// Random times hardly ever meet a rewind.
+    #[must_use]
+    pub fn with_recoveries_during_rewinds(self) -> Self {
+        Self { recovers_during_rewinds: true, ..self.with_membership() }
+    }
+
     /// From the loss of the majority until the new group has all members again, nothing else destroys data.
     pub(super) fn is_recovering(&self) -> bool {
         !matches!(self.recovery, Recovery::None)
@@ -75,7 +81,8 @@ impl Sim {
         self.set_apart(|name| survivors.contains(name));
         self.record(format!("the majority is lost for {survivors:?}"));
         let (state, durable) = (self.state.clone(), self.durable.clone());
-        let split = Split { survivors, state, durable, ends_at: now + lasts };
+        let ends_at = if self.recovers_during_rewinds { now } else { now + lasts };
+        let split = Split { survivors, state, durable, ends_at };
         self.recovery = Recovery::Split(Box::new(split));
     }
 
@@ -91,12 +98,10 @@ impl Sim {
     pub(super) fn continue_recovery(&mut self) {
         let now = self.now;
         match &self.recovery {
+            Recovery::None if self.is_time_to_split() => self.split(),
             Recovery::Split(split) if now >= split.ends_at => {
-                // A rewind that has begun can still destroy data on which the plan would rely.
                 let runs = |name| {
-                    let machine = &self.machines[name];
-                    let is_steady = |it: &Agent| it.member.job() != Some(Job::Rewind);
-                    machine.agent.as_ref().is_some_and(is_steady) && !machine.is_frozen(now)
+                    self.machines[name].agent.is_some() && !self.machines[name].is_frozen(now)
                 };
                 if split.survivors.iter().all(runs) {
                     self.recover_group(&split.clone());
@@ -112,10 +117,22 @@ impl Sim {
         }
     }
 
+    fn is_time_to_split(&self) -> bool {
+        self.recovers_during_rewinds
+            && self.faults_active
+            && self.has_majority()
+            && self.names.iter().any(|name| self.is_rewinding(name))
+    }
+
+    fn is_rewinding(&self, name: &MemberName) -> bool {
+        self.machines[name].agent.as_ref().is_some_and(|it| it.member.job() == Some(Job::Rewind))
+    }
+
     fn plan(&self, split: &Split) -> Plan {
         let survivor = |name: &MemberName| {
             let disk = &self.machines[name].disk;
-            let has_data = disk.system.is_some() && !disk.incomplete;
+            // `howdah recover` does not rely on such data, even if the rewind has not changed it yet.
+            let has_data = disk.system.is_some() && !disk.incomplete && !self.is_rewinding(name);
             let is_known = disk.identity.descends_from(split.state.cluster_id);
             let data_id = (has_data && is_known).then_some(disk.identity.data_id);
             Survivor { name: name.clone(), data_id }
@@ -134,6 +151,9 @@ impl Sim {
             self.recovery = Recovery::None;
             return self.set_apart(|_| false);
         };
+        if split.survivors.iter().any(|name| self.is_rewinding(name)) {
+            self.note_situation(founder, "it recovers the cluster during a rewind");
+        }
         // A leader in maintenance mode has no deadline, so the operator stops the lost machines.
         if self.state.pause_wanted || self.state.paused() {
             let lost =
