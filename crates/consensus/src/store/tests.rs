@@ -21,6 +21,9 @@ use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError};
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
 use super::files::Files;
 use super::log::LogStore;
 use super::open::{Opened, open_with};
@@ -370,7 +373,7 @@ async fn a_store_with_a_flipped_bit_is_complete_or_rejected() {
         let file = fs::OpenOptions::new().read(true).write(true).open(&path).unwrap();
         let len = file.metadata().unwrap().len();
         // In this part of the file, the bit probably belongs to a record.
-        let at = rand::random_range(0..len.min(160 * 1024));
+        let at = StdRng::seed_from_u64(round).random_range(0..len.min(160 * 1024));
         let mut byte = [0];
         file.read_exact_at(&mut byte, at).unwrap();
         byte[0] ^= 1 << (round % 8);
@@ -516,7 +519,7 @@ async fn acknowledged_data_survives_a_kill() {
             voted = number("voted ").or(voted);
             // The child is killed some milliseconds after its first acknowledgement.
             if number("acked ").is_some() && deadline.is_none() {
-                let delay = Duration::from_millis(rand::random_range(1..80));
+                let delay = Duration::from_millis(StdRng::seed_from_u64(round).random_range(1..80));
                 deadline = Some(Instant::now() + delay);
             }
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {

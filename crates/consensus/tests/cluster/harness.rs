@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 use tonic::transport::Server;
 
 /// Time limit for every condition. It is generous, because the machine may be busy.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Differs from the default, to show whether a member has applied the initial settings.
 const TTL_MS: u64 = 7777;

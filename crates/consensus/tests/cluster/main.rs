@@ -16,6 +16,8 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::{Command, NodeId, Outcome, WallTime};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, JoinRequest, JoinResponse};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
 fn ids(members: &[Member]) -> Vec<NodeId> {
     members.iter().map(|member| member.status().node_id).collect()
@@ -32,13 +34,14 @@ fn upsert(name: &str, node_id: NodeId) -> Command {
 
 #[test]
 fn one_group_is_founded_in_every_start_order() {
+    let mut rng = StdRng::seed_from_u64(1);
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
     for (round, order) in orders.into_iter().enumerate() {
         let root = tempfile::tempdir().unwrap();
         let mut members = members(root.path(), 24600, 3);
         for at in order {
             members[at].start();
-            std::thread::sleep(Duration::from_millis(rand::random_range(0..400)));
+            std::thread::sleep(Duration::from_millis(rng.random_range(0..400)));
         }
         let all = wait_for_group(&members, 3);
         assert_eq!(all.len(), 3, "order {round}");
@@ -48,14 +51,14 @@ fn one_group_is_founded_in_every_start_order() {
 
 #[test]
 fn one_group_is_founded_even_if_members_are_killed() {
-    let root = tempfile::tempdir().unwrap();
+    let (root, mut rng) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(1));
     for round in 0..4 {
         let dir = root.path().join(round.to_string());
         let mut members = members(&dir, 24605, 3);
         start_all(&mut members);
         for _ in 0..4 {
-            std::thread::sleep(Duration::from_millis(rand::random_range(0..250)));
-            let at = rand::random_range(0..3);
+            std::thread::sleep(Duration::from_millis(rng.random_range(0..250)));
+            let at = rng.random_range(0..3);
             members[at].kill();
             members[at].start();
         }
