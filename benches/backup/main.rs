@@ -39,7 +39,7 @@ fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<f64> {
 async fn start(members: u16, archives: bool) -> Result<Cluster> {
     let extra = "    - local replication all peer\n".to_owned();
     let mut cluster =
-        Cluster::new("bench-backup", Options { members, extra, ..Options::default() })?;
+        Cluster::new("bench-backup", Options { members, extra, ..Options::asynchronous() })?;
     if archives {
         backups::configure(&mut cluster, &[])?;
     }
@@ -118,7 +118,7 @@ async fn data(scale: u64) -> Result<bool> {
 async fn switchovers(what: &str, cluster: &Cluster, runs: u64) -> Result<Duration> {
     let mut gaps = Vec::new();
     for _ in 0..runs.max(1) {
-        let (leader, writer) = (cluster.settle_quietly(LIMIT).await?, Writer::eager(cluster, None));
+        let (leader, writer) = (cluster.settle_quietly().await?, Writer::eager(cluster, None));
         wait_for_acks(&writer, 500).await?;
         let began = Instant::now();
         cluster.switchover(&cluster.members[(leader + 1) % 3].name).await?;

@@ -13,7 +13,6 @@ use howdah_tests::writer::longest_gap;
 use howdah_tests::{Cluster, Options, Writer};
 use nix::sys::signal::Signal;
 
-const SETTLE: Duration = Duration::from_secs(60);
 /// Four clients may wait this much longer than one, because their attempts to log in use the server's CPU cores.
 const TOLERANCE: Duration = Duration::from_millis(200);
 const SWITCHOVER_LIMIT: Duration = Duration::from_secs(2);
@@ -25,7 +24,7 @@ enum Event {
 }
 
 async fn interruption(cluster: &Cluster, event: Event) -> Result<Duration> {
-    let leader = cluster.settle(SETTLE).await?;
+    let leader = cluster.settle().await?;
     // The same member restarts. Clients of the standbys would only log in again and again, and take its CPU time.
     let writers: Vec<Writer> = match event {
         Event::Crash { clients } => {
@@ -53,7 +52,7 @@ async fn interruption(cluster: &Cluster, event: Event) -> Result<Duration> {
             let _ = std::fs::remove_file(&hangs);
         }
     }
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let (ended, mut acks) = (Instant::now(), Vec::new());
     for writer in writers {
         acks.extend(writer.finish().await);
@@ -67,7 +66,7 @@ async fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let runs = number_from_env("RUNS", 10)?;
-    let mut cluster = Cluster::new("busy", Options::default())?;
+    let mut cluster = Cluster::new("busy", Options::asynchronous())?;
     let hangs = cluster.test_env.dir.join("hangs");
     for member in &mut cluster.members {
         member.parameters = format!(

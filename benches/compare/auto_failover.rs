@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::cluster::printed;
 use howdah_tests::net::Net;
 use howdah_tests::process::{KillOnDrop, tree_pids};
-use howdah_tests::{Cluster, Member, Options, wait_for};
+use howdah_tests::{Cluster, Member, Options, wait_up_to};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -55,7 +55,7 @@ impl AutoFailover {
     async fn wait_for_states(&self, expected: &[&str]) -> Result<Vec<String>> {
         let sql = "SELECT reportedstate FROM pgautofailover.node WHERE reportedstate = goalstate AND health = 1 \
                    AND reportedpgisrunning AND reporttime > now() - interval '3 s' ORDER BY nodename";
-        wait_for(&format!("the states {expected:?}"), LIMIT, || async {
+        wait_up_to(&format!("the states {expected:?}"), LIMIT, || async {
             let text = self.psql(&self.monitor, "pg_auto_failover", sql)?;
             let mut sorted: Vec<&str> = text.lines().collect();
             sorted.sort_unstable();

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::cluster::printed;
 use howdah_tests::net::Net;
 use howdah_tests::process::tree_pids;
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::{Cluster, Options, wait_up_to};
 
 use crate::system::{Fault, HBA_LINE, LIMIT, System, create_table, program};
 
@@ -89,7 +89,7 @@ impl System for ByHand {
     }
 
     async fn wait_until_healthy(&self) -> Result<usize> {
-        wait_for("both standbys stream", LIMIT, || async {
+        wait_up_to("both standbys stream", LIMIT, || async {
             ensure!(
                 self.psql(
                     0,

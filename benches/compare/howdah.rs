@@ -7,7 +7,7 @@ use howdah_tests::process::tree_pids;
 use howdah_tests::{Cluster, Options, Pgbouncer, pgbouncer};
 
 use crate::client::Address;
-use crate::system::{Fault, LIMIT, System};
+use crate::system::{Fault, System};
 
 /// With `POOLED`, PgBouncer is between the client and the proxy.
 pub struct Howdah<const POOLED: bool> {
@@ -40,9 +40,9 @@ impl<const POOLED: bool> System for Howdah<POOLED> {
     }
 
     async fn wait_until_healthy(&self) -> Result<usize> {
-        let leader = self.cluster.settle_quietly(LIMIT).await?;
+        let leader = self.cluster.settle_quietly().await?;
         let standbys: Vec<usize> = (0..3).filter(|it| *it != leader).collect();
-        self.cluster.wait_for_sync_standbys(&standbys, LIMIT).await?;
+        self.cluster.wait_for_sync_standbys(&standbys).await?;
         supported_leader(&self.cluster).await
     }
 

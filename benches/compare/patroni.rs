@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use howdah_tests::net::Net;
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::{Cluster, Options, wait_up_to};
 use serde_json::json;
 
 use crate::system::{LIMIT, System, create_table};
@@ -38,7 +38,7 @@ impl<const FASTEST: bool> System for Patroni<FASTEST> {
     }
 
     async fn wait_until_healthy(&self) -> Result<usize> {
-        wait_for("both standbys are synchronous", LIMIT, || async {
+        wait_up_to("both standbys are synchronous", LIMIT, || async {
             let (leader, members) = (self.patroni.wait_until_healthy().await?, self.patroni.members().await?);
             ensure!(members.iter().filter(|it| it.role == "quorum_standby").count() == 2, "{members:?}");
             // The reports of the members can be from before the last fault.

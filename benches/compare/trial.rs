@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::net::Net;
-use howdah_tests::wait_for;
+use howdah_tests::wait_up_to;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -90,7 +90,7 @@ async fn trial<S: System>(system: &S, net: &Net, primary: usize, fault: Fault) -
     let (machine, address) = (net.name(node(primary)?), (old.host.clone(), old.pg_port));
     let local = [Work::Read, Work::WriteLocally]
         .map(|work| Client::start(machine.clone(), address.clone(), work));
-    wait_for("the clients work", LIMIT, || async {
+    wait_up_to("the clients work", LIMIT, || async {
         ensure!(
             answers_of(&writers).len() >= 50 && local.iter().all(|it| !it.answers().is_empty())
         );
@@ -98,7 +98,7 @@ async fn trial<S: System>(system: &S, net: &Net, primary: usize, fault: Fault) -
     })
     .await?;
     let began = inject(system, net, primary, fault).await?;
-    let answers = wait_for("writes continue", LIMIT, || async {
+    let answers = wait_up_to("writes continue", LIMIT, || async {
         let answers = answers_of(&writers);
         let (_, end) = longest_gap(&answers, began).context("no write since the fault")?;
         let last = answers.last().context("no write")?;

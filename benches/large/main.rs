@@ -14,7 +14,7 @@ use howdah_benches::usage::{self, Groups};
 use howdah_benches::{is_started_by_cargo_bench, number_from_env};
 use howdah_tests::net::Net;
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::{Cluster, Member, Options, wait_for};
+use howdah_tests::{Cluster, Member, Options, wait_up_to};
 
 const JOIN_LIMIT: Duration = Duration::from_secs(60);
 const SETTLE: Duration = Duration::from_secs(15);
@@ -44,7 +44,7 @@ async fn grow(cluster: &mut Cluster, size: usize) -> Result<()> {
             founders.iter().filter(|it| **it != member.control()).cloned().collect();
         member.configure(&partners, &cluster.options)?;
         cluster.start(index)?;
-        wait_for(&format!("{} members", index + 1), JOIN_LIMIT, || async {
+        wait_up_to(&format!("{} members", index + 1), JOIN_LIMIT, || async {
             ensure!(
                 index < 2
                     || cluster.members[index].walreceiver().is_ok()
@@ -60,7 +60,7 @@ async fn grow(cluster: &mut Cluster, size: usize) -> Result<()> {
 /// The `FIGURES` for each of the `ROLES`.
 async fn measure(cluster: &Cluster, size: usize, time: Duration) -> Result<[[f64; 3]; 2]> {
     let leader = &cluster.members[cluster.leader().await?];
-    wait_for("all standbys stream", JOIN_LIMIT, || async {
+    wait_up_to("all standbys stream", JOIN_LIMIT, || async {
         let count =
             leader.psql("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'")?;
         ensure!(count.parse::<usize>()? + 1 == size, "{count} stream");
@@ -111,14 +111,15 @@ async fn main() -> Result<ExitCode> {
         ", postgresql: {{ parameters: {{ max_wal_senders: {0}, max_replication_slots: {0} }} }}",
         many + 10
     );
-    let dcs = Options::with_early_elections("on", false).and(&limits).dcs;
+
     // Each copy of the data ends a segment of WAL, which all standbys then receive and keep.
     let extra = "  initdb: [data-checksums, { wal-segsize: 1 }]\n".to_owned();
     let options = Options {
         members,
         ttl: 30,
         has_small_servers: true,
-        dcs,
+        synchronous_mode: Some("on".to_owned()),
+        dcs: limits,
         extra,
         ..Options::of_new_cluster()
     };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_benches::usage::{self, Groups};
 use howdah_benches::{is_started_by_cargo_bench, number_from_env};
-use howdah_tests::test_env::wait_for;
+use howdah_tests::test_env::wait_up_to;
 use howdah_tests::{Cluster, Member, Options};
 
 const MAX_PAGE_PERCENT: f64 = 0.3;
@@ -44,7 +44,7 @@ async fn page_cost(time: Duration) -> Result<f64> {
     // The page has more to show after some changes of leader.
     for _ in 0..6 {
         cluster.howdah(&["switchover", "--yes"])?;
-        cluster.settle_quietly(Duration::from_secs(60)).await?;
+        cluster.settle_quietly().await?;
     }
     let member = &cluster.members[0];
     let groups = Groups::from([((), vec![member.agent()?])]);
@@ -78,7 +78,7 @@ async fn scrape_ratio() -> Result<f64> {
     let shows = async |sample: &str| {
         let found =
             || async { scrape(member)?.contains(sample).then_some(()).context("no such sample") };
-        wait_for(sample, SIZES_LIMIT, found).await
+        wait_up_to(sample, SIZES_LIMIT, found).await
     };
     shows("howdah_database_size_bytes{").await?;
     let small = median_scrape(member)?;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::backups::{self, Hold};
-use howdah_tests::{Cluster, wait_for};
+use howdah_tests::{Cluster, wait_up_to};
 use nix::sys::signal::Signal;
 
 use crate::check::{Anomaly, Verdict};
@@ -65,7 +65,7 @@ pub(crate) async fn check(cluster: &Cluster) -> Verdict {
     let restore = async {
         let before = cluster.members[cluster.leader().await?].psql(DIGEST)?;
         // A scheduled backup can be running.
-        wait_for("a verification", RECOVERY_LIMIT, || async {
+        wait_up_to("a verification", RECOVERY_LIMIT, || async {
             cluster.howdah(&["backup", "verify"])
         })
         .await?;
@@ -74,7 +74,7 @@ pub(crate) async fn check(cluster: &Cluster) -> Verdict {
         let first =
             all.first().and_then(|it| it["label"].as_str()).context("the store lists no backup")?;
         cluster.howdah(&["restore", "--yes", "--latest", "--from", first])?;
-        let after = cluster.members[cluster.settle_quietly(RECOVERY_LIMIT).await?].psql(DIGEST)?;
+        let after = cluster.members[cluster.settle_quietly().await?].psql(DIGEST)?;
         ensure!(after == before, "the restored rows differ");
         Ok(format!(
             "{} backups are intact; the first one and the archive give the same rows",

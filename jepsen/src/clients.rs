@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_tests::net;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::wait_for;
+use howdah_tests::wait_up_to;
 use tokio_postgres::Config;
 use tokio_postgres::config::TargetSessionAttrs;
 
@@ -347,7 +347,7 @@ impl Clients {
         (workload, recorder): &(W, Arc<Recorder>),
         op: W::Op,
     ) -> Result<()> {
-        wait_for("a read after the last fault", FINAL_READ_TIMEOUT, || async {
+        wait_up_to("a read after the last fault", FINAL_READ_TIMEOUT, || async {
             let session = connect(&self.primary).await.map_err(anyhow::Error::msg)?;
             let process = Process::Client(self.next_process.fetch_add(1, Ordering::SeqCst));
             recorder.write(process, Kind::Invoke, &op, Details::default());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use howdah_rpc::control::LostRequest;
-use howdah_tests::{Cluster, wait_for};
+use howdah_tests::{Cluster, wait_up_to};
 
 use crate::check::lost::SavedWal;
 use crate::check::{Anomaly, Verdict};
@@ -100,7 +100,7 @@ async fn compare_data(cluster: &Cluster, limit: Duration) -> Result<Verdict> {
     let digests = || -> Result<Vec<String>> {
         cluster.members.iter().map(|member| member.psql(DIGEST)).collect()
     };
-    let same = wait_for("the same rows on all members", limit, || async {
+    let same = wait_up_to("the same rows on all members", limit, || async {
         let digests = digests()?;
         ensure!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
         Ok(())
@@ -125,7 +125,7 @@ async fn check_structure(cluster: &Cluster, limit: Duration) -> Result<Result<Ve
     let mut found = Vec::new();
     let mut indexes = 0;
     for member in &cluster.members {
-        wait_for("the extension amcheck", limit, || async {
+        wait_up_to("the extension amcheck", limit, || async {
             let sql = "SELECT count(*) FROM pg_extension WHERE extname = 'amcheck'";
             ensure!(member.psql(sql)? == "1", "not yet on {}", member.name);
             Ok(())

@@ -6,7 +6,6 @@ use howdah_tests::cluster::printed;
 use howdah_tests::subscriber::{self, Subscriber};
 
 use crate::check::{Anomaly, Verdict};
-use crate::nemesis::RECOVERY_LIMIT;
 
 const TABLE: &str = "jepsen_set";
 
@@ -25,14 +24,14 @@ pub(crate) async fn start(cluster: &Cluster) -> Result<Subscriber> {
     cluster.members[cluster.leader().await?].psql(&subscriber::publication(TABLE))?;
     cluster.howdah(&["edit-config", "--yes", "--set", &format!("slots={}", subscriber::SLOTS)])?;
     let subscriber = Subscriber::start(cluster, TABLE, "element")?;
-    subscriber::wait_for_copies(cluster, RECOVERY_LIMIT).await?;
+    subscriber::wait_for_copies(cluster).await?;
     Ok(subscriber)
 }
 
 /// The check of the set shows that the cluster has all acknowledged rows, and none whose insertion has failed.
 pub(crate) async fn check(cluster: &Cluster, subscriber: Subscriber) -> Result<Verdict> {
     let leader = &cluster.members[cluster.leader().await?];
-    Ok(match subscriber.has_rows_of(|sql| leader.psql(sql), RECOVERY_LIMIT).await {
+    Ok(match subscriber.has_rows_of(|sql| leader.psql(sql)).await {
         Ok(0) => Verdict::Unknown("no row was written".to_owned()),
         Ok(count) => {
             Verdict::Good(format!("the subscriber has exactly the cluster's {count} rows"))

@@ -105,6 +105,7 @@ fn main() -> ExitCode {
             let seed = seed.unwrap_or_else(|| u64::from(std::process::id()));
             let length = Duration::from_secs_f64(minutes.clamp(0.0, 1e6) * 60.0);
             let plan = Plan {
+                count: None,
                 seed,
                 length,
                 mode,

@@ -14,7 +14,7 @@ use howdah_tests::fault::suspend;
 use howdah_tests::net::Net;
 use howdah_tests::patroni::{Node, Patroni, RECOVERY_LIMIT, Reported, versions};
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Fault, Options, wait_for};
+use howdah_tests::{Cluster, Fault, Options, wait_up_to};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -134,7 +134,7 @@ impl PatroniCluster<'_> {
             Fault::PostmasterStopped => suspend(&[node.postmaster()?], length).await,
             Fault::ReceiverStopped => {
                 // A healthy standby may be about to start a new WAL receiver.
-                let pid = wait_for("a walreceiver", RECOVERY_LIMIT, || async {
+                let pid = wait_up_to("a walreceiver", RECOVERY_LIMIT, || async {
                     let all = node.backends()?;
                     let found = all.iter().find(|one| one.title.contains("walreceiver"));
                     Ok(found.context("no walreceiver")?.pid)
@@ -189,7 +189,7 @@ impl PatroniCluster<'_> {
         path: &str,
         body: &Value,
     ) -> Result<()> {
-        wait_for(path, Duration::from_secs(60), || async {
+        wait_up_to(path, Duration::from_secs(60), || async {
             self.patroni.nodes[index].request(method, path, Some(body)).await.map(|_| ())
         })
         .await

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use howdah_tests::cluster::printed;
 use howdah_tests::process::{KillOnDrop, all_processes};
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Fault, TestEnv, wait_for};
+use howdah_tests::{Fault, TestEnv, wait_up_to};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -65,7 +65,7 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     if results.recovered {
         plain.server = None;
         // Backends of the killed server may still write files for a moment.
-        wait_for("the removal of the directory", RECOVERY_LIMIT, || async {
+        wait_up_to("the removal of the directory", RECOVERY_LIMIT, || async {
             Ok(std::fs::remove_dir_all(&plain.test_env.dir)?)
         })
         .await?;
@@ -100,7 +100,7 @@ impl Plain {
         let end = std::time::Instant::now() + RECOVERY_LIMIT;
         while std::time::Instant::now() < end {
             self.start()?;
-            let ready = wait_for("a response", SHORT, || async { self.psql("SELECT 1") }).await;
+            let ready = wait_up_to("a response", SHORT, || async { self.psql("SELECT 1") }).await;
             if ready.is_ok() {
                 return Ok(());
             }
@@ -128,7 +128,9 @@ impl System for Plain {
     }
 
     async fn wait_until_healthy(&self) -> Result<usize> {
-        wait_for("a response", RECOVERY_LIMIT, || async { self.psql("SELECT 1") }).await.map(|_| 0)
+        wait_up_to("a response", RECOVERY_LIMIT, || async { self.psql("SELECT 1") })
+            .await
+            .map(|_| 0)
     }
 
     async fn candidate(&self, _: usize) -> Result<usize> {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::{LogRequest, LogResponse, Timeline};
-use howdah_tests::{Cluster, wait_for};
+use howdah_tests::{Cluster, wait_up_to};
 
 use crate::check::{Anomaly, Verdict};
 
@@ -100,7 +100,7 @@ async fn history_file(
         return Ok(String::new());
     }
     let sql = format!("SELECT pg_read_file('pg_wal/{:08X}.history')", newest.timeline);
-    wait_for("the leader's history file", limit, || async { cluster.members[leader].psql(&sql) })
+    wait_up_to("the leader's history file", limit, || async { cluster.members[leader].psql(&sql) })
         .await
 }
 

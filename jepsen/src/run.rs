@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_tests::net::Net;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Disks, Haproxy, Machine, Options, wait_for};
+use howdah_tests::test_env::PATIENCE;
+use howdah_tests::{Cluster, Disks, Haproxy, Machine, Options, wait_up_to};
 use serde::{Deserialize, Serialize};
 
 use crate::check::outages::{FaultPeriod, longest_outage};
@@ -38,6 +39,9 @@ pub struct Plan {
     pub seed: u64,
     /// How long faults are injected.
     pub length: Duration,
+    /// If set, this many faults are injected, however long they take.
+    #[serde(default)]
+    pub count: Option<usize>,
     /// `synchronous_mode`: off, on or quorum. Unless it is off, `synchronous_mode_strict` is on.
     pub mode: String,
     pub members: u16,
@@ -383,8 +387,8 @@ fn kinds([net, volumes, disks]: [bool; 3], plan: &Plan) -> (Vec<Nemesis>, Vec<St
 
 fn options(plan: &Plan) -> Options {
     let mut options = match plan.mode.as_str() {
-        "off" => Options::default(),
-        mode => Options::with_early_elections(mode, true),
+        "off" => Options::asynchronous(),
+        mode => Options::synchronous(mode, true),
     };
     (options.members, options.witness) = (plan.members, plan.witness);
     for (what, variable, value) in WITHOUT {
@@ -398,7 +402,7 @@ fn options(plan: &Plan) -> Options {
 /// Acknowledged operations per second before the first fault.
 async fn rate_without_faults(clients: &Clients) -> Result<f64> {
     const MEASURED: Duration = Duration::from_secs(5);
-    wait_for("acknowledged operations", Duration::from_secs(20), || async {
+    wait_up_to("acknowledged operations", PATIENCE, || async {
         ensure!(clients.acks() > 100, "only {} so far", clients.acks());
         Ok(())
     })
@@ -423,7 +427,7 @@ async fn inject_faults(
 ) -> Result<()> {
     let (end, progress) = (Instant::now() + plan.length, Progress::new(plan.length));
     let (endless, mut begun) = (!schedule.is_finite(), Vec::new());
-    while !endless || Instant::now() < end {
+    while plan.count.map_or(!endless || Instant::now() < end, |count| injected.len() < count) {
         let Some(fault) = schedule.next() else { break };
         begun.push(fault.clone());
         // Saved before the fault is injected, so that the schedule of an aborted run contains the
@@ -474,7 +478,7 @@ async fn inject_fault(
     let second_fault = system.inject(fault, index, scheduled.length(), &mut rng).await?;
     system.wait_until_healthy().await?;
     let healthy = now();
-    wait_for("an acknowledged operation", system.recovery_limit(), || async {
+    wait_up_to("an acknowledged operation", system.recovery_limit(), || async {
         let acked = clients.acked_since(healthy).last().is_some_and(|last| *last > healthy);
         ensure!(acked, "none since the system is healthy again");
         Ok(())

@@ -1,4 +1,4 @@
-//! Three minutes of the chaos test, as in CI. If an anomaly is found, the directory of the run is
+//! A short run of the chaos test, as in CI. If an anomaly is found, the directory of the run is
 //! kept.
 //!
 //! Without `SEED`, the faults are always the same, so that a failure is caused by a change of the
@@ -13,13 +13,15 @@ use howdah_tests::seeded_rng::number;
 use howdah_tests::skip;
 
 const DEFAULT_SEED: u64 = 4;
+const FAULTS: usize = 8;
 
 #[tokio::test]
-async fn three_minutes_of_faults_cause_no_anomaly() -> Result<()> {
+async fn eight_faults_cause_no_anomaly() -> Result<()> {
     let seed = number("SEED").unwrap_or(DEFAULT_SEED);
     let plan = Plan {
         seed,
-        length: Duration::from_secs(180),
+        length: Duration::from_secs(120),
+        count: Some(FAULTS),
         mode: "quorum".into(),
         members: 3,
         witness: false,
@@ -35,7 +37,7 @@ async fn three_minutes_of_faults_cause_no_anomaly() -> Result<()> {
     println!("{}", report::summary(&outcome));
     let no_anomaly = outcome.verdicts.iter().all(|(_, verdict)| verdict.is_good());
     ensure!(no_anomaly, "a check failed; see {}", dir.display());
-    ensure!(outcome.faults.len() >= 8, "only {} faults were injected", outcome.faults.len());
+    ensure!(outcome.faults.len() == FAULTS, "only {} faults were injected", outcome.faults.len());
     outcome.skipped.iter().try_for_each(skip)?;
     Ok(std::fs::remove_dir_all(&dir)?)
 }

@@ -8,13 +8,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::{Cluster, Member, Options, wait_for};
 use serde_json::Value;
 
-const LIMIT: Duration = Duration::from_secs(90);
 const REPLACED_PARAMETERS: [(&str, &str); 6] = [
     ("archive_command", "true"),
     ("restore_command", "false"),
@@ -225,10 +223,9 @@ async fn start(path: &Path) -> Result<Result<String, String>> {
     }
     (0..cluster.members.len()).try_for_each(|index| cluster.start(index))?;
     let derived = cluster.members[0].data.with_extension("tls");
-    wait_for("the certificates", LIMIT, || async { Ok(fs::metadata(derived.join("tls.crt"))?) })
-        .await?;
+    wait_for("the certificates", || async { Ok(fs::metadata(derived.join("tls.crt"))?) }).await?;
     cluster.use_authority(&derived)?;
-    let status = wait_for("two standbys stream", LIMIT, || async {
+    let status = wait_for("two standbys stream", || async {
         let status = cluster.status().await?;
         let ready = status.members.iter().filter(|it| it.open_for_clients);
         ensure!(ready.count() == 3, "{}", cluster.howdah(&["list", "--extended"])?);

@@ -1,5 +1,5 @@
 Scenario: a new member copies a standby, and streams from it
-  settings: synchronous_mode: quorum
+  synchronous mode: quorum
   n2 has tags: {clonefrom: true}
   start n1 n2 n3
   shell: echo from n1 > n1/data/label; echo from n2 > n2/data/label

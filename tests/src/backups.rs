@@ -4,7 +4,6 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_pki::{Role, files};
@@ -18,7 +17,6 @@ pub const RCLONE: &str = "/var/tmp/howdah-backups/rclone/bin/rclone";
 /// In `Options::extra`, this stands for a port of each member.
 pub const BACKUP_PORT: &str = "BACKUP_PORT";
 pub const SECRET: &str = "s3-secret-for-tests-only";
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// The directory that all members share.
 pub fn directory(cluster: &Cluster) -> PathBuf {
@@ -80,7 +78,7 @@ pub fn list(cluster: &Cluster) -> Result<Value> {
 
 /// Waits until the archive has a backup of the present history, and no task runs.
 pub async fn backed_up(cluster: &Cluster) -> Result<Value> {
-    wait_for("a backup", LIMIT, || async {
+    wait_for("a backup", || async {
         let list = list(cluster)?;
         let last =
             list["tasks"].as_array().and_then(|it| it.last()).context("no task has begun")?;
@@ -97,7 +95,7 @@ pub async fn backed_up(cluster: &Cluster) -> Result<Value> {
 
 /// Waits for a process of a backup, and returns its member and its pid.
 pub async fn backup_process(cluster: &Cluster) -> Result<(usize, i32)> {
-    wait_for("a backup", LIMIT, || async {
+    wait_for("a backup", || async {
         let of = |index: usize| {
             Some((
                 index,
@@ -148,7 +146,7 @@ impl S3 {
                 .spawn()
                 .context(RCLONE)?,
         );
-        wait_for("the S3 server", LIMIT, || async { Ok(TcpStream::connect(&address)?) }).await?;
+        wait_for("the S3 server", || async { Ok(TcpStream::connect(&address)?) }).await?;
         Ok(Self { server, bucket })
     }
 

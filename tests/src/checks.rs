@@ -9,7 +9,7 @@ use howdah_rpc::control::ClusterStatus;
 
 use crate::cluster::Cluster;
 use crate::process::KillOnDrop;
-use crate::test_env::wait_for;
+use crate::test_env::{check_speed, wait_for};
 use crate::writer::{Ack, LIST, Writer, longest_gap};
 
 /// The acknowledged ids that the leader does not have.
@@ -63,7 +63,7 @@ pub async fn start_writer(cluster: &Cluster, count: usize) -> Result<Writer> {
 }
 
 pub async fn wait_for_acks(writer: &Writer, count: usize) -> Result<()> {
-    wait_for("acknowledged writes", Duration::from_secs(10), || async {
+    wait_for("acknowledged writes", || async {
         let acks = writer.acks().len();
         ensure!(acks >= count, "only {acks} of {count} writes are acknowledged");
         Ok(())
@@ -73,7 +73,7 @@ pub async fn wait_for_acks(writer: &Writer, count: usize) -> Result<()> {
 
 /// Waits until any member has acknowledged a write that was sent after `since`.
 pub async fn wait_for_ack_after(writer: &Writer, since: Instant) -> Result<()> {
-    wait_for("a new acknowledged write", Duration::from_secs(30), || async {
+    wait_for("a new acknowledged write", || async {
         let found = writer.acks().iter().rev().take(200).any(|ack| ack.sent > since);
         ensure!(found, "no new write is acknowledged");
         Ok(())
@@ -82,7 +82,7 @@ pub async fn wait_for_ack_after(writer: &Writer, since: Instant) -> Result<()> {
 }
 
 pub async fn wait_for_acks_by(writer: &Writer, member: usize, count: usize) -> Result<()> {
-    wait_for("writes acknowledged by one member", Duration::from_secs(30), || async {
+    wait_for("writes acknowledged by one member", || async {
         let acks = writer.acks().iter().filter(|ack| ack.member == member).count();
         ensure!(acks >= count, "member {} has acknowledged {acks} of {count}", member + 1);
         Ok(())
@@ -90,25 +90,54 @@ pub async fn wait_for_acks_by(writer: &Writer, member: usize, count: usize) -> R
     .await
 }
 
-/// Checks that a member acknowledges nothing after another member has started to. All times are from the clock
-/// of this process. The check is valid only for runs in which no member leads twice.
+/// Checks that the members have accepted writes one after another. The check is valid only for runs in which no member
+/// leads twice.
+///
+/// A write took effect at some moment between `sent` and `acked`, because a client can be delayed for any time. The
+/// check therefore fails only if no choice of these moments puts all writes of one member before those of another.
 pub fn check_single_writer(acks: &[Ack]) -> Result<()> {
-    let mut sorted = acks.to_vec();
-    sorted.sort_by_key(|ack| ack.acked);
-    let (mut finished, mut current) = (BTreeSet::new(), None);
-    for ack in sorted {
-        if current != Some(ack.member) {
-            finished.extend(current);
-            current = Some(ack.member);
+    let members: BTreeSet<usize> = acks.iter().map(|ack| ack.member).collect();
+    let of = |member| acks.iter().filter(move |ack| ack.member == member);
+    let has_written_after =
+        |one, other| of(other).map(|ack| ack.acked).min() < of(one).map(|ack| ack.sent).max();
+    for &one in &members {
+        for &other in members.range(one + 1..) {
+            ensure!(
+                !(has_written_after(one, other) && has_written_after(other, one)),
+                "members {} and {} have each accepted a write after one of the other",
+                one + 1,
+                other + 1
+            );
         }
-        ensure!(
-            !finished.contains(&ack.member),
-            "member {} acknowledged {} after another member had taken over",
-            ack.member + 1,
-            ack.id
-        );
     }
     Ok(())
+}
+
+/// The members that have certainly taken turns: each was sent a write after the previous one had acknowledged one.
+pub fn turns(acks: &[Ack]) -> Vec<usize> {
+    let mut sorted = acks.to_vec();
+    sorted.sort_by_key(|ack| ack.acked);
+    sorted.dedup_by(|ack, turn| ack.member == turn.member || ack.sent <= turn.acked);
+    sorted.iter().map(|ack| ack.member).collect()
+}
+
+/// Checks that the leader has all acknowledged writes.
+pub async fn check_nothing_lost(cluster: &Cluster, acks: &[Ack]) -> Result<()> {
+    let lost = lost(cluster, acks).await?;
+    ensure!(
+        lost.is_empty(),
+        "{} of {} acknowledged writes are missing: {lost:?}",
+        lost.len(),
+        acks.len()
+    );
+    Ok(())
+}
+
+/// Lets the commits of the writers wait for no standby, or undoes this. Such commits succeed on a primary that was
+/// replaced, so that only the lease and the guard prevent a second writer.
+pub async fn commit_locally(cluster: &Cluster, is_on: bool) -> Result<()> {
+    let change = if is_on { "SET synchronous_commit = local" } else { "RESET synchronous_commit" };
+    cluster.members[cluster.leader().await?].psql(&format!("ALTER ROLE tester {change}")).map(drop)
 }
 
 /// The leader, its epoch and the process ids of all agents. Operations that must not interrupt the cluster
@@ -140,20 +169,24 @@ fn agents(cluster: &Cluster) -> Result<Vec<i32>> {
     cluster.members.iter().map(crate::Member::agent).collect()
 }
 
-/// Checks that writes continue, and that there was no pause of 5 s or longer.
-pub async fn check_uninterrupted_writes(writer: &Writer) -> Result<()> {
+/// Checks that writes continue, and that none has failed: one session has had all of them. `longest_pause` is a limit
+/// for [`check_speed`].
+pub async fn check_uninterrupted_writes(writer: &Writer, longest_pause: Duration) -> Result<()> {
     wait_for_ack_after(writer, Instant::now()).await?;
     let acks = writer.acks();
+    let sessions: BTreeSet<_> = acks.iter().map(|ack| (ack.member, ack.session)).collect();
+    ensure!(sessions.len() == 1, "the writes needed several members or sessions: {sessions:?}");
     let first = acks.first().context("no write was acknowledged")?.acked;
-    let longest = longest_gap(&acks, first, Instant::now());
-    ensure!(longest < Duration::from_secs(5), "no write was acknowledged for {longest:?}");
-    eprintln!("{} writes, longest pause {longest:?}", acks.len());
-    Ok(())
+    check_speed(
+        "the longest pause between writes",
+        longest_gap(&acks, first, Instant::now()),
+        longest_pause,
+    )
 }
 
 /// Waits until the leader has supporters and does not lead the Raft group, and returns it.
 pub async fn supported_leader(cluster: &Cluster) -> Result<usize> {
-    wait_for("the leader has supporters", Duration::from_secs(60), || async {
+    wait_for("the leader has supporters", || async {
         let status = cluster.status().await?;
         let outlook = status.summary.unwrap_or_default().outlook;
         let time = outlook.split_once("within about ").and_then(|(_, rest)| rest.split(' ').next());

@@ -22,78 +22,13 @@ use tonic::transport::Channel;
 use crate::keys;
 use crate::member::Member;
 use crate::net::Net;
+use crate::options::Options;
 use crate::test_env::{TestEnv, wait_for};
 
 /// Password of role `tester`.
 pub const PASSWORD: &str = "for-tests-only";
 /// More members than this need network namespaces.
 const PORTS_OF_A_KIND: u16 = 10;
-
-#[derive(Clone, Debug)]
-pub struct Options {
-    pub members: u16,
-    /// The cluster also has the witness `w`.
-    pub witness: bool,
-    /// Duration of the lease in seconds.
-    pub ttl: u64,
-    /// The servers have less memory and fewer connections than by default.
-    pub has_small_servers: bool,
-    /// Additional flags of `howdah run`.
-    pub flags: Vec<&'static str>,
-    /// Additional environment variables of `howdah run`.
-    pub env: BTreeMap<String, String>,
-    /// YAML that is appended to the configuration file. Indented keys belong to `bootstrap`, the last section there.
-    pub extra: String,
-    /// More entries for `bootstrap.dcs`, in the form `, key: value`.
-    pub dcs: String,
-    /// More entries for `proxy`, in the same form.
-    pub proxy: String,
-    /// More entries for `restapi`, in the same form.
-    pub rest: String,
-}
-
-impl Options {
-    /// Synchronous replication without early elections, so that a stall of the machine changes no leader.
-    pub fn synchronous(mode: &str, strict: bool) -> Self {
-        Self::with_early_elections(mode, strict).and(", failover_after: off")
-    }
-
-    /// The settings of `howdah init`, and the usual level of the log, for measurements.
-    pub fn of_new_cluster() -> Self {
-        let log = std::env::var("HOWDAH_LOG").unwrap_or_else(|_| "info,openraft=off".to_owned());
-        let env = [("HOWDAH_LOG".to_owned(), log)].into();
-        Self { has_small_servers: false, env, ..Self::with_early_elections("quorum", false) }
-    }
-
-    /// Adds entries to `bootstrap.dcs`.
-    #[must_use]
-    pub fn and(self, dcs: &str) -> Self {
-        Self { dcs: self.dcs + dcs, ..self }
-    }
-
-    /// Synchronous replication with these values of `synchronous_mode` and `synchronous_mode_strict`.
-    pub fn with_early_elections(mode: &str, strict: bool) -> Self {
-        let dcs = format!(", synchronous_mode: {mode}, synchronous_mode_strict: {strict}");
-        Self { dcs, ..Self::default() }
-    }
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            members: 3,
-            witness: false,
-            ttl: 5,
-            has_small_servers: true,
-            flags: Vec::new(),
-            env: BTreeMap::new(),
-            extra: String::new(),
-            dcs: String::new(),
-            proxy: String::new(),
-            rest: String::new(),
-        }
-    }
-}
 
 /// Runs a program and returns its standard output. If it fails, the error contains all that it has printed.
 pub fn printed(command: &mut Command) -> Result<String> {
@@ -189,7 +124,7 @@ impl Cluster {
             self.start(index)?;
         }
         self.start_witness()?;
-        self.settle(Duration::from_secs(60)).await?;
+        self.settle().await?;
         self.make_table().await
     }
 
@@ -206,9 +141,9 @@ impl Cluster {
     }
 
     /// Waits until the group has all its voters, and they respond.
-    pub async fn wait_for_voters(&self, limit: Duration) -> Result<()> {
+    pub async fn wait_for_voters(&self) -> Result<()> {
         let expected = howdah_core::voters::voters_for(self.with_witness().count());
-        wait_for(&format!("{expected} voters"), limit, || async {
+        wait_for(&format!("{expected} voters"), || async {
             let ClusterStatus { quorum_reached, quorum_size, .. } = self.status().await?;
             let is_complete = quorum_reached == quorum_size && quorum_size as usize == expected;
             ensure!(is_complete, "{quorum_reached} of {quorum_size} voters respond");
@@ -225,7 +160,7 @@ impl Cluster {
              CREATE TABLE t (id bigint PRIMARY KEY); GRANT ALL ON t TO tester"
         ))?;
         for member in &self.members {
-            wait_for("the table exists on all members", Duration::from_secs(10), || async {
+            wait_for("the table exists on all members", || async {
                 let exists = member.psql("SELECT to_regclass('t') IS NOT NULL")?;
                 ensure!(exists == "t", "the table does not exist on {}", member.name);
                 Ok(())
@@ -297,7 +232,8 @@ impl Cluster {
         let mut last = anyhow::anyhow!("there are no members");
         for index in 0..self.members.len() {
             match self.status_of(index).await {
-                Ok(status) if status.quorum => return Ok(status),
+                // A new node has a quorum before it has received the log.
+                Ok(status) if status.quorum && !status.members.is_empty() => return Ok(status),
                 Ok(_) => last = anyhow::anyhow!("{} has no quorum", self.members[index].name),
                 Err(why) => last = why,
             }
@@ -305,10 +241,10 @@ impl Cluster {
         Err(last)
     }
 
-    /// The index of the leader, which must accept writes within a few seconds. Commits wait for a moment even in a
-    /// healthy cluster, when it changes its synchronous standbys.
+    /// Waits until the leader accepts writes, and returns its index. Commits wait for a moment even in a healthy
+    /// cluster, when it changes its synchronous standbys.
     pub async fn leader(&self) -> Result<usize> {
-        wait_for("a leader accepts writes", Duration::from_secs(5), || self.writable_leader()).await
+        wait_for("a leader accepts writes", || self.writable_leader()).await
     }
 
     /// The index of the leader if it accepts writes, as reported by a member with a quorum. Other members are
@@ -331,8 +267,8 @@ impl Cluster {
     }
 
     /// Waits until a member other than `old` leads, and returns its index.
-    pub async fn other_leader(&self, old: usize, limit: Duration) -> Result<usize> {
-        wait_for("another leader", limit, || async {
+    pub async fn other_leader(&self, old: usize) -> Result<usize> {
+        wait_for("another leader", || async {
             let leader = self.writable_leader().await?;
             ensure!(leader != old, "{} is still the leader", self.members[leader].name);
             Ok(leader)
@@ -340,18 +276,18 @@ impl Cluster {
         .await
     }
 
-    /// Waits until the leader accepts writes and all other members stream from it. Prints how long this took,
-    /// and returns the index of the leader.
-    pub async fn settle(&self, limit: Duration) -> Result<usize> {
+    /// Waits until the leader accepts writes, and all other members stream from it and have their place in the commit
+    /// quorum. Prints how long this took, and returns the index of the leader.
+    pub async fn settle(&self) -> Result<usize> {
         let began = Instant::now();
-        let leader = self.settle_quietly(limit).await?;
+        let leader = self.settle_quietly().await?;
         eprintln!("healthy after {:.1} s", began.elapsed().as_secs_f64());
         Ok(leader)
     }
 
     /// Like [`Self::settle`], but prints nothing.
-    pub async fn settle_quietly(&self, limit: Duration) -> Result<usize> {
-        wait_for("a healthy cluster", limit, || async {
+    pub async fn settle_quietly(&self) -> Result<usize> {
+        wait_for("a healthy cluster", || async {
             let leader = self.writable_leader().await?;
             let status = self.status_of(leader).await?;
             // After the death of an agent, the next one continues its switchover.
@@ -368,6 +304,8 @@ impl Cluster {
                     "{} is not on the timeline of the leader",
                     member.name
                 );
+                let is_missing = member.role == "Replica" && belongs_to_quorum(&status, member);
+                ensure!(!is_missing, "{} is not in the commit quorum", member.name);
             }
             ensure!(status.members.len() == self.members.len(), "members are missing");
             // The leader's information about a member may be from an agent that has died since.
@@ -398,12 +336,8 @@ impl Cluster {
     }
 
     /// Waits until exactly these standbys are synchronous, and returns the index of the leader.
-    pub async fn wait_for_sync_standbys(
-        &self,
-        standbys: &[usize],
-        limit: Duration,
-    ) -> Result<usize> {
-        wait_for(&format!("synchronous standbys {standbys:?}"), limit, || async {
+    pub async fn wait_for_sync_standbys(&self, standbys: &[usize]) -> Result<usize> {
+        wait_for(&format!("synchronous standbys {standbys:?}"), || async {
             let current = self.sync_standbys().await?;
             ensure!(current == standbys, "the synchronous standbys are {current:?}");
             self.leader().await
@@ -412,14 +346,9 @@ impl Cluster {
     }
 
     /// Waits until member `to` reports member `index` as unreachable.
-    pub async fn wait_until_unreachable(
-        &self,
-        index: usize,
-        to: usize,
-        limit: Duration,
-    ) -> Result<()> {
+    pub async fn wait_until_unreachable(&self, index: usize, to: usize) -> Result<()> {
         let name = &self.members[index].name;
-        wait_for(&format!("{name} is unreachable"), limit, || async {
+        wait_for(&format!("{name} is unreachable"), || async {
             let status = self.status_of(to).await?;
             let state = status.members.iter().find(|one| one.name == *name).map(|one| &one.state);
             ensure!(state.is_some_and(|state| state == "unreachable"), "{name} is {state:?}");
@@ -434,6 +363,24 @@ impl Cluster {
         let via = self.leader().await?;
         let stream = self.client(via)?.switchover(request).await?.into_inner();
         finished(stream).await
+    }
+
+    /// Makes this member the leader, unless it is, and waits until the cluster is healthy. The switchover is repeated,
+    /// because the candidate may not be ready yet.
+    pub async fn make_leader(&self, index: usize) -> Result<()> {
+        wait_for("a switchover", || async {
+            if self.leader().await? != index {
+                self.switchover(&self.members[index].name).await?;
+            }
+            Ok(())
+        })
+        .await?;
+        self.settle().await.map(drop)
+    }
+
+    /// Changes a cluster-wide setting. `assignment` has the form `KEY=VALUE`.
+    pub fn set(&self, assignment: &str) -> Result<()> {
+        self.howdah(&["edit-config", "--yes", "--set", assignment]).map(drop)
     }
 
     /// Requests a failover from member `via` and waits for its result.
@@ -488,13 +435,8 @@ impl Cluster {
     }
 
     /// Waits until one of a member's problems contains `text`, and returns the problem.
-    pub async fn wait_for_problem(
-        &self,
-        member: usize,
-        text: &str,
-        limit: Duration,
-    ) -> Result<String> {
-        wait_for(&format!("problem of {}: {text}", self.members[member].name), limit, || async {
+    pub async fn wait_for_problem(&self, member: usize, text: &str) -> Result<String> {
+        wait_for(&format!("problem of {}: {text}", self.members[member].name), || async {
             let status = self.status().await?;
             let reported = status.members.get(member).context("it has not joined yet")?;
             let found = reported.troubles.iter().find(|problem| problem.contains(text));
@@ -505,8 +447,8 @@ impl Cluster {
         .await
     }
 
-    pub async fn wait_for_no_problem(&self, member: usize, limit: Duration) -> Result<()> {
-        wait_for("the member has no problems", limit, || async {
+    pub async fn wait_for_no_problem(&self, member: usize) -> Result<()> {
+        wait_for("the member has no problems", || async {
             let status = self.status().await?;
             let reported = status.members.get(member).context("it has not joined yet")?;
             ensure!(reported.troubles.is_empty(), "{reported:?}");
@@ -521,12 +463,20 @@ impl Cluster {
     }
 
     /// Kills all processes of the leader, waits for another leader, and starts the member again. Returns the new leader.
-    pub async fn fail_leader(&mut self, limit: Duration) -> Result<usize> {
+    pub async fn fail_leader(&mut self) -> Result<usize> {
         let old = self.leader().await?;
         self.members[old].kill_processes();
-        let new = self.other_leader(old, limit).await?;
+        let new = self.other_leader(old).await?;
         self.start(old)?;
         Ok(new)
+    }
+
+    /// See [`ask`](crate::ask).
+    pub async fn begin_question(&mut self, name: &str) -> Result<()> {
+        self.settle().await.with_context(|| format!("before {name}"))?;
+        eprintln!("---- {name} ----");
+        self.members.iter_mut().for_each(Member::mark_log);
+        Ok(())
     }
 
     /// Fails if a log reports a panic of Howdah or of PostgreSQL. Otherwise, marks the test as passed.
@@ -546,7 +496,7 @@ impl Cluster {
 
     fn check_logs_for(&self, forbidden: &[&str]) -> Result<()> {
         for member in self.with_witness() {
-            let log = member.log();
+            let log = member.whole_log();
             let panics: Vec<&str> = log
                 .lines()
                 .filter(|line| forbidden.iter().any(|text| line.contains(text)))
@@ -558,6 +508,13 @@ impl Cluster {
         self.passed();
         Ok(())
     }
+}
+
+/// Whether quorum commit is on, and no tag can keep this member out of the quorum.
+fn belongs_to_quorum(status: &ClusterStatus, member: &howdah_rpc::control::Member) -> bool {
+    let tags = ["nosync", "nofailover", "nostream", "replicatefrom"];
+    status.synchronous_mode.starts_with("quorum")
+        && !tags.iter().any(|tag| member.tags.contains_key(*tag))
 }
 
 /// Reads the progress of an operation until it has ended. Returns an error if the operation was not carried out.
@@ -583,7 +540,7 @@ impl Drop for Cluster {
             eprintln!("the test failed; its files are in {}", self.test_env.dir.display());
             for member in &self.members {
                 // Print only a few lines: the error message of the test follows and must not be cut off.
-                let log = member.log();
+                let log = member.whole_log();
                 let lines: Vec<&str> =
                     log.lines().filter(|line| !line.contains(" DEBUG ")).collect();
                 let tail = lines.len().saturating_sub(15);

@@ -15,9 +15,6 @@ use crate::net::Net;
 use crate::seeded_rng::SeededRng;
 use crate::test_env::wait_for;
 
-/// Time limit for finding the process to kill or suspend.
-const PROCESS_LIMIT: Duration = Duration::from_secs(30);
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// Kills the agent with SIGKILL.
@@ -120,16 +117,13 @@ impl Fault {
     /// Waits for the process, because it may still be starting after an earlier fault.
     async fn wait_for_victim(self, member: &Member, rng: &mut SeededRng) -> Result<i32> {
         let choice = reserve_choice(rng);
-        wait_for("a process to suspend", PROCESS_LIMIT, || async {
-            self.victim(member, &mut { choice })
-        })
-        .await
+        wait_for("a process to suspend", || async { self.victim(member, &mut { choice }) }).await
     }
 
     /// Kills the process. If it ends before it gets the signal, another one is killed.
     async fn kill(self, member: &Member, rng: &mut SeededRng) -> Result<()> {
         let choice = reserve_choice(rng);
-        wait_for("a process to kill", PROCESS_LIMIT, || async {
+        wait_for("a process to kill", || async {
             let victim = self.victim(member, &mut { choice })?;
             member.signal(victim, Signal::SIGKILL)
         })
@@ -150,8 +144,8 @@ fn reserve_choice(rng: &mut SeededRng) -> SeededRng {
 async fn kill_guard(cluster: &mut Cluster, index: usize) -> Result<()> {
     let member = &mut cluster.members[index];
     member.signal(member.guard()?, Signal::SIGKILL)?;
-    member.ended(Duration::from_secs(5)).await?;
-    wait_for("the processes of the old guard have ended", Duration::from_secs(10), || async {
+    member.ended().await?;
+    wait_for("the processes of the old guard have ended", || async {
         cluster.members[index].is_gone()
     })
     .await?;

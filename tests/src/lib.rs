@@ -18,7 +18,9 @@ pub mod keys;
 pub mod manager;
 pub mod member;
 pub mod net;
+pub mod options;
 pub mod patroni;
+pub mod pgbench;
 pub mod pgbouncer;
 pub mod power;
 pub mod process;
@@ -32,14 +34,31 @@ pub mod test_env;
 pub mod volume;
 pub mod writer;
 
-pub use cluster::{Cluster, Options};
+pub use cluster::Cluster;
 pub use disks::Disks;
 pub use fault::Fault;
 pub use haproxy::Haproxy;
 pub use member::Member;
+pub use options::Options;
 pub use pgbouncer::Pgbouncer;
 pub use power::Machine;
 pub use proxy_clients::ProxyClients;
-pub use test_env::{TestEnv, skip, wait_for};
+pub use test_env::{TestEnv, check_speed, skip, wait_for, wait_up_to};
 pub use volume::Volume;
 pub use writer::{Ack, Writer};
+
+/// Asks one cluster several questions in turn, which saves the start of a cluster for each.
+///
+/// A question is an asynchronous function that takes the cluster, and the value after `with` if there is one. The
+/// cluster is healthy when a question begins, and [`Member::log`] returns only what was logged since then. A question
+/// undoes what would disturb the later ones.
+#[macro_export]
+macro_rules! ask {
+    ($cluster:ident $(with $value:expr)?, $question:path $(, $($later:tt)*)?) => {
+        $cluster.begin_question(stringify!($question)).await?;
+        let answer = Box::pin($question(&mut $cluster $(, $value)?)).await;
+        anyhow::Context::context(answer, stringify!($question))?;
+        $crate::ask!($cluster $(with $value)?, $($($later)*)?);
+    };
+    ($cluster:ident $(with $value:expr)?,) => {};
+}

@@ -15,12 +15,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::backups::BACKUP_PORT;
-use crate::cluster::{Options, printed};
+use crate::cluster::printed;
 use crate::keys;
 use crate::net;
+use crate::options::Options;
 use crate::process::{Process, alive, all_processes, process_tree};
 use crate::rest;
-use crate::test_env::TestEnv;
+use crate::test_env::{PATIENCE, TestEnv};
 
 pub struct Member {
     pub name: String,
@@ -47,6 +48,8 @@ pub struct Member {
     test_env: TestEnv,
     child: Option<Child>,
     starts: u32,
+    /// The length of the log at the last call of [`Self::mark_log`].
+    log_mark: usize,
 }
 
 impl Member {
@@ -70,6 +73,7 @@ impl Member {
             test_env: test_env.clone(),
             child: None,
             starts: 0,
+            log_mark: 0,
         }
     }
 
@@ -105,7 +109,7 @@ impl Member {
             keys::issue(&ca, Role::Member, &self.name, &[&self.host], &tls, self.test_env.user)?;
             self.test_env.write_private(&tls.join("rest.password"), rest::PASSWORD)?;
         }
-        let Options { ttl, extra, dcs, proxy, rest: more, .. } = options;
+        let Options { ttl, extra, proxy, rest: more, .. } = options;
         let extra = extra.replace(BACKUP_PORT, &(self.rest_port + 10).to_string());
         fs::create_dir_all(&self.dir)?;
         // Only some tests give the member a CA key, with which it renews its certificate.
@@ -130,9 +134,10 @@ impl Member {
              proxy: {{ read_write: '{host}:{write}', read_only: '{host}:{read}', threads: 1{proxy} }}\n\
              postgresql:\n  listen: {host}:{pg}\n  connect_address: {host}:{pg}\n  \
              data_dir: {data}\n  bin_dir: {bin}\n  parameters:\n{small}{parameters}\
-             bootstrap:\n  dcs: {{ ttl: {ttl}{dcs} }}\n  pg_hba:\n    - host all tester {net} scram-sha-256\n\
+             bootstrap:\n  dcs: {{ {settings} }}\n  pg_hba:\n    - host all tester {net} scram-sha-256\n\
              {extra}",
             name = self.name,
+            settings = options.settings(),
             tls = tls.display(),
             data = self.data.display(),
             raft = self.raft.display(),
@@ -195,16 +200,16 @@ impl Member {
     }
 
     /// Waits until the guard ends. Returns its exit code, or `None` if a signal killed it.
-    pub async fn ended(&mut self, limit: Duration) -> Result<Option<i32>> {
+    pub async fn ended(&mut self) -> Result<Option<i32>> {
         let name = self.name.clone();
         let child = self.child.as_mut().context("the member is not running")?;
-        let deadline = std::time::Instant::now() + limit;
+        let deadline = std::time::Instant::now() + PATIENCE;
         loop {
             if let Some(status) = child.try_wait()? {
                 return Ok(status.code());
             }
             if std::time::Instant::now() >= deadline {
-                bail!("{name} did not end within {limit:?}");
+                bail!("{name} did not end within {PATIENCE:?}");
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -270,8 +275,17 @@ impl Member {
         kill(Pid::from_raw(pid), signal).with_context(|| format!("send {signal} to process {pid}"))
     }
 
-    /// The logs of all starts.
+    /// What the member has logged since [`Self::mark_log`], or else since its first start.
     pub fn log(&self) -> String {
+        self.whole_log().get(self.log_mark..).unwrap_or_default().to_owned()
+    }
+
+    pub(crate) fn mark_log(&mut self) {
+        self.log_mark = self.whole_log().len();
+    }
+
+    /// The logs of all starts.
+    pub fn whole_log(&self) -> String {
         (1..=self.starts)
             .filter_map(|n| fs::read_to_string(self.logs.join(format!("howdah.{n}.log"))).ok())
             .collect()
@@ -286,7 +300,7 @@ impl Member {
     pub fn psql_as_client(&self, database: &str, sql: &str) -> Result<String> {
         let mut command = self.test_env.postgres_command("psql");
         let dsn = format!(
-            "host={} port={} user=tester dbname={database} connect_timeout=5",
+            "host={} port={} user=tester dbname={database} connect_timeout=10",
             self.host, self.pg_port
         );
         printed(

@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
@@ -58,7 +57,7 @@ impl Pgbouncer {
         }
         let child = command.spawn().context("start pgbouncer")?;
         let bouncer = Self { _child: KillOnDrop(child), port };
-        wait_for("PgBouncer accepts connections", Duration::from_secs(20), || async {
+        wait_for("PgBouncer accepts connections", || async {
             Ok(std::net::TcpStream::connect(("127.0.0.1", port)).map(drop)?)
         })
         .await?;

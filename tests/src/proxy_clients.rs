@@ -107,7 +107,7 @@ impl ProxyClients {
     pub async fn wait_for_writes(&self, count: usize) -> Result<()> {
         let wrote = || writes(&self.attempts()).len();
         let before = wrote();
-        crate::wait_for("writes through the proxy", Duration::from_secs(60), || async {
+        crate::wait_for("writes through the proxy", || async {
             let now = wrote() - before;
             ensure!(now >= count, "only {now} of {count} writes are acknowledged");
             Ok(())

@@ -23,7 +23,7 @@ pub fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// The seed in `SEED`, or one that differs from run to run.
+/// The seed in `SEED`, or else a fixed one, so that the result depends only on the code.
 pub fn seed() -> u64 {
-    number("SEED").unwrap_or(u64::from(std::process::id()))
+    number("SEED").unwrap_or(1)
 }

@@ -1,7 +1,6 @@
 //! A PostgreSQL server outside the cluster that subscribes to one table, through the logical slot `cdc`.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
@@ -68,12 +67,8 @@ impl Subscriber {
     }
 
     /// Waits until it has exactly the rows of the server that `primary` queries, and returns their number.
-    pub async fn has_rows_of(
-        &self,
-        primary: impl Fn(&str) -> Result<String>,
-        limit: Duration,
-    ) -> Result<u64> {
-        wait_for("the subscriber has the primary's rows", limit, || async {
+    pub async fn has_rows_of(&self, primary: impl Fn(&str) -> Result<String>) -> Result<u64> {
+        wait_for("the subscriber has the primary's rows", || async {
             let (expected, found) = (primary(&self.digest)?, self.psql(&self.digest)?);
             ensure!(found == expected, "number and checksum are {found} instead of {expected}");
             Ok(found.split('|').next().unwrap_or_default().parse()?)
@@ -90,10 +85,10 @@ impl Drop for Subscriber {
 }
 
 /// Waits until each member could continue the slot. A new copy needs a snapshot in the WAL that the consumer has passed.
-pub async fn wait_for_copies(cluster: &Cluster, limit: Duration) -> Result<()> {
+pub async fn wait_for_copies(cluster: &Cluster) -> Result<()> {
     let snapshot = "DO $$ BEGIN IF current_setting('server_version_num')::int >= 160000 \
                     THEN PERFORM pg_log_standby_snapshot(); ELSE CHECKPOINT; END IF; END $$";
-    wait_for("all members have the logical slot", limit, || async {
+    wait_for("all members have the logical slot", || async {
         for member in &cluster.members {
             if member.psql(HAS_SLOT)? != "t" {
                 cluster.members[cluster.leader().await?].psql(snapshot)?;

@@ -177,8 +177,8 @@ impl SystemdMachine {
         self.systemctl(&["show", "--value", "--property", name, "howdah"])
     }
 
-    pub async fn wait_for_property(&self, name: &str, wanted: &str, limit: Duration) -> Result<()> {
-        wait_for(&format!("property {name} of the unit is {wanted}"), limit, || async {
+    pub async fn wait_for_property(&self, name: &str, wanted: &str) -> Result<()> {
+        wait_for(&format!("property {name} of the unit is {wanted}"), || async {
             let value = self.property(name)?;
             ensure!(value == wanted, "it is {value}; the log ends with: {}", self.last_lines());
             Ok(())

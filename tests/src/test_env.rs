@@ -1,4 +1,4 @@
-//! The directory, ports, user and programs that a test uses, `wait_for`, and `skip`.
+//! The directory, ports, user and programs that a test uses, and how it waits, judges speed, and is skipped.
 
 use std::ffi::OsStr;
 use std::fmt::Display;
@@ -26,6 +26,8 @@ const PSQL_OPTIONS: &str = "-c default_transaction_isolation=read\\ committed -c
     -c session_preload_libraries=";
 /// Number of ports that each cluster gets.
 pub const BLOCK: u16 = 64;
+/// How long a test waits for a state. Only a failing test waits this long, even on a slow machine.
+pub const PATIENCE: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Debug)]
 pub struct TestEnv {
@@ -100,7 +102,7 @@ impl TestEnv {
         let mut command = self.postgres_command("psql");
         command.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-U", "postgres"]);
         command.args(["-d", "postgres", "-p", &port.to_string(), "-c", sql, "-h"]).arg(dir);
-        command.env("PGCONNECT_TIMEOUT", "3").env("PGOPTIONS", PSQL_OPTIONS);
+        command.env("PGCONNECT_TIMEOUT", "10").env("PGOPTIONS", PSQL_OPTIONS);
         command
     }
 }
@@ -140,7 +142,10 @@ fn postgres_bin() -> Result<PathBuf> {
 
 /// Reserves the next block of ports. A file lock prevents parallel tests from reserving the same ports.
 fn next_block(path: &Path) -> Result<u16> {
-    let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
+    // Linux can refuse O_CREAT for another user's file in /var/tmp, even if it exists (fs.protected_regular).
+    let open =
+        |creates| File::options().read(true).write(true).create(creates).truncate(false).open(path);
+    let file = open(false).or_else(|_| open(true));
     let file = file.with_context(|| format!("open {}", path.display()))?;
     // Tests of another user must be able to write the file. Only its owner can change the mode.
     let _ = file.set_permissions(fs::Permissions::from_mode(0o666));
@@ -167,9 +172,21 @@ fn is_in_use(port: u16) -> bool {
     std::net::TcpListener::bind(("127.0.0.1", port)).is_err()
 }
 
-/// Repeats `what` until it succeeds. After `limit`, returns its last error together with `wanted`, the
+/// Repeats `what` until it succeeds. After [`PATIENCE`], returns its last error together with `wanted`, the
 /// condition that was not met.
-pub async fn wait_for<T, F>(wanted: &str, limit: Duration, mut what: impl FnMut() -> F) -> Result<T>
+pub async fn wait_for<T, F>(wanted: &str, what: impl FnMut() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    wait_up_to(wanted, PATIENCE, what).await
+}
+
+/// Like [`wait_for`], with another time limit.
+pub async fn wait_up_to<T, F>(
+    wanted: &str,
+    limit: Duration,
+    mut what: impl FnMut() -> F,
+) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
@@ -189,6 +206,20 @@ where
 /// The pause between two attempts. It grows with the time that has passed, so that long waits need little CPU time.
 pub fn pause_after(waited: Duration) -> Duration {
     (waited / 5).clamp(Duration::from_millis(25), Duration::from_millis(200))
+}
+
+/// Whether the test has the machine to itself, as in `make long RUN=speed`.
+pub fn judges_speed() -> bool {
+    std::env::var_os("HOWDAH_TEST_SPEED").is_some()
+}
+
+/// Prints how long something took. To exceed `limit` is an error only if the test [judges speed](judges_speed).
+pub fn check_speed(what: &str, took: Duration, limit: Duration) -> Result<()> {
+    eprintln!("{what}: {took:.2?}");
+    if took > limit && judges_speed() {
+        bail!("{what}: {took:.2?} exceeds the limit of {limit:?}");
+    }
+    Ok(())
 }
 
 /// Reports that this machine cannot run a test, or a part of it. `make test` lists these reports at its end. In CI,

@@ -9,6 +9,7 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Config, NoTls};
 
 use crate::cluster::{Cluster, PASSWORD};
+use crate::test_env::PATIENCE;
 
 /// The next value. Each value is written only once in a process.
 static NEXT: AtomicI64 = AtomicI64::new(1);
@@ -22,6 +23,8 @@ pub const LIST: i64 = 50;
 pub struct Ack {
     pub id: i64,
     pub member: usize,
+    /// The number of the client's session with this member. A failed write ends a session.
+    pub session: u32,
     pub sent: Instant,
     pub acked: Instant,
 }
@@ -32,7 +35,23 @@ enum Pace {
     /// For measurements: the clients of standbys log in again after each rejected write. This takes most of a core.
     Eager,
     /// The clients of standbys wait in their sessions, and a write needs only one round trip.
+    Rapid,
+    /// Like `Rapid`, with a longer pause between two writes.
     Sparing,
+}
+
+impl Pace {
+    fn pause(self) -> Duration {
+        Duration::from_millis(if self == Self::Sparing { 20 } else { 2 })
+    }
+
+    /// The time limits for a login and for a write. Only a measurement must not wait for a server that hangs.
+    fn limits(self) -> (Duration, Duration) {
+        match self {
+            Self::Eager => (Duration::from_millis(500), Duration::from_secs(5)),
+            Self::Rapid | Self::Sparing => (Duration::from_secs(10), PATIENCE),
+        }
+    }
 }
 
 /// One client for each member. They end when the value is dropped or finished.
@@ -47,6 +66,11 @@ impl Writer {
     /// a row in `t`.
     pub fn start(cluster: &Cluster) -> Self {
         Self::with_statement(cluster, INSERT, None, Pace::Sparing)
+    }
+
+    /// Like [`Self::start`], for tests that need writes within a short period, or that compare the length of a pause.
+    pub fn rapid(cluster: &Cluster) -> Self {
+        Self::with_statement(cluster, INSERT, None, Pace::Rapid)
     }
 
     /// Like [`Self::start`], for measurements of outages: the clients try again as soon as possible. With `only`, there
@@ -64,7 +88,7 @@ impl Writer {
             "INSERT INTO lists VALUES ($1::bigint / 50, ARRAY[$1::bigint]) \
              ON CONFLICT (k) DO UPDATE SET v = lists.v || excluded.v",
             None,
-            Pace::Sparing,
+            Pace::Rapid,
         )
     }
 
@@ -142,26 +166,46 @@ impl MemberWriter {
     }
 
     async fn run(self) {
-        while !self.stop.load(Ordering::SeqCst) {
-            let connected =
-                tokio::time::timeout(Duration::from_millis(500), self.config.connect(NoTls)).await;
-            if let Ok(Ok((client, connection))) = connected {
-                let driver = tokio::spawn(connection);
-                self.write(&client).await;
-                if self.pace == Pace::Sparing {
-                    self.wait_while_in_recovery(&client).await;
-                }
-                driver.abort();
+        let stopped = async {
+            while !self.stop.load(Ordering::SeqCst) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+        };
+        tokio::select! {
+            () = stopped => {}
+            () = self.open_sessions() => {}
+        }
+    }
+
+    async fn open_sessions(&self) {
+        for session in 0.. {
+            let login = tokio::time::timeout(self.pace.limits().0, self.config.connect(NoTls));
+            if let Ok(Ok((client, connection))) = login.await {
+                let work = async {
+                    self.write(&client, session).await;
+                    if self.pace != Pace::Eager {
+                        self.wait_while_in_recovery(&client).await;
+                    }
+                };
+                // The connection can end while the client has an answer that it has not recorded yet.
+                let drive = async {
+                    let _ = connection.await;
+                    std::future::pending().await
+                };
+                tokio::select! {
+                    () = work => {}
+                    () = drive => {}
+                }
+            }
+            tokio::time::sleep(self.pace.pause().max(Duration::from_millis(10))).await;
         }
     }
 
     /// Returns when the server is a primary, or when the session fails.
     async fn wait_while_in_recovery(&self, client: &tokio_postgres::Client) {
-        while !self.stop.load(Ordering::SeqCst) {
+        loop {
             let query = client.query_typed_one("SELECT pg_is_in_recovery()", &[]);
-            let response = tokio::time::timeout(Duration::from_millis(500), query).await;
+            let response = tokio::time::timeout(self.pace.limits().0, query).await;
             if !matches!(response, Ok(Ok(row)) if row.get(0)) {
                 return;
             }
@@ -171,26 +215,28 @@ impl MemberWriter {
 
     /// Writes until an error occurs. The outcome of a write without a response is unknown; it is not recorded
     /// as acknowledged.
-    async fn write(&self, client: &tokio_postgres::Client) {
-        while !self.stop.load(Ordering::SeqCst) {
+    async fn write(&self, client: &tokio_postgres::Client, session: u32) {
+        loop {
             let id = NEXT.fetch_add(1, Ordering::SeqCst);
             let sent = Instant::now();
             let insert = async {
                 match self.pace {
                     Pace::Eager => client.execute(self.sql, &[&id]).await,
-                    Pace::Sparing => client.execute_typed(self.sql, &[(&id, Type::INT8)]).await,
+                    Pace::Rapid | Pace::Sparing => {
+                        client.execute_typed(self.sql, &[(&id, Type::INT8)]).await
+                    }
                 }
             };
-            match tokio::time::timeout(Duration::from_secs(5), insert).await {
+            match tokio::time::timeout(self.pace.limits().1, insert).await {
                 Ok(Ok(_)) => {
-                    let ack = Ack { id, member: self.index, sent, acked: Instant::now() };
+                    let ack = Ack { id, member: self.index, session, sent, acked: Instant::now() };
                     let mut acks =
                         self.acks.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                     acks.push(ack);
                 }
                 Ok(Err(_)) | Err(_) => return,
             }
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            tokio::time::sleep(self.pace.pause()).await;
         }
     }
 }

@@ -11,18 +11,17 @@ use howdah_pki::{
 use howdah_rpc::access::Access;
 use howdah_rpc::channel::lazy;
 use howdah_rpc::control::FenceRequest;
-use howdah_rpc::permissions::required_role;
-use howdah_tests::calls::{call_error, calls};
+
+use howdah_tests::calls::{call_error, calls, check_permissions};
 use howdah_tests::cluster::printed;
 use howdah_tests::keys::{SCOPE, paths};
 use howdah_tests::net::Net;
 use howdah_tests::rest::{self, Request, get};
-use howdah_tests::{Cluster, Options, keys, skip, wait_for};
+use howdah_tests::{Cluster, Member, Options, ask, keys, skip, wait_for};
 use serde_json::Value;
 use tonic::Code;
 use tonic::transport::Channel;
 
-const SETTLE: Duration = Duration::from_secs(60);
 const STATUS: &str = "/howdah.control.v1.Control/Status";
 
 fn token(cluster: &Cluster, name: &str, role: &str) -> Result<String> {
@@ -43,34 +42,43 @@ fn token_channel(cluster: &Cluster, index: usize) -> Result<Channel> {
 }
 
 #[tokio::test]
-async fn each_call_requires_a_token_with_its_role() -> Result<()> {
-    let cluster = Cluster::healthy("auth-tokens", Options::default()).await?;
-    let index = (cluster.leader().await? + 1) % 3;
-    // As long as no token exists, clients without a certificate fail in the TLS handshake.
-    let error = call_error(&token_channel(&cluster, index)?, Some("howdah_00"), STATUS, true).await;
+async fn callers_are_identified_and_recorded() -> Result<()> {
+    let mut cluster = Cluster::healthy("auth", Options::default()).await?;
+    ask!(
+        cluster,
+        without_tokens_a_certificate_is_required,
+        audit_log_has_the_caller_and_the_outcome_of_each_operation,
+        revoked_token_is_rejected_and_other_tokens_stay_valid,
+        operation_that_cannot_be_recorded_is_not_started,
+        local_socket_rejects_other_users,
+        each_call_requires_a_token_with_its_role
+    );
+    cluster.check_logs()
+}
+
+/// As long as no token exists, clients without a certificate fail in the TLS handshake.
+async fn without_tokens_a_certificate_is_required(cluster: &Cluster) -> Result<()> {
+    let error = call_error(&token_channel(cluster, 0)?, Some("howdah_00"), STATUS, true).await;
     let error = error.context("a client without a certificate was accepted")?;
     ensure!(error.code() != Code::Unauthenticated, "the TLS handshake succeeded: {error:?}");
+    Ok(())
+}
+
+/// The calls leave the cluster in any state.
+async fn each_call_requires_a_token_with_its_role(cluster: &Cluster) -> Result<()> {
+    let index = (cluster.leader().await? + 1) % 3;
     for role in [Role::Viewer, Role::Operator, Role::Admin] {
-        let token = token(&cluster, &format!("t-{role}"), role.as_str())?;
-        let channel = token_channel(&cluster, index)?;
-        wait_for("the member accepts the token", SETTLE, || async {
+        let token = token(cluster, &format!("t-{role}"), role.as_str())?;
+        let channel = token_channel(cluster, index)?;
+        wait_for("the member accepts the token", || async {
             let error = call_error(&channel, Some(&token), STATUS, true).await;
             ensure!(error.is_none(), "{error:?}");
             Ok(())
         })
         .await?;
-        for (path, streams) in calls()? {
-            // The requests are empty, so that the call that revokes a token does not revoke a token of this test.
-            let error = call_error(&channel, Some(&token), &path, streams).await;
-            let is_refused = error.as_ref().is_some_and(|status| {
-                status.code() == Code::PermissionDenied
-                    && status.message().contains("requires the role")
-            });
-            let is_permitted = role >= required_role(&path);
-            ensure!(is_refused != is_permitted, "{role} calls {path}: {error:?}");
-        }
+        check_permissions(&channel, Some(&token), role).await?;
     }
-    let channel = token_channel(&cluster, index)?;
+    let channel = token_channel(cluster, index)?;
     for authorization in [None, Some(""), Some("howdah_00"), Some("t-admin")] {
         for (path, streams) in calls()? {
             let error = call_error(&channel, authorization, &path, streams).await;
@@ -78,17 +86,14 @@ async fn each_call_requires_a_token_with_its_role() -> Result<()> {
             ensure!(unknown, "{authorization:?} calls {path}: {error:?}");
         }
     }
-    cluster.passed();
     Ok(())
 }
 
-#[tokio::test]
-async fn revoked_token_is_rejected_and_other_tokens_stay_valid() -> Result<()> {
-    let cluster = Cluster::healthy("auth-revoked", Options::default()).await?;
-    let (old, new) = (token(&cluster, "old", "operator")?, token(&cluster, "new", "operator")?);
+async fn revoked_token_is_rejected_and_other_tokens_stay_valid(cluster: &Cluster) -> Result<()> {
+    let (old, new) = (token(cluster, "old", "operator")?, token(cluster, "new", "operator")?);
     let mut channels = Vec::new();
     for index in 0..3 {
-        channels.push(token_channel(&cluster, index)?);
+        channels.push(token_channel(cluster, index)?);
     }
     let check_token = async |token: &str, valid: bool| {
         for (index, channel) in channels.iter().enumerate() {
@@ -97,14 +102,14 @@ async fn revoked_token_is_rejected_and_other_tokens_stay_valid() -> Result<()> {
         }
         Ok(())
     };
-    wait_for("all members accept both tokens", SETTLE, || async {
+    wait_for("all members accept both tokens", || async {
         check_token(&old, true).await?;
         check_token(&new, true).await
     })
     .await?;
     cluster.howdah(&["token", "revoke", "old"])?;
     // The token must also be rejected on existing connections.
-    wait_for("all members reject the revoked token", SETTLE, || check_token(&old, false)).await?;
+    wait_for("all members reject the revoked token", || check_token(&old, false)).await?;
     check_token(&new, true).await?;
     let again =
         cluster.howdah(&["token", "revoke", "old"]).err().context("the token was revoked twice")?;
@@ -114,7 +119,9 @@ async fn revoked_token_is_rejected_and_other_tokens_stay_valid() -> Result<()> {
     // The list contains no secret. The command line accepts a token from a file.
     let listed = cluster.howdah(&["token", "list", "-o", "json"])?;
     let rows: Value = serde_json::from_str(&listed)?;
-    ensure!(rows[0]["name"] == "new" && rows[0]["role"] == "operator", "{listed}");
+    let role_of =
+        |name: &str| rows.as_array()?.iter().find(|it| it["name"] == name)?["role"].as_str();
+    ensure!(role_of("new") == Some("operator") && role_of("old").is_none(), "{listed}");
     ensure!(!listed.contains(&new[7..]), "the list contains a secret");
     let file = cluster.test_env.dir.join("new.token");
     files::write(&file, &format!("{new}\n"), 0o600)?;
@@ -128,7 +135,7 @@ async fn revoked_token_is_rejected_and_other_tokens_stay_valid() -> Result<()> {
     std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
     let output = command.output()?;
     ensure!(output.status.code() == Some(64), "{output:?}");
-    cluster.check_logs()
+    Ok(())
 }
 
 /// Credentials of a REST client.
@@ -243,7 +250,10 @@ async fn rest_access_is_as_documented_for_all_credentials() -> Result<()> {
     let Some(net) = Net::or_skip()? else { return Ok(()) };
     let options = Options { rest: ", tls: true".into(), ..Options::default() };
     let mut cluster = Cluster::in_network("auth-rest", options, &net)?;
+    let file = cluster.members[1].dir.join("howdah.yml");
+    std::fs::write(&file, std::fs::read_to_string(&file)?.replace(", tls: true", ""))?;
     cluster.start_all().await?;
+    password_over_plain_http_from_another_host_is_rejected(&cluster.members[1]).await?;
     let clients = rest_clients(&cluster)?;
     let requests =
         [("GET", "/primary"), ("GET", "/metrics"), ("GET", "/cluster"), ("POST", "/switchover")];
@@ -252,7 +262,7 @@ async fn rest_access_is_as_documented_for_all_credentials() -> Result<()> {
     for client in &clients {
         ensure!(names.contains(&client.name), "docs/rest.md has no row for {}", client.name);
     }
-    wait_for("REST responds as documented", SETTLE, || async {
+    wait_for("REST responds as documented", || async {
         for (name, wanted) in &rows {
             let client = clients.iter().find(|client| client.name == name);
             let client = client.with_context(|| format!("the test has no client with {name}"))?;
@@ -274,12 +284,7 @@ async fn rest_access_is_as_documented_for_all_credentials() -> Result<()> {
     cluster.check_logs()
 }
 
-#[tokio::test]
-async fn password_over_plain_http_from_another_host_is_rejected() -> Result<()> {
-    let Some(net) = Net::or_skip()? else { return Ok(()) };
-    let mut cluster = Cluster::in_network("auth-clear", Options::default(), &net)?;
-    cluster.start_all().await?;
-    let member = &cluster.members[0];
+async fn password_over_plain_http_from_another_host_is_rejected(member: &Member) -> Result<()> {
     let switchover =
         |authorization| Request { method: "POST", path: "/switchover", body: "", authorization };
     let (code, text) = rest::send(member, None, switchover(Some(rest::BASIC))).await?;
@@ -296,7 +301,7 @@ async fn password_over_plain_http_from_another_host_is_rejected() -> Result<()> 
         let correct = wanted.map_or(code == 200 || code == 503, |wanted| code == wanted);
         ensure!(correct, "{path}: {code} {body}");
     }
-    cluster.check_logs()
+    Ok(())
 }
 
 /// Runs the program with the configuration of the first member only, so that it uses the local socket.
@@ -323,7 +328,7 @@ fn audit(cluster: &Cluster) -> Result<Vec<[String; 4]>> {
 }
 
 async fn wait_for_audit(cluster: &Cluster, who: &str, what: &str, outcome: &str) -> Result<()> {
-    wait_for(&format!("audit log entry for {who}: {what}"), SETTLE, || async {
+    wait_for(&format!("audit log entry for {who}: {what}"), || async {
         let found = audit(cluster)?;
         let matches =
             |row: &&[String; 4]| row[0].contains(who) && row[1].contains(what) && row[2] == outcome;
@@ -333,22 +338,22 @@ async fn wait_for_audit(cluster: &Cluster, who: &str, what: &str, outcome: &str)
     .await
 }
 
-#[tokio::test]
-async fn audit_log_has_the_caller_and_the_outcome_of_each_operation() -> Result<()> {
-    let cluster = Cluster::healthy("auth-audit", Options::default()).await?;
+async fn audit_log_has_the_caller_and_the_outcome_of_each_operation(
+    cluster: &Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let other = cluster.members[(leader + 1) % 3].name.clone();
     // With a certificate. A dry run is not recorded.
     cluster.howdah(&["switchover", "--dry-run"])?;
     cluster.howdah(&["switchover", "--candidate", &other, "--yes"])?;
     wait_for_audit(
-        &cluster,
+        cluster,
         "admin tester (certificate)",
         &format!("switch over to {other}"),
         "done",
     )
     .await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     // With a password, over REST. This operation is rejected.
     let body = format!("{{\"leader\": \"{other}\", \"candidate\": \"n9\"}}");
     let request = Request {
@@ -359,30 +364,30 @@ async fn audit_log_has_the_caller_and_the_outcome_of_each_operation() -> Result<
     };
     let (code, text) = rest::send(&cluster.members[0], None, request).await?;
     ensure!(code == 412, "{code} {text}");
-    wait_for_audit(&cluster, "operator ops (password)", "switch over to n9", "not done").await?;
+    wait_for_audit(cluster, "operator ops (password)", "switch over to n9", "not done").await?;
     // With the operating system user, over the local socket.
-    over_local_socket(&cluster, &["pause"])?;
+    over_local_socket(cluster, &["pause"])?;
     let user =
         nix::unistd::User::from_uid(nix::unistd::geteuid())?.context("the user has no name")?.name;
-    wait_for_audit(&cluster, &format!("admin {user} (socket)"), "pause", "done").await?;
-    over_local_socket(&cluster, &["resume"])?;
+    wait_for_audit(cluster, &format!("admin {user} (socket)"), "pause", "done").await?;
+    over_local_socket(cluster, &["resume"])?;
     // With a token.
-    let token = token(&cluster, "robot", "operator")?;
+    let token = token(cluster, "robot", "operator")?;
     let request = Request {
         method: "POST",
         path: "/reload",
         body: "",
         authorization: Some(&format!("Bearer {token}")),
     };
-    wait_for("the member accepts the token", SETTLE, || async {
+    wait_for("the member accepts the token", || async {
         let (code, text) = rest::send(&cluster.members[0], None, request).await?;
         ensure!(code == 202, "{code} {text}");
         Ok(())
     })
     .await?;
-    wait_for_audit(&cluster, "operator robot (token)", "reload n1", "done").await?;
-    wait_for_audit(&cluster, "admin tester", "make token robot for operator", "done").await?;
-    let found = audit(&cluster)?;
+    wait_for_audit(cluster, "operator robot (token)", "reload n1", "done").await?;
+    wait_for_audit(cluster, "admin tester", "make token robot for operator", "done").await?;
+    let found = audit(cluster)?;
     ensure!(found.len() == 6, "{found:#?}");
     // The events contain the operations too. Neither the events nor the audit log contain secrets.
     let events = cluster.howdah(&["events", "-o", "json"])?;
@@ -394,12 +399,10 @@ async fn audit_log_has_the_caller_and_the_outcome_of_each_operation() -> Result<
         !events.contains(&token[7..]) && !format!("{found:?}").contains(&token[7..]),
         "the events or the audit log contain a secret"
     );
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn operation_that_cannot_be_recorded_is_not_started() -> Result<()> {
-    let mut cluster = Cluster::healthy("auth-unrecorded", Options::default()).await?;
+async fn operation_that_cannot_be_recorded_is_not_started(cluster: &mut Cluster) -> Result<()> {
     // Control characters are escaped in the audit log, so that they cannot manipulate the terminal of its
     // reader.
     let name_with_escapes = "n9\r\u{1b}[1A\u{1b}[2K";
@@ -407,17 +410,18 @@ async fn operation_that_cannot_be_recorded_is_not_started() -> Result<()> {
     let mut progress = cluster.client(0)?.fence(request).await?.into_inner();
     while progress.message().await?.is_some_and(|message| !message.finished) {}
     wait_for_audit(
-        &cluster,
+        cluster,
         "admin tester (certificate)",
         r"fence n9\r\u{1b}[1A\u{1b}[2K",
         "not done",
     )
     .await?;
+    let before = audit(cluster)?;
     for index in [1, 2] {
         cluster.members[index].kill_processes();
     }
     let own = cluster.members[0].name.clone();
-    let output = local_command(&cluster, &["fence", &own, "--yes"]).output()?;
+    let output = local_command(cluster, &["fence", &own, "--yes"]).output()?;
     let error = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.code() == Some(1), "{output:?}");
     ensure!(
@@ -425,24 +429,25 @@ async fn operation_that_cannot_be_recorded_is_not_started() -> Result<()> {
         "{error}"
     );
     // A reload affects only this member. Without a quorum, it is carried out, but not recorded in the audit log.
-    over_local_socket(&cluster, &["reload", &own])?;
+    over_local_socket(cluster, &["reload", &own])?;
     for index in [1, 2] {
         cluster.start(index)?;
     }
-    cluster.settle(SETTLE).await?;
-    let found = audit(&cluster)?;
-    let done = |what: &str| found.iter().any(|row| row[1] == what && row[2] == "done");
+    cluster.settle().await?;
+    let found = audit(cluster)?;
+    let count = |rows: &[[String; 4]], what: &str| {
+        rows.iter().filter(|row| row[1] == what && row[2] == "done").count()
+    };
+    let done = |what: &str| count(&found, what) > count(&before, what);
     ensure!(!done(&format!("fence {own}")) && !done(&format!("reload {own}")), "{found:#?}");
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn local_socket_rejects_other_users() -> Result<()> {
+async fn local_socket_rejects_other_users(cluster: &Cluster) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return skip("only root can change to another user");
     }
-    let cluster = Cluster::healthy("auth-socket", Options::default()).await?;
-    let listed = over_local_socket(&cluster, &["list"])?;
+    let listed = over_local_socket(cluster, &["list"])?;
     ensure!(listed.contains("n2"), "{listed}");
     let dir = cluster.members[0].raft.clone();
     let socket = dir.join("control");
@@ -465,7 +470,7 @@ async fn local_socket_rejects_other_users() -> Result<()> {
     open(&dir)?;
     open(&socket)?;
     as_nobody()?;
-    wait_for("the rejected user is logged", SETTLE, || async {
+    wait_for("the rejected user is logged", || async {
         ensure!(
             cluster.members[0].log().contains("is neither root nor the user that runs howdah"),
             "the member has not logged the rejected user"
@@ -473,5 +478,5 @@ async fn local_socket_rejects_other_users() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.check_logs()
+    Ok(())
 }

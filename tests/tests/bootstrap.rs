@@ -1,14 +1,11 @@
 //! Creation of a cluster with new data or with an existing data directory.
 
 use std::fs;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::cluster::printed;
 use howdah_tests::member::copy;
 use howdah_tests::{Cluster, Options, wait_for};
-
-const SETTLE: Duration = Duration::from_secs(60);
 
 /// Runs a program as the user of PostgreSQL.
 fn as_postgres(cluster: &Cluster, program: &str, args: &[&str]) -> Result<String> {
@@ -46,7 +43,7 @@ async fn existing_data_is_adopted_and_a_diverged_copy_of_it_is_kept() -> Result<
     for index in 0..3 {
         cluster.start(index)?;
     }
-    wait_for("Howdah waits for an operator", SETTLE, || async {
+    wait_for("Howdah waits for an operator", || async {
         ensure!(cluster.members[1].log().contains("may have diverged"), "the log does not say so");
         Ok(())
     })
@@ -55,7 +52,7 @@ async fn existing_data_is_adopted_and_a_diverged_copy_of_it_is_kept() -> Result<
     cluster.members[2].kill_processes();
     fs::rename(&data, data.with_extension("aside"))?;
     cluster.start(2)?;
-    let leader = cluster.settle(SETTLE).await?;
+    let leader = cluster.settle().await?;
     ensure!(leader == 1, "{} leads, but n2 had the data", cluster.members[leader].name);
 
     // The copy joins later.
@@ -64,9 +61,9 @@ async fn existing_data_is_adopted_and_a_diverged_copy_of_it_is_kept() -> Result<
     fs::remove_file(data.with_extension("howdah"))?;
     fs::rename(data.with_extension("aside"), &data)?;
     cluster.start(2)?;
-    cluster.wait_for_problem(2, "data.diverged", SETTLE).await?;
+    cluster.wait_for_problem(2, "data.diverged").await?;
     ensure!(cluster.members[2].log().contains("differs from that of n2"), "no WAL was compared");
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     for member in &cluster.members {
         let answer = member.psql("SELECT max(answer) FROM mine")?;
         ensure!(answer == "42", "{} has {answer:?}", member.name);
@@ -79,7 +76,7 @@ async fn existing_data_is_adopted_and_a_diverged_copy_of_it_is_kept() -> Result<
     cluster.members[0].kill_processes();
     fs::remove_file(cluster.members[0].data.with_extension("howdah"))?;
     cluster.start(0)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let data = &cluster.members[0].data;
     let identity = String::from_utf8_lossy(&fs::read(data.with_extension("howdah"))?).into_owned();
     ensure!(identity.contains(r#""origin":"Cluster""#), "the origin is unknown: {identity:?}");
@@ -87,9 +84,9 @@ async fn existing_data_is_adopted_and_a_diverged_copy_of_it_is_kept() -> Result<
     cluster.check_logs()
 }
 
-#[tokio::test]
-async fn a_new_cluster_has_checksums_scram_and_roles_with_least_rights() -> Result<()> {
-    let cluster = Cluster::healthy("new", Options::default()).await?;
+pub(crate) async fn a_new_cluster_has_checksums_scram_and_roles_with_least_rights(
+    cluster: &Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let ask = |sql: &str| cluster.members[leader].psql(sql);
     ensure!(ask("SHOW data_checksums")? == "on", "data checksums are off");
@@ -112,7 +109,10 @@ async fn a_new_cluster_has_checksums_scram_and_roles_with_least_rights() -> Resu
         "a role has a password that is not a SCRAM verifier"
     );
     for member in &cluster.members {
-        ensure!(!member.log().contains("SCRAM-SHA-256$"), "the log contains a SCRAM verifier");
+        ensure!(
+            !member.whole_log().contains("SCRAM-SHA-256$"),
+            "the log contains a SCRAM verifier"
+        );
     }
-    cluster.check_logs()
+    Ok(())
 }

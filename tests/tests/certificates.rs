@@ -13,18 +13,19 @@ use howdah_rpc::access::Access;
 use howdah_rpc::channel::lazy;
 use howdah_rpc::control::StatusRequest;
 use howdah_rpc::control::control_client::ControlClient;
-use howdah_rpc::permissions::required_role;
+
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{HelloRequest, JoinRequest};
-use howdah_tests::calls::{call_error, calls};
+use howdah_tests::calls::{call_error, check_permissions};
 use howdah_tests::checks::{LeadershipSnapshot, check_uninterrupted_writes, start_writer};
 use howdah_tests::keys::{SCOPE, issue, paths};
 use howdah_tests::net::{self, Net};
-use howdah_tests::{Cluster, Options, keys, skip, wait_for};
+use howdah_tests::{Cluster, Options, ask, keys, skip, wait_for};
 use tonic::Code;
 use tonic::transport::Channel;
 
-const SETTLE: Duration = Duration::from_secs(60);
+use crate::init::member_with_an_expired_certificate_renews_it_at_its_start;
+use crate::tls::ports_accept_only_tls_1_2_and_1_3_with_secure_cipher_suites;
 
 /// Issues a certificate for this role and name, and returns its directory.
 fn issue_client(
@@ -44,35 +45,52 @@ fn channel(cluster: &Cluster, index: usize, dir: &Path) -> Result<Channel> {
 }
 
 #[tokio::test]
-async fn each_call_requires_a_certificate_with_its_role() -> Result<()> {
-    let cluster = Cluster::healthy("tls-roles", Options::default()).await?;
+async fn only_valid_certificates_are_accepted() -> Result<()> {
+    let mut cluster = Cluster::healthy("tls", Options::default()).await?;
+    ask!(
+        cluster,
+        clients_without_a_certificate_of_the_cluster_are_rejected,
+        member_cannot_act_for_another_member,
+        member_with_an_expired_certificate_renews_it_at_its_start,
+        each_call_requires_a_certificate_with_its_role
+    );
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn ports_are_secure_and_certificates_can_be_replaced() -> Result<()> {
+    let mut cluster = Cluster::healthy(
+        "tls-rotation",
+        Options { rest: ", tls: true".into(), ..Options::default() },
+    )
+    .await?;
+    ask!(
+        cluster,
+        ports_accept_only_tls_1_2_and_1_3_with_secure_cipher_suites,
+        certificates_and_ca_are_replaced_without_interrupting_writes
+    );
+    cluster.check_logs()
+}
+
+/// The calls leave the cluster in any state.
+async fn each_call_requires_a_certificate_with_its_role(cluster: &Cluster) -> Result<()> {
     let ca = keys::authority(&cluster.test_env.dir)?;
-    // The calls are sent to a standby. Permitted calls take effect: for example, one of them starts a switchover.
+
     let index = (cluster.leader().await? + 1) % 3;
     let mut accepted = 0;
     for role in Role::ALL {
         // No member has the name n9. This does not matter, because only the role is checked here.
-        let dir = issue_client(&cluster, &ca, role, "n9")?;
-        let channel = channel(&cluster, index, &dir)?;
-        for (path, streams) in calls()? {
-            let error = call_error(&channel, None, &path, streams).await;
-            let is_refused = error.as_ref().is_some_and(|status| {
-                status.code() == Code::PermissionDenied
-                    && status.message().contains("requires the role")
-            });
-            let is_permitted = role >= required_role(&path);
-            ensure!(is_refused != is_permitted, "{role} calls {path}: {error:?}");
-            accepted += usize::from(is_permitted);
-        }
+        let dir = issue_client(cluster, &ca, role, "n9")?;
+        let channel = channel(cluster, index, &dir)?;
+        accepted += check_permissions(&channel, None, role).await?;
     }
     ensure!(accepted > 40, "only {accepted} calls were accepted");
-    cluster.passed();
     Ok(())
 }
 
-#[tokio::test]
-async fn clients_without_a_certificate_of_the_cluster_are_rejected() -> Result<()> {
-    let cluster = Cluster::healthy("tls-foreign", Options::default()).await?;
+async fn clients_without_a_certificate_of_the_cluster_are_rejected(
+    cluster: &Cluster,
+) -> Result<()> {
     let ca = keys::authority(&cluster.test_env.dir)?;
     let address = cluster.members[0].control();
     let status = "/howdah.control.v1.Control/Status";
@@ -82,9 +100,9 @@ async fn clients_without_a_certificate_of_the_cluster_are_rejected() -> Result<(
     // A certificate of another CA, for a client that trusts the correct CA.
     let other_ca =
         CertificateAuthority::create(&cluster.test_env.dir.join("other-ca"), SCOPE, CA_LIFETIME)?;
-    let dir = issue_client(&cluster, &other_ca, Role::Member, "n1")?;
+    let dir = issue_client(cluster, &other_ca, Role::Member, "n1")?;
     files::write(&paths(&dir).ca, ca.cert(), 0o644)?;
-    let error = call_error(&channel(&cluster, 0, &dir)?, None, status, true)
+    let error = call_error(&channel(cluster, 0, &dir)?, None, status, true)
         .await
         .context("a call with a certificate of another CA succeeded")?;
     ensure!(error.code() != Code::PermissionDenied, "the TLS handshake succeeded: {error:?}");
@@ -94,7 +112,7 @@ async fn clients_without_a_certificate_of_the_cluster_are_rejected() -> Result<(
     let request = CertificateRequest { identity, hosts: Vec::new(), lifetime: LIFETIME };
     ca.issue_into(&request, &paths(&dir))?;
     ensure!(
-        call_error(&channel(&cluster, 0, &dir)?, None, status, true).await.is_some(),
+        call_error(&channel(cluster, 0, &dir)?, None, status, true).await.is_some(),
         "a call with a certificate for another cluster succeeded"
     );
     // A certificate that expires after it was loaded.
@@ -103,7 +121,7 @@ async fn clients_without_a_certificate_of_the_cluster_are_rejected() -> Result<(
     let lifetime = Duration::from_secs(3);
     ca.issue_into(&CertificateRequest { identity, hosts: Vec::new(), lifetime }, &paths(&dir))?;
     let access = Access::Tls(TlsStore::load(paths(&dir), None)?);
-    wait_for("the expired certificate is rejected", Duration::from_secs(20), || async {
+    wait_for("the expired certificate is rejected", || async {
         let fresh = lazy(&address, Duration::from_secs(1), &access)?;
         ensure!(
             call_error(&fresh, None, status, true).await.is_some(),
@@ -113,20 +131,18 @@ async fn clients_without_a_certificate_of_the_cluster_are_rejected() -> Result<(
     })
     .await?;
     // A valid certificate is accepted. The member has logged why it rejected the others.
-    let dir = issue_client(&cluster, &ca, Role::Viewer, "monitoring")?;
-    let error = call_error(&channel(&cluster, 0, &dir)?, None, status, true).await;
+    let dir = issue_client(cluster, &ca, Role::Viewer, "monitoring")?;
+    let error = call_error(&channel(cluster, 0, &dir)?, None, status, true).await;
     ensure!(error.is_none(), "{error:?}");
     ensure!(
         cluster.members[0].log().contains("rejected: TLS:"),
         "the member has not logged the rejected connections"
     );
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn member_cannot_act_for_another_member() -> Result<()> {
-    let cluster = Cluster::healthy("tls-names", Options::default()).await?;
-    let mut client = RaftClient::new(channel(&cluster, 0, &cluster.members[1].dir.join("tls"))?);
+async fn member_cannot_act_for_another_member(cluster: &Cluster) -> Result<()> {
+    let mut client = RaftClient::new(channel(cluster, 0, &cluster.members[1].dir.join("tls"))?);
     let hello = |member: &str| HelloRequest {
         scope: SCOPE.into(),
         member: member.into(),
@@ -138,7 +154,7 @@ async fn member_cannot_act_for_another_member() -> Result<()> {
     let join = JoinRequest { scope: SCOPE.into(), member: "n4".into(), ..JoinRequest::default() };
     let error = client.join(join).await.err().context("n2 added member n4")?;
     ensure!(error.code() == Code::PermissionDenied, "{error:?}");
-    cluster.check_logs()
+    Ok(())
 }
 
 /// Issues new certificates to all members, and lets them trust the CAs in `trusted`. While only some of a member's
@@ -164,7 +180,7 @@ fn set_trusted_cas(cluster: &Cluster, dir: &Path, trusted: &str) -> Result<()> {
 
 /// Waits until each member has loaded new certificates `times` times.
 async fn wait_for_reloads(cluster: &Cluster, times: usize) -> Result<()> {
-    wait_for("members load their new certificates", Duration::from_secs(40), || async {
+    wait_for("members load their new certificates", || async {
         for member in &cluster.members {
             let count = member.log().matches("loaded new certificates").count();
             ensure!(count >= times, "{} has loaded new certificates {count} times", member.name);
@@ -174,55 +190,55 @@ async fn wait_for_reloads(cluster: &Cluster, times: usize) -> Result<()> {
     .await
 }
 
-#[tokio::test]
-async fn certificates_and_ca_are_replaced_without_interrupting_writes() -> Result<()> {
-    let cluster = Cluster::healthy("tls-rotation", Options::default()).await?;
+async fn certificates_and_ca_are_replaced_without_interrupting_writes(
+    cluster: &Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
-    let leadership = LeadershipSnapshot::take(&cluster).await?;
-    let writer = start_writer(&cluster, 100).await?;
+    let leadership = LeadershipSnapshot::take(cluster).await?;
+    let writer = start_writer(cluster, 100).await?;
     let old = keys::authority(&cluster.test_env.dir)?;
     // Replace the members' certificates.
-    replace_certificates(&cluster, &old, old.cert())?;
-    wait_for_reloads(&cluster, 1).await?;
+    replace_certificates(cluster, &old, old.cert())?;
+    wait_for_reloads(cluster, 1).await?;
     // Replace the CA: first the members trust both CAs, then they get certificates of the new one, and at last
     // they trust only the new one.
     let new = CertificateAuthority::create(&cluster.test_env.dir.join("next"), SCOPE, CA_LIFETIME)?;
     let both = format!("{}{}", old.cert(), new.cert());
     for member in &cluster.members {
-        set_trusted_cas(&cluster, &member.dir.join("tls"), &both)?;
+        set_trusted_cas(cluster, &member.dir.join("tls"), &both)?;
     }
-    wait_for_reloads(&cluster, 2).await?;
-    replace_certificates(&cluster, &new, &both)?;
-    wait_for_reloads(&cluster, 3).await?;
+    wait_for_reloads(cluster, 2).await?;
+    replace_certificates(cluster, &new, &both)?;
+    wait_for_reloads(cluster, 3).await?;
     for member in &cluster.members {
-        set_trusted_cas(&cluster, &member.dir.join("tls"), new.cert())?;
+        set_trusted_cas(cluster, &member.dir.join("tls"), new.cert())?;
     }
-    wait_for_reloads(&cluster, 4).await?;
+    wait_for_reloads(cluster, 4).await?;
     // Now only certificates of the new CA are valid.
     let status = "/howdah.control.v1.Control/Status";
     let (old_client, new_client) = (
-        issue_client(&cluster, &old, Role::Viewer, "old")?,
-        issue_client(&cluster, &new, Role::Viewer, "new")?,
+        issue_client(cluster, &old, Role::Viewer, "old")?,
+        issue_client(cluster, &new, Role::Viewer, "new")?,
     );
     files::write(&paths(&old_client).ca, new.cert(), 0o644)?;
     for index in 0..3 {
-        let error = call_error(&channel(&cluster, index, &new_client)?, None, status, true).await;
+        let error = call_error(&channel(cluster, index, &new_client)?, None, status, true).await;
         ensure!(error.is_none(), "{error:?}");
-        let error = call_error(&channel(&cluster, index, &old_client)?, None, status, true).await;
+        let error = call_error(&channel(cluster, index, &old_client)?, None, status, true).await;
         ensure!(error.is_some(), "the old CA is still trusted");
     }
-    check_uninterrupted_writes(&writer).await?;
+    check_uninterrupted_writes(&writer, Duration::from_secs(5)).await?;
     writer.finish().await;
-    let mut client = ControlClient::new(channel(&cluster, leader, &new_client)?);
+    let mut client = ControlClient::new(channel(cluster, leader, &new_client)?);
     let mut response = client.status(StatusRequest { watch: false }).await?.into_inner();
     let after = response.message().await?.context("the member sent no status")?;
-    leadership.check_unchanged(&cluster, &after)?;
+    leadership.check_unchanged(cluster, &after)?;
     let log = cluster.members[leader].log();
     ensure!(
         !log.contains("cannot load the certificates"),
         "the leader could not load its certificates"
     );
-    cluster.check_logs()
+    Ok(())
 }
 
 /// Captures the frames between the members of a network in its router, and searches them for some texts.
@@ -301,7 +317,7 @@ async fn sniffer_reads_replicated_data_without_tls() -> Result<()> {
     let leader = cluster.leader().await?;
     let sniffer = Sniffer::start(&net, vec![MARKER.as_bytes().to_vec()]);
     write(&cluster, leader)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let (frames, found) = sniffer.stop()?;
     ensure!(found.len() > 5, "the text was found only {} times in {frames} frames", found.len());
     cluster.check_logs()
@@ -323,7 +339,7 @@ async fn traffic_between_members_is_encrypted() -> Result<()> {
         return Ok(());
     }
     write(&cluster, first)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let sql = "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) \
                WHERE ssl AND client_dn LIKE '%n%'";
     let encrypted = cluster.members[first].psql(sql)?;
@@ -333,22 +349,24 @@ async fn traffic_between_members_is_encrypted() -> Result<()> {
     for pid in cluster.members[first].psql("SELECT pid FROM pg_stat_replication")?.lines() {
         cluster.members[first].signal(pid.parse()?, nix::sys::signal::Signal::SIGSTOP)?;
     }
-    write(&cluster, first)?;
+    cluster.members[first].psql(&format!(
+        "SET synchronous_commit = local; INSERT INTO secrets VALUES ('{MARKER}')"
+    ))?;
     cluster.members[first].kill_processes();
-    let second = cluster.other_leader(first, SETTLE).await?;
+    let second = cluster.other_leader(first).await?;
     cluster.start(first)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     ensure!(
         cluster.members[first].log().contains("rewinding to"),
         "the old primary was not rewound"
     );
     let third = (second + 1) % 3;
     cluster.switchover(&cluster.members[third].name.clone()).await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     cluster.reinit(&cluster.members[second].name.clone()).await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     write(&cluster, third)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let (frames, found) = sniffer.stop()?;
     ensure!(frames > 1000, "the sniffer received only {frames} frames");
     ensure!(found.is_empty(), "found in plain text: {:?}", &found[..found.len().min(5)]);

@@ -1,4 +1,4 @@
-//! The default parts of `tests/compat/run`: one test for each.
+//! The parts of `tests/compat/run`: one test for each.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -46,14 +46,18 @@ parts! {
     interface_operations,
     stored_data_654b183,
     stored_data_6b2bed83,
+ stored_data_4ad74821,
     program_654b183,
     program_6b2bed83,
-    upgrade_6b2bed83,
+ program_4ad74821,
+    upgrade_654b183,
+ upgrade_6b2bed83,
+ upgrade_4ad74821,
 }
 
 #[test]
-fn each_default_part_has_a_test() -> Result<()> {
-    let listed = printed(Command::new(RUN).arg("--list"))?;
+fn each_part_has_a_test() -> Result<()> {
+    let listed = printed(Command::new(RUN).args(["--list", ""]))?;
     let parts: BTreeSet<String> = listed.lines().map(str::to_owned).collect();
     assert_eq!(parts, TESTS.iter().copied().map(part).collect());
     Ok(())

@@ -8,15 +8,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::checks::{lost, start_writer, wait_for_ack_after};
+use howdah_tests::checks::{check_nothing_lost, start_writer, wait_for_ack_after};
 use howdah_tests::{Cluster, Options, Writer, wait_for};
-
-const SETTLE: Duration = Duration::from_secs(90);
-/// Time limit for reaching a point.
-const REACHED: Duration = Duration::from_secs(30);
 
 /// The change of leader during which the members reach a point.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +45,7 @@ impl Failpoint {
     }
 
     async fn wait_until_reached(&self) -> Result<()> {
-        wait_for("an agent reaches the point", REACHED, || async {
+        wait_for("an agent reaches the point", || async {
             ensure!(!self.0.exists(), "no agent has reached it");
             Ok(())
         })
@@ -66,30 +62,27 @@ async fn change_leader(
     at: (&str, Change),
 ) -> Result<f64> {
     let (point, change) = at;
-    let leader = cluster.settle(SETTLE).await?;
-    let standbys: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-    cluster.wait_for_sync_standbys(&standbys, SETTLE).await?;
+    let leader = cluster.settle().await?;
+
     failpoint.set(point)?;
     let began = Instant::now();
     match change {
         Change::Switchover => {
             // The switchover may be rejected or fail because an agent is killed.
-            let to = cluster.members[standbys[0]].name.clone();
+            let to = cluster.members[usize::from(leader == 0)].name.clone();
             let _ = cluster.switchover(&to).await;
         }
         Change::Failover => cluster.members[leader].kill_processes(),
     }
     failpoint.wait_until_reached().await?;
     if let Change::Failover = change {
-        cluster.other_leader(leader, SETTLE).await?;
+        cluster.other_leader(leader).await?;
         cluster.start(leader)?;
     }
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     wait_for_ack_after(writer, Instant::now()).await?;
     let seconds = began.elapsed().as_secs_f64();
-    let acks = writer.acks();
-    let lost = lost(cluster, &acks).await?;
-    ensure!(lost.is_empty(), "{} of {} acknowledged writes lost", lost.len(), acks.len());
+    check_nothing_lost(cluster, &writer.acks()).await?;
     check_timelines(cluster).await?;
     Ok(seconds)
 }
@@ -118,7 +111,17 @@ async fn kill_at(points: &[(&str, Change)]) -> Result<()> {
     let failpoint = Failpoint::new(&mut cluster)?;
     cluster.start_all().await?;
     let writer = start_writer(&cluster, 50).await?;
+    let mut waits_for_lease = false;
     for &(point, change) in points {
+        // An early election opens without this command.
+        if point.starts_with("OpenElection") != waits_for_lease {
+            waits_for_lease = !waits_for_lease;
+            cluster.set(if waits_for_lease {
+                "failover_after=off"
+            } else {
+                "failover_after=null"
+            })?;
+        }
         let seconds = change_leader(&mut cluster, &failpoint, &writer, (point, change)).await;
         let seconds = seconds.with_context(|| format!("{point}, {change:?}"))?;
         println!("{point:20} {change:?}: recovered after {seconds:.1} s");

@@ -2,7 +2,7 @@
 //! acknowledged write may be missing, appended twice or out of order.
 //!
 //! Environment variables: `FAULTS` or `MINUTES` limit the run (4 faults by default; `make long` runs for an
-//! hour), `SEED` repeats a run, and `MODE` is `quorum` or `on` (always strict). If the tests run as root, the
+//! hour), `SEED` selects the faults, and `MODE` is `quorum` or `on` (always strict). If the tests run as root, the
 //! members have network namespaces, so that they can be isolated.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,6 @@ use howdah_tests::seeded_rng::{SeededRng, number, seed};
 use howdah_tests::writer::longest_gap;
 use howdah_tests::{Ack, Cluster, Fault, Options, Writer, wait_for};
 
-const SETTLE: Duration = Duration::from_secs(90);
 /// Minimum and maximum length of a fault: shorter than one lease of 5 s, and longer than three.
 const LENGTHS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(16));
 
@@ -44,7 +43,7 @@ struct Writers {
 
 impl Writers {
     fn start(cluster: &Cluster) -> Self {
-        Self { rows: Writer::start(cluster), lists: Writer::appending(cluster) }
+        Self { rows: Writer::rapid(cluster), lists: Writer::appending(cluster) }
     }
 
     fn acks(&self) -> Vec<Ack> {
@@ -71,9 +70,9 @@ async fn one_fault(
     fault: Fault,
     rng: &mut SeededRng,
 ) -> Result<Duration> {
-    let leader = cluster.settle(SETTLE).await?;
+    let leader = cluster.settle().await?;
     // Only a synchronous standby can take over.
-    let standbys = wait_for("a synchronous standby", SETTLE, || async {
+    let standbys = wait_for("a synchronous standby", || async {
         let standbys = cluster.sync_standbys().await?;
         ensure!(!standbys.is_empty(), "no standby is synchronous");
         Ok(standbys)
@@ -90,7 +89,7 @@ async fn one_fault(
     println!("{fault:?} of {name}{role}; duration, if applicable: {seconds:.1} s");
     let began = Instant::now();
     fault.inject(cluster, net, index, length, rng).await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     wait_for_ack_after(&writers.rows, Instant::now()).await?;
     wait_for_ack_after(&writers.lists, Instant::now()).await?;
     Ok(longest_gap(&writers.acks(), began, Instant::now()))
@@ -113,7 +112,7 @@ async fn random_faults_lose_no_acknowledged_write() -> Result<()> {
     let mode = std::env::var("MODE").unwrap_or_else(|_| "quorum".into());
     println!("SEED={seed} MODE={mode}");
     let (mut rng, limit, options) =
-        (SeededRng(seed), Limit::from_environment(), Options::with_early_elections(&mode, true));
+        (SeededRng(seed), Limit::from_environment(), Options::synchronous(&mode, true));
     let net = Net::or_skip()?;
     let mut cluster = match &net {
         Some(net) => Cluster::in_network("durable", options, net)?,

@@ -1,28 +1,29 @@
-//! The statements of docs/early-elections.md. `failover_after` is longer than by default, because other tests share the
-//! machine.
+//! The statements of docs/early-elections.md.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{
-    check_single_writer, lost, start_writer, supported_leader, wait_for_ack_after, wait_for_acks_by,
+    check_single_writer, commit_locally, lost, start_writer, supported_leader, wait_for_ack_after,
+    wait_for_acks_by,
 };
 use howdah_tests::net::{Blackhole, Net};
 use howdah_tests::{Cluster, Member, Options, wait_for};
 use nix::sys::signal::Signal;
 
-const LIMIT: Duration = Duration::from_secs(60);
-const TTL_S: u64 = 8;
+/// For faults that must cause no failover. With long times, the speed of the machine does not decide this.
+fn lenient() -> Options {
+    Options { ttl: 15, ..Options::synchronous("quorum", true).and(", failover_after: 3") }
+}
 
-fn options(strict: bool) -> Options {
-    Options {
-        ttl: TTL_S,
-        ..Options::with_early_elections("quorum", strict).and(", failover_after: 2")
-    }
+/// What users get with the default `ttl`. The lease remains long, so that only an early election explains a failover.
+async fn use_default_time(cluster: &Cluster) -> Result<()> {
+    cluster.set("failover_after=0.7")?;
+    supported_leader(cluster).await.map(drop)
 }
 
 async fn is_suspended(member: &Member, expected: bool) -> Result<()> {
-    wait_for(&format!("PostgreSQL is suspended: {expected}"), LIMIT, || async {
+    wait_for(&format!("PostgreSQL is suspended: {expected}"), || async {
         let postmaster = member.postmaster()?;
         for process in
             member.processes().iter().filter(|it| it.pid == postmaster || it.parent == postmaster)
@@ -46,21 +47,21 @@ fn was_elected_early(cluster: &Cluster, because: &str) -> Result<()> {
 #[tokio::test]
 async fn only_a_leader_that_is_cut_off_is_replaced_early() -> Result<()> {
     let Some(net) = Net::or_skip()? else { return Ok(()) };
-    let mut cluster = Cluster::in_network("early", options(true), &net)?;
+    let mut cluster = Cluster::in_network("early", lenient(), &net)?;
     cluster.start_all().await?;
     let leader = supported_leader(&cluster).await?;
     let (member, node, epoch) =
         (&cluster.members[leader], u16::try_from(leader + 1)?, cluster.status().await?.epoch);
-    // Such commits would succeed on a primary that is cut off.
-    member.psql("ALTER ROLE tester SET synchronous_commit = local")?;
+
+    commit_locally(&cluster, true).await?;
     let writer = start_writer(&cluster, 50).await?;
 
     net.cut(&Blackhole::of_beats(&net, node))?;
-    cluster.wait_for_problem(leader, "beats get no answer", LIMIT).await?;
+    cluster.wait_for_problem(leader, "beats get no answer").await?;
     net.restore(&Blackhole::of_beats(&net, node))?;
     supported_leader(&cluster).await?;
     member.signal(member.agent()?, Signal::SIGKILL)?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     supported_leader(&cluster).await?;
     ensure!(!member.log().contains("PostgreSQL is suspended"));
 
@@ -77,11 +78,12 @@ async fn only_a_leader_that_is_cut_off_is_replaced_early() -> Result<()> {
     supported_leader(&cluster).await?;
     ensure!(cluster.status().await?.epoch == epoch, "the leader has changed");
 
+    use_default_time(&cluster).await?;
     net.isolate(node)?;
-    let new = cluster.other_leader(leader, LIMIT).await?;
+    let new = cluster.other_leader(leader).await?;
     wait_for_acks_by(&writer, new, 20).await?;
     net.heal(node)?;
-    ensure!(cluster.settle(LIMIT).await? == new, "the leader has changed again");
+    ensure!(cluster.settle().await? == new, "the leader has changed again");
     was_elected_early(&cluster, "the leader fell silent")?;
     check_single_writer(&writer.finish().await)?;
     cluster.check_logs()
@@ -89,10 +91,10 @@ async fn only_a_leader_that_is_cut_off_is_replaced_early() -> Result<()> {
 
 #[tokio::test]
 async fn the_agent_suspends_postgres_if_the_guard_hangs() -> Result<()> {
-    let cluster = Cluster::healthy("early-guard", options(true)).await?;
+    let cluster = Cluster::healthy("early-guard", lenient()).await?;
     let leader = supported_leader(&cluster).await?;
     let (member, epoch) = (&cluster.members[leader], cluster.status().await?.epoch);
-    member.psql("ALTER ROLE tester SET synchronous_commit = local")?;
+    commit_locally(&cluster, true).await?;
     let writer = start_writer(&cluster, 50).await?;
 
     // No guard can withdraw, so PostgreSQL must continue afterwards.
@@ -105,23 +107,24 @@ async fn the_agent_suspends_postgres_if_the_guard_hangs() -> Result<()> {
     supported_leader(&cluster).await?;
     ensure!(cluster.status().await?.epoch == epoch, "the leader has changed");
 
+    use_default_time(&cluster).await?;
     member.signal(guards[leader], Signal::SIGSTOP)?;
-    let new = cluster.other_leader(leader, LIMIT).await?;
+    let new = cluster.other_leader(leader).await?;
     wait_for_acks_by(&writer, new, 20).await?;
     member.signal(guards[leader], Signal::SIGCONT)?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     check_single_writer(&writer.finish().await)?;
     cluster.check_logs()
 }
 
 #[tokio::test]
 async fn a_witness_and_a_standby_replace_a_leader_early() -> Result<()> {
-    let options = Options { members: 2, witness: true, ..options(false) };
+    let options = Options { members: 2, witness: true, ..Options::synchronous("quorum", false) };
     let mut cluster = Cluster::healthy("early-witness", options).await?;
     let leader = supported_leader(&cluster).await?;
     let writer = start_writer(&cluster, 50).await?;
     cluster.members[leader].kill_processes();
-    let new = cluster.other_leader(leader, LIMIT).await.context("no failover")?;
+    let new = cluster.other_leader(leader).await.context("no failover")?;
     wait_for_acks_by(&writer, new, 20).await?;
     was_elected_early(&cluster, "the leader's processes ended")?;
     ensure!(

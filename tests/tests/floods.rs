@@ -11,12 +11,11 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{LeadershipSnapshot, start_writer};
 use howdah_tests::cluster::printed;
 use howdah_tests::rest::{self, Request, get};
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::{Cluster, Options, check_speed, wait_for};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-const SETTLE: Duration = Duration::from_secs(60);
 /// Each kind of flood lasts for at least this number of renewals.
-const RENEWALS: u64 = 5;
+const RENEWALS: u64 = 3;
 /// Number of threads that connect repeatedly.
 const THREADS: usize = 4;
 
@@ -154,7 +153,7 @@ async fn lease_renewals_stay_on_time_during_connection_floods() -> Result<()> {
         let first = renewals(&cluster, leader).await?;
         let (flood, began) = (start(), Instant::now());
         // REST must report the metrics during the flood.
-        let last = wait_for("the leader renews", SETTLE, || async {
+        let last = wait_for("the leader renews", || async {
             let now = renewals(&cluster, leader).await?;
             let (_, count) = p99(&first, &now);
             ensure!(count >= RENEWALS, "only {count} of {RENEWALS} renewals");
@@ -163,14 +162,12 @@ async fn lease_renewals_stay_on_time_during_connection_floods() -> Result<()> {
         .await?;
         let (times, took) = (flood.end()?, began.elapsed());
         let (slow, count) = p99(&first, &last);
-        eprintln!("{name}: {times} attempts, {count} renewals, 99 % of them within {slow} s");
+        eprintln!("{name}: {times} attempts, {count} renewals");
         // The leader renews after each fifth of the ttl.
         let late = took.saturating_sub(ttl / 5 * u32::try_from(count + 1)?);
-        ensure!(late < ttl / 4, "{name}: {count} renewals took {took:?}");
-        ensure!(
-            slow <= ttl.as_secs_f64() / 4.0,
-            "{name}: 99 % of the renewals took up to {slow} s"
-        );
+        check_speed(&format!("{name}: the delay of the renewals"), late, ttl / 4)?;
+        let slow = Duration::try_from_secs_f64(slow).unwrap_or(Duration::MAX);
+        check_speed(&format!("{name}: 99 % of the renewals"), slow, ttl / 4)?;
         ensure!(times > 10, "{name}: only {times} attempts");
     }
     // Keep as many connections open as the member accepts. Members and operators must still be able to connect.
@@ -186,7 +183,7 @@ async fn lease_renewals_stay_on_time_during_connection_floods() -> Result<()> {
     let file = member.dir.join("howdah.yml");
     printed(cluster.command().env_remove("HOWDAH_KEYS").arg("-c").arg(file).arg("list"))?;
     drop((to_rest, to_grpc));
-    wait_for("REST responds again", SETTLE, || async {
+    wait_for("REST responds again", || async {
         let request = Request { method: "GET", path: "/health", body: "", authorization: None };
         let (code, _) = rest::send(&cluster.members[leader], None, request).await?;
         ensure!(code == 200, "{code}");

@@ -1,26 +1,24 @@
 //! Health checks over REST, and members that refuse to start.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::rest::{self, Request, get};
-use howdah_tests::{Cluster, Member, Options, wait_for};
+use howdah_tests::{Cluster, Member, wait_for};
 
 /// Sends a request without credentials and returns status code and body.
 async fn send(member: &Member, method: &str, path: &str) -> Result<(u16, String)> {
     rest::send(member, None, Request { method, ..get(path) }).await
 }
 
-#[tokio::test]
-async fn health_checks_return_the_status_codes_of_patroni() -> Result<()> {
-    let extra = "tags: { noloadbalance: false, zone: a }\n";
-    let options = Options { extra: extra.into(), ..Options::default() };
-    let cluster = Cluster::healthy("rest", options).await?;
+/// Replication is asynchronous, and the members have the tag `zone: a`.
+pub(crate) async fn health_checks_return_the_status_codes_of_patroni(
+    cluster: &Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let standby = (leader + 1) % 3;
     // The reported lag is too high until the standby's status includes the WAL that it has replayed.
-    wait_for("the standby is reported as up to date", Duration::from_secs(20), || async {
+    wait_for("the standby is reported as up to date", || async {
         let (code, body) = send(&cluster.members[standby], "GET", "/replica?lag=1MB").await?;
         ensure!(code == 200, "{code} {body}");
         Ok(())
@@ -64,7 +62,7 @@ async fn health_checks_return_the_status_codes_of_patroni() -> Result<()> {
     let response: serde_json::Value = serde_json::from_str(&body)?;
     ensure!(response["role"] == "primary" && response["state"] == "running", "{response}");
     cluster.members[standby].psql("SELECT pg_wal_replay_pause()")?;
-    wait_for("the paused replay is reported", Duration::from_secs(20), || async {
+    wait_for("the paused replay is reported", || async {
         let (_, body) = send(&cluster.members[standby], "GET", "/patroni").await?;
         let response: serde_json::Value = serde_json::from_str(&body)?;
         let xlog = &response["xlog"];
@@ -73,28 +71,28 @@ async fn health_checks_return_the_status_codes_of_patroni() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.check_logs()
+    cluster.members[standby].psql("SELECT pg_wal_replay_resume()").map(drop)
 }
 
 /// Starts a member, checks that it ends with exit code 78, and returns its log.
 async fn check_rejected(cluster: &mut Cluster, index: usize) -> Result<String> {
     cluster.members[index].start(&[], &BTreeMap::new())?;
-    let code = cluster.members[index].ended(Duration::from_secs(30)).await?;
+    let code = cluster.members[index].ended().await?;
     let log = cluster.members[index].log();
     ensure!(code == Some(78), "the exit code is {code:?}, not 78: {log}");
     Ok(log)
 }
 
-#[tokio::test]
-async fn data_of_another_major_version_and_a_foreign_raft_directory_are_rejected() -> Result<()> {
-    let mut cluster = Cluster::healthy("refusals", Options::default()).await?;
+pub(crate) async fn data_of_another_major_version_and_a_foreign_raft_directory_are_rejected(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let (one, two) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.members[one].kill_processes();
     let version = cluster.members[one].data.join("PG_VERSION");
     let original = std::fs::read(&version)?;
     std::fs::write(&version, "13\n")?;
-    let log = check_rejected(&mut cluster, one).await?;
+    let log = check_rejected(cluster, one).await?;
     ensure!(
         log.contains("the data directory has version 13"),
         "the log does not name the version: {log}"
@@ -105,7 +103,7 @@ async fn data_of_another_major_version_and_a_foreign_raft_directory_are_rejected
     let (own, foreign) = (cluster.members[one].raft.clone(), cluster.members[two].raft.clone());
     std::fs::rename(&own, own.with_extension("kept"))?;
     std::fs::rename(&foreign, &own)?;
-    let log = check_rejected(&mut cluster, one).await?;
+    let log = check_rejected(cluster, one).await?;
     let owner = format!("belongs to member `{}`", cluster.members[two].name);
     ensure!(log.contains(&owner), "the log does not contain {owner}: {log}");
     std::fs::rename(&own, &foreign)?;
@@ -114,6 +112,6 @@ async fn data_of_another_major_version_and_a_foreign_raft_directory_are_rejected
         cluster.members[index].kill_processes();
         cluster.start(index)?;
     }
-    cluster.settle(Duration::from_secs(60)).await?;
-    cluster.check_logs()
+    cluster.settle().await?;
+    Ok(())
 }

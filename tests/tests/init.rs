@@ -18,13 +18,8 @@ use howdah_tests::member::copy;
 use howdah_tests::net::{Net, command};
 use howdah_tests::process::{KillOnDrop, all_processes};
 use howdah_tests::rest;
-use howdah_tests::{Cluster, Options, TestEnv, wait_for};
+use howdah_tests::{Cluster, Options, TestEnv, wait_for, wait_up_to};
 use serde_json::Value;
-
-const SETTLE: Duration = Duration::from_secs(60);
-/// Time limit for a member's reaction to new certificate files. Members check the files every 5 s, and the first check
-/// fails if only some of the files have been replaced yet.
-const NOTICED: Duration = Duration::from_secs(40);
 
 /// Three simulated machines: each has its own namespaces for network, processes and mounts, and its own `/etc`
 /// and `/var/lib`.
@@ -76,7 +71,7 @@ impl<'n> Machines<'n> {
             parent.args(["--mount", "--propagation=private", "--pid", "--fork", "--kill-child"]);
             parent.args(["--mount-proc", "sh", "-c", INIT]).env("MACHINE", &home);
             machines.parents.push(KillOnDrop(parent.spawn()?));
-            wait_for("the first process of a machine", SETTLE, || async {
+            wait_for("the first process of a machine", || async {
                 ensure!(home.join("up").exists(), "its directories are not mounted");
                 Ok(())
             })
@@ -153,7 +148,7 @@ impl<'n> Machines<'n> {
 /// Waits until `list_command`, which `howdah init` has printed, shows a leader with two streaming standbys.
 /// Returns the leader's node number.
 async fn healthy(machines: &Machines<'_>, list_command: &str) -> Result<u16> {
-    wait_for("a healthy cluster", Duration::from_secs(120), || async {
+    wait_up_to("a healthy cluster", Duration::from_secs(120), || async {
         let status = machines.run(&format!("{list_command} -o json"))?;
         let status: Value = serde_json::from_str(&status)?;
         let members = status["members"].as_array().context("the status has no members")?;
@@ -198,7 +193,7 @@ async fn commands_printed_by_init_create_a_cluster() -> Result<()> {
     // The leader accepts writes, and the standbys receive them.
     machines.psql(leader, "CREATE TABLE t (id int); INSERT INTO t VALUES (7)")?;
     for node in 1..=3 {
-        wait_for("the row exists on all members", SETTLE, || async {
+        wait_for("the row exists on all members", || async {
             ensure!(
                 machines.psql(node, "SELECT id FROM t")? == "7",
                 "the row does not exist on n{node}"
@@ -261,7 +256,7 @@ const RENEWED: &str = "renewed this member's certificate";
 
 /// Waits until a member has renewed its certificate `times` times and uses the new one.
 async fn renewed(cluster: &Cluster, index: usize, times: usize) -> Result<()> {
-    wait_for("a renewed certificate", NOTICED, || async {
+    wait_for("a renewed certificate", || async {
         // `loaded` also counts the certificates that the test issued.
         let (created, loaded) =
             (count(cluster, index, RENEWED), count(cluster, index, "loaded new certificates"));
@@ -305,7 +300,7 @@ async fn members_renew_certificates_without_interrupting_writes() -> Result<()> 
         let (member, cert) = (&cluster.members[index], cert(&cluster, index)?);
         ensure!(cert.covers(&member.host), "{:?}", cert.hosts);
         let ends = cert.not_after.duration_since(std::time::UNIX_EPOCH)?.as_secs_f64();
-        wait_for("the metric has the new expiry time", NOTICED, || async {
+        wait_for("the metric has the new expiry time", || async {
             let expiry = metric(&cluster, index, "file=\"cert\"").await?;
             ensure!((expiry - ends).abs() < 1.0, "{expiry} instead of {ends}");
             Ok(())
@@ -323,12 +318,12 @@ async fn members_renew_certificates_without_interrupting_writes() -> Result<()> 
     CertificateAuthority::create(&other_ca, SCOPE, CA_LIFETIME)?;
     set_ca_key(&cluster, other, &other_ca.join(CA_KEY))?;
     replace_certificate(&cluster, other, Duration::from_secs(600))?;
-    let problem = cluster.wait_for_problem(other, "its renewal failed", NOTICED).await?;
+    let problem = cluster.wait_for_problem(other, "its renewal failed").await?;
     ensure!(problem.contains("is not its key"), "{problem}");
     set_ca_key(&cluster, other, &key)?;
     renewed(&cluster, other, 2).await?;
-    cluster.wait_for_no_problem(other, NOTICED).await?;
-    check_uninterrupted_writes(&writer).await?;
+    cluster.wait_for_no_problem(other).await?;
+    check_uninterrupted_writes(&writer, Duration::from_secs(5)).await?;
     writer.finish().await;
     leadership.check_unchanged(&cluster, &cluster.status().await?)?;
     for index in (0..3).filter(|index| *index != other) {
@@ -338,33 +333,33 @@ async fn members_renew_certificates_without_interrupting_writes() -> Result<()> 
     cluster.check_logs()
 }
 
-#[tokio::test]
-async fn member_with_an_expired_certificate_renews_it_at_its_start() -> Result<()> {
-    let mut cluster = Cluster::healthy("init-expired", Options::default()).await?;
+pub(crate) async fn member_with_an_expired_certificate_renews_it_at_its_start(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let index = (cluster.leader().await? + 1) % 3;
     cluster.members[index].kill_processes();
-    replace_certificate(&cluster, index, Duration::ZERO)?;
+    replace_certificate(cluster, index, Duration::ZERO)?;
     // Without the CA's key, the member cannot renew the certificate and does not start.
     cluster.start(index)?;
-    let code = cluster.members[index].ended(SETTLE).await?;
+    let code = cluster.members[index].ended().await?;
     ensure!(code == Some(64), "the exit code is {code:?}, not 64");
     ensure!(
         cluster.members[index].log().contains("tls.crt has expired"),
         "the log does not give the reason"
     );
     // With the key of another CA, it does not start either.
-    let other_ca = cluster.test_env.dir.join("other-ca");
+    let other_ca = cluster.test_env.dir.join("wrong-ca");
     CertificateAuthority::create(&other_ca, SCOPE, CA_LIFETIME)?;
-    set_ca_key(&cluster, index, &other_ca.join(CA_KEY))?;
+    set_ca_key(cluster, index, &other_ca.join(CA_KEY))?;
     cluster.start(index)?;
-    let code = cluster.members[index].ended(SETTLE).await?;
+    let code = cluster.members[index].ended().await?;
     ensure!(code == Some(64), "the exit code is {code:?}, not 64");
     let key = cluster.test_env.dir.join("pki").join(CA_KEY);
-    set_ca_key(&cluster, index, &key)?;
+    set_ca_key(cluster, index, &key)?;
     cluster.start(index)?;
-    cluster.settle(SETTLE).await?;
-    ensure!(count(&cluster, index, RENEWED) == 1, "the member did not renew its certificate");
-    ensure!(!cert(&cluster, index)?.is_due(wall_clock()), "the certificate is due for renewal");
+    cluster.settle().await?;
+    ensure!(count(cluster, index, RENEWED) == 1, "the member did not renew its certificate");
+    ensure!(!cert(cluster, index)?.is_due(wall_clock()), "the certificate is due for renewal");
     // Simulate a power failure after the key was replaced and before the certificate was.
     cluster.members[index].kill_processes();
     let (member, fresh) = (&cluster.members[index], cluster.test_env.dir.join("fresh"));
@@ -374,10 +369,10 @@ async fn member_with_an_expired_certificate_renews_it_at_its_start() -> Result<(
     fs::rename(&from.key, &to.key)?;
     fs::rename(&from.cert, to.cert.with_extension("crt.next"))?;
     cluster.start(index)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     ensure!(
         !to.cert.with_extension("crt.next").exists(),
         "the interrupted renewal was not completed"
     );
-    cluster.check_logs()
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Kills random processes with SIGKILL, one after the other. The cluster must recover after each.
 //!
-//! `COUNT` is the number of processes (15 by default; `make long` uses 200), and `SEED` repeats a run.
+//! `COUNT` is the number of processes (15 by default; `make long` uses 200), and `SEED` selects them.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ async fn kills() -> Result<()> {
         println!("{round}: {kind:?} of {}", cluster.members[index].name);
         let recovered = async {
             kind.inject(&mut cluster, None, index, Duration::ZERO, &mut rng).await?;
-            cluster.settle(Duration::from_secs(30)).await
+            cluster.settle().await
         };
         recovered.await.with_context(|| format!("SEED={seed}, round {round}"))?;
     }

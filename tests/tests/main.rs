@@ -5,6 +5,7 @@ mod authorization;
 mod backups;
 mod bootstrap;
 mod certificates;
+mod checkers;
 mod compat;
 mod deaths;
 mod deploy;

@@ -1,12 +1,10 @@
 //! Members come and go, a witness votes, and a cluster is recovered after the loss of its majority.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{lost, start_writer, wait_for_ack_after};
 use howdah_tests::{Ack, Cluster, Options, wait_for};
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 async fn check_writes(cluster: &Cluster, acks: &[Ack]) -> Result<()> {
     let lost = lost(cluster, acks).await?;
@@ -27,14 +25,14 @@ async fn a_leader_is_removed_under_load_and_a_file_adds_it_again() -> Result<()>
     let writer = start_writer(&cluster, 50).await?;
     let old = cluster.leader().await?;
     let name = cluster.members[old].name.clone();
-    wait_for("the leader can be removed", LIMIT, || async {
+    wait_for("the leader can be removed", || async {
         cluster.howdah(&["member", "remove", &name, "--dry-run"])
     })
     .await?;
     cluster.howdah(&["member", "remove", &name, "--yes"])?;
-    cluster.members[old].ended(LIMIT).await?;
+    cluster.members[old].ended().await?;
     let leader = cluster.leader().await?;
-    wait_for("the slot of the removed member is dropped", LIMIT, || async {
+    wait_for("the slot of the removed member is dropped", || async {
         let slots = cluster.members[leader].psql("SELECT slot_name FROM pg_replication_slots")?;
         ensure!(slots.lines().count() == 1, "the slots are {slots}");
         Ok(())
@@ -44,7 +42,7 @@ async fn a_leader_is_removed_under_load_and_a_file_adds_it_again() -> Result<()>
     is_refused(&cluster, &["member", "remove", standby, "--yes"], "synchronous_mode_strict")?;
 
     cluster.start(old)?;
-    ensure!(cluster.members[old].ended(LIMIT).await? != Some(0), "a removed member has run");
+    ensure!(cluster.members[old].ended().await? != Some(0), "a removed member has run");
     cluster.howdah(&["member", "add", &name])?;
     cluster.start(old)?;
     let file = cluster.test_env.dir.join("cluster.yml");
@@ -55,8 +53,8 @@ async fn a_leader_is_removed_under_load_and_a_file_adds_it_again() -> Result<()>
     let apply = ["apply", "--yes", file.to_str().context("a path in UTF-8")?];
     cluster.howdah(&apply)?;
     ensure!(cluster.howdah(&apply)?.contains("nothing was changed"));
-    cluster.wait_for_voters(LIMIT).await?;
-    let leader = cluster.settle(LIMIT).await?;
+    cluster.wait_for_voters().await?;
+    let leader = cluster.settle().await?;
 
     let (agent, postmaster) =
         (cluster.members[leader].agent()?, cluster.members[leader].postmaster()?);
@@ -70,20 +68,20 @@ async fn a_leader_is_removed_under_load_and_a_file_adds_it_again() -> Result<()>
 async fn two_servers_and_a_witness_fail_over_and_are_recovered() -> Result<()> {
     let options = Options { members: 2, witness: true, ..Options::synchronous("quorum", false) };
     let mut cluster = Cluster::healthy("witness", options).await?;
-    cluster.wait_for_voters(LIMIT).await?;
-    cluster.wait_for_sync_standbys(&[1 - cluster.leader().await?], LIMIT).await?;
+    cluster.wait_for_voters().await?;
+    cluster.wait_for_sync_standbys(&[1 - cluster.leader().await?]).await?;
     let writer = start_writer(&cluster, 50).await?;
-    let old = cluster.fail_leader(LIMIT).await?;
-    cluster.settle(LIMIT).await?;
+    let old = cluster.fail_leader().await?;
+    cluster.settle().await?;
     let survivor = 1 - old;
-    cluster.wait_for_sync_standbys(&[survivor], LIMIT).await?;
+    cluster.wait_for_sync_standbys(&[survivor]).await?;
     is_refused(&cluster, &["recover", "--dry-run"], "majority")?;
 
     let settings = cluster.howdah(&["show-config"])?;
     cluster.members[old].kill_processes();
     cluster.witness.as_mut().context("a witness")?.kill_processes();
     let gone = format!("{},w", cluster.members[old].name);
-    let plan = wait_for("the plan", LIMIT, || async { cluster.howdah(&["recover", "--dry-run"]) });
+    let plan = wait_for("the plan", || async { cluster.howdah(&["recover", "--dry-run"]) });
     let plan = plan.await?;
     ensure!(plan.contains("May be lost: no commit"), "{plan}");
     cluster.howdah(&["recover", "--yes", "--lost", &gone])?;
@@ -92,7 +90,7 @@ async fn two_servers_and_a_witness_fail_over_and_are_recovered() -> Result<()> {
 
     cluster.start(old)?;
     cluster.start_witness()?;
-    cluster.wait_for_voters(LIMIT).await?;
-    ensure!(cluster.settle(LIMIT).await? == survivor, "the lost leader leads again");
+    cluster.wait_for_voters().await?;
+    ensure!(cluster.settle().await? == survivor, "the lost leader leads again");
     check_writes(&cluster, &writer.finish().await).await
 }

@@ -7,11 +7,34 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::test_env::PATIENCE;
+use howdah_tests::{Cluster, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-const SETTLE: Duration = Duration::from_secs(60);
+#[tokio::test]
+async fn everyday_commands() -> Result<()> {
+    let mut cluster = Cluster::healthy("commands", Options::default()).await?;
+    ask!(
+        cluster,
+        read_only_and_rejected_commands_do_not_change_the_leader,
+        watching_commands_continue_after_a_failover,
+        fenced_member_stays_stopped_and_fenced_leader_is_replaced,
+        reload_applies_parameters_and_reports_pending_restarts
+    );
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn maintenance_and_restarts() -> Result<()> {
+    let mut cluster = Cluster::healthy("maintenance", Options::default()).await?;
+    ask!(
+        cluster,
+        maintenance_mode_permits_only_requested_operations,
+        rolling_restart_switches_over_and_restarts_all_members
+    );
+    cluster.check_logs()
+}
 
 /// Runs the program and returns its exit code, and standard output followed by standard error.
 fn howdah(cluster: &Cluster, args: &[&str]) -> Result<(i32, String)> {
@@ -42,37 +65,35 @@ async fn state_of(cluster: &Cluster, index: usize) -> Result<String> {
     Ok(cluster.status().await?.members[index].state.clone())
 }
 
-#[tokio::test]
-async fn read_only_and_rejected_commands_do_not_change_the_leader() -> Result<()> {
-    let cluster = Cluster::healthy("queries", Options::default()).await?;
+async fn read_only_and_rejected_commands_do_not_change_the_leader(cluster: &Cluster) -> Result<()> {
     let before = cluster.status().await?.epoch;
-    let config = json(&cluster, 0, &["show-config"])?;
+    let config = json(cluster, 0, &["show-config"])?;
     ensure!(config["ttl"] == 5 && config["postgresql"]["use_slots"] == true, "{config}");
-    ensure!(expect(&cluster, 0, &["show-config"])?.contains("ttl: 5"), "the output is not YAML");
-    let ttl = json(&cluster, 0, &["config", "explain", "ttl"])?;
+    ensure!(expect(cluster, 0, &["show-config"])?.contains("ttl: 5"), "the output is not YAML");
+    let ttl = json(cluster, 0, &["config", "explain", "ttl"])?;
     ensure!(ttl["value"] == "5" && ttl["layer"] == "cluster", "{ttl}");
-    let text = expect(&cluster, 64, &["config", "explain", "postgresql.listen"])?;
+    let text = expect(cluster, 64, &["config", "explain", "postgresql.listen"])?;
     ensure!(text.contains("set on each member separately"), "{text}");
-    let dsn = json(&cluster, 0, &["dsn"])?;
+    let dsn = json(cluster, 0, &["dsn"])?;
     let dsn = dsn["dsn"].as_str().context("the DSN is not a string")?;
     ensure!(dsn.contains("target_session_attrs=read-write"), "{dsn}");
     for member in &cluster.members {
         ensure!(dsn.contains(&member.pg_port.to_string()), "{dsn}");
     }
-    let version = json(&cluster, 0, &["version"])?;
+    let version = json(cluster, 0, &["version"])?;
     ensure!(version["members"].as_array().is_some_and(|list| list.len() == 3), "{version}");
-    let doctor = json(&cluster, 0, &["doctor"])?;
+    let doctor = json(cluster, 0, &["doctor"])?;
     ensure!(doctor["healthy"] == true, "{doctor}");
     ensure!(
-        expect(&cluster, 0, &["topology"])?.contains("+ n"),
+        expect(cluster, 0, &["topology"])?.contains("+ n"),
         "the replicas are not below the leader"
     );
     for shell in ["bash", "zsh", "fish"] {
-        ensure!(expect(&cluster, 0, &["completions", shell])?.contains("switchover"), "{shell}");
+        ensure!(expect(cluster, 0, &["completions", shell])?.contains("switchover"), "{shell}");
     }
-    ensure!(expect(&cluster, 0, &["man"])?.contains(".TH"), "the output is not a manual page");
-    expect(&cluster, 0, &["switchover", "--dry-run"])?;
-    expect(&cluster, 1, &["switchover", "--dry-run", "--candidate", "n9"])?;
+    ensure!(expect(cluster, 0, &["man"])?.contains(".TH"), "the output is not a manual page");
+    expect(cluster, 0, &["switchover", "--dry-run"])?;
+    expect(cluster, 1, &["switchover", "--dry-run", "--candidate", "n9"])?;
     for unknown in [
         &["restart", "n9", "--yes"][..],
         &["reload", "n9"],
@@ -82,16 +103,16 @@ async fn read_only_and_rejected_commands_do_not_change_the_leader() -> Result<()
         &["fence", "n9"],
         &["unfence", "n9"],
     ] {
-        let text = expect(&cluster, 1, unknown)?;
+        let text = expect(cluster, 1, unknown)?;
         ensure!(text.contains("member n9 does not exist"), "{text}");
     }
     for unconfirmed in [&["restart"][..], &["reinit", "n2"], &["failover"], &["fence", "n2"]] {
-        let text = expect(&cluster, 64, unconfirmed)?;
+        let text = expect(cluster, 64, unconfirmed)?;
         ensure!(text.contains("--yes"), "{text}");
     }
-    expect(&cluster, 1, &["restart", "--pending", "--yes"])?;
+    expect(cluster, 1, &["restart", "--pending", "--yes"])?;
     ensure!(cluster.status().await?.epoch == before, "the leader changed");
-    cluster.check_logs()
+    Ok(())
 }
 
 /// A command that runs until it is stopped, and the lines that it prints.
@@ -117,7 +138,7 @@ impl RunningCommand {
 
     /// Reads lines until `accepts` returns true for the JSON of a line.
     fn until(&self, what: &str, accepts: impl Fn(&Value) -> bool) -> Result<Value> {
-        let deadline = Instant::now() + SETTLE;
+        let deadline = Instant::now() + PATIENCE;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let line =
@@ -130,13 +151,11 @@ impl RunningCommand {
     }
 }
 
-#[tokio::test]
-async fn watching_commands_continue_after_a_failover() -> Result<()> {
-    let mut cluster = Cluster::healthy("watch", Options::default()).await?;
+async fn watching_commands_continue_after_a_failover(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
-    let list = RunningCommand::start(&cluster, &["list", "-W", "-o", "json"])?;
-    let events = RunningCommand::start(&cluster, &["events", "--follow", "-o", "json"])?;
-    let every = RunningCommand::start(&cluster, &["list", "-w", "0.2", "-o", "json"])?;
+    let list = RunningCommand::start(cluster, &["list", "-W", "-o", "json"])?;
+    let events = RunningCommand::start(cluster, &["events", "--follow", "-o", "json"])?;
+    let every = RunningCommand::start(cluster, &["list", "-w", "0.2", "-o", "json"])?;
     let leads = |name: &str| {
         let name = name.to_owned();
         move |value: &Value| value["leader"] == name.as_str()
@@ -147,7 +166,7 @@ async fn watching_commands_continue_after_a_failover() -> Result<()> {
     let first = events.until("an event", |event| event["index"].is_u64())?;
     // The commands are connected to the first endpoint that responded, which may be the old leader.
     cluster.members[leader].kill_processes();
-    let new = cluster.other_leader(leader, SETTLE).await?;
+    let new = cluster.other_leader(leader).await?;
     let name = cluster.members[new].name.clone();
     list.until("the second leader", leads(&name))?;
     every.until("the second leader", leads(&name))?;
@@ -158,29 +177,31 @@ async fn watching_commands_continue_after_a_failover() -> Result<()> {
         "the event was printed twice: {change}"
     );
     cluster.start(leader)?;
-    cluster.settle(SETTLE).await?;
-    cluster.check_logs()
+    cluster.settle().await?;
+    Ok(())
 }
 
-#[tokio::test]
-async fn maintenance_mode_permits_only_requested_operations() -> Result<()> {
-    let mut cluster = Cluster::healthy("pause", Options::default()).await?;
+async fn maintenance_mode_permits_only_requested_operations(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
     let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
     let names: Vec<String> = cluster.members.iter().map(|member| member.name.clone()).collect();
-    expect(&cluster, 0, &["pause"])?;
-    expect(&cluster, 1, &["pause"])?;
+    expect(cluster, 0, &["pause"])?;
+    expect(cluster, 1, &["pause"])?;
     ensure!(
-        expect(&cluster, 0, &["list"])?.contains("Maintenance mode: on"),
+        expect(cluster, 0, &["list"])?.contains("Maintenance mode: on"),
         "`list` does not show maintenance mode"
     );
-    ensure!(expect(&cluster, 1, &["doctor"])?.contains("maintenance"), "`doctor` reports nothing");
+    ensure!(expect(cluster, 1, &["doctor"])?.contains("maintenance"), "`doctor` reports nothing");
 
     // Kill the PostgreSQL servers of a standby and of the leader. They must stay stopped, also for longer than
     // a lease.
     for index in [other, leader] {
         let member = &cluster.members[index];
         member.signal(member.postmaster()?, Signal::SIGKILL)?;
+        wait_for("the end of PostgreSQL", || async {
+            member.postmaster().err().context("it runs")
+        })
+        .await?;
     }
     let (epoch, until) = (cluster.status().await?.epoch, Instant::now() + Duration::from_secs(8));
     while Instant::now() < until {
@@ -196,23 +217,23 @@ async fn maintenance_mode_permits_only_requested_operations() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     // Requested operations are performed, and maintenance mode is on again afterwards.
-    expect(&cluster, 0, &["restart", &names[leader], "--yes"])?;
+    expect(cluster, 0, &["restart", &names[leader], "--yes"])?;
     // The restart of the leader ends maintenance mode for a moment, in which the other member may already have
     // begun to start its server.
-    wait_for("a restart of the other server", SETTLE, || async {
-        expect(&cluster, 0, &["restart", &names[other], "--yes"]).map(|_| ())
+    wait_for("a restart of the other server", || async {
+        expect(cluster, 0, &["restart", &names[other], "--yes"]).map(|_| ())
     })
     .await?;
-    ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
+    ensure!(cluster.settle().await? == leader, "the leader changed");
     // Maintenance mode is on again only after the leader's next renewal.
-    wait_for("maintenance mode is on again", SETTLE, || async {
+    wait_for("maintenance mode is on again", || async {
         ensure!(cluster.status().await?.paused, "the restart ended maintenance mode");
         Ok(())
     })
     .await?;
-    expect(&cluster, 0, &["switchover", "--candidate", &names[third], "--yes"])?;
-    ensure!(cluster.settle(SETTLE).await? == third, "{} does not lead", names[third]);
-    wait_for("maintenance mode is on again", SETTLE, || async {
+    expect(cluster, 0, &["switchover", "--candidate", &names[third], "--yes"])?;
+    ensure!(cluster.settle().await? == third, "{} does not lead", names[third]);
+    wait_for("maintenance mode is on again", || async {
         ensure!(cluster.status().await?.paused, "the switchover ended maintenance mode");
         Ok(())
     })
@@ -227,74 +248,74 @@ async fn maintenance_mode_permits_only_requested_operations() -> Result<()> {
         "the guard killed PostgreSQL in maintenance mode"
     );
     cluster.members[third].signal(agent, Signal::SIGCONT)?;
-    expect(&cluster, 0, &["resume"])?;
-    expect(&cluster, 1, &["resume"])?;
+    expect(cluster, 0, &["resume"])?;
+    expect(cluster, 1, &["resume"])?;
     // Automatic failover works again.
     cluster.members[third].kill_processes();
-    let new = cluster.other_leader(third, SETTLE).await?;
+    let new = cluster.other_leader(third).await?;
     cluster.start(third)?;
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
-    cluster.check_logs()
+    ensure!(cluster.settle().await? == new, "the leader changed again");
+    Ok(())
 }
 
-#[tokio::test]
-async fn reload_applies_parameters_and_reports_pending_restarts() -> Result<()> {
-    let mut cluster = Cluster::healthy("reload", Options::default()).await?;
+async fn reload_applies_parameters_and_reports_pending_restarts(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let name = cluster.members[leader].name.clone();
-    let text = expect(&cluster, 0, &["reload"])?;
+    let text = expect(cluster, 0, &["reload"])?;
     ensure!(text.contains("no setting has changed"), "{text}");
     cluster.members[leader].parameters =
         "    work_mem: 7MB\n    max_prepared_transactions: 3\n".to_owned();
     cluster.configure()?;
-    let view = json(&cluster, 0, &["reload", &name])?;
+    let view = json(cluster, 0, &["reload", &name])?;
     let has = |key: &str, value: &str| view[0][key].to_string().contains(value);
     ensure!(has("applied", "work_mem") && has("needs_restart", "max_prepared"), "{view}");
     ensure!(cluster.members[leader].psql("SHOW work_mem")? == "7MB", "the new value is not used");
-    wait_for("`list` shows the pending restart", SETTLE, || async {
-        let text = expect(&cluster, 0, &["list", "-e"])?;
+    wait_for("`list` shows the pending restart", || async {
+        let text = expect(cluster, 0, &["list", "-e"])?;
         ensure!(text.contains("max_prepared_transactions: 0->3"), "{text}");
         Ok(())
     })
     .await?;
     let epoch = cluster.status().await?.epoch;
-    expect(&cluster, 0, &["restart", "--pending", "--yes"])?;
-    ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
+    expect(cluster, 0, &["restart", "--pending", "--yes"])?;
+    ensure!(cluster.settle().await? == leader, "the leader changed");
     ensure!(cluster.status().await?.epoch == epoch, "the restart changed the epoch");
     ensure!(
         cluster.members[leader].psql("SHOW max_prepared_transactions")? == "3",
         "the restart did not apply the parameter"
     );
     // The cluster keeps the settings with which it was created.
-    cluster.options.dcs = ", synchronous_mode: quorum".to_owned();
+    cluster.options.synchronous_mode = Some("on".to_owned());
     cluster.configure()?;
-    let text = expect(&cluster, 0, &["reload"])?;
+    let text = expect(cluster, 0, &["reload"])?;
     let ignored = |line: &&str| line.contains("ignored") && line.ends_with("dcs.synchronous_mode");
     ensure!(text.lines().filter(ignored).count() == 3, "{text}");
     let file = cluster.members[leader].dir.join("howdah.yml").display().to_string();
-    let text = expect(&cluster, 0, &["config", "check", "--running", &file])?;
+    let text = expect(cluster, 0, &["config", "check", "--running", &file])?;
     ensure!(text.contains("bootstrap.dcs.synchronous_mode: has no effect"), "{text}");
-    let text = expect(&cluster, 1, &["doctor", "--config", &file])?;
+    let text = expect(cluster, 1, &["doctor", "--config", &file])?;
     ensure!(text.contains("bootstrap.dcs.synchronous_mode: has no effect"), "{text}");
     // A file with an error changes nothing, and the message names the error.
     cluster.members[leader].parameters = "    work_mem: 9MB\n    wrok_mem: [1]\n".to_owned();
     cluster.configure()?;
-    let text = expect(&cluster, 1, &["reload", &name])?;
+    let text = expect(cluster, 1, &["reload", &name])?;
     ensure!(text.contains("wrok_mem"), "{text}");
     ensure!(
         cluster.members[leader].psql("SHOW work_mem")? == "7MB",
         "a part of the invalid file was applied"
     );
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn rolling_restart_switches_over_and_restarts_all_members() -> Result<()> {
-    let mut cluster = Cluster::healthy("rolling", Options::default()).await?;
+async fn rolling_restart_switches_over_and_restarts_all_members(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let before: Vec<i32> = cluster.members.iter().map(|m| m.postmaster()).collect::<Result<_>>()?;
-    expect(&cluster, 0, &["restart", "--rolling", "--yes"])?;
-    ensure!(cluster.settle(SETTLE).await? != leader, "the old leader still leads");
+    expect(cluster, 0, &["restart", "--rolling", "--yes"])?;
+    ensure!(cluster.settle().await? != leader, "the old leader still leads");
     for (member, old) in cluster.members.iter().zip(before) {
         ensure!(member.postmaster()? != old, "{} was not restarted", member.name);
     }
@@ -307,42 +328,42 @@ async fn rolling_restart_switches_over_and_restarts_all_members() -> Result<()> 
             );
         }
         cluster.configure()?;
-        expect(&cluster, 0, &["reload"])?;
-        wait_for("all members need a restart", SETTLE, || async {
+        expect(cluster, 0, &["reload"])?;
+        wait_for("all members need a restart", || async {
             let members = cluster.status().await?.members;
             ensure!(members.iter().all(|it| it.pending_restart.len() == 2), "{members:?}");
             Ok(())
         })
         .await?;
-        expect(&cluster, 0, &["restart", "--rolling", option, "--yes"])?;
-        ensure!(cluster.settle(SETTLE).await? == leader, "{option}: the leader has changed");
+        expect(cluster, 0, &["restart", "--rolling", option, "--yes"])?;
+        ensure!(cluster.settle().await? == leader, "{option}: the leader has changed");
         for member in &cluster.members {
             let sql = "SELECT current_setting('max_prepared_transactions'), current_setting('max_wal_senders')";
             let found = member.psql(sql)?;
             ensure!(found == format!("{prepared}|{senders}"), "{}: {found}", member.name);
         }
     }
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn fenced_member_stays_stopped_and_fenced_leader_is_replaced() -> Result<()> {
-    let cluster = Cluster::healthy("fence", Options::default()).await?;
+async fn fenced_member_stays_stopped_and_fenced_leader_is_replaced(
+    cluster: &Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let (name, other) = (cluster.members[leader].name.clone(), (leader + 1) % 3);
     let replica = cluster.members[other].name.clone();
-    expect(&cluster, 0, &["fence", &replica, "--yes"])?;
-    expect(&cluster, 1, &["fence", &replica, "--yes"])?;
-    ensure!(state_of(&cluster, other).await? == "stopped", "the fenced server runs");
-    expect(&cluster, 1, &["restart", &replica, "--yes"])?;
-    expect(&cluster, 1, &["switchover", "--candidate", &replica, "--yes"])?;
-    ensure!(expect(&cluster, 1, &["doctor"])?.contains("fenced"), "`doctor` reports nothing");
-    expect(&cluster, 0, &["unfence", &replica])?;
-    ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
-    expect(&cluster, 0, &["fence", &name, "--yes"])?;
-    let new = cluster.other_leader(leader, SETTLE).await?;
-    ensure!(state_of(&cluster, leader).await? == "stopped", "the fenced server runs");
-    expect(&cluster, 0, &["unfence", &name])?;
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
-    cluster.check_logs()
+    expect(cluster, 0, &["fence", &replica, "--yes"])?;
+    expect(cluster, 1, &["fence", &replica, "--yes"])?;
+    ensure!(state_of(cluster, other).await? == "stopped", "the fenced server runs");
+    expect(cluster, 1, &["restart", &replica, "--yes"])?;
+    expect(cluster, 1, &["switchover", "--candidate", &replica, "--yes"])?;
+    ensure!(expect(cluster, 1, &["doctor"])?.contains("fenced"), "`doctor` reports nothing");
+    expect(cluster, 0, &["unfence", &replica])?;
+    ensure!(cluster.settle().await? == leader, "the leader changed");
+    expect(cluster, 0, &["fence", &name, "--yes"])?;
+    let new = cluster.other_leader(leader).await?;
+    ensure!(state_of(cluster, leader).await? == "stopped", "the fenced server runs");
+    expect(cluster, 0, &["unfence", &name])?;
+    ensure!(cluster.settle().await? == new, "the leader changed again");
+    Ok(())
 }

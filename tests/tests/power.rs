@@ -1,12 +1,10 @@
 //! Power failures: acknowledged writes must have been synced.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use howdah_tests::checks::{lost, start_writer, wait_for_ack_after};
 use howdah_tests::{Cluster, Machine, Options};
-
-const SETTLE: Duration = Duration::from_secs(90);
 
 #[tokio::test]
 async fn power_failure_of_all_machines_loses_no_acknowledged_write() -> Result<()> {
@@ -22,7 +20,7 @@ async fn power_failure_of_all_machines_loses_no_acknowledged_write() -> Result<(
     moved.copy_raft(&copy)?;
     moved.put_raft_back(&copy)?;
     cluster.start(0)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let writer = start_writer(&cluster, 50).await?;
     let all: Vec<usize> = (0..cluster.members.len()).collect();
     for round in 1..=3 {
@@ -32,7 +30,7 @@ async fn power_failure_of_all_machines_loses_no_acknowledged_write() -> Result<(
         for index in &all {
             cluster.start(*index)?;
         }
-        cluster.settle(SETTLE).await?;
+        cluster.settle().await?;
         let now = cluster.status().await?.epoch;
         ensure!(now >= epoch, "round {round}: the epoch decreased from {epoch} to {now}");
         let lost = lost(&cluster, &acks).await?;

@@ -2,6 +2,7 @@
 //! Each must be reported with a remedy, and must not cause an unnecessary failover.
 
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -9,31 +10,33 @@ use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::FailoverRequest;
 use howdah_tests::checks::{lost, open_sessions, start_writer, wait_for_ack_after};
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::{Cluster, Disks, Options, Volume, skip, wait_for};
+use howdah_tests::{Cluster, Disks, Options, Volume, ask, skip, wait_for};
 use nix::sys::signal::Signal;
 
-const SOON: Duration = Duration::from_secs(30);
-const SETTLE: Duration = Duration::from_secs(90);
-
-/// Starts a cluster in which n1 has its data on its own volume, and is the leader if `leads` is true. Returns
-/// the cluster, the index of n1, and the volume, or `None` if this host does not support loop mounts.
-async fn with_volume(test: &str, leads: bool) -> Result<Option<(Cluster, usize, Volume)>> {
-    let mut cluster = Cluster::new(test, Options::default())?;
+/// n1 has its data on its own volume.
+#[tokio::test]
+async fn a_volume_is_full_read_only_or_missing() -> Result<()> {
+    let mut cluster = Cluster::new("volume", Options::default())?;
     let at = cluster.members[0].dir.join("volume");
     let Some(volume) = Volume::new(&at, 600, cluster.test_env.user)? else {
-        cluster.passed();
-        return Ok(None);
+        return cluster.check_logs();
     };
     cluster.members[0].data = at.join("data");
     cluster.configure()?;
     cluster.start_all().await?;
-    let leader = cluster.leader().await?;
-    if leads != (leader == 0) {
-        let to = if leads { "n1" } else { "n2" };
-        cluster.switchover(to).await?;
-        cluster.settle(SETTLE).await?;
-    }
-    Ok(Some((cluster, 0, volume)))
+    ask!(cluster with &volume, full_volume_of_a_standby_does_not_affect_other_members, leader_with_a_full_volume_is_replaced_and_rejoins, leader_with_a_read_only_volume_is_replaced, leader_with_a_missing_volume_is_replaced_and_creates_no_data);
+    cluster.check_own_logs()
+}
+
+#[tokio::test]
+async fn postgresql_is_overloaded_or_hangs() -> Result<()> {
+    let mut cluster = Cluster::healthy("connections", Options::default()).await?;
+    ask!(
+        cluster,
+        exhausted_connections_and_locked_catalogs_cause_no_restart,
+        hanging_promotion_is_abandoned_and_another_member_leads
+    );
+    cluster.check_logs()
 }
 
 /// Checks that the leader and the epoch do not change for `time`.
@@ -48,29 +51,30 @@ async fn check_leader_stays(cluster: &Cluster, leader: usize, time: Duration) ->
     Ok(())
 }
 
-#[tokio::test]
-async fn full_volume_of_a_standby_does_not_affect_other_members() -> Result<()> {
-    let Some((cluster, full, volume)) = with_volume("full-standby", false).await? else {
-        return Ok(());
-    };
-    let leader = cluster.leader().await?;
+async fn full_volume_of_a_standby_does_not_affect_other_members(
+    cluster: &Cluster,
+    volume: &Volume,
+) -> Result<()> {
+    let (full, leader) = (0, 1);
+    cluster.make_leader(leader).await?;
     volume.fill()?;
     cluster.members[leader]
         .psql("CREATE TABLE much AS SELECT g, repeat('x', 500) FROM generate_series(1, 60000) g")?;
-    let problem = cluster.wait_for_problem(full, "free some space", SOON).await?;
+    let problem = cluster.wait_for_problem(full, "free some space").await?;
     ensure!(problem.contains("volume"), "{problem}");
-    check_leader_stays(&cluster, leader, Duration::from_secs(6)).await?;
+    check_leader_stays(cluster, leader, Duration::from_secs(6)).await?;
     volume.free()?;
-    ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
-    cluster.wait_for_no_problem(full, SOON).await?;
-    cluster.check_own_logs()
+    ensure!(cluster.settle().await? == leader, "the leader changed");
+    cluster.wait_for_no_problem(full).await?;
+    Ok(())
 }
 
-#[tokio::test]
-async fn leader_with_a_full_volume_is_replaced_and_rejoins() -> Result<()> {
-    let Some((cluster, full, volume)) = with_volume("full-leader", true).await? else {
-        return Ok(());
-    };
+async fn leader_with_a_full_volume_is_replaced_and_rejoins(
+    cluster: &Cluster,
+    volume: &Volume,
+) -> Result<()> {
+    let full = 0;
+    cluster.make_leader(full).await?;
     cluster.members[full].psql("INSERT INTO t VALUES (1)")?;
     volume.fill()?;
     // Write WAL until the volume is full. PostgreSQL then panics, and cannot start until there is free space.
@@ -80,73 +84,75 @@ async fn leader_with_a_full_volume_is_replaced_and_rejoins() -> Result<()> {
             break;
         }
     }
-    let new = cluster.other_leader(full, SETTLE).await?;
-    cluster.wait_for_problem(full, "free some space", SOON).await?;
+    let new = cluster.other_leader(full).await?;
+    cluster.wait_for_problem(full, "free some space").await?;
     volume.free()?;
     // The WAL ends with an incomplete record. The member must not wait until the idle leader has passed its end.
-    ensure!(cluster.settle(SOON * 2).await? == new, "the leader changed again");
+    ensure!(cluster.settle().await? == new, "the leader changed again");
     ensure!(cluster.members[full].psql("SELECT count(*) FROM t")? == "1", "the row is missing");
-    cluster.check_own_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn leader_with_a_read_only_volume_is_replaced() -> Result<()> {
-    let Some((cluster, broken, volume)) = with_volume("read-only", true).await? else {
-        return Ok(());
-    };
+async fn leader_with_a_read_only_volume_is_replaced(
+    cluster: &Cluster,
+    volume: &Volume,
+) -> Result<()> {
+    let broken = 0;
+    cluster.make_leader(broken).await?;
     volume.cause_error()?;
-    cluster.wait_for_problem(broken, "read-only", SOON).await?;
+    cluster.wait_for_problem(broken, "read-only").await?;
     // PostgreSQL notices the problem when it writes.
     let _ = cluster.members[broken].psql("INSERT INTO t SELECT generate_series(1, 1000)");
     let _ = cluster.members[broken].psql("CHECKPOINT");
-    let new = cluster.other_leader(broken, SETTLE).await?;
+    let new = cluster.other_leader(broken).await?;
     volume.repair()?;
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
-    cluster.check_own_logs()
+    ensure!(cluster.settle().await? == new, "the leader changed again");
+    Ok(())
 }
 
-#[tokio::test]
-async fn leader_with_a_missing_volume_is_replaced_and_creates_no_data() -> Result<()> {
-    let Some((cluster, detached, volume)) = with_volume("gone", true).await? else {
-        return Ok(());
-    };
+async fn leader_with_a_missing_volume_is_replaced_and_creates_no_data(
+    cluster: &Cluster,
+    volume: &Volume,
+) -> Result<()> {
+    let detached = 0;
+    cluster.make_leader(detached).await?;
     volume.detach()?;
     volume.protect_mount_point()?;
     let postmaster = cluster.members[detached].postmaster()?;
     cluster.members[detached].signal(postmaster, Signal::SIGKILL)?;
-    let new = cluster.other_leader(detached, SETTLE).await?;
-    cluster.wait_for_problem(detached, "failed", SETTLE).await?;
+    let new = cluster.other_leader(detached).await?;
+    cluster.wait_for_problem(detached, "failed").await?;
     ensure!(!volume.mount_point.join("data").exists(), "data was created below the mount point");
     volume.mount()?;
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
-    cluster.check_own_logs()
+    ensure!(cluster.settle().await? == new, "the leader changed again");
+    Ok(())
 }
 
-#[tokio::test]
-async fn wrong_owner_of_the_data_is_reported_and_wrong_mode_is_corrected() -> Result<()> {
-    let cluster = Cluster::healthy("permissions", Options::default()).await?;
+async fn wrong_owner_of_the_data_is_reported_and_wrong_mode_is_corrected(
+    cluster: &Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let other = (leader + 1) % 3;
     let (member, data) = (&cluster.members[other], &cluster.members[other].data);
     let copies = || member.log().matches("copying the data of").count();
     let copies_before = copies();
     std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o777))?;
-    cluster.wait_for_problem(other, "0700", SOON).await?;
+    cluster.wait_for_problem(other, "0700").await?;
     member.signal(member.postmaster()?, Signal::SIGKILL)?;
-    cluster.wait_for_no_problem(other, SOON).await?;
-    ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
+    cluster.wait_for_no_problem(other).await?;
+    ensure!(cluster.settle().await? == leader, "the leader changed");
     let mode = std::fs::metadata(data)?.permissions().mode() & 0o777;
     ensure!(mode == 0o700, "the mode is {mode:o}, not 700");
     if cluster.test_env.user.is_some() {
         std::os::unix::fs::chown(data, Some(0), Some(0))?;
-        cluster.wait_for_problem(other, "chown", SOON).await?;
+        cluster.wait_for_problem(other, "chown").await?;
         // PostgreSQL cannot start until the owner is corrected. After that, the same agent must start it.
         let agent = member.agent()?;
         if let Ok(postmaster) = member.postmaster() {
             // The postmaster may have ended already, because a restartpoint failed.
             let _ = member.signal(postmaster, Signal::SIGKILL);
         }
-        wait_for("the agent cannot read the data directory", SOON, || async {
+        wait_for("the agent cannot read the data directory", || async {
             let reason = cluster.status().await?.members[other].reason.clone();
             ensure!(reason.contains("cannot list"), "{reason}");
             Ok(())
@@ -154,44 +160,44 @@ async fn wrong_owner_of_the_data_is_reported_and_wrong_mode_is_corrected() -> Re
         .await?;
         let (uid, gid) = cluster.test_env.user.context("PostgreSQL has no user")?;
         std::os::unix::fs::chown(data, Some(uid), Some(gid))?;
-        cluster.wait_for_no_problem(other, SOON).await?;
-        ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
+        cluster.wait_for_no_problem(other).await?;
+        ensure!(cluster.settle().await? == leader, "the leader changed");
         ensure!(member.agent()? == agent, "the agent was restarted");
     } else {
         skip("only root can change the owner of the data")?;
     }
     ensure!(copies() == copies_before, "the member has copied the leader's data");
-    check_leader_stays(&cluster, leader, Duration::from_secs(1)).await?;
-    cluster.check_logs()
+    check_leader_stays(cluster, leader, Duration::from_secs(1)).await?;
+    Ok(())
 }
 
-#[tokio::test]
-async fn exhausted_connections_and_locked_catalogs_cause_no_restart() -> Result<()> {
-    let cluster = Cluster::healthy("connections", Options::default()).await?;
+async fn exhausted_connections_and_locked_catalogs_cause_no_restart(
+    cluster: &Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let postmaster = cluster.members[leader].postmaster()?;
     {
-        let _clients = open_sessions(&cluster, leader, 60)?;
-        let problem = cluster.wait_for_problem(leader, "clients use", SOON).await?;
+        let _clients = open_sessions(cluster, leader, 60)?;
+        let problem = cluster.wait_for_problem(leader, "clients use").await?;
         ensure!(problem.contains("max_connections"), "{problem}");
-        check_leader_stays(&cluster, leader, Duration::from_secs(11)).await?;
+        check_leader_stays(cluster, leader, Duration::from_secs(11)).await?;
         let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'tester'";
         cluster.members[leader].psql(end)?;
     }
-    cluster.wait_for_no_problem(leader, SOON).await?;
+    cluster.wait_for_no_problem(leader).await?;
     let member = &cluster.members[leader];
     let lock = "BEGIN; LOCK pg_authid IN ACCESS EXCLUSIVE MODE; SELECT pg_sleep(60)";
     let locking = KillOnDrop(member.psql_command(lock).stdout(Stdio::null()).spawn()?);
-    let problem = cluster.wait_for_problem(leader, "lock on a catalog", SOON).await?;
+    let problem = cluster.wait_for_problem(leader, "lock on a catalog").await?;
     ensure!(problem.contains("pg_locks"), "{problem}");
-    check_leader_stays(&cluster, leader, Duration::from_secs(11)).await?;
+    check_leader_stays(cluster, leader, Duration::from_secs(11)).await?;
     // The lock blocks new sessions, so no SQL can end its holder.
     drop(locking);
-    cluster.members[leader].signal(lock_holder(&cluster, leader)?, Signal::SIGTERM)?;
-    cluster.wait_for_no_problem(leader, SOON).await?;
-    ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
+    cluster.members[leader].signal(lock_holder(cluster, leader)?, Signal::SIGTERM)?;
+    cluster.wait_for_no_problem(leader).await?;
+    ensure!(cluster.settle().await? == leader, "the leader changed");
     ensure!(member.postmaster()? == postmaster, "PostgreSQL was restarted");
-    cluster.check_logs()
+    Ok(())
 }
 
 /// The process id of the backend that holds the lock on `pg_authid`.
@@ -202,7 +208,7 @@ fn lock_holder(cluster: &Cluster, index: usize) -> Result<i32> {
 }
 
 #[tokio::test]
-async fn failing_archive_command_is_reported_and_causes_no_restart() -> Result<()> {
+async fn wal_and_files_need_attention() -> Result<()> {
     let mut cluster = Cluster::new("archive", Options::default())?;
     let working = cluster.test_env.dir.join("archive-works");
     for member in &mut cluster.members {
@@ -211,25 +217,41 @@ async fn failing_archive_command_is_reported_and_causes_no_restart() -> Result<(
     }
     cluster.configure()?;
     cluster.start_all().await?;
-    let leader = cluster.leader().await?;
-    cluster.members[leader].psql("SELECT pg_switch_wal()")?;
-    let problem = cluster.wait_for_problem(leader, "archive_command has failed", SOON).await?;
-    ensure!(problem.contains("WAL accumulates"), "{problem}");
-    check_leader_stays(&cluster, leader, Duration::from_secs(6)).await?;
-    std::fs::write(&working, "")?;
-    // PostgreSQL retries a failed segment after a minute, or when there is a new segment.
-    wait_for("the archive command succeeds", Duration::from_secs(90), || async {
-        cluster.members[leader].psql("INSERT INTO t SELECT coalesce(max(id), 0) + 1 FROM t")?;
-        cluster.members[leader].psql("SELECT pg_switch_wal()")?;
-        cluster.wait_for_no_problem(leader, Duration::from_secs(6)).await
-    })
-    .await?;
+    ask!(cluster with &working, failing_archive_command_is_reported_and_causes_no_restart);
+    ask!(
+        cluster,
+        wrong_owner_of_the_data_is_reported_and_wrong_mode_is_corrected,
+        standby_is_copied_if_the_primary_has_removed_the_required_wal
+    );
     cluster.check_logs()
 }
 
-#[tokio::test]
-async fn hanging_promotion_is_abandoned_and_another_member_leads() -> Result<()> {
-    let mut cluster = Cluster::healthy("promotion-hangs", Options::default()).await?;
+/// The command succeeds if the file `working` exists.
+async fn failing_archive_command_is_reported_and_causes_no_restart(
+    cluster: &Cluster,
+    working: &Path,
+) -> Result<()> {
+    let leader = cluster.leader().await?;
+    cluster.members[leader].psql("SELECT pg_switch_wal()")?;
+    let problem = cluster.wait_for_problem(leader, "archive_command has failed").await?;
+    ensure!(problem.contains("WAL accumulates"), "{problem}");
+    check_leader_stays(cluster, leader, Duration::from_secs(6)).await?;
+    std::fs::write(working, "")?;
+    // PostgreSQL retries a failed segment after a minute, or when there is a new segment.
+    wait_for("the archive command succeeds", || async {
+        cluster.members[leader].psql("INSERT INTO t SELECT coalesce(max(id), 0) + 1 FROM t")?;
+        cluster.members[leader].psql("SELECT pg_switch_wal()")?;
+        let troubles = cluster.status().await?.members.swap_remove(leader).troubles;
+        ensure!(troubles.is_empty(), "{troubles:?}");
+        Ok(())
+    })
+    .await?;
+    Ok(())
+}
+
+async fn hanging_promotion_is_abandoned_and_another_member_leads(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let old = cluster.leader().await?;
     // If all candidates are equal, the one with the first name wins. Suspend its replay.
     let first = (0..3).find(|index| *index != old).context("there are no standbys")?;
@@ -239,20 +261,20 @@ async fn hanging_promotion_is_abandoned_and_another_member_leads() -> Result<()>
     let startup = startup.context("the standby has no startup process")?.pid;
     cluster.members[first].signal(startup, Signal::SIGSTOP)?;
     cluster.members[old].kill_processes();
-    cluster.wait_for_problem(first, "promotion is waiting for the replay", SOON).await?;
-    wait_for("the other standby becomes the leader", SETTLE, || async {
+    cluster.wait_for_problem(first, "promotion is waiting for the replay").await?;
+    wait_for("the other standby becomes the leader", || async {
         ensure!(cluster.leader().await? == last, "another member leads");
         Ok(())
     })
     .await?;
     cluster.start(old)?;
-    cluster.settle(SETTLE).await?;
-    cluster.check_logs()
+    cluster.settle().await?;
+    Ok(())
 }
 
-#[tokio::test]
-async fn standby_is_copied_if_the_primary_has_removed_the_required_wal() -> Result<()> {
-    let cluster = Cluster::healthy("wal-removed", Options::default()).await?;
+async fn standby_is_copied_if_the_primary_has_removed_the_required_wal(
+    cluster: &Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let away = (leader + 1) % 3;
     let name = cluster.members[away].name.clone();
@@ -262,24 +284,22 @@ async fn standby_is_copied_if_the_primary_has_removed_the_required_wal() -> Resu
     primary.psql("ALTER SYSTEM SET wal_keep_size = 0")?;
     primary.psql("ALTER SYSTEM SET max_slot_wal_keep_size = '32MB'")?;
     primary.psql("SELECT pg_reload_conf()")?;
-    wait_for("old WAL is removed", SETTLE, || async {
+    let needed = primary.psql("SELECT pg_walfile_name(pg_current_wal_lsn() + 1)")?;
+    wait_for("old WAL is removed", || async {
         primary.psql("INSERT INTO t SELECT coalesce(max(id), 0) + 1 FROM t")?;
         primary.psql("SELECT pg_switch_wal()")?;
         primary.psql("CHECKPOINT")?;
         let oldest =
             primary.psql("SELECT min(name) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'")?;
         let newest = primary.psql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
-        // The fenced member needs an earlier segment than this one.
-        ensure!(
-            oldest.as_str() > "00000001000000000000000C",
-            "segments from {oldest} to {newest} still exist"
-        );
+
+        ensure!(oldest > needed, "segments from {oldest} to {newest} still exist");
         Ok(())
     })
     .await?;
-    cluster.wait_for_problem(leader, &format!("slot howdah_{name} retained too"), SETTLE).await?;
+    cluster.wait_for_problem(leader, &format!("slot howdah_{name} retained too")).await?;
     cluster.fence(&name, false).await?;
-    ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
+    ensure!(cluster.settle().await? == leader, "the leader changed");
     let log = cluster.members[away].log();
     let (before, _) =
         log.split_once("no longer has").context("the log does not report the missing WAL")?;
@@ -291,7 +311,7 @@ async fn standby_is_copied_if_the_primary_has_removed_the_required_wal() -> Resu
     // The copied member can become the leader.
     let failover = FailoverRequest { candidate: name, dry_run: true, ..Default::default() };
     cluster.failover(leader, failover).await?;
-    cluster.check_logs()
+    Ok(())
 }
 
 #[tokio::test]
@@ -306,7 +326,7 @@ async fn member_ends_when_fsync_fails_and_rejoins_when_it_works() -> Result<()> 
         disks.fail(&mut cluster, index, Duration::from_secs(4)).await?;
         let log = cluster.members[index].log();
         ensure!(log.contains("the Raft store has failed"), "the Raft store did not fail");
-        cluster.settle(SETTLE).await?;
+        cluster.settle().await?;
         wait_for_ack_after(&writer, Instant::now()).await?;
     }
     let acks = writer.finish().await;

@@ -5,11 +5,11 @@
 //! has cast its ballot but still receives WAL acknowledges commits that the ballot did not include.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use howdah_tests::checks::{lost, start_writer, wait_for_ack_after};
-use howdah_tests::{Cluster, Member, Options, wait_for};
+use howdah_tests::checks::{lost, wait_for_ack_after, wait_for_acks};
+use howdah_tests::{Cluster, Member, Options, Writer, wait_for};
 use nix::sys::signal::Signal;
 
 struct Outcome {
@@ -28,9 +28,9 @@ async fn suspend_leader_during_election(test: &str, env: &[(&str, &str)]) -> Res
     options.env = env.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
     let cluster = Cluster::healthy(test, options).await?;
     let leader = cluster.leader().await?;
-    let standbys: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-    cluster.wait_for_sync_standbys(&standbys, Duration::from_secs(20)).await?;
-    let writer = start_writer(&cluster, 100).await?;
+
+    let writer = Writer::rapid(&cluster);
+    wait_for_acks(&writer, 100).await?;
     let member = &cluster.members[leader];
     let suspended = [member.agent()?, member.guard()?];
     for pid in suspended {
@@ -40,7 +40,7 @@ async fn suspend_leader_during_election(test: &str, env: &[(&str, &str)]) -> Res
     // point and cannot follow the new primary, so there may be no synchronous standby until the suspended member
     // is back.
     let old = cluster.members[leader].name.clone();
-    wait_for("another member is the primary", Duration::from_secs(30), || async {
+    wait_for("another member is the primary", || async {
         let status = cluster.status().await?;
         ensure!(status.leader != old, "{old} is still the leader");
         let new = &status.members[cluster.index(&status.leader)?];
@@ -53,12 +53,12 @@ async fn suspend_leader_during_election(test: &str, env: &[(&str, &str)]) -> Res
     }
     // Without promises, a standby can be past the fork point, and may not follow the new primary for a long time.
     if env.is_empty() {
-        cluster.settle(Duration::from_secs(60)).await?;
+        cluster.settle().await?;
     }
     wait_for_ack_after(&writer, Instant::now()).await?;
     let acks = writer.finish().await;
     ensure!(acks.iter().any(|ack| ack.member == leader), "the old primary acknowledged no write");
-    let lost = wait_for("the rows", Duration::from_secs(30), || lost(&cluster, &acks)).await?;
+    let lost = wait_for("the rows", || lost(&cluster, &acks)).await?;
     let logs = cluster.members.iter().map(Member::log).collect();
     cluster.check_logs()?;
     Ok(Outcome { acknowledged: acks.len(), lost, logs })

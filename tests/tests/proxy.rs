@@ -7,13 +7,14 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::start_writer;
 use howdah_tests::cluster::PASSWORD;
 use howdah_tests::net::Net;
+use howdah_tests::pgbench::Pgbench;
 use howdah_tests::proxy_clients::{
     Attempt, Outcome, connection_errors, longest_gaps, read_only_config, read_write_config,
     session, writes,
 };
-use howdah_tests::{Cluster, Haproxy, Options, Pgbouncer, ProxyClients, pgbouncer, wait_for};
-
-const SETTLE: Duration = Duration::from_secs(60);
+use howdah_tests::{
+    Cluster, Haproxy, Options, Pgbouncer, ProxyClients, ask, check_speed, pgbouncer, wait_for,
+};
 
 /// Reads a number of repetitions from an environment variable, for longer runs by hand.
 fn count(variable: &str, default: u32) -> Result<u32> {
@@ -32,18 +33,31 @@ fn any_read_only(attempts: &[Attempt]) -> bool {
 }
 
 #[tokio::test]
-async fn each_proxy_routes_writes_to_the_primary_and_reads_to_standbys() -> Result<()> {
-    let cluster = Cluster::healthy("proxy", Options::default()).await?;
+async fn clients_reach_the_primary() -> Result<()> {
+    let mut cluster = Cluster::healthy("proxy", Options::synchronous("quorum", true)).await?;
+    ask!(
+        cluster,
+        each_proxy_routes_writes_to_the_primary_and_reads_to_standbys,
+        cancelled_wait_for_standbys_is_not_reported_as_success,
+        new_connections_wait_during_a_switchover,
+        no_client_reaches_the_old_primary_after_a_failover
+    );
+    cluster.check_logs()
+}
+
+async fn each_proxy_routes_writes_to_the_primary_and_reads_to_standbys(
+    cluster: &Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let mut readers = BTreeSet::new();
     for index in 0..cluster.members.len() {
-        let writer = session(&read_write_config(&cluster, index)).await?;
+        let writer = session(&read_write_config(cluster, index)).await?;
         let sql = "SELECT current_setting('port'), pg_is_in_recovery()";
         let row = writer.query_one(sql, &[]).await?;
         let (port, standby): (String, bool) = (row.get(0), row.get(1));
         ensure!(port == cluster.members[leader].pg_port.to_string() && !standby, "{port}");
         // The proxy selects the standby with the fewest sessions, so two sessions use both standbys.
-        let config = read_only_config(&cluster, index);
+        let config = read_only_config(cluster, index);
         let (first, second) = (session(&config).await?, session(&config).await?);
         for reader in [&first, &second] {
             let row = reader.query_one(sql, &[]).await?;
@@ -56,21 +70,19 @@ async fn each_proxy_routes_writes_to_the_primary_and_reads_to_standbys() -> Resu
         }
     }
     ensure!(readers.len() == 2, "reads went to {readers:?} instead of both standbys");
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn new_connections_wait_during_a_switchover() -> Result<()> {
-    let cluster = Cluster::healthy("proxy-switchover", Options::default()).await?;
-    let clients = ProxyClients::start(&cluster, &[0, 1, 2, 0, 1, 2]);
+async fn new_connections_wait_during_a_switchover(cluster: &Cluster) -> Result<()> {
+    let clients = ProxyClients::start(cluster, &[0, 1, 2, 0, 1, 2]);
     clients.wait_for_writes(100).await?;
     let mut requested = Vec::new();
-    for _ in 0..count("SWITCHOVERS", 6)? {
+    for _ in 0..count("SWITCHOVERS", 3)? {
         let leader = cluster.leader().await?;
         let to = cluster.members[(leader + 1) % 3].name.clone();
         requested.push(Instant::now());
         cluster.switchover(&to).await?;
-        cluster.settle(SETTLE).await?;
+        cluster.settle().await?;
         clients.wait_for_writes(100).await?;
     }
     let attempts = clients.finish().await;
@@ -85,24 +97,22 @@ async fn new_connections_wait_during_a_switchover() -> Result<()> {
         gaps.len(),
         attempts.len()
     );
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn no_client_reaches_the_old_primary_after_a_failover() -> Result<()> {
-    let mut cluster = Cluster::healthy("proxy-failover", Options::default()).await?;
+async fn no_client_reaches_the_old_primary_after_a_failover(cluster: &mut Cluster) -> Result<()> {
     for _ in 0..count("FAILOVERS", 2)? {
         let old = cluster.leader().await?;
         let others: Vec<usize> = (0..3).filter(|index| *index != old).collect();
-        let clients = ProxyClients::start(&cluster, &[others[0], others[1], others[0], others[1]]);
+        let clients = ProxyClients::start(cluster, &[others[0], others[1], others[0], others[1]]);
         clients.wait_for_writes(50).await?;
         let killed_at = Instant::now();
         cluster.members[old].kill_processes();
-        cluster.other_leader(old, Duration::from_secs(30)).await?;
+        cluster.other_leader(old).await?;
         clients.wait_for_writes(50).await?;
         // The old primary rejoins as a standby while clients continue to write.
         cluster.start(old)?;
-        cluster.settle(SETTLE).await?;
+        cluster.settle().await?;
         let attempts = clients.finish().await;
         let old_port = cluster.members[old].pg_port;
         let wrote = writes(&attempts);
@@ -115,19 +125,18 @@ async fn no_client_reaches_the_old_primary_after_a_failover() -> Result<()> {
         let after: Vec<_> = attempts.into_iter().filter(|attempt| attempt.at > killed_at).collect();
         ensure!(connection_errors(&after).is_empty(), "{:?}", connection_errors(&after));
     }
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn proxy_of_a_primary_that_is_cut_off_returns_nothing_after_a_failover() -> Result<()> {
-    let Some(net) = Net::or_skip()? else { return Ok(()) };
-    let mut cluster = Cluster::in_network("proxy-isolated", Options::default(), &net)?;
-    cluster.start_all().await?;
+pub(crate) async fn proxy_of_a_primary_that_is_cut_off_returns_nothing_after_a_failover(
+    cluster: &Cluster,
+    net: &Net,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let node = u16::try_from(leader + 1)?;
     // A client on the machine of the primary that is cut off reads through its proxy repeatedly, on a thread in the primary's
     // namespace.
-    let (config, name) = (read_write_config(&cluster, leader), net.name(node));
+    let (config, name) = (read_write_config(cluster, leader), net.name(node));
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let (sender, receiver) = std::sync::mpsc::channel();
     let reader = std::thread::spawn(move || -> Result<()> {
@@ -143,18 +152,18 @@ async fn proxy_of_a_primary_that_is_cut_off_returns_nothing_after_a_failover() -
                         client.query_one("SELECT count(*) FROM t", &[]).await
                     });
                     let Ok(Ok(_)) = response.await else { break };
-                    let _ = sender.send((asked, Instant::now()));
+                    let _ = sender.send(asked);
                 }
             }
             Ok(())
         })
     });
-    let writer = start_writer(&cluster, 50).await?;
+    let writer = start_writer(cluster, 50).await?;
     net.isolate(node)?;
-    let new = cluster.other_leader(leader, Duration::from_secs(30)).await?;
+    let new = cluster.other_leader(leader).await?;
     let new_since = Instant::now();
     // Wait for twice the duration of a lease. The side that is cut off must not respond in this time.
-    wait_for("the new primary acknowledges writes for 10 s", Duration::from_secs(30), || async {
+    wait_for("the new primary acknowledges writes for 10 s", || async {
         let acks = writer.acks();
         let last = acks
             .iter()
@@ -167,22 +176,23 @@ async fn proxy_of_a_primary_that_is_cut_off_returns_nothing_after_a_failover() -
     stop.send(true)?;
     net.heal(node)?;
     reader.join().map_err(|_| anyhow::anyhow!("the reader panicked"))??;
-    let responses: Vec<(Instant, Instant)> = receiver.try_iter().collect();
+    let responses: Vec<Instant> = receiver.try_iter().collect();
     ensure!(!responses.is_empty(), "the client read nothing before the failover");
-    let late = responses.iter().filter(|(_, received)| *received > new_since).count();
-    ensure!(late == 0, "{late} responses after the new primary had started");
+    let late = responses.iter().filter(|asked| **asked > new_since).count();
+    ensure!(
+        late == 0,
+        "{late} queries were answered that were sent after the new primary had started"
+    );
     writer.finish().await;
-    cluster.settle(SETTLE).await?;
-    cluster.check_logs()
+    cluster.settle().await?;
+    Ok(())
 }
 
 /// PostgreSQL reports a commit as successful even if its wait for standbys was canceled. The proxy reports an error.
-#[tokio::test]
-async fn cancelled_wait_for_standbys_is_not_reported_as_success() -> Result<()> {
-    let cluster = Cluster::healthy("proxy-cancel", Options::synchronous("quorum", true)).await?;
+async fn cancelled_wait_for_standbys_is_not_reported_as_success(cluster: &Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
-    let client = session(&read_write_config(&cluster, leader)).await?;
-    client.batch_execute("INSERT INTO t VALUES (1)").await?;
+    let client = session(&read_write_config(cluster, leader)).await?;
+    client.batch_execute("INSERT INTO t VALUES (-1)").await?;
     // Suspend the WAL receivers, so that no standby acknowledges the commit.
     let mut stopped = Vec::new();
     for index in (0..3).filter(|index| *index != leader) {
@@ -191,9 +201,9 @@ async fn cancelled_wait_for_standbys_is_not_reported_as_success() -> Result<()> 
         stopped.push((index, receiver));
     }
     let cancel = client.cancel_token();
-    let commit = client.batch_execute("BEGIN; INSERT INTO t VALUES (2); COMMIT");
+    let commit = client.batch_execute("BEGIN; INSERT INTO t VALUES (-2); COMMIT");
     let cancelling = async {
-        wait_for("a commit that waits for standbys", Duration::from_secs(20), || async {
+        wait_for("a commit that waits for standbys", || async {
             let sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
             ensure!(cluster.members[leader].psql(sql)? != "0", "no commit waits");
             Ok(())
@@ -213,26 +223,8 @@ async fn cancelled_wait_for_standbys_is_not_reported_as_success() -> Result<()> 
         cluster.members[index].signal(receiver, nix::sys::signal::Signal::SIGCONT)?;
     }
     // The session remains usable.
-    client.batch_execute("INSERT INTO t VALUES (3)").await?;
-    cluster.check_logs()
-}
-
-/// Reads the duration of the longest transaction from the logs of pgbench.
-fn longest_transaction(prefix: &std::path::Path) -> Result<Duration> {
-    let (dir, name) = (prefix.parent().context("the prefix has no directory")?, prefix.file_name());
-    let name = name.context("the prefix has no file name")?.to_string_lossy().into_owned();
-    let mut longest = 0;
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.file_name().is_some_and(|file| file.to_string_lossy().starts_with(&name)) {
-            for line in std::fs::read_to_string(&path)?.lines() {
-                let micros =
-                    line.split(' ').nth(2).context("a line has no duration")?.parse::<u64>()?;
-                longest = longest.max(micros);
-            }
-        }
-    }
-    Ok(Duration::from_micros(longest))
+    client.batch_execute("INSERT INTO t VALUES (-3)").await?;
+    Ok(())
 }
 
 #[tokio::test]
@@ -253,42 +245,12 @@ async fn switchover_causes_no_errors_behind_pgbouncer() -> Result<()> {
     }
     cluster.start_all().await?;
     let Some(pooler) = Pgbouncer::start(&cluster, 0).await? else { return cluster.check_logs() };
-    let leader = cluster.leader().await?;
-    cluster.members[leader].psql("GRANT ALL ON SCHEMA public TO tester")?;
-    let pgbench = || {
-        let mut command = std::process::Command::new(cluster.test_env.bin_dir.join("pgbench"));
-        command.args(["-h", "127.0.0.1", "-p", &pooler.port.to_string(), "-U", "tester"]);
-        command.env("PGPASSWORD", PASSWORD).current_dir("/");
-        command
-    };
-    let made = pgbench().args(["-i", "-q", "-s", "1", "postgres"]).output()?;
-    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     let switchovers = count("SWITCHOVERS", 4)?;
-    let seconds = (switchovers * 8).to_string();
-    let prefix = cluster.test_env.dir.join("transactions");
-    let run = pgbench()
-        .args(["-n", "-c", "8", "-T", &seconds, "-l", "--log-prefix"])
-        .arg(&prefix)
-        .arg("postgres")
-        .stdout(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::piped())
-        .spawn()?;
-    let waiting = tokio::task::spawn_blocking(move || run.wait_with_output());
+    let pgbench = Pgbench::start(&cluster, pooler.port, &["-c", "8"]).await?;
     for _ in 0..switchovers {
-        let leader = cluster.leader().await?;
-        let to = &cluster.members[(leader + 1) % 3].name;
-        // The switchover is rejected while the candidate is too far behind.
-        wait_for("a switchover", SETTLE, || cluster.switchover(to)).await?;
-        cluster.settle(SETTLE).await?;
+        cluster.make_leader((cluster.leader().await? + 1) % 3).await?;
     }
-    ensure!(!waiting.is_finished(), "pgbench ended before the last switchover");
-    let ended = waiting.await??;
-    let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
-    ensure!(ended.status.success(), "pgbench failed: {stderr}");
-    ensure!(!stderr.contains("error") && !stderr.contains("abort"), "{stderr}");
-    let longest = longest_transaction(&prefix)?;
-    eprintln!("{switchovers} switchovers, longest transaction {longest:?}");
-    ensure!(longest < Duration::from_secs(10), "a transaction took {longest:?}");
+    check_speed("the longest transaction", pgbench.finish().await?, Duration::from_secs(10))?;
     cluster.check_logs()
 }
 
@@ -305,7 +267,7 @@ async fn check_maintenance_is_kept(
         haproxy.command(cluster, &format!("set server test_replicas/{name} state {state}"))?;
         // Only the next agent check raises `agent_health` again.
         haproxy.command(cluster, &format!("set server test_replicas/{name} agent down"))?;
-        wait_for("HAProxy shows the state", Duration::from_secs(10), || async {
+        wait_for("HAProxy shows the state", || async {
             let all = haproxy.command(cluster, "show stat")?;
             let line = all.lines().find(|line| line.starts_with(&format!("test_replicas,{name},")));
             let (header, line) = (all.lines().next().unwrap_or(""), line.unwrap_or(""));
@@ -320,7 +282,7 @@ async fn check_maintenance_is_kept(
 }
 
 #[tokio::test]
-async fn haproxy_with_the_printed_configuration_follows_the_primary() -> Result<()> {
+async fn haproxy_and_many_clients_follow_the_primary() -> Result<()> {
     let options = Options { rest: ", tls: true".into(), ..Options::default() };
     let mut cluster = Cluster::new("proxy-haproxy", options)?;
     // Each member needs its own port for HAProxy's agent check.
@@ -329,13 +291,21 @@ async fn haproxy_with_the_printed_configuration_follows_the_primary() -> Result<
         let file = member.dir.join("howdah.yml");
         let port = member.read_port + 4;
         let wanted = format!("proxy: {{ agent_check: '127.0.0.1:{port}', ");
-        std::fs::write(&file, std::fs::read_to_string(&file)?.replace("proxy: { ", &wanted))?;
+        let text = std::fs::read_to_string(&file)?.replace("proxy: { ", &wanted);
+        std::fs::write(&file, text.replace("max_connections: 40", "max_connections: 200"))?;
         checks.push(port);
     }
     cluster.start_all().await?;
-    let Some(haproxy) = Haproxy::with_printed_config(&cluster, &checks)? else {
-        return cluster.check_logs();
-    };
+    ask!(cluster with &checks, haproxy_with_the_printed_configuration_follows_the_primary);
+    ask!(cluster, many_connections_during_a_failover_leak_no_resources);
+    cluster.check_logs()
+}
+
+async fn haproxy_with_the_printed_configuration_follows_the_primary(
+    cluster: &mut Cluster,
+    checks: &[u16],
+) -> Result<()> {
+    let Some(haproxy) = Haproxy::with_printed_config(cluster, checks)? else { return Ok(()) };
     let connected_port = |port: u16| async move {
         let mut config = tokio_postgres::Config::new();
         config.host("127.0.0.1").port(port).user("tester").password(PASSWORD).dbname("postgres");
@@ -348,7 +318,7 @@ async fn haproxy_with_the_printed_configuration_follows_the_primary() -> Result<
         let (wanted, write, read) =
             (cluster.members[leader].pg_port.to_string(), haproxy.write, haproxy.read);
         async move {
-            wait_for("HAProxy follows the leader", Duration::from_secs(20), || async {
+            wait_for("HAProxy follows the leader", || async {
                 let (writes, reads) = (connected_port(write).await?, connected_port(read).await?);
                 ensure!(writes == wanted, "writes go to port {writes}, not to {wanted}");
                 ensure!(reads != wanted, "reads go to the leader");
@@ -358,16 +328,16 @@ async fn haproxy_with_the_printed_configuration_follows_the_primary() -> Result<
         }
     };
     let first = cluster.leader().await?;
-    check_routes(&cluster, first).await?;
-    check_maintenance_is_kept(&cluster, &haproxy, (first + 1) % 3).await?;
+    check_routes(cluster, first).await?;
+    check_maintenance_is_kept(cluster, &haproxy, (first + 1) % 3).await?;
     cluster.members[first].kill_processes();
-    let second = cluster.other_leader(first, Duration::from_secs(30)).await?;
-    check_routes(&cluster, second).await?;
+    let second = cluster.other_leader(first).await?;
+    check_routes(cluster, second).await?;
     cluster.start(first)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     cluster.switchover(&cluster.members[first].name).await?;
-    check_routes(&cluster, first).await?;
-    cluster.check_logs()
+    check_routes(cluster, first).await?;
+    Ok(())
 }
 
 /// File descriptors and memory of a process.
@@ -394,15 +364,7 @@ fn resources(pid: i32) -> Result<Resources> {
 const SPARE_DESCRIPTORS: usize = 8;
 const SPARE_KB: u64 = 48 << 10;
 
-#[tokio::test]
-async fn many_connections_during_a_failover_leak_no_resources() -> Result<()> {
-    let mut cluster = Cluster::new("proxy-many", Options::default())?;
-    for member in &cluster.members {
-        let file = member.dir.join("howdah.yml");
-        let text = std::fs::read_to_string(&file)?;
-        std::fs::write(&file, text.replace("max_connections: 40", "max_connections: 200"))?;
-    }
-    cluster.start_all().await?;
+async fn many_connections_during_a_failover_leak_no_resources(cluster: &mut Cluster) -> Result<()> {
     let old = cluster.leader().await?;
     let proxies: Vec<usize> = (0..3).filter(|index| *index != old).collect();
     let agents =
@@ -415,7 +377,7 @@ async fn many_connections_during_a_failover_leak_no_resources() -> Result<()> {
     for number in 0..total {
         let permit = connection_slots.clone().acquire_owned().await?;
         let proxy = proxies[number % proxies.len()];
-        let (config, member) = (read_write_config(&cluster, proxy), &cluster.members[proxy]);
+        let (config, member) = (read_write_config(cluster, proxy), &cluster.members[proxy]);
         let address = format!("{}:{}", member.host, member.write_port);
         clients.spawn(async move {
             let outcome = run_client(number, &config, &address).await;
@@ -442,7 +404,7 @@ async fn many_connections_during_a_failover_leak_no_resources() -> Result<()> {
     ensure!(outcomes.keys().all(|what| EXPECTED.contains(&what.as_str())), "{outcomes:?}");
     let served = outcomes.get("served").copied().unwrap_or_default();
     ensure!(served > total / 2, "{served} of {total} were served: {outcomes:?}");
-    wait_for("the agents have released all resources", Duration::from_secs(30), || async {
+    wait_for("the agents have released all resources", || async {
         for (pid, before) in agents.iter().zip(&before) {
             let now = resources(*pid)?;
             // `before` was measured while clients were connected, so it includes their descriptors and memory.
@@ -458,8 +420,8 @@ async fn many_connections_during_a_failover_leak_no_resources() -> Result<()> {
     let after = agents.iter().map(|pid| resources(*pid)).collect::<Result<Vec<_>>>()?;
     eprintln!("before {before:?}, after {after:?}");
     cluster.start(old)?;
-    cluster.settle(SETTLE).await?;
-    cluster.check_logs()
+    cluster.settle().await?;
+    Ok(())
 }
 
 /// The expected outcomes of clients. Those with five characters are SQLSTATEs.

@@ -3,20 +3,61 @@
 
 use std::io::Write as _;
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use howdah_rpc::control::{FailoverRequest, LostRequest};
-use howdah_tests::checks::open_sessions;
+use howdah_rpc::control::{ClusterStatus, FailoverRequest, LostRequest};
+use howdah_tests::checks::{open_sessions, supported_leader};
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::{Cluster, Member, Options, wait_for};
+use howdah_tests::{Cluster, Member, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 
-const SETTLE: Duration = Duration::from_secs(60);
+use crate::health_checks::data_of_another_major_version_and_a_foreign_raft_directory_are_rejected;
+use crate::ordinary::superuser_gets;
+
+#[tokio::test]
+async fn old_leaders_return() -> Result<()> {
+    let mut cluster = Cluster::healthy("rewind", Options::default()).await?;
+    ask!(
+        cluster,
+        leader_that_fails_before_its_first_checkpoint_is_rewound,
+        diverged_leader_is_rewound_and_its_diverged_wal_is_saved,
+        a_diverged_leader_whose_wal_is_gone_is_copied
+    );
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn old_leaders_return_long_after_a_checkpoint() -> Result<()> {
+    let mut cluster = Cluster::healthy("rewind-far", Options::default()).await?;
+    ask!(
+        cluster,
+        rewound_member_uses_its_own_wal_if_the_primary_has_removed_it,
+        rewound_member_is_copied_if_the_required_wal_does_not_exist
+    );
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn members_lose_or_change_their_files() -> Result<()> {
+    let mut cluster = Cluster::healthy("replaced", Options::default()).await?;
+    ask!(
+        cluster,
+        reinit_replaces_the_data_of_standbys_only,
+        manual_failover_replaces_a_running_leader,
+        incomplete_old_data_directory_is_not_restored,
+        member_without_data_and_raft_log_rejoins_as_a_new_node,
+        member_with_an_older_raft_directory_joins_as_a_new_node,
+        data_of_another_major_version_and_a_foreign_raft_directory_are_rejected,
+        data_of_another_cluster_is_rejected_and_not_changed
+    );
+    cluster.check_logs()
+}
 
 /// Lets the leader write WAL that no standby receives, and kills the leader. Returns the old and the new leader.
 async fn diverge(cluster: &mut Cluster) -> Result<(usize, usize)> {
     let old = cluster.leader().await?;
+    // Only the WAL that is saved from now on is of interest.
+    let _ = std::fs::remove_dir_all(cluster.members[old].data.with_extension("lost"));
     // The standbys must not receive the WAL that follows. Howdah would soon undo a change of their settings.
     for pid in cluster.members[old].psql("SELECT pid FROM pg_stat_replication")?.lines() {
         cluster.members[old].signal(pid.parse()?, Signal::SIGSTOP)?;
@@ -25,7 +66,7 @@ async fn diverge(cluster: &mut Cluster) -> Result<(usize, usize)> {
         "SET synchronous_commit = local; INSERT INTO t SELECT generate_series(900000, 901000)",
     )?;
     cluster.members[old].kill_processes();
-    let new = cluster.other_leader(old, Duration::from_secs(30)).await?;
+    let new = cluster.other_leader(old).await?;
     Ok((old, new))
 }
 
@@ -41,10 +82,10 @@ async fn check_lost_commit(cluster: &Cluster, old: usize) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
-async fn diverged_leader_is_rewound_and_its_diverged_wal_is_saved() -> Result<()> {
-    let mut cluster = Cluster::healthy("rewind", Options::default()).await?;
-    let (old, new) = diverge(&mut cluster).await?;
+async fn diverged_leader_is_rewound_and_its_diverged_wal_is_saved(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let (old, new) = diverge(cluster).await?;
     let copies = cluster.copies();
     // The control file that a rewind copies last then has a checkpoint that is not in the copied WAL.
     let mut psql = cluster.members[new].psql_command("SELECT");
@@ -52,7 +93,7 @@ async fn diverged_leader_is_rewound_and_its_diverged_wal_is_saved() -> Result<()
         KillOnDrop(psql.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?);
     checkpoints.0.stdin.take().context("no pipe")?.write_all(b"CHECKPOINT \\watch 0.02\n")?;
     cluster.start(old)?;
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
+    ensure!(cluster.settle().await? == new, "the leader changed again");
     drop(checkpoints);
     ensure!(cluster.copies() == copies, "the rewound data was replaced by a copy");
     let rows = cluster.members[old].psql("SELECT count(*) FROM t WHERE id >= 900000")?;
@@ -61,23 +102,21 @@ async fn diverged_leader_is_rewound_and_its_diverged_wal_is_saved() -> Result<()
     ensure!(log.contains("rewinding to"), "the old leader was not rewound");
     let mut kept = std::fs::read_dir(cluster.members[old].data.with_extension("kept-log"))?;
     ensure!(kept.next().is_some(), "PostgreSQL's log from before the rewind was not kept");
-    check_lost_commit(&cluster, old).await?;
-    cluster.check_logs()
+    check_lost_commit(cluster, old).await?;
+    Ok(())
 }
 
 #[tokio::test]
 async fn diverged_member_rejoins_while_clients_wait_for_it_on_all_connections() -> Result<()> {
     let mut cluster = Cluster::healthy("rewind-full", Options::synchronous("quorum", true)).await?;
-    let leader = cluster.leader().await?;
-    let standbys: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-    cluster.wait_for_sync_standbys(&standbys, SETTLE).await?;
+
     let (old, new) = diverge(&mut cluster).await?;
     let third = 3 - old - new;
     cluster.fence_via(new, &cluster.members[third].name, true).await?;
     let _clients = open_sessions(&cluster, new, 60)?;
-    cluster.wait_for_problem(new, "clients use", SETTLE).await?;
+    cluster.wait_for_problem(new, "clients use").await?;
     cluster.start(old)?;
-    cluster.wait_for_sync_standbys(&[old], SETTLE).await?;
+    cluster.wait_for_sync_standbys(&[old]).await?;
     cluster.members[new].psql("INSERT INTO t VALUES (1)")?;
     // Later versions reserve connections for the rewind role.
     let must_copy = cluster.members[new].psql("SHOW server_version_num")?.parse::<u32>()? < 160_000;
@@ -86,27 +125,30 @@ async fn diverged_member_rejoins_while_clients_wait_for_it_on_all_connections() 
     cluster.check_logs()
 }
 
-#[tokio::test]
-async fn leader_that_fails_before_its_first_checkpoint_is_rewound() -> Result<()> {
-    let mut cluster = Cluster::healthy("early-rewind", Options::default()).await?;
+async fn leader_that_fails_before_its_first_checkpoint_is_rewound(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let (promoted, copies) =
         (&cluster.members[(cluster.leader().await? + 1) % 3], cluster.copies());
     let checkpointer =
         promoted.psql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")?;
     promoted.signal(checkpointer.parse()?, Signal::SIGSTOP)?;
     cluster.switchover(&promoted.name).await?;
-    cluster.settle(SETTLE).await?;
+    // The cluster does not settle, because the commit quorum grows only after that checkpoint.
+    let streaming =
+        "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn = pg_current_wal_lsn()";
+    superuser_gets(promoted, streaming, "2").await?;
     ensure!(promoted.psql("SELECT timeline_id FROM pg_control_checkpoint()")? == "1");
-    let (old, _) = diverge(&mut cluster).await?;
+    let (old, _) = diverge(cluster).await?;
     cluster.start(old)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     ensure!(
         cluster.members[old].psql("SELECT count(*) FROM t")? == "0",
         "rows of the old timeline are visible"
     );
     ensure!(cluster.copies() == copies, "the data was copied");
-    check_lost_commit(&cluster, old).await?;
-    cluster.check_logs()
+    check_lost_commit(cluster, old).await?;
+    Ok(())
 }
 
 /// Lets the leader diverge, with some WAL segments between its last checkpoint and the fork point. The new leader
@@ -116,11 +158,11 @@ async fn diverge_long_after_checkpoint(cluster: &mut Cluster, all: bool) -> Resu
     let primary = &cluster.members[cluster.leader().await?];
     primary.psql("CHECKPOINT")?;
     let first = primary.psql("SELECT pg_walfile_name(redo_lsn) FROM pg_control_checkpoint()")?;
-    for row in 0..3 {
-        primary.psql(&format!("INSERT INTO t VALUES (800000 + {row})"))?;
+    for _ in 0..3 {
+        primary.psql("INSERT INTO t SELECT coalesce(max(id), 0) + 1 FROM t")?;
         primary.psql("SELECT pg_switch_wal()")?;
     }
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let (old, new) = diverge(cluster).await?;
     let (primary, slot) = (&cluster.members[new], &cluster.members[old].name);
     primary.psql("ALTER SYSTEM SET wal_keep_size = 0")?;
@@ -134,7 +176,7 @@ async fn diverge_long_after_checkpoint(cluster: &mut Cluster, all: bool) -> Resu
     );
     primary.psql("CHECKPOINT")?;
     primary.psql(&drop_slot)?;
-    wait_for("a new replication slot", SETTLE, || async {
+    wait_for("a new replication slot", || async {
         let slots = format!("SELECT FROM pg_replication_slots WHERE slot_name = 'howdah_{slot}'");
         let exists = primary.psql(&format!("SELECT EXISTS ({slots})"))?;
         ensure!(exists == "t", "the slot does not exist");
@@ -147,7 +189,7 @@ async fn diverge_long_after_checkpoint(cluster: &mut Cluster, all: bool) -> Resu
         "SELECT count(*) FROM pg_ls_waldir() WHERE length(name) = 24 \
          AND substr(name, 9) <= substr('{last}', 9)"
     );
-    wait_for("old WAL is removed", SETTLE, || async {
+    wait_for("old WAL is removed", || async {
         primary.psql("INSERT INTO t SELECT coalesce(max(id), 0) + 1 FROM t")?;
         primary.psql("SELECT pg_switch_wal()")?;
         if all {
@@ -162,45 +204,43 @@ async fn diverge_long_after_checkpoint(cluster: &mut Cluster, all: bool) -> Resu
     Ok((old, new))
 }
 
-#[tokio::test]
-async fn rewound_member_uses_its_own_wal_if_the_primary_has_removed_it() -> Result<()> {
-    let mut cluster = Cluster::healthy("rewind-far", Options::default()).await?;
-    let (old, new) = diverge_long_after_checkpoint(&mut cluster, false).await?;
+async fn rewound_member_uses_its_own_wal_if_the_primary_has_removed_it(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let (old, new) = diverge_long_after_checkpoint(cluster, false).await?;
     cluster.start(old)?;
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
+    ensure!(cluster.settle().await? == new, "the leader changed again");
     let log = cluster.members[old].log();
     ensure!(log.contains("rewinding to"), "the old leader was not rewound");
     ensure!(!log.contains("copying the data of"), "the old leader was copied");
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn rewound_member_is_copied_if_the_required_wal_does_not_exist() -> Result<()> {
-    let mut cluster = Cluster::healthy("rewind-gone", Options::default()).await?;
-    let (old, new) = diverge_long_after_checkpoint(&mut cluster, true).await?;
+async fn rewound_member_is_copied_if_the_required_wal_does_not_exist(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let (old, new) = diverge_long_after_checkpoint(cluster, true).await?;
     cluster.start(old)?;
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
+    ensure!(cluster.settle().await? == new, "the leader changed again");
     let log = cluster.members[old].log();
     let (_, since) = log.split_once("rewinding to").context("the old leader was not rewound")?;
     ensure!(
         since.contains("no longer has") && since.contains("copying the data of"),
         "the old leader was not copied"
     );
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn a_diverged_leader_whose_wal_is_gone_is_copied() -> Result<()> {
-    let mut cluster = Cluster::healthy("wal-gone", Options::default()).await?;
-    let (old, new) = diverge(&mut cluster).await?;
+async fn a_diverged_leader_whose_wal_is_gone_is_copied(cluster: &mut Cluster) -> Result<()> {
+    let (old, new) = diverge(cluster).await?;
     std::fs::remove_dir_all(cluster.members[old].data.join("pg_wal"))?;
     cluster.start(old)?;
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
+    ensure!(cluster.settle().await? == new, "the leader changed again");
     let kept = cluster.members[old].data.with_extension("diverged");
     ensure!(kept.join("base").exists(), "the data was deleted although its WAL was not saved");
     let rows = cluster.members[old].psql("SELECT count(*) FROM t WHERE id >= 900000")?;
     ensure!(rows == "0", "{rows} rows of the old timeline are visible");
-    cluster.check_logs()
+    Ok(())
 }
 
 #[tokio::test]
@@ -212,7 +252,7 @@ async fn diverged_leader_without_checksums_and_wal_log_hints_is_copied() -> Resu
     // Howdah sets wal_log_hints. If the server is started without it, pg_rewind is no longer safe.
     cluster.members[old].start_by_hand(&["wal_log_hints=off"])?;
     cluster.start(old)?;
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed again");
+    ensure!(cluster.settle().await? == new, "the leader changed again");
     let rows = cluster.members[old].psql("SELECT count(*) FROM t WHERE id >= 900000")?;
     ensure!(rows == "0", "{rows} rows of the old timeline are visible");
     let log = cluster.members[old].log();
@@ -222,9 +262,16 @@ async fn diverged_leader_without_checksums_and_wal_log_hints_is_copied() -> Resu
     cluster.check_logs()
 }
 
-#[tokio::test]
-async fn member_without_data_and_raft_log_rejoins_as_a_new_node() -> Result<()> {
-    let mut cluster = Cluster::healthy("wiped", Options::default()).await?;
+async fn has_new_node_id(cluster: &Cluster, index: usize, before: &ClusterStatus) -> Result<()> {
+    let (status, old) = (cluster.status().await?, &before.members[index]);
+    let now = status.members.iter().find(|it| it.name == old.name).context("it is not listed")?;
+    ensure!(now.node_id != old.node_id, "the member has its old node id");
+    Ok(())
+}
+
+async fn member_without_data_and_raft_log_rejoins_as_a_new_node(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let other = (leader + 1) % 3;
     let before = cluster.status().await?;
@@ -235,21 +282,18 @@ async fn member_without_data_and_raft_log_rejoins_as_a_new_node() -> Result<()> 
     }
     let _ = std::fs::remove_file(dir.join("data.howdah"));
     cluster.start(other)?;
-    let id = |status: &howdah_rpc::control::ClusterStatus| status.members[other].node_id.clone();
-    wait_for("the member has a new node id", SETTLE, || async {
-        ensure!(id(&before) != id(&cluster.status().await?), "the member has its old node id");
-        Ok(())
+
+    wait_for("the member has a new node id", || async {
+        has_new_node_id(cluster, other, &before).await
     })
     .await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let after = cluster.status().await?;
     ensure!(after.epoch == before.epoch, "the leader changed");
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn incomplete_old_data_directory_is_not_restored() -> Result<()> {
-    let mut cluster = Cluster::healthy("replaced", Options::default()).await?;
+async fn incomplete_old_data_directory_is_not_restored(cluster: &mut Cluster) -> Result<()> {
     let other = (cluster.leader().await? + 1) % 3;
     cluster.members[other].kill_processes();
     let data = cluster.members[other].data.clone();
@@ -258,29 +302,25 @@ async fn incomplete_old_data_directory_is_not_restored() -> Result<()> {
     std::fs::rename(&data, data.with_extension("old"))?;
     std::fs::remove_file(data.with_extension("old").join("PG_VERSION"))?;
     cluster.start(other)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     ensure!(
         cluster.members[other].log().contains("copying the leader's data"),
         "the member was not copied"
     );
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn reinit_replaces_the_data_of_standbys_only() -> Result<()> {
-    let cluster = Cluster::healthy("reinit", Options::default()).await?;
+async fn reinit_replaces_the_data_of_standbys_only(cluster: &Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
     let other = cluster.members[(leader + 1) % 3].name.clone();
     cluster.reinit(&other).await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let refused = cluster.reinit(&cluster.members[leader].name.clone()).await;
     ensure!(refused.is_err(), "a reinit of the leader was accepted");
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn manual_failover_replaces_a_running_leader() -> Result<()> {
-    let cluster = Cluster::healthy("operator", Options::default()).await?;
+async fn manual_failover_replaces_a_running_leader(cluster: &Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
     let to = (leader + 2) % 3;
     let candidate = cluster.members[to].name.clone();
@@ -289,8 +329,8 @@ async fn manual_failover_replaces_a_running_leader() -> Result<()> {
     ensure!(cluster.leader().await? == leader, "a dry run changed the leader");
     let request = FailoverRequest { candidate, ..Default::default() };
     cluster.failover(to, request).await?;
-    ensure!(cluster.settle(SETTLE).await? == to, "another member leads");
-    cluster.check_logs()
+    ensure!(cluster.settle().await? == to, "another member leads");
+    Ok(())
 }
 
 /// Starts the only member of `other` with the data directory of `owner`, which is running.
@@ -301,16 +341,14 @@ async fn check_data_in_use_is_rejected(other: &mut Cluster, owner: &Member) -> R
     let member = &mut other.members[0];
     member.data = own_data;
     member.start(&[], &Default::default())?;
-    let code = member.ended(Duration::from_secs(30)).await?;
+    let code = member.ended().await?;
     ensure!(code == Some(78), "the exit code is {code:?}, not 78");
     ensure!(member.log().contains("another Howdah is using"), "the log does not give the reason");
     ensure!(owner.postmaster()? == postmaster, "the running server was restarted");
     Ok(())
 }
 
-#[tokio::test]
-async fn data_of_another_cluster_is_rejected_and_not_changed() -> Result<()> {
-    let mut cluster = Cluster::healthy("foreign", Options::default()).await?;
+async fn data_of_another_cluster_is_rejected_and_not_changed(cluster: &mut Cluster) -> Result<()> {
     let mut other =
         Cluster::healthy("foreign-2", Options { members: 1, ..Options::default() }).await?;
     let leader = cluster.leader().await?;
@@ -323,7 +361,7 @@ async fn data_of_another_cluster_is_rejected_and_not_changed() -> Result<()> {
     std::fs::rename(&other.members[0].data, &dir)?;
     let control = std::fs::read(dir.join("global/pg_control"))?;
     cluster.start(standby)?;
-    let code = cluster.members[standby].ended(Duration::from_secs(30)).await?;
+    let code = cluster.members[standby].ended().await?;
     ensure!(code == Some(78), "the exit code is {code:?}, not 78");
     let log = cluster.members[standby].log();
     ensure!(
@@ -334,8 +372,7 @@ async fn data_of_another_cluster_is_rejected_and_not_changed() -> Result<()> {
         std::fs::read(dir.join("global/pg_control"))? == control,
         "the foreign data was changed"
     );
-    other.check_logs()?;
-    cluster.check_logs()
+    other.check_logs()
 }
 
 /// Index of the last log entry that a member has applied.
@@ -344,10 +381,10 @@ async fn applied(cluster: &Cluster, index: usize) -> Result<u64> {
     Ok(log.into_inner().applied_index)
 }
 
-#[tokio::test]
-async fn member_with_an_older_raft_directory_joins_as_a_new_node() -> Result<()> {
-    let mut cluster = Cluster::healthy("older", Options::default()).await?;
-    let leader = cluster.leader().await?;
+async fn member_with_an_older_raft_directory_joins_as_a_new_node(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let leader = supported_leader(cluster).await?;
     // The Raft leader detects the restored older log only if no other member has become the Raft leader
     // meanwhile. Therefore, use a member that is neither the Raft leader nor the leader.
     let raft_leader = cluster.index(&cluster.status().await?.raft_leader)?;
@@ -357,11 +394,11 @@ async fn member_with_an_older_raft_directory_joins_as_a_new_node() -> Result<()>
     cluster.members[other].kill_processes();
     cluster.members[other].copy_raft(&older)?;
     cluster.start(other)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let before = cluster.status().await?;
-    let applied_before = applied(&cluster, other).await?;
-    wait_for("new log entries", SETTLE, || async {
-        let now = applied(&cluster, other).await?;
+    let applied_before = applied(cluster, other).await?;
+    wait_for("new log entries", || async {
+        let now = applied(cluster, other).await?;
         ensure!(now > applied_before + 5, "the last entry is {now}");
         Ok(())
     })
@@ -369,14 +406,13 @@ async fn member_with_an_older_raft_directory_joins_as_a_new_node() -> Result<()>
     cluster.members[other].kill_processes();
     cluster.members[other].put_raft_back(&older)?;
     cluster.start(other)?;
-    let id = |status: &howdah_rpc::control::ClusterStatus| status.members[other].node_id.clone();
-    wait_for("the member joins as a new node", SETTLE, || async {
-        ensure!(id(&cluster.status().await?) != id(&before), "the member has its old node id");
-        Ok(())
+
+    wait_for("the member joins as a new node", || async {
+        has_new_node_id(cluster, other, &before).await
     })
     .await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let after = cluster.status().await?;
     ensure!(after.epoch == before.epoch && after.leader == before.leader, "the leader changed");
-    cluster.check_logs()
+    Ok(())
 }

@@ -1,13 +1,11 @@
 //! REST operations and status codes, HAProxy with the REST health checks, and gRPC for generic clients.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use howdah_tests::rest::{self, Request};
-use howdah_tests::{Cluster, Haproxy, Member, Options, wait_for};
+use howdah_tests::{Cluster, Haproxy, Member, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 
-const SETTLE: Duration = Duration::from_secs(60);
+use crate::health_checks::health_checks_return_the_status_codes_of_patroni;
 
 /// Sends a request with the password and returns status code and body.
 async fn send(member: &Member, method: &str, path: &str, body: &str) -> Result<(u16, String)> {
@@ -31,8 +29,32 @@ async fn expect(
 }
 
 #[tokio::test]
-async fn rest_operations_return_the_responses_of_patroni() -> Result<()> {
-    let cluster = Cluster::healthy("rest-orders", Options::default()).await?;
+async fn operations_work_over_rest_and_grpc() -> Result<()> {
+    let mut cluster = Cluster::healthy("rest", Options::default()).await?;
+    ask!(
+        cluster,
+        rest_operations_return_the_responses_of_patroni,
+        grpc_reflection_and_health_service_work_with_generic_clients
+    );
+    cluster.check_logs()
+}
+
+/// The table in docs/rest.md describes asynchronous standbys.
+#[tokio::test]
+async fn load_balancers_find_the_members() -> Result<()> {
+    let extra = "tags: { noloadbalance: false, zone: a }\n".into();
+    let mut cluster =
+        Cluster::healthy("rest-table", Options { extra, ..Options::asynchronous() }).await?;
+    ask!(
+        cluster,
+        health_checks_return_the_status_codes_of_patroni,
+        haproxy_configured_for_patroni_follows_the_leader,
+        rest_paths_return_the_documented_status_codes
+    );
+    cluster.check_logs()
+}
+
+async fn rest_operations_return_the_responses_of_patroni(cluster: &Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
     let other = (leader + 1) % 3;
     let (first, second) = (&cluster.members[leader], &cluster.members[other]);
@@ -72,25 +94,25 @@ async fn rest_operations_return_the_responses_of_patroni() -> Result<()> {
     ensure!(cluster.status().await?.epoch == epoch, "a rejected operation changed the leader");
     expect(first, ("POST", "/reload", ""), 202, "reload scheduled").await?;
     expect(second, ("POST", "/restart", ""), 200, "restarted successfully").await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     expect(first, ("POST", "/restart", "{\"role\": \"primary\"}"), 200, "restarted successfully")
         .await?;
-    ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
+    ensure!(cluster.settle().await? == leader, "the leader changed");
     let body = format!("{{\"leader\": \"{}\", \"candidate\": \"{}\"}}", first.name, second.name);
     expect(second, ("POST", "/switchover", &body), 200, "Successfully switched over to").await?;
-    ensure!(cluster.settle(SETTLE).await? == other, "{} does not lead", second.name);
+    ensure!(cluster.settle().await? == other, "{} does not lead", second.name);
     let body = format!("{{\"candidate\": \"{}\"}}", first.name);
     expect(first, ("POST", "/failover", &body), 200, "Successfully failed over to").await?;
-    ensure!(cluster.settle(SETTLE).await? == leader, "{} does not lead", first.name);
+    ensure!(cluster.settle().await? == leader, "{} does not lead", first.name);
     expect(second, ("POST", "/reinitialize", "{\"force\": true}"), 200, "reinitialize started")
         .await?;
-    ensure!(cluster.settle(SETTLE).await? == leader, "the leader changed");
+    ensure!(cluster.settle().await? == leader, "the leader changed");
     let (code, page) = send(first, "GET", "/metrics", "").await?;
     ensure!(code == 200 && page.contains("howdah_leader_changes_total"), "{page}");
     let (_, page) = send(first, "GET", "/history", "").await?;
     let rows: serde_json::Value = serde_json::from_str(&page)?;
     ensure!(rows.as_array().is_some_and(|rows| rows.len() == 2), "{rows}");
-    cluster.check_logs()
+    Ok(())
 }
 
 /// Sends a request for each path in the table of docs/rest.md with GET, HEAD and OPTIONS, and compares the
@@ -129,16 +151,13 @@ async fn check_status_codes(member: &Member, state: &str) -> Result<()> {
 }
 
 async fn wait_for_status_codes(member: &Member, state: &str) -> Result<()> {
-    wait_for(&format!("{} returns the status codes for {state}", member.name), SETTLE, || async {
+    wait_for(&format!("{} returns the status codes for {state}", member.name), || async {
         check_status_codes(member, state).await
     })
     .await
 }
 
-#[tokio::test]
-async fn rest_paths_return_the_documented_status_codes() -> Result<()> {
-    let options = Options { extra: "tags: { zone: a }\n".into(), ..Options::default() };
-    let mut cluster = Cluster::healthy("rest-table", options).await?;
+async fn rest_paths_return_the_documented_status_codes(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
     let (second, third) = ((leader + 1) % 3, (leader + 2) % 3);
     wait_for_status_codes(&cluster.members[leader], "leader").await?;
@@ -152,21 +171,17 @@ async fn rest_paths_return_the_documented_status_codes() -> Result<()> {
     cluster.pause(true).await?;
     wait_for_status_codes(&cluster.members[leader], "paused").await?;
     cluster.pause(false).await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
 
-    let member = &cluster.members[second];
+    // The copy waits for its checkpoint, so that it cannot end too early.
+    let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+    let (primary, member) = (&cluster.members[leader], &cluster.members[second]);
+    let checkpointer = primary.psql(sql)?.parse()?;
+    primary.signal(checkpointer, Signal::SIGSTOP)?;
     expect(member, ("POST", "/reinitialize", ""), 200, "reinitialize started").await?;
-    let copier = wait_for("a running copy", SETTLE, || async {
-        let processes = member.processes();
-        let found = processes.iter().find(|process| process.title.contains("pg_basebackup"));
-        let pid = found.context("pg_basebackup is not running yet")?.pid;
-        member.signal(pid, Signal::SIGSTOP)?;
-        Ok(pid)
-    })
-    .await?;
     wait_for_status_codes(member, "copying").await?;
-    member.signal(copier, Signal::SIGCONT)?;
-    cluster.settle(SETTLE).await?;
+    primary.signal(checkpointer, Signal::SIGCONT)?;
+    cluster.settle().await?;
 
     cluster.options.extra = "tags: { zone: a, nofailover: true }\n".into();
     cluster.configure()?;
@@ -175,7 +190,7 @@ async fn rest_paths_return_the_documented_status_codes() -> Result<()> {
     }
     cluster.members[leader].kill_processes();
     wait_for_status_codes(&cluster.members[second], "leaderless").await?;
-    cluster.check_logs()
+    Ok(())
 }
 
 /// Connects through HAProxy, and returns the port of the server and whether it is in recovery.
@@ -193,43 +208,41 @@ async fn served_by(port: u16) -> Result<(String, bool)> {
     Ok((row.get(0), row.get(1)))
 }
 
-#[tokio::test]
-async fn haproxy_configured_for_patroni_follows_the_leader() -> Result<()> {
-    let mut cluster = Cluster::healthy("haproxy", Options::default()).await?;
-    let Some(balancer) = Haproxy::start(&cluster, None)? else { return cluster.check_logs() };
+async fn haproxy_configured_for_patroni_follows_the_leader(cluster: &mut Cluster) -> Result<()> {
+    let Some(balancer) = Haproxy::start(cluster, None)? else { return Ok(()) };
     let mut leader = cluster.leader().await?;
     for step in ["start", "switchover", "death"] {
         match step {
             "switchover" => {
                 let to = cluster.members[(leader + 1) % 3].name.clone();
                 cluster.switchover(&to).await?;
-                leader = cluster.settle(SETTLE).await?;
+                leader = cluster.settle().await?;
             }
             "death" => {
-                cluster.members[leader].kill_processes();
-                leader = cluster.other_leader(leader, SETTLE).await?;
+                leader = cluster.fail_leader().await?;
             }
             _ => {}
         }
         let wanted = (cluster.members[leader].pg_port.to_string(), false);
-        wait_for(&format!("after {step}: writes go to the leader"), SETTLE, || async {
+        wait_for(&format!("after {step}: writes go to the leader"), || async {
             let found = served_by(balancer.write).await?;
             ensure!(found == wanted, "{found:?} instead of {wanted:?}");
             Ok(())
         })
         .await?;
-        wait_for(&format!("after {step}: reads go to a replica"), SETTLE, || async {
+        wait_for(&format!("after {step}: reads go to a replica"), || async {
             let (port, in_recovery) = served_by(balancer.read).await?;
             ensure!(in_recovery, "the server with port {port} is not a replica");
             Ok(())
         })
         .await?;
     }
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn grpc_reflection_and_health_service_work_with_generic_clients() -> Result<()> {
+async fn grpc_reflection_and_health_service_work_with_generic_clients(
+    cluster: &Cluster,
+) -> Result<()> {
     use howdah_rpc::control::{ExplainRequest, ReloadRequest};
     use howdah_rpc::error_reason::reason_of;
     use tonic_health::pb::HealthCheckRequest;
@@ -239,7 +252,6 @@ async fn grpc_reflection_and_health_service_work_with_generic_clients() -> Resul
     use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
     use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-    let cluster = Cluster::healthy("reflection", Options::default()).await?;
     let channel = cluster.channel(0)?;
     let list_services = ServerReflectionRequest {
         host: String::new(),
@@ -270,5 +282,5 @@ async fn grpc_reflection_and_health_service_work_with_generic_clients() -> Resul
         .err()
         .context("an unknown epoch was explained")?;
     ensure!(reason_of(&error).as_deref() == Some("NO_SUCH_EPOCH"), "{error:?}");
-    cluster.check_logs()
+    Ok(())
 }

@@ -4,21 +4,19 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::Stdio;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::LeadershipSnapshot;
-use howdah_tests::cluster::PASSWORD;
 use howdah_tests::keys::paths;
+use howdah_tests::pgbench::Pgbench;
 use howdah_tests::process::all_processes;
 use howdah_tests::rest::{self, Request};
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::{Cluster, Options, ask, wait_for};
 use nix::sys::signal::Signal;
-
-const SETTLE: Duration = Duration::from_secs(60);
 
 /// The passwords that a member currently uses, with their roles.
 fn passwords(cluster: &Cluster, index: usize) -> Result<Vec<(String, String)>> {
@@ -114,14 +112,14 @@ async fn use_secrets(cluster: &Cluster, printed: &mut Vec<String>) -> Result<()>
     printed.push(cluster.howdah(&["rotate-passwords"])?);
     let to = cluster.members[(leader + 1) % 3].name.clone();
     cluster.switchover(&to).await?;
-    let leader = cluster.settle(SETTLE).await?;
+    let leader = cluster.settle().await?;
     // Let PostgreSQL log all statements.
     for sql in ["ALTER SYSTEM SET log_statement = 'all'", "SELECT pg_reload_conf()"] {
         cluster.members[leader].psql(sql)?;
     }
     printed.push(cluster.howdah(&["rotate-passwords"])?);
     cluster.reinit(&cluster.members[(leader + 1) % 3].name.clone()).await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     for args in [
         &["list", "-e", "-o", "json"][..],
         &["history", "-o", "json"],
@@ -147,20 +145,17 @@ async fn use_secrets(cluster: &Cluster, printed: &mut Vec<String>) -> Result<()>
     Ok(())
 }
 
-#[tokio::test]
-async fn secrets_are_not_readable_by_other_users() -> Result<()> {
-    let cluster = Cluster::healthy("secrets-nowhere", Options::default()).await?;
-    let mut words: Vec<String> =
-        passwords(&cluster, 0)?.into_iter().map(|(_, word)| word).collect();
+async fn secrets_are_not_readable_by_other_users(cluster: &Cluster) -> Result<()> {
+    let mut words: Vec<String> = passwords(cluster, 0)?.into_iter().map(|(_, word)| word).collect();
     let token = cluster.howdah(&["token", "create", "x", "--role", "viewer"])?.trim().to_owned();
     let (watch, mut printed) = (ProcessWatch::start(), Vec::new());
-    use_secrets(&cluster, &mut printed).await?;
+    use_secrets(cluster, &mut printed).await?;
     // On a busy machine, the watch reads the processes less often.
     while watch.rounds.load(Ordering::Relaxed) <= 100 && !watch.thread.is_finished() {
-        use_secrets(&cluster, &mut printed).await?;
+        use_secrets(cluster, &mut printed).await?;
     }
     let seen = watch.end()?;
-    words.extend(passwords(&cluster, 0)?.into_iter().map(|(_, word)| word));
+    words.extend(passwords(cluster, 0)?.into_iter().map(|(_, word)| word));
     ensure!(words.iter().collect::<BTreeSet<_>>().len() == 4, "the passwords were not replaced");
     words.extend([token, rest::PASSWORD.to_owned()]);
     words.push(middle(&paths(&cluster.members[0].dir.join("tls")).key)?);
@@ -202,12 +197,12 @@ async fn secrets_are_not_readable_by_other_users() -> Result<()> {
     let open = found_in(&cluster.test_env.dir, &words, true, &readable)?;
     ensure!(open.is_empty(), "readable by all users: {open:#?}");
     eprintln!("{} secrets; {} command lines and environments", words.len(), seen.len());
-    cluster.check_logs()
+    Ok(())
 }
 
 #[tokio::test]
-async fn monitoring_role_has_only_the_privileges_of_pg_monitor() -> Result<()> {
-    let mut cluster = Cluster::new("secrets-monitoring", Options::default())?;
+async fn secrets_stay_secret_and_can_be_replaced() -> Result<()> {
+    let mut cluster = Cluster::new("secrets", Options::default())?;
     for member in &mut cluster.members {
         let file = member.dir.join("tls/rest.password");
         member.parameters = format!(
@@ -217,11 +212,21 @@ async fn monitoring_role_has_only_the_privileges_of_pg_monitor() -> Result<()> {
     }
     cluster.configure()?;
     cluster.start_all().await?;
+    ask!(
+        cluster,
+        monitoring_role_has_only_the_privileges_of_pg_monitor,
+        secrets_are_not_readable_by_other_users,
+        passwords_and_tokens_are_replaced_without_interrupting_clients
+    );
+    cluster.check_logs()
+}
+
+async fn monitoring_role_has_only_the_privileges_of_pg_monitor(cluster: &Cluster) -> Result<()> {
     let member = &cluster.members[cluster.leader().await?];
     let sql = "SELECT rolcanlogin AND NOT (rolsuper OR rolreplication OR rolcreaterole OR rolcreatedb OR rolbypassrls), \
                (SELECT string_agg(roleid::regrole::text, ' ') FROM pg_auth_members WHERE member = r.oid) \
                FROM pg_roles r WHERE rolname = 'watcher'";
-    wait_for("the monitoring role", SETTLE, || async {
+    wait_for("the monitoring role", || async {
         let found = member.psql(sql)?;
         ensure!(found == "t|pg_monitor", "{found}");
         Ok(())
@@ -231,7 +236,7 @@ async fn monitoring_role_has_only_the_privileges_of_pg_monitor() -> Result<()> {
         "SELECT rolpassword LIKE 'SCRAM-SHA-256$%' FROM pg_authid WHERE rolname = 'watcher'",
     )?;
     ensure!(verifier == "t", "the password of the monitoring role is not a SCRAM verifier");
-    cluster.check_logs()
+    Ok(())
 }
 
 /// The process ids of the WAL receivers of both standbys.
@@ -270,29 +275,15 @@ fn check_password(
     Ok(())
 }
 
-#[tokio::test]
-async fn passwords_and_tokens_are_replaced_without_interrupting_clients() -> Result<()> {
-    let cluster = Cluster::healthy("secrets-rotation", Options::default()).await?;
-    let leader = cluster.settle(SETTLE).await?;
-    let leadership = LeadershipSnapshot::take(&cluster).await?;
-    let receivers = walreceivers(&cluster, leader)?;
-    cluster.members[leader].psql("GRANT ALL ON SCHEMA public TO tester")?;
-    let port = cluster.members[leader].pg_port.to_string();
-    let pgbench = || {
-        let mut command = std::process::Command::new(cluster.test_env.bin_dir.join("pgbench"));
-        command.args(["-h", "127.0.0.1", "-p", &port, "-U", "tester"]);
-        command.env("PGPASSWORD", PASSWORD).current_dir("/");
-        command
-    };
-    let made = pgbench().args(["-i", "-q", "-s", "1", "postgres"]).output()?;
-    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    let run = pgbench()
-        .args(["-n", "-C", "-c", "4", "-T", "20", "postgres"])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()?;
-    let waiting = tokio::task::spawn_blocking(move || run.wait_with_output());
-    let mut known = vec![passwords(&cluster, 0)?];
+async fn passwords_and_tokens_are_replaced_without_interrupting_clients(
+    cluster: &Cluster,
+) -> Result<()> {
+    let leader = cluster.settle().await?;
+    let leadership = LeadershipSnapshot::take(cluster).await?;
+    let receivers = walreceivers(cluster, leader)?;
+    let pgbench =
+        Pgbench::start(cluster, cluster.members[leader].pg_port, &["-C", "-c", "4"]).await?;
+    let mut known = vec![passwords(cluster, 0)?];
     for round in 0..3 {
         let name = format!("robot{round}");
         cluster.howdah(&["token", "create", &name, "--role", "operator"])?;
@@ -301,12 +292,12 @@ async fn passwords_and_tokens_are_replaced_without_interrupting_clients() -> Res
         }
         let output = cluster.howdah(&["rotate-passwords"])?;
         ensure!(output.contains("were replaced"), "{output}");
-        wait_for("all members have the same new passwords", SETTLE, || async {
-            let now = passwords(&cluster, 0)?;
+        wait_for("all members have the same new passwords", || async {
+            let now = passwords(cluster, 0)?;
             ensure!(!known.contains(&now), "n1 has the old passwords");
             for index in 1..3 {
                 ensure!(
-                    passwords(&cluster, index)? == now,
+                    passwords(cluster, index)? == now,
                     "n{} has other passwords than n1",
                     index + 1
                 );
@@ -314,31 +305,28 @@ async fn passwords_and_tokens_are_replaced_without_interrupting_clients() -> Res
             Ok(())
         })
         .await?;
-        known.push(passwords(&cluster, 0)?);
+        known.push(passwords(cluster, 0)?);
         ensure!(
-            walreceivers(&cluster, leader)? == receivers,
+            walreceivers(cluster, leader)? == receivers,
             "replication to a standby was interrupted"
         );
     }
-    ensure!(!waiting.is_finished(), "pgbench ended before the last replacement");
-    let ended = waiting.await??;
-    let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
-    ensure!(ended.status.success() && !stderr.contains("error"), "pgbench: {stderr}");
-    leadership.check_unchanged(&cluster, &cluster.status().await?)?;
+    pgbench.finish().await?;
+    leadership.check_unchanged(cluster, &cluster.status().await?)?;
     // New connections use the new password, and the old one is no longer valid.
     let standby = &cluster.members[(leader + 1) % 3];
     let receiver = standby.walreceiver()?;
     standby.signal(receiver, Signal::SIGTERM)?;
-    wait_for("the standby streams again", SETTLE, || async {
+    wait_for("the standby streams again", || async {
         ensure!(standby.walreceiver()? != receiver, "the old walreceiver still runs");
         Ok(())
     })
     .await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     cluster.reinit(&standby.name).await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     let (name, old) = &known[0][0];
-    check_password(&cluster, leader, (name, old), false)?;
-    check_password(&cluster, leader, (name, &known[3][0].1), true)?;
-    cluster.check_logs()
+    check_password(cluster, leader, (name, old), false)?;
+    check_password(cluster, leader, (name, &known[3][0].1), true)?;
+    Ok(())
 }

@@ -3,70 +3,82 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::checks::{lost, start_writer, wait_for_ack_after, wait_for_acks_by};
+use howdah_tests::checks::{
+    check_nothing_lost, start_writer, wait_for_ack_after, wait_for_acks_by,
+};
 use howdah_tests::cluster::PASSWORD;
 use howdah_tests::writer::longest_gap;
-use howdah_tests::{Ack, Cluster, Member, Options, wait_for};
+use howdah_tests::{Ack, Cluster, Member, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 
-const SETTLE: Duration = Duration::from_secs(60);
-const SOON: Duration = Duration::from_secs(20);
+#[tokio::test]
+async fn in_strict_mode() -> Result<()> {
+    let mut cluster = Cluster::healthy("sync-strict", Options::synchronous("quorum", true)).await?;
+    ask!(
+        cluster,
+        failures_and_changes_of_the_leader_lose_no_acknowledged_write,
+        without_standbys_writes_wait_only_in_strict_mode,
+        unacknowledged_commit_is_hidden_until_a_standby_has_it
+    );
+    cluster.check_logs()
+}
 
-/// Starts a cluster in which commits wait for one of the two standbys. Returns the cluster and the index of its leader.
-async fn quorum(test: &str, strict: bool) -> Result<(Cluster, usize)> {
-    let cluster = Cluster::healthy(test, Options::synchronous("quorum", strict)).await?;
-    let leader = cluster.leader().await?;
-    let standbys: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-    cluster.wait_for_sync_standbys(&standbys, SOON).await?;
-    Ok((cluster, leader))
+#[tokio::test]
+async fn without_strict_mode() -> Result<()> {
+    let mut cluster = Cluster::healthy("sync", Options::default()).await?;
+    ask!(
+        cluster,
+        without_standbys_writes_wait_only_in_strict_mode,
+        primary_suspended_beyond_its_lease_loses_no_acknowledged_write
+    );
+    cluster.check_logs()
 }
 
 async fn check_writes(cluster: &Cluster, acks: &[Ack]) -> Result<()> {
     ensure!(acks.len() > 50, "only {} writes were acknowledged", acks.len());
-    let lost = lost(cluster, acks).await?;
-    ensure!(lost.is_empty(), "{} acknowledged writes are missing: {lost:?}", lost.len());
-    Ok(())
+    check_nothing_lost(cluster, acks).await
 }
 
-#[tokio::test]
-async fn failures_and_changes_of_the_leader_lose_no_acknowledged_write() -> Result<()> {
-    let (mut cluster, mut leader) = quorum("sync-leader", true).await?;
-    let writer = start_writer(&cluster, 100).await?;
+async fn failures_and_changes_of_the_leader_lose_no_acknowledged_write(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let mut leader = cluster.leader().await?;
+    let writer = start_writer(cluster, 100).await?;
 
     // A role that overrides synchronous_commit is reported as a problem.
     cluster.members[leader]
         .psql("CREATE ROLE hasty; ALTER ROLE hasty SET synchronous_commit = local")?;
-    println!("{}", cluster.wait_for_problem(leader, "commits of role hasty (local)", SOON).await?);
+    println!("{}", cluster.wait_for_problem(leader, "commits of role hasty (local)").await?);
     // A subscription is also reported, because it does not wait for standbys by default. Its publisher does not exist.
     cluster.members[leader].psql(
         "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1 port=1' PUBLICATION p WITH (connect = false); \
          ALTER SUBSCRIPTION s ENABLE",
     )?;
     let wanted = "role hasty (local), subscription s in database postgres (off)";
-    println!("{}", cluster.wait_for_problem(leader, wanted, SOON).await?);
+    println!("{}", cluster.wait_for_problem(leader, wanted).await?);
     cluster.members[leader].psql(
         "ALTER SUBSCRIPTION s DISABLE; ALTER SUBSCRIPTION s SET (slot_name = NONE); DROP SUBSCRIPTION s; \
          ALTER ROLE hasty RESET synchronous_commit",
     )?;
-    cluster.wait_for_no_problem(leader, SOON).await?;
+    cluster.wait_for_no_problem(leader).await?;
 
     // Kill all processes of the leader.
     cluster.members[leader].kill_processes();
-    let new = cluster.other_leader(leader, Duration::from_secs(30)).await?;
+    let new = cluster.other_leader(leader).await?;
     wait_for_acks_by(&writer, new, 50).await?;
     cluster.start(leader)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     cluster
-        .wait_for_sync_standbys(&(0..3).filter(|index| *index != new).collect::<Vec<_>>(), SOON)
+        .wait_for_sync_standbys(&(0..3).filter(|index| *index != new).collect::<Vec<_>>())
         .await?;
 
     // Switch over to a synchronous standby.
     let to = cluster.members[(new + 1) % 3].name.clone();
     cluster.switchover(&to).await?;
-    leader = cluster.settle(SETTLE).await?;
+    leader = cluster.settle().await?;
     ensure!(cluster.members[leader].name == to, "{to} does not lead");
     cluster
-        .wait_for_sync_standbys(&(0..3).filter(|index| *index != leader).collect::<Vec<_>>(), SOON)
+        .wait_for_sync_standbys(&(0..3).filter(|index| *index != leader).collect::<Vec<_>>())
         .await?;
 
     // Kill the leader's postmaster.
@@ -75,16 +87,17 @@ async fn failures_and_changes_of_the_leader_lose_no_acknowledged_write() -> Resu
     wait_for_ack_after(&writer, Instant::now()).await?;
     let gap = longest_gap(&writer.acks(), began - Duration::from_millis(50), Instant::now());
     println!("postmaster killed: {} ms without a write", gap.as_millis());
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     wait_for_ack_after(&writer, Instant::now()).await?;
-    check_writes(&cluster, &writer.finish().await).await?;
-    cluster.check_logs()
+    check_writes(cluster, &writer.finish().await).await?;
+    Ok(())
 }
 
-#[tokio::test]
-async fn primary_suspended_beyond_its_lease_loses_no_acknowledged_write() -> Result<()> {
-    let (cluster, leader) = quorum("sync-frozen", true).await?;
-    let writer = start_writer(&cluster, 100).await?;
+async fn primary_suspended_beyond_its_lease_loses_no_acknowledged_write(
+    cluster: &Cluster,
+) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let writer = start_writer(cluster, 100).await?;
     // Suspend agent, guard and PostgreSQL together, so that no deadline is enforced.
     let victims: Vec<i32> =
         cluster.members[leader].processes().into_iter().map(|process| process.pid).collect();
@@ -92,63 +105,56 @@ async fn primary_suspended_beyond_its_lease_loses_no_acknowledged_write() -> Res
         // A process may have ended since.
         let _ = cluster.members[leader].signal(*pid, Signal::SIGSTOP);
     }
-    let new = cluster.other_leader(leader, Duration::from_secs(30)).await?;
+    let new = cluster.other_leader(leader).await?;
     wait_for_acks_by(&writer, new, 100).await?;
-    // The new leader needed about one lease of 5 s to accept writes. Extend the suspension to about three.
+    // The suspension lasts for more than two leases.
     tokio::time::sleep(Duration::from_secs(10)).await;
     for pid in victims.iter().rev() {
         let _ = cluster.members[leader].signal(*pid, Signal::SIGCONT);
     }
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     wait_for_ack_after(&writer, Instant::now()).await?;
-    check_writes(&cluster, &writer.finish().await).await?;
-    cluster.check_logs()
+    check_writes(cluster, &writer.finish().await).await?;
+    Ok(())
 }
 
-#[tokio::test]
-async fn without_standbys_writes_wait_only_in_strict_mode() -> Result<()> {
-    for strict in [true, false] {
-        let test = if strict { "sync-strict" } else { "sync-alone" };
-        let (cluster, leader) = quorum(test, strict).await?;
-        let writer = start_writer(&cluster, 50).await?;
-        // One standby is sufficient.
-        let standbys: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-        cluster.members[standbys[0]]
-            .signal(cluster.members[standbys[0]].postmaster()?, Signal::SIGSTOP)?;
-        wait_for_ack_after(&writer, Instant::now()).await?;
-        cluster.members[standbys[0]]
-            .signal(cluster.members[standbys[0]].postmaster()?, Signal::SIGCONT)?;
-        cluster.settle(SETTLE).await?;
-        // Stop both servers. Their agents still run, so that Raft has a majority.
-        for index in &standbys {
-            let name = cluster.members[*index].name.clone();
-            cluster.fence_via(leader, &name, true).await?;
-        }
-        if strict {
-            let why = wait_for("writes to wait for standbys", SOON, || async {
-                let status = cluster.status_of(leader).await?;
-                ensure!(!status.not_writable_because.is_empty(), "the leader accepts writes");
-                Ok(status.not_writable_because)
-            })
-            .await?;
-            ensure!(why.contains("commits are waiting"), "{why}");
-        } else {
-            let text =
-                cluster.wait_for_problem(leader, "commits do not wait for a standby", SOON).await?;
-            println!("{text}");
-            wait_for_ack_after(&writer, Instant::now()).await?;
-        }
-        for index in &standbys {
-            let name = cluster.members[*index].name.clone();
-            cluster.fence_via(leader, &name, false).await?;
-        }
-        cluster.settle(SETTLE).await?;
-        cluster.wait_for_sync_standbys(&standbys, SOON).await?;
-        wait_for_ack_after(&writer, Instant::now()).await?;
-        check_writes(&cluster, &writer.finish().await).await?;
-        cluster.check_logs()?;
-        drop(cluster);
+async fn without_standbys_writes_wait_only_in_strict_mode(cluster: &Cluster) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let writer = start_writer(cluster, 50).await?;
+    // One standby is sufficient.
+    let standbys: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
+    cluster.members[standbys[0]]
+        .signal(cluster.members[standbys[0]].postmaster()?, Signal::SIGSTOP)?;
+    wait_for_ack_after(&writer, Instant::now()).await?;
+    cluster.members[standbys[0]]
+        .signal(cluster.members[standbys[0]].postmaster()?, Signal::SIGCONT)?;
+    cluster.settle().await?;
+    // Stop both servers. Their agents still run, so that Raft has a majority.
+    for index in &standbys {
+        let name = cluster.members[*index].name.clone();
+        cluster.fence_via(leader, &name, true).await?;
     }
+    if cluster.options.is_strict {
+        let why = wait_for("writes to wait for standbys", || async {
+            let status = cluster.status_of(leader).await?;
+            ensure!(!status.not_writable_because.is_empty(), "the leader accepts writes");
+            Ok(status.not_writable_because)
+        })
+        .await?;
+        ensure!(why.contains("commits are waiting"), "{why}");
+    } else {
+        let text = cluster.wait_for_problem(leader, "commits do not wait for a standby").await?;
+        println!("{text}");
+        wait_for_ack_after(&writer, Instant::now()).await?;
+    }
+    for index in &standbys {
+        let name = cluster.members[*index].name.clone();
+        cluster.fence_via(leader, &name, false).await?;
+    }
+    cluster.settle().await?;
+    cluster.wait_for_sync_standbys(&standbys).await?;
+    wait_for_ack_after(&writer, Instant::now()).await?;
+    check_writes(cluster, &writer.finish().await).await?;
     Ok(())
 }
 
@@ -156,7 +162,7 @@ async fn without_standbys_writes_wait_only_in_strict_mode() -> Result<()> {
 async fn rows_seen_by_client(member: &Member) -> Result<i64> {
     let mut config = tokio_postgres::Config::new();
     config.host(&member.host).port(member.pg_port).user("tester").password(PASSWORD);
-    config.dbname("postgres").connect_timeout(Duration::from_millis(300));
+    config.dbname("postgres").connect_timeout(Duration::from_secs(10));
     let (client, connection) = config.connect(tokio_postgres::NoTls).await?;
     let driver = tokio::spawn(connection);
     let row = client.query_one("SELECT count(*) FROM t WHERE id = -1", &[]).await;
@@ -164,15 +170,14 @@ async fn rows_seen_by_client(member: &Member) -> Result<i64> {
     Ok(row?.get(0))
 }
 
-#[tokio::test]
-async fn unacknowledged_commit_is_hidden_until_a_standby_has_it() -> Result<()> {
-    let (cluster, leader) = quorum("sync-visible", true).await?;
+async fn unacknowledged_commit_is_hidden_until_a_standby_has_it(cluster: &Cluster) -> Result<()> {
+    let leader = cluster.leader().await?;
     let standbys: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
     // If the primary crashes while both standbys are reachable, one of them becomes the leader immediately. This test
     // needs a restart of the old primary, so only one standby may be reachable.
     let unreachable = &cluster.members[standbys[0]];
     unreachable.signal(unreachable.agent()?, Signal::SIGSTOP)?;
-    cluster.wait_until_unreachable(standbys[0], leader, SOON).await?;
+    cluster.wait_until_unreachable(standbys[0], leader).await?;
     // Suspended WAL receivers receive no WAL, but keep their connections.
     let mut stopped = Vec::new();
     for index in &standbys {
@@ -184,7 +189,7 @@ async fn unacknowledged_commit_is_hidden_until_a_standby_has_it() -> Result<()> 
     }
     let member = &cluster.members[leader];
     let mut insert = member.psql_command("INSERT INTO t VALUES (-1)").spawn()?;
-    let backend = wait_for("a commit that waits for standbys", SOON, || async {
+    let backend = wait_for("a commit that waits for standbys", || async {
         let sql = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
         member.psql(sql)?.parse::<i32>().context("no commit waits")
     })
@@ -194,7 +199,7 @@ async fn unacknowledged_commit_is_hidden_until_a_standby_has_it() -> Result<()> 
     ensure!(!insert.wait()?.success(), "the insert was acknowledged");
     // The server is running again, with the row in its WAL. Clients must not see the row yet.
     let seen = std::cell::Cell::new(0);
-    let reason = wait_for("clients are blocked", SOON, || async {
+    let reason = wait_for("clients are blocked", || async {
         seen.set(seen.get() + rows_seen_by_client(member).await.unwrap_or(0));
         let recovered = member.psql("SELECT pg_is_in_recovery()")? == "f";
         let rows = member.psql("SELECT count(*) FROM t WHERE id = -1")?;
@@ -212,8 +217,8 @@ async fn unacknowledged_commit_is_hidden_until_a_standby_has_it() -> Result<()> 
         // The process may have ended since.
         let _ = cluster.members[index].signal(pid, Signal::SIGCONT);
     }
-    let leader = cluster.settle(SETTLE).await?;
+    let leader = cluster.settle().await?;
     let rows = rows_seen_by_client(&cluster.members[leader]).await?;
     ensure!(rows == 1, "a client sees {rows} rows instead of 1, although a standby has the commit");
-    cluster.check_logs()
+    Ok(())
 }

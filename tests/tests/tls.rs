@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
 use howdah_tests::keys::paths;
-use howdah_tests::{Cluster, Options, keys, skip};
+use howdah_tests::{Cluster, keys, skip};
 
 /// Performs a handshake. Returns the protocol version and the cipher suite, or `None` if it failed.
 fn handshake(
@@ -51,13 +51,14 @@ fn is_secure(suite: &str) -> bool {
         && !suite.contains("PSK")
 }
 
-#[tokio::test]
-async fn ports_accept_only_tls_1_2_and_1_3_with_secure_cipher_suites() -> Result<()> {
+/// The cluster has no token, and uses TLS for REST.
+pub(crate) async fn ports_accept_only_tls_1_2_and_1_3_with_secure_cipher_suites(
+    cluster: &Cluster,
+) -> Result<()> {
     if Command::new("openssl").arg("version").output().is_err() {
         return skip("openssl is not installed");
     }
-    let options = Options { rest: ", tls: true".into(), ..Options::default() };
-    let cluster = Cluster::healthy("suites", options).await?;
+
     let member = &cluster.members[cluster.leader().await?];
     let dir = keys::admin(&cluster.test_env.dir);
     let client = paths(&dir);
@@ -107,5 +108,5 @@ async fn ports_accept_only_tls_1_2_and_1_3_with_secure_cipher_suites() -> Result
         without_certificate.is_none(),
         "gRPC accepts a client without a certificate: {without_certificate:?}"
     );
-    cluster.check_logs()
+    Ok(())
 }

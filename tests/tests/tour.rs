@@ -1,4 +1,4 @@
-//! Runs the tour of the demo as a new user would. Its exit code shows whether the expectations for each step were
+//! Runs the tour of the demo as `make tour` does. Its exit code shows whether the expectations for each step were
 //! met: the change of leader, the longest outage, and the WAL that may be lost.
 
 use std::os::unix::process::CommandExt;
@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use howdah_tests::TestEnv;
+use howdah_tests::test_env::judges_speed;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(300);
 
@@ -17,7 +19,7 @@ fn demo_tour_succeeds() -> Result<()> {
     let test_env = TestEnv::new("tour")?;
     let (out, err) = (test_env.dir.join("out.json"), test_env.dir.join("err.log"));
     let mut child = Command::new(&test_env.howdah)
-        .args(["demo", "--tour", "-o", "json", "--dir"])
+        .args(["demo", "--tour", "--synchronous-mode", "quorum", "-o", "json", "--dir"])
         .arg(test_env.dir.join("demo"))
         .env("HOWDAH_POSTGRESQL_BIN_DIR", &test_env.bin_dir)
         .stdin(Stdio::null())
@@ -39,8 +41,18 @@ fn demo_tour_succeeds() -> Result<()> {
     };
     let (stdout, stderr) = (std::fs::read_to_string(&out)?, std::fs::read_to_string(&err)?);
     println!("{stdout}");
-    ensure!(status.success(), "{status}: {stderr}");
-    serde_json::from_str::<serde_json::Value>(&stdout).context("the output is not JSON")?;
+    let report: Value =
+        serde_json::from_str(&stdout).with_context(|| format!("{status}: {stderr}"))?;
+    let steps = report["steps"].as_array().context("the report has no steps")?;
+    let broken: Vec<&str> = steps
+        .iter()
+        .filter_map(|step| step["broken"].as_array())
+        .flatten()
+        .filter_map(Value::as_str)
+        .collect();
+    ensure!(steps.len() == 5 && status.success() == broken.is_empty(), "{status}: {stderr}");
+    let is_due_to_load = |text: &&str| text.starts_with("outage ") && !judges_speed();
+    ensure!(broken.iter().all(is_due_to_load), "{broken:?}");
     std::fs::remove_dir_all(&test_env.dir)?;
     Ok(())
 }

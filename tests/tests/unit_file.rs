@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::net::Net;
@@ -12,7 +11,6 @@ use howdah_tests::{Cluster, Options, TestEnv, skip, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-const SETTLE: Duration = Duration::from_secs(60);
 const ADDRESS: &str = "10.78.0.210";
 /// Highest permitted exposure in `systemd-analyze security`, in tenths. Version 252 reports 23; other versions
 /// check other settings.
@@ -58,7 +56,7 @@ fn systemd_accepts_the_unit_and_rates_its_exposure_as_low() -> Result<()> {
 
 /// Waits until only the leader has the virtual address.
 async fn wait_for_address(cluster: &Cluster, net: &Net) -> Result<usize> {
-    wait_for("the leader has the virtual address", Duration::from_secs(20), || async {
+    wait_for("the leader has the virtual address", || async {
         let leader = cluster.leader().await?;
         let holders = net.holders(ADDRESS)?;
         ensure!(holders == [u16::try_from(leader)? + 1], "the nodes {holders:?} have the address");
@@ -118,7 +116,7 @@ fn check_process(process: &Process, granted: &str, uid: &str) -> Result<()> {
 async fn check_privileges(machine: &SystemdMachine, test_env: &TestEnv) -> Result<()> {
     let granted = granted()?;
     let uid = test_env.user.context("the test does not run as root")?.0.to_string();
-    wait_for("all processes have the expected privileges", SETTLE, || async {
+    wait_for("all processes have the expected privileges", || async {
         let processes = machine.processes();
         for process in &processes {
             check_process(process, &granted, &uid).with_context(|| format!("{process:?}"))?;
@@ -192,9 +190,9 @@ async fn cluster_runs_with_the_shipped_unit() -> Result<()> {
 async fn check_cluster(cluster: &Cluster, net: &Net, machines: &[SystemdMachine]) -> Result<()> {
     for machine in machines {
         machine.systemctl(&["start", "howdah"])?;
-        machine.wait_for_property("ActiveState", "active", SETTLE).await?;
+        machine.wait_for_property("ActiveState", "active").await?;
     }
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     cluster.make_table().await?;
     let first = wait_for_address(cluster, net).await?;
     for machine in machines {
@@ -205,7 +203,7 @@ async fn check_cluster(cluster: &Cluster, net: &Net, machines: &[SystemdMachine]
     let second = (first + 1) % 3;
     cluster.switchover(&cluster.members[second].name).await?;
     ensure!(wait_for_address(cluster, net).await? == second, "another member leads");
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
 
     // Kill the guard while its agent is suspended. No old process may remain when systemd restarts the unit.
     let machine = &machines[second];
@@ -213,11 +211,11 @@ async fn check_cluster(cluster: &Cluster, net: &Net, machines: &[SystemdMachine]
     let agent = before.iter().find(|one| one.title.split('\0').nth(1) == Some("agent"));
     kill(Pid::from_raw(agent.context("there is no agent")?.pid), Signal::SIGSTOP)?;
     machine.systemctl(&["kill", "--kill-whom=main", "--signal=KILL", "howdah"])?;
-    machine.wait_for_property("NRestarts", "1", SETTLE).await?;
+    machine.wait_for_property("NRestarts", "1").await?;
     let mut left = machine.processes();
     left.retain(|one| before.iter().any(|it| it.pid == one.pid));
     ensure!(left.is_empty(), "these processes still run: {left:?}");
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
 
     let third = wait_for_address(cluster, net).await?;
     let machine = &machines[third];
@@ -225,9 +223,9 @@ async fn check_cluster(cluster: &Cluster, net: &Net, machines: &[SystemdMachine]
     machine.systemctl(&["stop", "howdah"])?;
     ensure!(machine.property("Result")? == "success", "the unit did not stop successfully");
     ensure!(machine.processes().is_empty(), "processes of the unit still run");
-    cluster.other_leader(third, SETTLE).await?;
+    cluster.other_leader(third).await?;
     machine.systemctl(&["start", "howdah"])?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
     for machine in machines {
         let log = machine.log();
         for text in ["panicked at", "without a control group", "cannot announce"] {

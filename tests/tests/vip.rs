@@ -6,10 +6,9 @@ use anyhow::{Result, ensure};
 use howdah_tests::cluster::PASSWORD;
 use howdah_tests::net::Net;
 use howdah_tests::proxy_clients::session;
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::{Cluster, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 
-const SETTLE: Duration = Duration::from_secs(60);
 const ADDRESS: &str = "10.78.0.200";
 /// All members have the same port for the proxy, so that clients need only the virtual address.
 const PORT: u16 = 5000;
@@ -34,36 +33,18 @@ async fn cluster(test: &str, net: &Net) -> Result<Cluster> {
 async fn wait_for_address(cluster: &Cluster, net: &Net, index: usize) -> Result<()> {
     let node = node(index)?;
     let wanted = cluster.members[index].pg_port.to_string();
-    wait_for(
-        "clients reach the primary through the virtual address",
-        Duration::from_secs(15),
-        || async {
-            let holders = net.holders(ADDRESS)?;
-            ensure!(
-                holders == [node],
-                "the nodes {holders:?} have the address, but node {node} is the primary"
-            );
-            let mut config = tokio_postgres::Config::new();
-            config.host(ADDRESS).port(PORT).user("tester").password(PASSWORD).dbname("postgres");
-            config.connect_timeout(Duration::from_secs(1));
-            let row =
-                session(&config).await?.query_one("SELECT current_setting('port')", &[]).await?;
-            let port: String = row.get(0);
-            ensure!(
-                port == wanted,
-                "clients reach the server with port {port} instead of {wanted}"
-            );
-            Ok(())
-        },
-    )
-    .await
-}
-
-/// Waits until this node no longer has the address.
-async fn wait_until_released(net: &Net, node: u16, limit: Duration) -> Result<()> {
-    wait_for("the address is removed", limit, || async {
+    wait_for("clients reach the primary through the virtual address", || async {
         let holders = net.holders(ADDRESS)?;
-        ensure!(!holders.contains(&node), "node {node} still has the address");
+        ensure!(
+            holders == [node],
+            "the nodes {holders:?} have the address, but node {node} is the primary"
+        );
+        let mut config = tokio_postgres::Config::new();
+        config.host(ADDRESS).port(PORT).user("tester").password(PASSWORD).dbname("postgres");
+        config.connect_timeout(Duration::from_secs(1));
+        let row = session(&config).await?.query_one("SELECT current_setting('port')", &[]).await?;
+        let port: String = row.get(0);
+        ensure!(port == wanted, "clients reach the server with port {port} instead of {wanted}");
         Ok(())
     })
     .await
@@ -86,12 +67,12 @@ async fn the_virtual_address_moves_with_the_primary() -> Result<()> {
     let second = (first + 1) % 3;
     cluster.switchover(&cluster.members[second].name).await?;
     wait_for_address(&cluster, &net, second).await?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
 
     // If the agent is killed, the address stays.
     let agent = cluster.members[second].agent()?;
     cluster.members[second].signal(agent, Signal::SIGKILL)?;
-    wait_for("a new agent", SETTLE, || async {
+    wait_for("a new agent", || async {
         ensure!(
             net.holders(ADDRESS)? == [node(second)?],
             "the address was removed when the agent was killed"
@@ -100,7 +81,7 @@ async fn the_virtual_address_moves_with_the_primary() -> Result<()> {
         Ok(())
     })
     .await?;
-    ensure!(cluster.settle(SETTLE).await? == second, "the leader changed");
+    ensure!(cluster.settle().await? == second, "the leader changed");
     wait_for_address(&cluster, &net, second).await?;
 
     // In maintenance mode there is no deadline. The address stays, and returns if it is removed.
@@ -115,29 +96,30 @@ async fn the_virtual_address_moves_with_the_primary() -> Result<()> {
 
     // If all processes are killed, the kernel removes the address at the end of its lifetime.
     cluster.members[second].kill_processes();
-    let third = cluster.other_leader(second, SETTLE).await?;
+    let third = cluster.other_leader(second).await?;
     wait_for_address(&cluster, &net, third).await?;
     cluster.start(second)?;
-    cluster.settle(SETTLE).await?;
+    cluster.settle().await?;
+
+    ask!(cluster with &net, suspended_node_does_not_keep_the_virtual_address);
 
     for member in &mut cluster.members {
         member.signal(member.guard()?, Signal::SIGTERM)?;
     }
     for index in 0..3 {
-        ensure!(cluster.members[index].ended(SETTLE).await? == Some(0), "the exit code is not 0");
-        wait_until_released(&net, node(index)?, Duration::ZERO).await?;
+        ensure!(cluster.members[index].ended().await? == Some(0), "the exit code is not 0");
+        ensure!(!net.holders(ADDRESS)?.contains(&node(index)?), "a stopped member has the address");
     }
     cluster.passed();
     Ok(())
 }
 
-#[tokio::test]
-async fn suspended_node_does_not_keep_the_virtual_address() -> Result<()> {
-    let Some(net) = Net::or_skip()? else { return Ok(()) };
-    let net = net.with_lan()?;
-    let cluster = cluster("vip-frozen", &net).await?;
+async fn suspended_node_does_not_keep_the_virtual_address(
+    cluster: &Cluster,
+    net: &Net,
+) -> Result<()> {
     let old = cluster.leader().await?;
-    wait_for_address(&cluster, &net, old).await?;
+    wait_for_address(cluster, net, old).await?;
     let frozen = cluster.members[old].processes();
     ensure!(
         frozen.iter().filter(|one| is_vip_process(one.pid)).count() == 1,
@@ -146,9 +128,9 @@ async fn suspended_node_does_not_keep_the_virtual_address() -> Result<()> {
     for process in &frozen {
         let _ = cluster.members[old].signal(process.pid, Signal::SIGSTOP);
     }
-    let new = cluster.other_leader(old, SETTLE).await?;
+    let new = cluster.other_leader(old).await?;
     // No process on the suspended node can remove the address. The kernel does so at the end of the address's lifetime.
-    wait_for_address(&cluster, &net, new).await?;
+    wait_for_address(cluster, net, new).await?;
     for process in frozen.iter().rev() {
         let _ = cluster.members[old].signal(process.pid, Signal::SIGCONT);
     }
@@ -161,9 +143,8 @@ async fn suspended_node_does_not_keep_the_virtual_address() -> Result<()> {
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    ensure!(cluster.settle(SETTLE).await? == new, "the leader changed back");
-    wait_for_address(&cluster, &net, new).await?;
-    cluster.passed();
+    ensure!(cluster.settle().await? == new, "the leader changed back");
+    wait_for_address(cluster, net, new).await?;
     Ok(())
 }
 
@@ -178,7 +159,7 @@ async fn manually_configured_address_is_not_changed() -> Result<()> {
     }
     let mut cluster = cluster("vip-taken", &net).await?;
     let leader = cluster.leader().await?;
-    wait_for("the member logs that the address exists", SETTLE, || async {
+    wait_for("the member logs that the address exists", || async {
         let log = cluster.members[leader].log();
         ensure!(log.contains("configured on"), "its log does not contain `configured on`");
         Ok(())

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use howdah_rpc::control::RestartRequest;
 use howdah_tests::cluster::printed;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Member, wait_for};
+use howdah_tests::{Cluster, Member, wait_up_to};
 use nix::sys::signal::Signal;
 
 use super::{Nemesis, RECOVERY_LIMIT, SHORT};
@@ -89,7 +89,7 @@ async fn change_settings(
     length: Duration,
     rng: &mut SeededRng,
 ) -> Result<()> {
-    let before = wait_for("the settings", RECOVERY_LIMIT, || async {
+    let before = wait_up_to("the settings", RECOVERY_LIMIT, || async {
         cluster.howdah(&["show-config", "-o", "json"])
     })
     .await?;
@@ -113,7 +113,7 @@ async fn change_settings(
 }
 
 async fn edit_config(cluster: &Cluster, options: &[String]) -> Result<()> {
-    wait_for("a change of the settings", RECOVERY_LIMIT, || async {
+    wait_up_to("a change of the settings", RECOVERY_LIMIT, || async {
         let mut command = cluster.howdah_command(&["edit-config", "--yes"]);
         command.args(options);
         tokio::task::spawn_blocking(move || printed(&mut command)).await?.map(drop)
@@ -148,7 +148,7 @@ async fn close_database(cluster: &Cluster, primary: &Member, length: Duration) -
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'howdah'";
     run(in_template(primary, end_sessions)).await?;
     tokio::time::sleep(length).await;
-    wait_for("the database is open again", RECOVERY_LIMIT, || async {
+    wait_up_to("the database is open again", RECOVERY_LIMIT, || async {
         let leader = &cluster.members[cluster.leader().await?];
         printed(&mut in_template(leader, "ALTER DATABASE postgres ALLOW_CONNECTIONS true"))
             .map(drop)
@@ -177,7 +177,7 @@ pub(super) async fn intervene(fault: Nemesis, member: &Member, length: Duration)
 async fn promote(member: &Member) -> Result<()> {
     let postmaster = member.postmaster()?;
     run(member.pg_ctl_command(&["promote", "--no-wait"])?).await?;
-    wait_for("Howdah ends the promoted server", RECOVERY_LIMIT, || async {
+    wait_up_to("Howdah ends the promoted server", RECOVERY_LIMIT, || async {
         ensure!(member.postmaster().ok() != Some(postmaster), "it is still running");
         Ok(())
     })

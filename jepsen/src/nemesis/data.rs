@@ -11,7 +11,7 @@ use howdah_tests::seeded_rng::SeededRng;
 use howdah_tests::{Cluster, Machine, Member, manager};
 use nix::sys::signal::Signal;
 
-use super::{Environment, Nemesis, RECOVERY_LIMIT, SHORT};
+use super::{Environment, Nemesis, SHORT};
 
 /// What a member loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +169,7 @@ const OLD_LOG: &str = "older-log";
 /// Starts the member again, and lets the copies of its files become outdated.
 async fn run_on(cluster: &mut Cluster, index: usize, length: Duration) -> Result<()> {
     cluster.start(index)?;
-    cluster.settle_quietly(RECOVERY_LIMIT).await?;
+    cluster.settle_quietly().await?;
     tokio::time::sleep(length.min(SHORT)).await;
     Ok(())
 }

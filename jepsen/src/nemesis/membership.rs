@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use howdah_tests::cluster::printed;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, wait_for};
+use howdah_tests::{Cluster, wait_up_to};
 use nix::sys::signal::Signal;
 
 use super::{Nemesis, RECOVERY_LIMIT, SHORT, data};
@@ -41,7 +41,7 @@ pub(super) async fn change(
 
 /// Repeats a command until it succeeds, as an operator would.
 async fn howdah(cluster: &Cluster, args: &[&str]) -> Result<()> {
-    wait_for(&args.join(" "), RECOVERY_LIMIT, || run(cluster, args)).await
+    wait_up_to(&args.join(" "), RECOVERY_LIMIT, || run(cluster, args)).await
 }
 
 async fn run(cluster: &Cluster, args: &[&str]) -> Result<()> {
@@ -59,7 +59,7 @@ async fn remove(
         cluster.members[index].kill_processes();
     }
     let (name, victim) = (&cluster.members[index].name, rng.below(cluster.members.len()));
-    let removal = wait_for("the removal", RECOVERY_LIMIT, || async {
+    let removal = wait_up_to("the removal", RECOVERY_LIMIT, || async {
         let result = run(cluster, &["member", "remove", name, "--yes"]).await;
         let is_member = cluster.status().await?.members.iter().any(|it| it.name == *name);
         ensure!(!is_member, "{name} is still a member: {result:?}");
@@ -75,7 +75,7 @@ async fn remove(
     };
     tokio::join!(removal, interruption).0?;
     if fault != Nemesis::RemovedWhileDown {
-        cluster.members[index].ended(RECOVERY_LIMIT).await?;
+        cluster.members[index].ended().await?;
     }
     cluster.members[index].kill_processes();
     Ok(())

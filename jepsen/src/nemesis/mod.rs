@@ -17,7 +17,7 @@ use howdah_rpc::control::RestartRequest;
 use howdah_tests::fault::suspend;
 use howdah_tests::net::Net;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Disks, Fault, Machine, wait_for};
+use howdah_tests::{Cluster, Disks, Fault, Machine, wait_up_to};
 use serde::{Deserialize, Serialize};
 
 use crate::backups;
@@ -209,12 +209,12 @@ impl System for Environment<'_> {
     }
 
     async fn wait_until_healthy(&self) -> Result<usize> {
-        self.cluster.wait_for_voters(RECOVERY_LIMIT).await?;
+        self.cluster.wait_for_voters().await?;
         if self.has_consumer {
-            self.cluster.settle_quietly(RECOVERY_LIMIT).await?;
-            howdah_tests::subscriber::wait_for_copies(self.cluster, RECOVERY_LIMIT).await?;
+            self.cluster.settle_quietly().await?;
+            howdah_tests::subscriber::wait_for_copies(self.cluster).await?;
         }
-        let leader = self.cluster.settle_quietly(RECOVERY_LIMIT).await?;
+        let leader = self.cluster.settle_quietly().await?;
         ensure!(
             self.copies.is_none_or(|before| before == self.cluster.copies()),
             "a member has copied the data without need"
@@ -461,15 +461,15 @@ impl Nemesis {
             // If Raft has just lost its leader, it can be unknown whether a command was executed.
             // Then it is repeated, as an operator would do.
             Self::Pause => {
-                wait_for("maintenance mode", COMMAND_TIMEOUT, || cluster.pause(true)).await?;
+                wait_up_to("maintenance mode", COMMAND_TIMEOUT, || cluster.pause(true)).await?;
                 tokio::time::sleep(length).await;
-                wait_for("the end of maintenance mode", COMMAND_TIMEOUT, || cluster.pause(false))
+                wait_up_to("the end of maintenance mode", COMMAND_TIMEOUT, || cluster.pause(false))
                     .await
             }
             Self::Fence => {
-                wait_for("a fence", COMMAND_TIMEOUT, || cluster.fence(name, true)).await?;
+                wait_up_to("a fence", COMMAND_TIMEOUT, || cluster.fence(name, true)).await?;
                 tokio::time::sleep(length.min(SHORT)).await;
-                wait_for("the end of the fence", COMMAND_TIMEOUT, || {
+                wait_up_to("the end of the fence", COMMAND_TIMEOUT, || {
                     cluster.fence_via(index, name, false)
                 })
                 .await
@@ -492,7 +492,7 @@ async fn candidate(cluster: &Cluster, wanted: usize) -> Result<usize> {
     if !cluster.options.dcs.contains("synchronous_mode") {
         return Ok(wanted);
     }
-    wait_for("a synchronous standby", RECOVERY_LIMIT, || async {
+    wait_up_to("a synchronous standby", RECOVERY_LIMIT, || async {
         let synchronous = cluster.sync_standbys().await?;
         let fits = synchronous.iter().find(|one| **one == wanted).or(synchronous.first());
         fits.copied().context("there is none")
@@ -503,7 +503,7 @@ async fn candidate(cluster: &Cluster, wanted: usize) -> Result<usize> {
 /// Repeats a switchover until it succeeds, because it may be rejected for a moment after a fault.
 async fn switchover(cluster: &Cluster, to: usize) -> Result<()> {
     let name = &cluster.members[to].name;
-    wait_for("a switchover", COMMAND_TIMEOUT, || async {
+    wait_up_to("a switchover", COMMAND_TIMEOUT, || async {
         let done = cluster.switchover(name).await;
         if cluster.leader().await? == to { Ok(()) } else { done }
     })

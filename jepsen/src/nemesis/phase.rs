@@ -7,7 +7,7 @@ use howdah_tests::seeded_rng::SeededRng;
 use howdah_tests::{Cluster, Fault};
 use nix::sys::signal::Signal;
 
-use super::{Environment, RECOVERY_LIMIT};
+use super::Environment;
 
 /// Limit for the result of an interrupted operation.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -20,7 +20,7 @@ pub(super) async fn fail_new_leader(
     rng: &mut SeededRng,
 ) -> Result<()> {
     environment.cluster.members[leader].kill_processes();
-    let new = environment.cluster.other_leader(leader, RECOVERY_LIMIT).await?;
+    let new = environment.cluster.other_leader(leader).await?;
     let fault = [Fault::Agent, Fault::Guard, Fault::Postmaster, Fault::Backend][rng.below(4)];
     fault.inject(environment.cluster, environment.net, new, Duration::ZERO, rng).await?;
     environment.cluster.start(leader)

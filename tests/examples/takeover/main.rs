@@ -16,7 +16,7 @@ use howdah_tests::patroni::{Node, Patroni, SUPERUSER_PASSWORD};
 use howdah_tests::process::KillOnDrop;
 use howdah_tests::subscriber::{self, Subscriber};
 use howdah_tests::writer::{Writer, longest_gap};
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::{Cluster, Options, wait_up_to};
 use nix::sys::signal::Signal;
 use tokio::task::JoinHandle;
 
@@ -47,14 +47,14 @@ async fn take_over(cluster: &mut Cluster, patroni: &mut Patroni) -> Result<()> {
         cluster.start(index)?;
     }
     for member in &cluster.members {
-        wait_for("Howdah waits", LIMIT, || async {
+        wait_up_to("Howdah waits", LIMIT, || async {
             ensure!(member.log().contains("waiting to take over"));
             Ok(())
         })
         .await?;
     }
     cluster.use_authority(&cluster.members[0].data.with_extension("tls"))?;
-    wait_for("the Raft group", LIMIT, || async {
+    wait_up_to("the Raft group", LIMIT, || async {
         ensure!(cluster.status().await?.members.len() == 3);
         Ok(())
     })
@@ -63,7 +63,7 @@ async fn take_over(cluster: &mut Cluster, patroni: &mut Patroni) -> Result<()> {
         let mut stop = cluster.test_env.postgres_command("pg_ctl");
         printed(stop.args(["stop", "--mode=fast", "-D"]).arg(&cluster.members[index].data))?;
     }
-    cluster.settle(LIMIT).await.map(drop)
+    cluster.settle().await.map(drop)
 }
 
 async fn hand_back(cluster: &mut Cluster, patroni: &mut Patroni) -> Result<()> {
@@ -81,7 +81,7 @@ async fn hand_back(cluster: &mut Cluster, patroni: &mut Patroni) -> Result<()> {
     for nth in [1, 2, 0] {
         let member = &mut cluster.members[(leader + nth) % 3];
         member.signal(member.guard()?, Signal::SIGTERM)?;
-        member.ended(LIMIT).await?;
+        member.ended().await?;
     }
     fs::remove_file(cluster.members[leader].data.join("standby.signal"))?;
     patroni.start_patroni(leader).await
@@ -130,7 +130,7 @@ async fn measured<T>(
 }
 
 async fn all_have_slot(patroni: &Patroni) -> Result<()> {
-    wait_for("all servers have the slot", LIMIT, || async {
+    wait_up_to("all servers have the slot", LIMIT, || async {
         for node in &patroni.nodes {
             ensure!(site::facts(node)?.contains_key("slot cdc"), "{} does not", node.name);
         }
@@ -156,7 +156,7 @@ async fn copies_advance_again(patroni: &Patroni) -> Result<()> {
     let has_passed = format!(
         "SELECT confirmed_flush_lsn > '{end}' FROM pg_replication_slots WHERE slot_name = 'cdc'"
     );
-    wait_for("the copies of the slot advance", LIMIT, || async {
+    wait_up_to("the copies of the slot advance", LIMIT, || async {
         primary.psql("CHECKPOINT")?;
         for node in &patroni.nodes {
             ensure!(node.psql(&has_passed)? == "t", "not on {}", node.name);
@@ -174,7 +174,7 @@ fn main() -> Result<()> {
 }
 
 async fn run(net: &Net) -> Result<()> {
-    let mut cluster = Cluster::in_network("takeover", Options::default(), net)?;
+    let mut cluster = Cluster::in_network("takeover", Options::asynchronous(), net)?;
     cluster.members.iter_mut().for_each(|it| it.control_port = 7432);
     let mut patroni = Patroni::new(&cluster, "off")?;
     site::configure(&cluster, &patroni)?;
@@ -201,18 +201,18 @@ async fn run(net: &Net) -> Result<()> {
     (0..3).try_for_each(|index| import(&cluster, index))?;
     measured("takeover", &writer, take_over(&mut cluster, &mut patroni)).await?;
     ensure!(cluster.copies() == 0, "data was copied");
-    subscriber::wait_for_copies(&cluster, LIMIT).await?;
+    subscriber::wait_for_copies(&cluster).await?;
     patroni.nodes.iter().zip(&before).try_for_each(|(node, before)| site::compare(node, before))?;
     site::check_patroni(&patroni.nodes[1], &patroni.nodes[0])?;
     println!("check_patroni reports OK");
     cluster.howdah(&["edit-config", "--yes", "-p", "work_mem=null"])?;
-    wait_for("a removed parameter has its default", LIMIT, || async {
+    wait_up_to("a removed parameter has its default", LIMIT, || async {
         ensure!(patroni.nodes[0].psql("SHOW work_mem")? == "4MB");
         Ok(())
     })
     .await?;
     measured("switchover with Howdah", &writer, cluster.switchover("n3")).await?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     measured("return to Patroni", &writer, hand_back(&mut cluster, &mut patroni)).await?;
 
     pgbench.abort();
@@ -226,7 +226,7 @@ async fn run(net: &Net) -> Result<()> {
     let lost = acks.iter().filter(|ack| !rows.contains(ack.id.to_string().as_str())).count();
     println!("{lost} of {} acknowledged writes are lost", acks.len());
     ensure!(lost == 0);
-    let received = subscriber.has_rows_of(|sql| patroni.nodes[2].psql(sql), LIMIT).await?;
+    let received = subscriber.has_rows_of(|sql| patroni.nodes[2].psql(sql)).await?;
     println!("the subscriber has all {received} rows");
     copies_advance_again(&patroni).await?;
     drop(subscriber);

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 pub use self::node::{Node, SUPERUSER_PASSWORD};
 use crate::cluster::{Cluster, printed};
-use crate::test_env::wait_for;
+use crate::test_env::wait_up_to;
 
 /// With a ttl of 30 s, a failover alone can take 40 s.
 pub const RECOVERY_LIMIT: Duration = Duration::from_secs(180);
@@ -64,8 +64,10 @@ impl Patroni {
     pub async fn start_patroni(&mut self, first: usize) -> Result<()> {
         self.nodes[first].start_patroni()?;
         let primary = &self.nodes[first];
-        wait_for("Patroni's primary", RECOVERY_LIMIT, || primary.request("GET", "/primary", None))
-            .await?;
+        wait_up_to("Patroni's primary", RECOVERY_LIMIT, || {
+            primary.request("GET", "/primary", None)
+        })
+        .await?;
         for index in (0..self.nodes.len()).filter(|index| *index != first) {
             self.nodes[index].start_patroni()?;
         }
@@ -97,7 +99,7 @@ impl Patroni {
     /// Waits until the leader accepts writes, all others stream, and there is a synchronous standby if there should be
     /// one. Returns the index of the leader.
     pub async fn wait_until_healthy(&self) -> Result<usize> {
-        wait_for("a healthy Patroni cluster", RECOVERY_LIMIT, || async {
+        wait_up_to("a healthy Patroni cluster", RECOVERY_LIMIT, || async {
             let members = self.members().await?;
             let leaders: Vec<&Reported> =
                 members.iter().filter(|one| one.role == "leader").collect();

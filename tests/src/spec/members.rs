@@ -1,14 +1,10 @@
 //! The steps that configure, start and stop members.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
 use super::Run;
 use crate::{Options, wait_for};
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Additions {
@@ -25,6 +21,9 @@ impl Run {
         match words[..] {
             ["settings:", ref rest @ ..] => {
                 self.cluster.options.dcs = format!(", {}", rest.join(" "))
+            }
+            ["synchronous", "mode:", mode] => {
+                self.cluster.options.synchronous_mode = Some(mode.to_owned())
             }
             [name, "has", section @ ("tags:" | "postgresql:" | "bootstrap:"), ref rest @ ..] => {
                 self.add(self.cluster.index(name)?, section, &rest.join(" "))?;
@@ -49,7 +48,7 @@ impl Run {
                 let index = self.cluster.index(name)?;
                 let member = &mut self.cluster.members[index];
                 member.signal(member.guard()?, Signal::SIGTERM)?;
-                ensure!(member.ended(LIMIT).await? == Some(0), "the exit code is not 0");
+                ensure!(member.ended().await? == Some(0), "the exit code is not 0");
             }
             [name, "has", "ended"] => {
                 let index = self.cluster.index(name)?;
@@ -96,7 +95,7 @@ impl Run {
             self.cluster.start(*index)?;
         }
         for (index, name) in indexes.into_iter().zip(names) {
-            wait_for(&format!("{name} admits clients"), LIMIT, || async {
+            wait_for(&format!("{name} admits clients"), || async {
                 let status = self.cluster.status_of(index).await?;
                 let own = status.members.iter().find(|it| it.name == *name);
                 ensure!(own.is_some_and(|it| it.open_for_clients), "{}", status.reason);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use crate::cluster::printed;
-use crate::test_env::pause_after;
+use crate::test_env::{PATIENCE, check_speed, pause_after};
 use crate::{Cluster, Options};
 
 /// The members are called `n1` to `n5`.
@@ -31,10 +31,10 @@ pub fn dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("specs")
 }
 
-/// Runs the scenarios of a file on one cluster.
+/// Runs the scenarios of a file on one cluster. As in Patroni, replication is asynchronous unless the file changes this.
 pub async fn run(name: &str) -> Result<()> {
     let text = std::fs::read_to_string(dir().join(format!("{name}.spec")))?;
-    let cluster = Cluster::new(name, Options { members: MEMBERS, ..Options::default() })?;
+    let cluster = Cluster::new(name, Options { members: MEMBERS, ..Options::asynchronous() })?;
     let mut run = Run { cluster, founders: Vec::new(), additions: BTreeMap::new(), line: 0 };
     let began = Instant::now();
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {
@@ -49,7 +49,7 @@ pub async fn run(name: &str) -> Result<()> {
 }
 
 impl Run {
-    /// `within N s: STEP` must succeed once, and `for N s: STEP` each time.
+    /// `within N s: STEP` must succeed once, and `for N s: STEP` each time. The first N is a limit for [`check_speed`].
     async fn timed(&mut self, line: &str) -> Result<()> {
         let prefix = line.split_once(" s: ").and_then(|(prefix, step)| {
             let (word, seconds) = prefix.split_once(' ')?;
@@ -59,9 +59,15 @@ impl Run {
             return self.step(line).await;
         };
         let (began, limit) = (Instant::now(), Duration::from_secs(seconds));
+        let is_within = word == "within";
         loop {
             let result = self.step(step).await;
-            if result.is_ok() == (word == "within") || began.elapsed() >= limit {
+            if is_within && result.is_ok() {
+                return check_speed(step, began.elapsed(), limit);
+            }
+            if result.is_ok() == is_within
+                || began.elapsed() >= if is_within { PATIENCE } else { limit }
+            {
                 return result;
             }
             tokio::time::sleep(pause_after(began.elapsed())).await;
@@ -94,7 +100,7 @@ impl Run {
             line = line.replace(&format!("<{name} replication>"), &replication);
         }
         if line.contains("<soon>") {
-            let time = printed(Command::new("date").args(["-u", "-d", "4 seconds", "+%FT%TZ"]))?;
+            let time = printed(Command::new("date").args(["-u", "-d", "8 seconds", "+%FT%TZ"]))?;
             line = line.replace("<soon>", &time);
         }
         Ok(line)

@@ -8,14 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_tests::backups::{self, Hold, PGBACKREST};
 use howdah_tests::cluster::printed;
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::{Cluster, Options, check_speed, wait_for};
 use nix::sys::signal::Signal;
 
 use super::{
-    LIMIT, ROWS, SEGMENTS, cluster_with, files, insert, insert_in_segments, options, restore, sql,
-    start,
+    ROWS, SEGMENTS, cluster_with, files, insert, insert_in_segments, options, restore, sql, start,
 };
-use crate::ordinary::{refusal, superuser_gets, switch_over};
+use crate::ordinary::{refusal, superuser_gets};
 
 /// Lets all servers remove the WAL that they do not keep for the archive.
 async fn checkpoints(cluster: &Cluster) -> Result<()> {
@@ -27,7 +26,7 @@ async fn checkpoints(cluster: &Cluster) -> Result<()> {
 }
 
 async fn all_archived(cluster: &Cluster) -> Result<()> {
-    wait_for("the archive is complete", LIMIT, || async {
+    wait_for("the archive is complete", || async {
         cluster.howdah(&["restore", "--latest", "--dry-run"])
     })
     .await
@@ -36,8 +35,7 @@ async fn all_archived(cluster: &Cluster) -> Result<()> {
 
 #[tokio::test]
 async fn the_next_leader_archives_what_a_failed_one_has_left() -> Result<()> {
-    let dcs =
-        ", synchronous_mode: quorum, postgresql: { parameters: { wal_keep_size: 0 } }".to_owned();
+    let dcs = ", postgresql: { parameters: { wal_keep_size: 0 } }".to_owned();
     let mut cluster = Cluster::new("left", Options { dcs, ..options(3) })?;
     start(&mut cluster, &[]).await?;
     let hold = Hold::new(&cluster, "archive-push")?;
@@ -45,7 +43,7 @@ async fn the_next_leader_archives_what_a_failed_one_has_left() -> Result<()> {
     checkpoints(&cluster).await?;
     let old = cluster.leader().await?;
     cluster.members[old].kill_processes();
-    let new = cluster.other_leader(old, LIMIT).await?;
+    let new = cluster.other_leader(old).await?;
     // A member that was copied recently lacks such segments, so a standby must archive them.
     let waiting = files(&cluster.members[new].data.join("pg_wal"), "*/00000001*.ready")?;
     let second =
@@ -85,9 +83,9 @@ async fn a_rewind_fetches_the_wal_since_the_last_common_checkpoint() -> Result<(
     if file.exists() {
         fs::remove_file(file)?;
     }
-    cluster.other_leader(old, LIMIT).await?;
+    cluster.other_leader(old).await?;
     cluster.start(old)?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     ensure!(
         cluster.members[old].log().contains("rewinding the data") && cluster.copies() == copies
     );
@@ -100,9 +98,9 @@ async fn a_switchover_does_not_wait_for_a_hanging_archive() -> Result<()> {
     let hold = Hold::new(&cluster, "archive-push")?;
     for id in 1..=2 {
         insert_in_segments(&cluster, id..=id).await?;
-        let (leader, began) = (cluster.settle(LIMIT).await?, Instant::now());
-        switch_over(&cluster, 1 - leader).await?;
-        ensure!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
+        let (leader, began) = (cluster.settle().await?, Instant::now());
+        cluster.make_leader(1 - leader).await?;
+        check_speed("the switchover", began.elapsed(), Duration::from_secs(8))?;
     }
     // If the archiver did not give up, the agent would kill it after half a second.
     let logs = files(&cluster.test_env.dir, "*/log/*")?;
@@ -123,8 +121,8 @@ async fn a_segment_that_no_member_has_is_a_gap_after_which_a_backup_follows() ->
     insert_in_segments(&cluster, 2..=3).await?;
     fs::remove_file(cluster.members[0].data.join("pg_wal").join(name))?;
     drop(hold);
-    cluster.wait_for_problem(0, "the archive lacks WAL", LIMIT).await?;
-    cluster.wait_for_no_problem(0, LIMIT).await?;
+    cluster.wait_for_problem(0, "the archive lacks WAL").await?;
+    cluster.wait_for_no_problem(0).await?;
     restore(&cluster, &["--latest"], "1 2 3").await?;
     cluster.check_logs()
 }
@@ -140,10 +138,10 @@ async fn a_segment_of_another_writer_is_reported_and_a_missing_one_stops_a_resto
     let foreign = last.with_file_name(format!("{next}-{}.zst", "0".repeat(40)));
     fs::copy(last, &foreign)?;
     insert_in_segments(&cluster, 3..=3).await?;
-    cluster.wait_for_problem(0, "another server writes to this archive", LIMIT).await?;
+    cluster.wait_for_problem(0, "another server writes to this archive").await?;
     ensure!(fs::read(last)? == fs::read(&foreign)?);
     fs::remove_file(foreign)?;
-    cluster.wait_for_no_problem(0, LIMIT).await?;
+    cluster.wait_for_no_problem(0).await?;
 
     let of_row_3 = files(&backups::directory(&cluster), &format!("*/{next}-*"))?;
     fs::remove_file(of_row_3.first().context("the segment is not archived")?)?;
@@ -158,7 +156,7 @@ async fn without_howdah_a_recovery_to_the_latest_timeline_passes_unused_numbers(
     let cluster = cluster_with("numbers", 1, &[]).await?;
     // A restore that fails has reserved a number.
     refusal(&cluster, &["restore", "--yes", "--to-name", "unknown"])?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     insert(&cluster, 1).await?;
     ensure!(cluster.status().await?.timeline == 3);
     all_archived(&cluster).await?;
@@ -195,7 +193,7 @@ async fn without_howdah_a_recovery_to_the_latest_timeline_passes_unused_numbers(
     let _server = howdah_tests::process::KillOnDrop(
         env.postgres_command("postgres").arg("-D").arg(&data).spawn()?,
     );
-    wait_for("the recovery", LIMIT, || async {
+    wait_for("the recovery", || async {
         let rows = printed(&mut env.psql_command(
             &env.dir,
             port,

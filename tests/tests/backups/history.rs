@@ -7,11 +7,11 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::backups;
 use howdah_tests::checks::{lost, start_writer, wait_for_ack_after, wait_for_acks};
 use howdah_tests::seeded_rng::{SeededRng, number};
-use howdah_tests::{Cluster, Options};
+use howdah_tests::{Cluster, Options, check_speed};
 use nix::sys::signal::Signal;
 
-use super::{LIMIT, options, sql, start};
-use crate::ordinary::switch_over;
+use super::{options, sql, start};
+use crate::ordinary::superuser_gets;
 
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -23,22 +23,22 @@ async fn ids(cluster: &Cluster, query: &str) -> Result<Vec<i64>> {
 async fn write_through_faults(cluster: &mut Cluster, count: u64) -> Result<Vec<(i64, String)>> {
     let writer = start_writer(cluster, 100).await?;
     for nth in 0..count {
-        let leader = cluster.settle(LIMIT).await?;
+        let leader = cluster.settle().await?;
         match nth % 3 {
-            0 => drop(cluster.fail_leader(LIMIT).await?),
-            1 => switch_over(cluster, (leader + 1) % 3).await?,
+            0 => drop(cluster.fail_leader().await?),
+            1 => cluster.make_leader((leader + 1) % 3).await?,
             _ => cluster.members[leader]
                 .signal(cluster.members[leader].postmaster()?, Signal::SIGKILL)?,
         }
         wait_for_ack_after(&writer, Instant::now()).await?;
         wait_for_acks(&writer, writer.acks().len() + 100).await?;
         if nth == count / 2 {
-            cluster.settle(LIMIT).await?;
+            cluster.settle().await?;
             cluster.howdah(&["backup", "run"])?;
         }
     }
     let acks = writer.finish().await;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     ensure!(lost(cluster, &acks).await?.is_empty());
     let rows = sql(cluster, "SELECT id, pg_xact_commit_timestamp(xmin) FROM t ORDER BY 2").await?;
     rows.lines()
@@ -54,8 +54,9 @@ async fn write_through_faults(cluster: &mut Cluster, count: u64) -> Result<Vec<(
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_to_random_moments_contain_exactly_the_earlier_commits() -> Result<()> {
     let (faults, seed) = (number("FAULTS").unwrap_or(3), number("SEED").unwrap_or(1));
-    let dcs = ", synchronous_mode: quorum, synchronous_mode_strict: true, postgresql: { parameters: { track_commit_timestamp: on } }";
-    let mut cluster = Cluster::new("moments", Options { dcs: dcs.to_owned(), ..options(3) })?;
+    let dcs = ", postgresql: { parameters: { track_commit_timestamp: on } }";
+    let mut cluster =
+        Cluster::new("moments", Options { dcs: dcs.to_owned(), is_strict: true, ..options(3) })?;
     start(&mut cluster, &[]).await?;
     let (rows, mut rng) = (write_through_faults(&mut cluster, faults).await?, SeededRng(seed));
     for _ in 0..number("RESTORES").unwrap_or(2) {
@@ -70,7 +71,7 @@ async fn restores_to_random_moments_contain_exactly_the_earlier_commits() -> Res
             found.symmetric_difference(&expected).take(20).collect::<Vec<_>>()
         );
         eprintln!("{} of {} rows after {:?}", found.len(), rows.len(), began.elapsed());
-        cluster.settle(LIMIT).await?;
+        cluster.settle().await?;
     }
     cluster.check_logs()
 }
@@ -81,12 +82,18 @@ async fn after_the_loss_of_all_machines_a_new_cluster_has_all_but_the_last_secon
     let mut old = Cluster::new("lost", options(3))?;
     let timeout = format!("archive_timeout: {}s", ARCHIVE_TIMEOUT.as_secs());
     start(&mut old, &[&timeout, "target: primary", "encryption: AES256"]).await?;
-    old.wait_for_problem(old.leader().await?, "howdah backup key", LIMIT).await?;
+    old.wait_for_problem(old.leader().await?, "howdah backup key").await?;
     let key = old.howdah(&["backup", "key"])?;
-    old.wait_for_no_problem(old.leader().await?, LIMIT).await?;
+    old.wait_for_no_problem(old.leader().await?).await?;
     let writer = start_writer(&old, 100).await?;
-    old.fail_leader(LIMIT).await?;
-    wait_for_ack_after(&writer, Instant::now() + ARCHIVE_TIMEOUT).await?;
+    old.fail_leader().await?;
+    wait_for_ack_after(&writer, Instant::now()).await?;
+    // Nothing but `archive_timeout` ends the segment with these writes.
+    let (archived, leader) = (writer.acks(), &old.members[old.leader().await?]);
+    let segment = leader.psql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
+    let is_archived = format!("SELECT last_archived_wal >= '{segment}' FROM pg_stat_archiver");
+    superuser_gets(leader, &is_archived, "t").await?;
+    wait_for_ack_after(&writer, Instant::now() + ARCHIVE_TIMEOUT / 2).await?;
     let end = Instant::now();
     old.members.iter_mut().for_each(howdah_tests::Member::kill_processes);
     let acks = writer.finish().await;
@@ -106,11 +113,15 @@ async fn after_the_loss_of_all_machines_a_new_cluster_has_all_but_the_last_secon
         &[&destination, "encryption: AES256", &key_file, "bootstrap: { time: latest }"],
     )?;
     (0..2).try_for_each(|index| new.start(index))?;
-    let leader = new.settle(LIMIT).await?;
+    let leader = new.settle().await?;
     let missing = lost(&new, &acks).await?;
     let first = acks.iter().find(|ack| missing.contains(&ack.id)).map_or(end, |ack| ack.acked);
-    eprintln!("the last {:?} are missing", end - first);
-    ensure!(end - first <= ARCHIVE_TIMEOUT, "{} writes are missing", missing.len());
+    ensure!(archived.iter().all(|ack| !missing.contains(&ack.id)), "archived writes are missing");
+    check_speed(
+        "the period whose writes are missing",
+        end.saturating_duration_since(first),
+        ARCHIVE_TIMEOUT,
+    )?;
     let paths = sql(&new, "SELECT pg_is_in_recovery(), current_setting('hba_file')").await?;
     ensure!(paths.starts_with(&format!("f|{}", new.members[leader].dir.display())), "{paths}");
     backups::backed_up(&new).await?;

@@ -10,7 +10,6 @@ mod tasks;
 mod worst_day;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::Result;
 use howdah_tests::backups::{self, backed_up};
@@ -19,17 +18,10 @@ use howdah_tests::{Cluster, Options};
 
 use crate::ordinary::superuser_gets;
 
-const LIMIT: Duration = Duration::from_secs(60);
-
 /// Small segments make the tests faster.
 fn options(members: u16) -> Options {
     let extra = "  initdb: [data-checksums, { wal-segsize: 1 }]\n".to_owned();
-    Options {
-        members,
-        ttl: 3,
-        extra,
-        ..Options::synchronous(if members > 1 { "quorum" } else { "off" }, false)
-    }
+    Options { members, extra, ..Options::default() }
 }
 
 /// Starts a cluster with these lines in `backup`, and waits for its first backup.
@@ -71,7 +63,7 @@ const ROWS: &str = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM t";
 /// Restores the cluster, and checks the rows on all members.
 async fn restore(cluster: &Cluster, target: &[&str], rows: &str) -> Result<()> {
     cluster.howdah(&[&["restore", "--yes"], target].concat())?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     for member in &cluster.members {
         superuser_gets(member, ROWS, rows).await?;
     }

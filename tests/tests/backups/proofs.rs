@@ -8,8 +8,7 @@ use howdah_tests::backups::{self, Hold};
 use howdah_tests::{Cluster, wait_for};
 
 use super::{
-    LIMIT, ROWS, cluster_with, files, insert, insert_in_segments, query_private_server, restore,
-    sql,
+    ROWS, cluster_with, files, insert, insert_in_segments, query_private_server, restore, sql,
 };
 use crate::ordinary::refusal;
 
@@ -29,7 +28,7 @@ async fn damaged_pages_and_deleted_backups_are_reported_and_not_restored() -> Re
     fs::OpenOptions::new().write(true).open(file)?.write_all_at(b"damaged", 4000)?;
     let text = refusal(&cluster, &["backup", "run"])?;
     ensure!(text.contains("invalid checksums in") && text.contains("at page 0"), "{text}");
-    cluster.wait_for_problem(0, "pages with an invalid checksum on n1", LIMIT).await?;
+    cluster.wait_for_problem(0, "pages with an invalid checksum on n1").await?;
     ensure!(newest(&cluster, "flaw")? == "contains damaged pages");
     ensure!(refusal(&cluster, &["backup", "verify"])?.contains("damaged pages"));
     restore(&cluster, &["--latest"], "1").await?;
@@ -40,9 +39,7 @@ async fn damaged_pages_and_deleted_backups_are_reported_and_not_restored() -> Re
         files(&store, &format!("*/{label}/backup.manifest"))?.pop().context("no manifest")?;
     fs::remove_dir_all(manifest.parent().context("no directory")?)?;
     ensure!(refusal(&cluster, &["backup", "verify"])?.contains(&label));
-    cluster
-        .wait_for_problem(0, &format!("the files of the backup {label} are not in"), LIMIT)
-        .await?;
+    cluster.wait_for_problem(0, &format!("the files of the backup {label} are not in")).await?;
     let plan = cluster.howdah(&["restore", "--latest", "--dry-run"])?;
     ensure!(!plan.contains(&label), "{plan}");
     cluster.check_logs()
@@ -61,7 +58,7 @@ async fn a_store_at_another_address_gets_the_waiting_wal_in_parallel() -> Result
         cluster.options.extra.replace(&*old.to_string_lossy(), &new.to_string_lossy());
     cluster.configure()?;
     cluster.start(0)?;
-    wait_for("several segments at a time", LIMIT, || async {
+    wait_for("several segments at a time", || async {
         let processes = cluster.members[0].processes();
         let pushes = processes.iter().filter_map(|it| it.title.split_once("\0archive-push\0"));
         let files: std::collections::BTreeSet<&str> = pushes.map(|(_, file)| file).collect();
@@ -75,7 +72,7 @@ async fn a_store_at_another_address_gets_the_waiting_wal_in_parallel() -> Result
     ensure!(list["tasks"].as_array().is_some_and(|it| it.len() == 1), "{list:#}");
 
     cluster.howdah(&["edit-config", "--yes", "-s", "backup.schedule=* * * * * *"])?;
-    wait_for("a backup on the new schedule", LIMIT, || async {
+    wait_for("a backup on the new schedule", || async {
         ensure!(backups::list(&cluster)?["tasks"][1]["scheduled"].is_string());
         Ok(())
     })

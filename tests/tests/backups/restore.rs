@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use howdah_tests::backups::{self, Hold, backed_up};
 use howdah_tests::wait_for;
 
-use super::{LIMIT, ROWS, cluster_with, files, insert, restore, sql};
+use super::{ROWS, cluster_with, files, insert, restore, sql};
 use crate::ordinary::{refusal, superuser_gets};
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn an_idle_cluster_is_restored_to_a_recent_time_a_name_and_a_position() ->
         let refused = refusal(&cluster, &[&["restore", "--yes"], args].concat())?;
         ensure!(refused.contains(text), "{args:?}: {refused}");
     }
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     let first =
         backups::list(&cluster)?["backups"][0]["label"].as_str().unwrap_or_default().to_owned();
     restore(&cluster, &["--at", &now], "1 2").await?;
@@ -73,29 +73,27 @@ async fn a_restore_survives_its_agent_and_can_be_cancelled_when_its_member_is_lo
     let time = insert(&cluster, 1).await?;
     insert(&cluster, 2).await?;
     for (is_lost, rows) in [(true, "1 2"), (false, "1")] {
-        let (leader, hold) = (cluster.settle(LIMIT).await?, Hold::new(&cluster, "restore")?);
+        let (leader, hold) = (cluster.settle().await?, Hold::new(&cluster, "restore")?);
         let mut command = cluster.howdah_command(&["restore", "--yes", "--at", &time]).spawn()?;
         let runner = &cluster.members[leader];
-        wait_for("the restore", LIMIT, || async {
+        wait_for("the restore", || async {
             ensure!(runner.processes().iter().any(|it| it.title.contains("\0restore\0--set")));
             Ok(())
         })
         .await?;
         if is_lost {
             cluster.members[leader].kill_processes();
-            cluster.wait_for_problem((leader + 1) % 3, "howdah restore --cancel", LIMIT).await?;
-            wait_for("the cancellation", LIMIT, || async {
-                cluster.howdah(&["restore", "--cancel"])
-            })
-            .await?;
-            cluster.other_leader(leader, LIMIT).await?;
+            cluster.wait_for_problem((leader + 1) % 3, "howdah restore --cancel").await?;
+            wait_for("the cancellation", || async { cluster.howdah(&["restore", "--cancel"]) })
+                .await?;
+            cluster.other_leader(leader).await?;
             cluster.start(leader)?;
         } else {
             runner.signal(runner.agent()?, nix::sys::signal::Signal::SIGKILL)?;
         }
         drop(hold);
         ensure!(command.wait()?.success() != is_lost);
-        cluster.settle(LIMIT).await?;
+        cluster.settle().await?;
         for member in &cluster.members {
             superuser_gets(member, ROWS, rows).await?;
         }

@@ -7,7 +7,7 @@ use howdah_tests::backups;
 use howdah_tests::cluster::printed;
 use howdah_tests::{Cluster, wait_for};
 
-use super::{LIMIT, files, insert, options, restore, sql, start};
+use super::{files, insert, options, restore, sql, start};
 use crate::ordinary::refusal;
 
 /// The lines of the example that follows this heading, without those that name the store.
@@ -71,7 +71,7 @@ impl Calendar {
     async fn night(&self, day: i64) -> Result<String> {
         let before = backups::list(&self.cluster)?["tasks"].as_array().map_or(0, Vec::len);
         self.set_clock(day, 2)?;
-        wait_for("the scheduled backup", LIMIT, || async {
+        wait_for("the scheduled backup", || async {
             let list = backups::list(&self.cluster)?;
             let task = &list["tasks"][before];
             ensure!(
@@ -160,7 +160,7 @@ async fn an_archive_in_a_directory_is_tested_weekly_and_restored_to_a_time() -> 
     let time = insert(cluster, 1).await?;
     sql(cluster, "DELETE FROM t").await?;
     calendar.set_clock(0, 5)?;
-    wait_for("the drill", LIMIT, || async {
+    wait_for("the drill", || async {
         let list = backups::list(cluster)?;
         ensure!(list["backups"][1]["drill_ms"].is_u64(), "{list:#}");
         Ok(())

@@ -11,7 +11,7 @@ use howdah_tests::{Cluster, Options};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{LIMIT, SEGMENTS, files, insert, insert_in_segments, options, restore, sql, start};
+use super::{SEGMENTS, files, insert, insert_in_segments, options, restore, sql, start};
 use crate::ordinary::refusal;
 
 const NOT_ARCHIVING: &str = "WAL cannot be archived";
@@ -30,16 +30,16 @@ async fn damage(cluster: &Cluster, store: &Path, pattern: &str) -> Result<()> {
     )?;
     let text = refusal(cluster, &["backup", "verify"])?;
     ensure!(text.contains("damaged or missing files"), "{text}");
-    cluster.wait_for_problem(cluster.leader().await?, "howdah backup verify", LIMIT).await?;
+    cluster.wait_for_problem(cluster.leader().await?, "howdah backup verify").await?;
     refusal(cluster, &["restore", "--yes", "--latest"])?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     ensure!(sql(cluster, super::ROWS).await? == rows);
     Ok(fs::write(file, intact)?)
 }
 
 /// Rows 1 to 3 exist.
 async fn use_all_commands(cluster: &Cluster, store: &Path) -> Result<()> {
-    cluster.wait_for_no_problem(cluster.leader().await?, LIMIT).await?;
+    cluster.wait_for_no_problem(cluster.leader().await?).await?;
     for args in [&["run"][..], &["verify"], &["expire"]] {
         cluster.howdah(&[&["backup"], args].concat())?;
     }
@@ -69,7 +69,7 @@ async fn an_s3_server_that_hangs_fails_or_returns_damaged_objects_loses_nothing(
     let leader = cluster.leader().await?;
     kill(Pid::from_raw(s3.server.0.id().try_into()?), Signal::SIGSTOP)?;
     insert_in_segments(&cluster, 1..=2).await?;
-    cluster.wait_for_problem(leader, NOT_ARCHIVING, LIMIT).await?;
+    cluster.wait_for_problem(leader, NOT_ARCHIVING).await?;
     drop(s3);
     insert(&cluster, 3).await?;
     let text = refusal(&cluster, &["backup", "list"])?;
@@ -89,21 +89,20 @@ async fn a_directory_that_is_full_unreadable_or_damaged_loses_nothing() -> Resul
     start(&mut cluster, &[]).await?;
     fs::set_permissions(&store, fs::Permissions::from_mode(0o000))?;
     insert_in_segments(&cluster, 1..=2).await?;
-    cluster.wait_for_problem(0, "Permission denied", LIMIT).await?;
+    cluster.wait_for_problem(0, "Permission denied").await?;
     fs::set_permissions(&store, fs::Permissions::from_mode(0o700))?;
-    cluster.wait_for_no_problem(0, LIMIT).await?;
+    cluster.wait_for_no_problem(0).await?;
     volume.iter().try_for_each(Volume::fill)?;
     // The segment must not fit in the last blocks.
     sql(&cluster, "CREATE TABLE noise AS SELECT md5(n::text) FROM generate_series(1, 10000) n")
         .await?;
     insert_in_segments(&cluster, 3..=3).await?;
     if let Some(volume) = &volume {
-        cluster.wait_for_problem(0, "No space left", LIMIT).await?;
+        cluster.wait_for_problem(0, "No space left").await?;
         ensure!(refusal(&cluster, &["backup", "run"])?.contains("No space left"));
-        cluster.wait_for_problem(0, "the last incremental backup failed", LIMIT).await?;
+        cluster.wait_for_problem(0, "the last incremental backup failed").await?;
         volume.free()?;
-        howdah_tests::wait_for("a backup", LIMIT, || async { cluster.howdah(&["backup", "run"]) })
-            .await?;
+        howdah_tests::wait_for("a backup", || async { cluster.howdah(&["backup", "run"]) }).await?;
     }
     use_all_commands(&cluster, &store).await?;
     cluster.check_logs()

@@ -7,15 +7,15 @@ use howdah_tests::{Cluster, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::{LIMIT, ROWS, cluster_with, insert_in_segments, sql};
-use crate::ordinary::{refusal, superuser_gets, switch_over};
+use super::{ROWS, cluster_with, insert_in_segments, sql};
+use crate::ordinary::{refusal, superuser_gets};
 
 fn tasks(cluster: &Cluster) -> Result<Vec<Value>> {
     backups::list(cluster)?["tasks"].as_array().cloned().context("no tasks")
 }
 
 async fn ended(pid: i32) -> Result<()> {
-    wait_for("the end of the process", LIMIT, || async {
+    wait_for("the end of the process", || async {
         (!alive(pid)).then_some(()).context("it is running")
     })
     .await
@@ -27,7 +27,7 @@ async fn a_scheduled_backup_is_repeated_after_a_failover_and_no_process_outlives
     let mut cluster = cluster_with("slots", 3, &["schedule: '*/10 * * * * *'"]).await?;
     let hold = Hold::new(&cluster, "backup")?;
     // A backup that has begun earlier can end.
-    let (runner, pid) = wait_for("a backup that hangs", LIMIT, || async {
+    let (runner, pid) = wait_for("a backup that hangs", || async {
         let (runner, pid) = backup_process(&cluster).await?;
         ensure!(
             cluster.members[runner]
@@ -43,7 +43,7 @@ async fn a_scheduled_backup_is_repeated_after_a_failover_and_no_process_outlives
     ended(pid).await?;
 
     let (_, pid) = backup_process(&cluster).await?;
-    cluster.fail_leader(LIMIT).await?;
+    cluster.fail_leader().await?;
     ended(pid).await?;
     drop(hold);
     backed_up(&cluster).await?;
@@ -68,7 +68,7 @@ async fn a_member_is_built_from_a_backup_and_the_archive_on_another_member() -> 
     let member = &cluster.members[usize::from(cluster.leader().await? == 0)];
     let copies = member.copies();
     cluster.reinit(&member.name).await?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     superuser_gets(member, ROWS, "1 2 3").await?;
     ensure!(member.log().contains("restoring a backup instead") && member.copies() == copies);
     let drilled = cluster.howdah(&["backup", "drill", "--member", &member.name])?;
@@ -76,7 +76,7 @@ async fn a_member_is_built_from_a_backup_and_the_archive_on_another_member() -> 
 
     // With the store on the leader, no standby can take a backup. The settings of its role must not end one.
     if cluster.leader().await? != 2 {
-        switch_over(&cluster, 2).await?;
+        cluster.make_leader(2).await?;
     }
     ensure!(refusal(&cluster, &["backup", "run", "--member", "n1"])?.contains("omit --member"));
     sql(&cluster, "ALTER ROLE postgres SET idle_session_timeout = 50").await?;

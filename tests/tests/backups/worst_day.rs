@@ -8,14 +8,14 @@ use howdah_tests::seeded_rng::{SeededRng, number};
 use howdah_tests::{Cluster, wait_for};
 
 use super::{
-    LIMIT, ROWS, cluster_with, files, insert, insert_in_segments, location, query_private_server,
-    restore, sql,
+    ROWS, cluster_with, files, insert, insert_in_segments, location, query_private_server, restore,
+    sql,
 };
 
 async fn set_parameter(cluster: &Cluster, assignment: &str) -> Result<()> {
     cluster.howdah(&["edit-config", "--yes", "-p", assignment])?;
     let (name, value) = assignment.split_once('=').unwrap_or_default();
-    wait_for("the new value", LIMIT, || async {
+    wait_for("the new value", || async {
         // It is refused until the change is pending.
         let _ = cluster.howdah(&["restart", "--pending", "--yes"]);
         ensure!(sql(cluster, &format!("SHOW {name}")).await? == value);
@@ -50,14 +50,12 @@ async fn a_restore_needs_no_data_no_particular_database_and_no_room_for_its_wal(
     let data = cluster.members[0].data.clone();
     fs::remove_dir_all(&data)?;
     cluster.start(0)?;
-    wait_for("the agent", LIMIT, || async {
-        cluster.howdah(&["restore", "--dry-run", "--latest"])
-    })
-    .await?;
+    wait_for("the agent", || async { cluster.howdah(&["restore", "--dry-run", "--latest"]) })
+        .await?;
 
     let mut command = cluster.howdah_command(&["restore", "--yes", "--at", &time]).spawn()?;
     let (wal, mut most) = (data.with_extension("new").join("pg_wal"), 0);
-    let status = wait_for("the restore", LIMIT, || {
+    let status = wait_for("the restore", || {
         most = most.max(files(&wal, "*/0000????????????????????").map_or(0, |it| it.len()));
         std::future::ready(
             command

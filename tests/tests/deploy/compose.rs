@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::ProxyClients;
 use howdah_tests::proxy_clients::{check_rows, longest_gaps, session};
+use howdah_tests::{ProxyClients, check_speed};
 use tokio_postgres::Config;
 
 use super::docker::Docker;
@@ -14,8 +14,6 @@ const ISOLATE: &str = r#"sed -i -e "s/127.0.0.1:/$HOST:/; s/172.20.0.0.16/10.79.
     -e "s/^    hostname: \(.*\)/&\n    container_name: $P-\1/; s/^  restart:/  dns: 127.0.0.1\n&/" compose.yaml"#;
 /// A stop may interrupt writes for this much longer than a switchover.
 const MARGIN: Duration = Duration::from_secs(1);
-/// Other tests can delay one of the two, so the comparison may be repeated.
-const ROUNDS: usize = 4;
 
 struct Deployment {
     docker: Docker,
@@ -65,27 +63,19 @@ impl Deployment {
 
     async fn failover_test(&self, member: &str) -> Result<()> {
         let clients = self.clients();
-        for round in 1.. {
-            let switchover = self
-                .interruption(&clients, &format!("docker exec $P-{member} howdah switchover --yes"))
-                .await?;
-            self.until_all_stream(member).await?;
-            let leader = self.leader(member)?;
-            let stop = self.interruption(&clients, &format!("docker stop $P-{leader}")).await?;
-            println!(
-                "without writes: switchover {:.2} s, docker stop {:.2} s",
-                switchover.as_secs_f64(),
-                stop.as_secs_f64()
-            );
-            self.docker
-                .run(&format!("[ $(docker wait $P-{leader}) = 0 ]; docker start $P-{leader}"))?;
-            self.until_all_stream(member).await?;
-            self.docker.expect(&format!("docker exec $P-{member} howdah history -o json | jq -r '.[-1] | .kind + \" \" + .from'"), &format!("switchover {leader}"))?;
-            if stop <= switchover + MARGIN {
-                break;
-            }
-            ensure!(round < ROUNDS, "a stop interrupts writes much longer than a switchover");
-        }
+
+        let switchover = self
+            .interruption(&clients, &format!("docker exec $P-{member} howdah switchover --yes"))
+            .await?;
+        self.until_all_stream(member).await?;
+        let leader = self.leader(member)?;
+        let stop = self.interruption(&clients, &format!("docker stop $P-{leader}")).await?;
+        check_speed("without writes during `docker stop`", stop, switchover + MARGIN)?;
+        self.docker
+            .run(&format!("[ $(docker wait $P-{leader}) = 0 ]; docker start $P-{leader}"))?;
+        self.until_all_stream(member).await?;
+        self.docker.expect(&format!("docker exec $P-{member} howdah history -o json | jq -r '.[-1] | .kind + \" \" + .from'"), &format!("switchover {leader}"))?;
+
         let attempts = clients.finish().await;
         self.docker.run("compose down; compose up -d")?;
         self.docker.healthy(4).await?;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use howdah_tests::cluster::printed;
-use howdah_tests::{TestEnv, skip, wait_for};
+use howdah_tests::{TestEnv, skip, wait_up_to};
 
 const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const SETTLE: Duration = Duration::from_secs(180);
@@ -57,7 +57,7 @@ impl Shell {
     }
 
     async fn eventually(&self, line: &str, part: &str) -> Result<()> {
-        wait_for(line, SETTLE, || async {
+        wait_up_to(line, SETTLE, || async {
             let result = self.expect(line, part);
             // Each attempt starts several programs.
             if result.is_err() {

@@ -10,7 +10,7 @@ use howdah_tests::test_env::wait_for;
 use howdah_tests::{Cluster, Member, Options, backups};
 use serde_json::{Value, json};
 
-use super::{LIMIT, curl, get, in_repository};
+use super::{curl, get, in_repository};
 
 /// promtool objects to the unit in this name, which is released.
 const RELEASED_NAME: &str = "howdah_fence_margin_ms";
@@ -69,7 +69,7 @@ impl Prometheus {
             ensure!(answer["data"]["result"][0].is_object(), "{answer}");
             Ok(())
         };
-        wait_for(query, LIMIT, ask).await
+        wait_for(query, ask).await
     }
 
     async fn fires(&self, alert: &str) -> Result<()> {

@@ -9,15 +9,12 @@ mod writes;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::cluster::printed;
 use howdah_tests::test_env::wait_for;
 use howdah_tests::{Cluster, Member, rest};
 use serde_json::Value;
-
-const LIMIT: Duration = Duration::from_secs(90);
 
 fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
@@ -56,5 +53,5 @@ async fn until_shown(wanted: &str, read: impl Fn() -> Result<String>) -> Result<
         ensure!(text.contains(wanted), "{text}");
         Ok(text)
     };
-    wait_for(wanted, LIMIT, found).await
+    wait_for(wanted, found).await
 }

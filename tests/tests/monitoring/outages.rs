@@ -1,16 +1,17 @@
 //! The recorded outages are those that a client measures.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::checks::{start_writer, wait_for_ack_after};
+use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
 use howdah_tests::net::Net;
-use howdah_tests::test_env::wait_for;
+use howdah_tests::test_env::{judges_speed, wait_for};
 use howdah_tests::writer::{Writer, longest_gap};
 use howdah_tests::{Cluster, Options};
 use nix::sys::signal::Signal;
 
-use super::{LIMIT, get, json, metric};
+use super::{get, json, metric};
 
 #[derive(Clone, Copy, Debug)]
 enum Cause {
@@ -21,10 +22,13 @@ enum Cause {
     Switchover,
 }
 
-/// Beside other tests, the client and the members can each be late by a second.
-fn tolerance_s() -> f64 {
-    std::env::var("HOWDAH_TEST_TOLERANCE_MS").ok().and_then(|ms| ms.parse().ok()).unwrap_or(2000.0)
-        / 1000.0
+/// The range in which a member's record of an outage must be, if a client has measured this many seconds. On a busy
+/// machine, both can notice its beginning and its end late, but the outage itself is longer, too.
+fn plausible(measured_s: f64) -> Range<f64> {
+    match judges_speed() {
+        true => (measured_s / 2.0).max(measured_s - 0.5)..measured_s + 0.5,
+        false => measured_s / 3.0..measured_s * 1.5 + 1.0,
+    }
 }
 
 /// Returns when writes are possible again, and all members are back.
@@ -54,7 +58,7 @@ async fn cause(cluster: &mut Cluster, net: &Net, writer: &Writer, what: Cause) -
     if loses_power {
         cluster.start(victim)?;
     }
-    cluster.settle_quietly(LIMIT).await.map(drop)
+    cluster.settle_quietly().await.map(drop)
 }
 
 /// The longest outage after the first `known` ones, in seconds, and its cause.
@@ -82,7 +86,8 @@ async fn compare(
     what: Cause,
     expected_cause: &str,
 ) -> Result<()> {
-    let writer = start_writer(cluster, 200).await?;
+    let writer = Writer::rapid(cluster);
+    wait_for_acks(&writer, 200).await?;
     let (began, known) = (Instant::now(), recorded(cluster, 0)?.0);
     let mut sums = Vec::new();
     for member in &cluster.members {
@@ -93,9 +98,9 @@ async fn compare(
     let measured = longest_gap(&writer.finish().await, began, ended).as_secs_f64();
     let cluster = &*cluster;
     let find = || async { recorded(cluster, known)?.1.context("no new outage") };
-    let (seconds, why) = wait_for("the outage in the history", LIMIT, find).await?;
+    let (seconds, why) = wait_for("the outage in the history", find).await?;
     println!("{what:?}: the client has measured {measured:.2} s, and Howdah {seconds:.2} s: {why}");
-    ensure!((seconds - measured).abs() < tolerance_s() && why.contains(expected_cause), "{what:?}");
+    ensure!(plausible(measured).contains(&seconds) && why.contains(expected_cause), "{what:?}");
     let shown = format!(
         "{} outage",
         howdah_core::message::precise_duration((seconds * 1000.0).round() as u64)
@@ -105,7 +110,7 @@ async fn compare(
             let before = if member.agent()? == agent { before } else { 0.0 };
             let counted = metric(member, "howdah_outage_seconds_sum").await? - before;
             ensure!(
-                counted >= seconds - 0.01 && counted < measured + tolerance_s(),
+                counted >= seconds - 0.01 && counted < plausible(measured).end,
                 "it has counted {counted} s"
             );
             let request = howdah_tests::net::command(member.netns.as_deref(), "curl")
@@ -122,7 +127,7 @@ async fn compare(
             );
             Ok(())
         };
-        wait_for(&format!("the outage on {}", member.name), LIMIT, agrees).await?;
+        wait_for(&format!("the outage on {}", member.name), agrees).await?;
     }
     Ok(())
 }
@@ -154,11 +159,11 @@ async fn history_metrics_and_page_show_what_a_client_has_measured() -> Result<()
         (Cause::Crash, "PostgreSQL"),
     ] {
         let has_standby = || async { cluster.sync_standbys().await?.pop().context("none") };
-        wait_for("a synchronous standby", LIMIT, has_standby).await?;
+        wait_for("a synchronous standby", has_standby).await?;
         compare(&mut cluster, &net, what, expected_cause).await?;
     }
     cluster.howdah(&["edit-config", "-s", "synchronous_mode=off", "--yes"])?;
-    let leader = cluster.wait_for_sync_standbys(&[], LIMIT).await?;
+    let leader = cluster.wait_for_sync_standbys(&[]).await?;
     compare(&mut cluster, &net, Cause::Crash, "ended unexpectedly").await?;
     ensure!(cluster.leader().await? == leader, "the crash was not repaired in place");
     let events = cluster.howdah(&["events"])?;

@@ -7,9 +7,10 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::process::KillOnDrop;
 use howdah_tests::test_env::TestEnv;
 use howdah_tests::{Cluster, Options};
+use nix::sys::signal::Signal;
 
 use super::browser::Browser;
-use super::{LIMIT, curl, in_repository, json, until_shown};
+use super::{curl, in_repository, json, until_shown};
 
 const TAG: &str = "<img src=x onerror=alert(1)>";
 
@@ -124,10 +125,7 @@ fn start_proxy(cluster: &Cluster) -> Result<(KillOnDrop, String)> {
 
 #[tokio::test]
 async fn page_follows_a_failover_and_only_operators_act() -> Result<()> {
-    let options = Options {
-        extra: format!("tags: {{ note: '{TAG}' }}\n"),
-        ..Options::synchronous("quorum", false)
-    };
+    let options = Options { extra: format!("tags: {{ note: '{TAG}' }}\n"), ..Options::default() };
     let mut cluster = Cluster::healthy("page", options).await?;
     let browser = Browser::start(&cluster.test_env).await?;
     let (_proxy, proxy_page) = start_proxy(&cluster)?;
@@ -142,16 +140,19 @@ async fn page_follows_a_failover_and_only_operators_act() -> Result<()> {
     browser.shows("#members", TAG).await?;
     browser.click("#epoch-1 summary")?;
     browser.run("window.states = new Set(); setInterval(() => states.add(document.querySelector('main').dataset.state), 50)")?;
+    // If the leader's processes ended at once, the election would begin before the page shows a late leader.
+    cluster.members[old].signal(cluster.members[old].agent()?, Signal::SIGSTOP)?;
+    until_shown("leader_not_responding", || Ok(browser.run("return [...states]")?.to_string()))
+        .await?;
     cluster.members[old].kill_processes();
     browser.shows("#events", &format!("Failover from {old_name}")).await?;
     browser.shows("#headline", "Accepting writes").await?;
-    let seen = browser
-        .run("return [[...states].join(), document.querySelector('#epoch-1 details').open]")?;
-    ensure!(seen[0].to_string().contains("leader_not_responding") && seen[1] == true, "{seen}");
+    let is_open = browser.run("return document.querySelector('#epoch-1 details').open")?;
+    ensure!(is_open == true, "an update of the page has closed the details");
     browser.check("the page after a failover")?;
     until_shown(&format!("Failover from {old_name}"), || curl(&proxy_page, &[])).await?;
     cluster.start(old)?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     until_shown("Quorum Standby", || {
         Ok(json(&cluster, &["list"])?["members"][old]["role"].to_string())
     })

@@ -9,7 +9,7 @@ use howdah_tests::{Cluster, Options, rest};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use super::{LIMIT, json, until_shown};
+use super::{json, until_shown};
 
 const HOOK: &str = "/hooks/secret-of-the-webhook";
 
@@ -123,7 +123,7 @@ async fn drills_are_measured_notified_and_reported() -> Result<()> {
         (TcpListener::bind("127.0.0.1:0").await?, Arc::<Mutex<String>>::default());
     let extra = format!("notifications: {{ url: 'http://{}{HOOK}' }}\n", listener.local_addr()?);
     tokio::spawn(receive(listener, accepted.clone()));
-    let mut cluster = Cluster::new("drills", Options { extra, ..Options::default() })?;
+    let mut cluster = Cluster::new("drills", Options { extra, ..Options::asynchronous() })?;
     cluster.members[1].parameters =
         "    archive_command: 'upload -p hunter2'\n  callbacks: { on_start: /bin/false }\n"
             .to_owned();
@@ -162,7 +162,7 @@ async fn drills_are_measured_notified_and_reported() -> Result<()> {
             "{drill}"
         );
     }
-    let leader = &cluster.members[cluster.settle(LIMIT).await?];
+    let leader = &cluster.members[cluster.settle().await?];
     ensure!(cluster.howdah(&["history"])?.contains("the failover drill from"));
     ensure!(cluster.howdah(&["events"])?.contains("n2 ran the script on_start: /bin/false failed"));
     ensure!(leader.psql("ALTER ROLE missing\nPASSWORD 'hunter2'").is_err());

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use howdah_tests::cluster::printed;
 use howdah_tests::{Cluster, Options};
 
-use super::{LIMIT, json, metric, until_shown};
+use super::{json, metric, until_shown};
 
 /// PostgreSQL assigns no transaction ID of this age.
 const STOP_AGE: u64 = (1 << 31) - 1 - 3_000_000;
@@ -26,14 +26,14 @@ async fn read_only_default_is_an_outage_that_prevents_no_switchover() -> Result<
     refuses_writes(&cluster, "default_transaction_read_only").await?;
     // The setting applies only to this server.
     cluster.howdah(&["switchover", "--yes"])?;
-    let leader = &cluster.members[cluster.settle(LIMIT).await?];
+    let leader = &cluster.members[cluster.settle().await?];
     leader.psql("ALTER ROLE ALL SET default_transaction_read_only = on")?;
     refuses_writes(&cluster, "default_transaction_read_only").await?;
     leader.psql("ALTER DATABASE template1 SET default_transaction_read_only = off")?;
     until_shown("Accepting writes", || cluster.howdah(&["list"])).await?;
     leader.psql("ALTER ROLE ALL RESET default_transaction_read_only")?;
     until_shown("refused writes", || cluster.howdah(&["history"])).await?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     cluster.check_logs()
 }
 
@@ -75,7 +75,7 @@ async fn wraparound_is_announced_with_its_cause_and_ends_writability() -> Result
     std::fs::write(&statuses, vec![0; 256 << 10])?;
     std::os::unix::fs::chown(statuses, uid, gid)?;
     cluster.start(0)?;
-    let problem = cluster.wait_for_problem(0, "more transaction IDs", LIMIT).await?;
+    let problem = cluster.wait_for_problem(0, "more transaction IDs").await?;
     ensure!(problem.contains("drop the replication slot forgotten"), "{problem}");
     cluster.leader().await?;
     let burn =

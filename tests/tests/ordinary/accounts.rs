@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use howdah_tests::{Cluster, Member, Options, wait_for};
 
-use super::{LIMIT, client_gets, switch_over};
+use super::client_gets;
 
 /// Runs SQL as the role `tester`, which is a superuser here.
 fn administer(member: &Member, sql: &str) -> Result<()> {
@@ -12,7 +12,7 @@ fn administer(member: &Member, sql: &str) -> Result<()> {
 
 /// Like `Cluster::settle`, which needs the role and the database `postgres`.
 async fn two_standbys_stream(cluster: &Cluster) -> Result<usize> {
-    wait_for("two standbys stream", LIMIT, || async {
+    wait_for("two standbys stream", || async {
         let (leader, status) = (cluster.leader().await?, cluster.status().await?);
         let count = status.members.iter().filter(|member| member.state == "streaming").count();
         let senders = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
@@ -42,12 +42,12 @@ async fn dropped_database_and_changed_roles_do_not_prevent_a_failover() -> Resul
     administer(primary, "DROP DATABASE postgres WITH (FORCE)")?;
     // The agent's sessions in template1 do not prevent this.
     administer(primary, "CREATE DATABASE other")?;
-    switch_over(&cluster, (first + 1) % 3).await?;
+    wait_for("a switchover", || cluster.switchover(&cluster.members[(first + 1) % 3].name)).await?;
     let second = two_standbys_stream(&cluster).await?;
 
     // The agent has no session left now, and gets one through another database.
     let leader = &cluster.members[second];
-    wait_for("a spare database is recorded", LIMIT, || async {
+    wait_for("a spare database is recorded", || async {
         Ok(std::fs::metadata(leader.data.join("howdah_database"))?)
     })
     .await?;
@@ -56,12 +56,12 @@ async fn dropped_database_and_changed_roles_do_not_prevent_a_failover() -> Resul
     client_gets(leader, "app", is_open, "t").await?;
 
     administer(&cluster.members[second], "ALTER ROLE postgres NOLOGIN")?;
-    cluster.wait_for_problem(second, "cannot log in as the superuser", LIMIT).await?;
-    let third = cluster.fail_leader(LIMIT).await?;
+    cluster.wait_for_problem(second, "cannot log in as the superuser").await?;
+    let third = cluster.fail_leader().await?;
     two_standbys_stream(&cluster).await?;
     administer(&cluster.members[third], "ALTER ROLE postgres LOGIN")?;
     for index in 0..3 {
-        cluster.wait_for_no_problem(index, LIMIT).await?;
+        cluster.wait_for_no_problem(index).await?;
     }
     ensure!(cluster.copies() == copies, "data was copied");
     cluster.check_logs()

@@ -13,16 +13,12 @@ mod standbys;
 mod storage;
 mod takeover;
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 use howdah_tests::{Cluster, Member, wait_for};
 
-const LIMIT: Duration = Duration::from_secs(60);
-
 /// Waits until a client gets this result.
 async fn client_gets(member: &Member, database: &str, sql: &str, expected: &str) -> Result<()> {
-    wait_for(&format!("{}: {sql}", member.name), LIMIT, || async {
+    wait_for(&format!("{}: {sql}", member.name), || async {
         let result = member.psql_as_client(database, sql)?;
         ensure!(result == expected, "the result is {result}");
         Ok(())
@@ -32,7 +28,7 @@ async fn client_gets(member: &Member, database: &str, sql: &str, expected: &str)
 
 /// Waits until the superuser gets this result.
 pub(crate) async fn superuser_gets(member: &Member, sql: &str, expected: &str) -> Result<()> {
-    wait_for(&format!("{}: {sql}", member.name), LIMIT, || async {
+    wait_for(&format!("{}: {sql}", member.name), || async {
         let result = member.psql(sql)?;
         ensure!(result == expected, "the result is {result}");
         Ok(())
@@ -56,7 +52,7 @@ async fn all_admit_clients(cluster: &Cluster) -> Result<()> {
 
 /// Waits until `howdah events` shows this text.
 pub(crate) async fn event(cluster: &Cluster, text: &str) -> Result<()> {
-    wait_for(&format!("the event `{text}`"), LIMIT, || async {
+    wait_for(&format!("the event `{text}`"), || async {
         let events = cluster.howdah(&["events"])?;
         ensure!(events.contains(text), "{events}");
         Ok(())
@@ -70,13 +66,4 @@ pub(crate) fn refusal(cluster: &Cluster, args: &[&str]) -> Result<String> {
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     ensure!(!output.status.success(), "{args:?} succeeded: {text}");
     Ok(text)
-}
-
-/// Repeats a switchover until it succeeds, because the candidate may not be ready yet.
-pub(crate) async fn switch_over(cluster: &Cluster, to: usize) -> Result<()> {
-    wait_for("a switchover", LIMIT, || async {
-        let result = cluster.switchover(&cluster.members[to].name).await;
-        if cluster.leader().await? == to { Ok(()) } else { result }
-    })
-    .await
 }

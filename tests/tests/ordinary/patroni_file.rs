@@ -10,7 +10,7 @@ use howdah_tests::cluster::printed;
 use howdah_tests::rest::{self, Request};
 use howdah_tests::{Cluster, Member, Options, keys, wait_for};
 
-use super::{LIMIT, superuser_gets, switch_over};
+use super::superuser_gets;
 
 const FILE: &str = include_str!("patroni.yml");
 /// Records each call. `pre_promote` fails while the file `veto` exists.
@@ -44,7 +44,7 @@ fn configure(cluster: &Cluster, member: &Member) -> Result<()> {
 }
 
 pub(super) async fn was_called(member: &Member, expected: &str) -> Result<()> {
-    wait_for(&format!("{} runs {expected}", member.name), LIMIT, || async {
+    wait_for(&format!("{} runs {expected}", member.name), || async {
         let calls = fs::read_to_string(member.dir.join("calls"))?;
         ensure!(calls.lines().any(|line| line == expected), "{calls}");
         Ok(())
@@ -103,10 +103,9 @@ async fn a_file_for_patroni_needs_only_a_raft_section() -> Result<()> {
         cluster.start(index)?;
     }
     let derived = cluster.members[0].data.with_extension("tls");
-    wait_for("the certificates", LIMIT, || async { Ok(fs::metadata(derived.join("tls.crt"))?) })
-        .await?;
+    wait_for("the certificates", || async { Ok(fs::metadata(derived.join("tls.crt"))?) }).await?;
     cluster.use_authority(&derived)?;
-    let leader = cluster.settle(LIMIT).await?;
+    let leader = cluster.settle().await?;
     let [old, new, vetoed] = [0, 1, 2].map(|nth| &cluster.members[(leader + nth) % 3]);
     was_called(old, "on_start primary test").await?;
     was_called(new, "on_start replica test").await?;
@@ -116,11 +115,11 @@ async fn a_file_for_patroni_needs_only_a_raft_section() -> Result<()> {
     check_rest(&cluster, vetoed).await?;
     was_called(vetoed, "on_reload replica test").await?;
 
-    switch_over(&cluster, (leader + 1) % 3).await?;
+    cluster.make_leader((leader + 1) % 3).await?;
     was_called(old, "before_stop").await?;
     was_called(old, "on_role_change replica test").await?;
     was_called(new, "on_role_change primary test").await?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
 
     fs::write(vetoed.dir.join("veto"), "")?;
     ensure!(
@@ -128,6 +127,6 @@ async fn a_file_for_patroni_needs_only_a_raft_section() -> Result<()> {
         "pre_promote has not prevented the promotion"
     );
     was_called(vetoed, "pre_promote").await?;
-    ensure!(cluster.settle(LIMIT).await? != (leader + 2) % 3);
+    ensure!(cluster.settle().await? != (leader + 2) % 3);
     cluster.check_logs()
 }

@@ -9,7 +9,7 @@ use howdah_tests::seeded_rng::{SeededRng, number};
 use howdah_tests::{Cluster, Member, Options, wait_for};
 use nix::sys::signal::Signal;
 
-use super::{LIMIT, all_admit_clients, superuser_gets, switch_over};
+use super::{all_admit_clients, superuser_gets};
 
 const BATCH: usize = 10;
 /// For each parameter: its name, whether a role or a database can set it, and some values. Numbers stay near their
@@ -161,7 +161,7 @@ impl Administrator {
             );
             match member.psql(&sql)? {
                 found if found == "altered" => {
-                    drop(cluster.wait_for_problem(index, "ALTER SYSTEM overrides", LIMIT).await?)
+                    drop(cluster.wait_for_problem(index, "ALTER SYSTEM overrides").await?)
                 }
                 // A standby needs the primary's limit, which ALTER SYSTEM may have raised while this member was stopped.
                 found
@@ -194,7 +194,7 @@ impl Administrator {
 
 async fn stop(member: &mut Member) -> Result<()> {
     member.signal(member.guard()?, Signal::SIGTERM)?;
-    member.ended(LIMIT).await.map(drop)
+    member.ended().await.map(drop)
 }
 
 #[tokio::test]
@@ -225,20 +225,20 @@ async fn random_settings_prevent_no_switchover_and_no_failover() -> Result<()> {
         ensure!(changes.len() == BATCH, "too many changes were refused");
         administrator.configure(&mut cluster)?;
         cluster.start(absent)?;
-        cluster.settle(LIMIT).await?;
-        switch_over(&cluster, (leader + 1) % 3).await?;
-        cluster.settle(LIMIT).await?;
+        cluster.settle().await?;
+        cluster.make_leader((leader + 1) % 3).await?;
+        cluster.settle().await?;
         all_admit_clients(&cluster).await?;
-        cluster.fail_leader(LIMIT).await?;
-        leader = cluster.settle(LIMIT).await?;
+        cluster.fail_leader().await?;
+        leader = cluster.settle().await?;
         all_admit_clients(&cluster).await?;
         ensure!(cluster.copies() == copies, "data was copied");
     }
     // The leader is first, because a standby cannot lower a limit before its primary.
     for index in [0, 1, 2].map(|nth| (leader + nth) % 3) {
         let restart = ["restart", "--yes", &cluster.members[index].name];
-        wait_for("a restart", LIMIT, || async { cluster.howdah(&restart) }).await?;
-        cluster.settle(LIMIT).await?;
+        wait_for("a restart", || async { cluster.howdah(&restart) }).await?;
+        cluster.settle().await?;
     }
     for index in 0..3 {
         administrator.check_in_force(&cluster, index).await?;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use howdah_tests::{Cluster, Options, wait_for};
 
-use super::{LIMIT, all_admit_clients, refusal, switch_over};
+use super::{all_admit_clients, refusal};
 
 const WITH_ERRORS: &str = "    work_mem: 7MB
     TimeZone: Mars/Olympus
@@ -37,17 +37,17 @@ async fn refused_lines_and_parameters_are_left_out_and_cause_no_copy() -> Result
             ensure!(text.contains(part), "{text}");
         }
     }
-    wait_for("the audit log says that each reload has changed something", LIMIT, || async {
+    wait_for("the audit log says that each reload has changed something", || async {
         let audit = cluster.howdah(&["audit"])?;
         ensure!(audit.matches("the rest is in force").count() == 5, "{audit}");
         Ok(())
     })
     .await?;
     // One member is promoted, and another one is started.
-    switch_over(&cluster, new).await?;
-    cluster.settle(LIMIT).await?;
+    cluster.make_leader(new).await?;
+    cluster.settle().await?;
     all_admit_clients(&cluster).await?;
-    cluster.wait_for_problem(new, "PostgreSQL refuses it", LIMIT).await?;
+    cluster.wait_for_problem(new, "PostgreSQL refuses it").await?;
     let standby = &cluster.members[old];
     ensure!(standby.psql("SHOW work_mem")? == "7MB", "a valid parameter is not in force");
     ensure!(
@@ -58,7 +58,7 @@ async fn refused_lines_and_parameters_are_left_out_and_cause_no_copy() -> Result
     // Howdah does not change PostgreSQL's own files. The member reports the error, and waits.
     let auto = standby.data.join("postgresql.auto.conf");
     std::fs::write(&auto, "datestyle = 'tomorrow'\n")?;
-    cluster.wait_for_problem(old, "postgresql.auto.conf, line 1", LIMIT).await?;
+    cluster.wait_for_problem(old, "postgresql.auto.conf, line 1").await?;
     let text = refusal(&cluster, &["restart", &standby.name, "--yes"])?;
     ensure!(text.contains("tomorrow"), "{text}");
     std::fs::write(&auto, "")?;
@@ -66,9 +66,9 @@ async fn refused_lines_and_parameters_are_left_out_and_cause_no_copy() -> Result
     cluster.members.iter_mut().for_each(|member| member.parameters.clear());
     cluster.configure()?;
     cluster.howdah(&["reload"])?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     for index in 0..3 {
-        cluster.wait_for_no_problem(index, LIMIT).await?;
+        cluster.wait_for_no_problem(index).await?;
     }
     ensure!(cluster.copies() == copies, "data was copied");
     cluster.check_logs()

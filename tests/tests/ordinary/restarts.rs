@@ -10,7 +10,7 @@ use howdah_tests::cluster::printed;
 use howdah_tests::{Cluster, Options, keys, wait_for};
 use nix::sys::signal::Signal;
 
-use super::{LIMIT, edit_config, event, refusal, superuser_gets};
+use super::{edit_config, event, refusal, superuser_gets};
 
 const STARTED: &str = "SELECT pg_postmaster_start_time()";
 
@@ -33,7 +33,7 @@ async fn no_member_is_stopped_until_the_previous_one_serves_again() -> Result<()
     for member in &cluster.members {
         superuser_gets(member, "SHOW max_worker_processes", "5").await?;
     }
-    let leader = cluster.settle(LIMIT).await?;
+    let leader = cluster.settle().await?;
 
     let first = usize::from(leader == 0);
     let others = || [leader, 3 - leader - first].map(|it| cluster.members[it].psql(STARTED).ok());
@@ -44,7 +44,7 @@ async fn no_member_is_stopped_until_the_previous_one_serves_again() -> Result<()
     let text = refusal(&cluster, &["restart", "--yes"])?;
     ensure!(text.contains("Not restarted, because"), "{text}");
     schedule_restart(&cluster)?;
-    cluster.wait_for_problem(0, "was not carried out", LIMIT).await?;
+    cluster.wait_for_problem(0, "was not carried out").await?;
     event(&cluster, "skipped, because the restart of").await?;
     ensure!(others() == before && before.iter().all(Option::is_some));
     cluster.passed();
@@ -65,8 +65,8 @@ async fn replace_files_of_one_member(cluster: &Cluster, other: &Path) -> Result<
     for member in &cluster.members[1..] {
         fs::write(member.dir.join("tls/ca.crt"), fs::read(env.dir.join("pki/ca.crt"))?)?;
     }
-    cluster.wait_for_problem(0, "the files of n2, n3 have other CAs", LIMIT).await?;
-    cluster.wait_for_no_problem(1, LIMIT).await?;
+    cluster.wait_for_problem(0, "the files of n2, n3 have other CAs").await?;
+    cluster.wait_for_no_problem(1).await?;
     let has_copy = |index: usize| {
         cluster.members[index].data.with_extension("tls").join("last-valid").exists()
     };
@@ -88,7 +88,7 @@ async fn a_server_starts_although_its_certificate_is_missing_and_its_socket_is_c
     fs::remove_file(dir.join("tls.crt"))?;
     member.psql("ALTER SYSTEM SET unix_socket_permissions = '0400'")?;
     cluster.howdah(&["restart", "--yes"])?;
-    cluster.wait_for_problem(0, "ssl_cert_file", LIMIT).await?;
+    cluster.wait_for_problem(0, "ssl_cert_file").await?;
     superuser_gets(member, "SHOW ssl", "on").await?;
     cluster.check_logs()
 }
@@ -100,7 +100,7 @@ async fn a_foreign_ca_an_override_and_a_copy_that_hangs_are_survived() -> Result
     cluster.configure()?;
     cluster.start_all().await?;
     ensure!(cluster.members.iter().all(|it| it.copies() <= 1), "a first copy was repeated");
-    super::switch_over(&cluster, 0).await?;
+    cluster.make_leader(0).await?;
     let (leader, other) = (&cluster.members[0], cluster.test_env.dir.join("other"));
     leader.psql("ALTER SYSTEM SET shared_buffers = '20MB'")?;
     fs::create_dir(&other)?;
@@ -109,24 +109,24 @@ async fn a_foreign_ca_an_override_and_a_copy_that_hangs_are_survived() -> Result
         fs::write(member.dir.join("tls/ca.crt"), fs::read(other.join("pki/ca.crt"))?)?;
     }
     for index in 0..3 {
-        cluster.wait_for_problem(index, "does not lead to a CA", LIMIT).await?;
+        cluster.wait_for_problem(index, "does not lead to a CA").await?;
     }
-    cluster.wait_for_problem(0, "overrides the configured value of shared_buffers", LIMIT).await?;
+    cluster.wait_for_problem(0, "overrides the configured value of shared_buffers").await?;
     cluster.howdah(&["restart", "--yes", "n1"])?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     replace_files_of_one_member(&cluster, &other).await?;
 
     let reinit = || cluster.howdah_command(&["reinit", "--yes", "n3"]);
     let _first = howdah_tests::process::KillOnDrop(reinit().spawn()?);
-    let sender = wait_for("a copy", LIMIT, || async {
+    let sender = wait_for("a copy", || async {
         let pid =
             leader.psql("SELECT pid FROM pg_stat_progress_basebackup WHERE backup_streamed > 0")?;
         pid.parse().context("none is running")
     })
     .await?;
     leader.signal(sender, Signal::SIGSTOP)?;
-    wait_for("an operator can end the copy", LIMIT, || async { printed(&mut reinit()) }).await?;
-    cluster.settle(LIMIT).await?;
+    wait_for("an operator can end the copy", || async { printed(&mut reinit()) }).await?;
+    cluster.settle().await?;
     leader.signal(sender, Signal::SIGCONT)?;
     ensure!(
         !cluster.members[2].log().contains("has made no progress"),

@@ -12,7 +12,7 @@ use howdah_tests::{Cluster, Member, Options, rest, wait_for};
 use nix::sys::signal::Signal;
 
 use super::patroni_file::was_called;
-use super::{LIMIT, event, superuser_gets, switch_over};
+use super::{event, superuser_gets};
 
 const OF_MEMBER: &str = "    shared_preload_libraries: pg_prewarm, pg_stat_statements
   pg_hba: [host all tester all scram-sha-256]
@@ -53,7 +53,7 @@ fn read(member: &Member, file: &str) -> String {
 }
 
 async fn running(member: &Member, script: &str, expected: bool) -> Result<()> {
-    wait_for(&format!("{script} is running: {expected}"), LIMIT, || async {
+    wait_for(&format!("{script} is running: {expected}"), || async {
         let pid: u32 = read(member, &format!("{script}.pid")).trim().parse()?;
         let command =
             fs::read(Path::new("/proc").join(format!("{pid}/cmdline"))).unwrap_or_default();
@@ -65,7 +65,7 @@ async fn running(member: &Member, script: &str, expected: bool) -> Result<()> {
 
 async fn member_that_ran(cluster: &Cluster, script: &str) -> Result<usize> {
     let has_run = |it: &Member| it.dir.join(format!("{script}.pid")).exists();
-    wait_for(script, LIMIT, || async {
+    wait_for(script, || async {
         cluster.members.iter().position(has_run).context("it has not run")
     })
     .await
@@ -77,11 +77,7 @@ async fn bootstrap(cluster: &mut Cluster) -> Result<usize> {
     }
     (0..3).try_for_each(|index| cluster.start(index))?;
     cluster
-        .wait_for_problem(
-            member_that_ran(cluster, "first").await?,
-            "the method first failed",
-            LIMIT,
-        )
+        .wait_for_problem(member_that_ran(cluster, "first").await?, "the method first failed")
         .await?;
     set(&cluster.members, "first.fail", false)?;
     let index = member_that_ran(cluster, "post_bootstrap").await?;
@@ -97,10 +93,10 @@ async fn bootstrap(cluster: &mut Cluster) -> Result<usize> {
     );
     ensure!(!variables.contains("not for scripts"));
     set(&cluster.members, "post_bootstrap.wait", false)?;
-    cluster.wait_for_problem(index, "post_bootstrap failed", LIMIT).await?;
+    cluster.wait_for_problem(index, "post_bootstrap failed").await?;
     ensure!(cluster.copies() == 0);
     set(&cluster.members, "post_bootstrap.fail", false)?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     cluster.make_table().await?;
     super::client_gets(leader, "postgres", "SELECT 'ready'::regclass", "ready").await?;
     Ok(index)
@@ -119,7 +115,7 @@ async fn check_methods(cluster: &Cluster, standby: usize) -> Result<()> {
         read(member, "broken.env").contains("PGPASSFILE=") && !member.data.join("rubbish").exists()
     );
     ensure!(member.log().contains("output of broken"));
-    cluster.wait_for_problem(standby, "the script one has failed", LIMIT).await?;
+    cluster.wait_for_problem(standby, "the script one has failed").await?;
     cluster.reinit(&member.name).await?;
     ensure!(
         read(member, "calls").matches("broken").count() == 2,
@@ -139,12 +135,12 @@ async fn check_callbacks(cluster: &Cluster, index: usize) -> Result<()> {
     cluster.howdah(&["restart", "--yes", &member.name])?;
     was_called(member, "on_restart replica test").await?;
     ensure!(!read(member, "calls").contains("on_stop"), "a restart counts as a stop");
-    cluster.wait_for_problem(index, "the script before_stop has failed", LIMIT).await?;
+    cluster.wait_for_problem(index, "the script before_stop has failed").await?;
     cluster.fence(&member.name, true).await?;
     was_called(member, "on_stop replica test").await?;
     running(member, "on_restart", false).await?;
     running(member, "on_reload", true).await?;
-    cluster.wait_for_problem(index, "the script on_stop has failed", LIMIT).await?;
+    cluster.wait_for_problem(index, "the script on_stop has failed").await?;
     event(cluster, "on_stop").await?;
     for file in ["on_reload.wait", "on_restart.wait", "before_stop.fail", "on_stop.fail", "calls"] {
         set([member], file, false)?;
@@ -162,7 +158,7 @@ async fn check_neighbors(leader: &Member) -> Result<()> {
     leader.psql("CREATE EXTENSION pg_stat_statements")?;
     superuser_gets(leader, "SELECT count(*) FROM pg_stat_statements WHERE query ~ 'SCRAM'", "0")
         .await?;
-    wait_for("the group can read the data", LIMIT, || async {
+    wait_for("the group can read the data", || async {
         let closed = printed(Command::new("find").arg(&leader.data).args(["!", "-perm", "-040"]))?;
         ensure!(closed.is_empty(), "{closed}");
         Ok(())
@@ -182,31 +178,31 @@ async fn scripts_run_as_documented() -> Result<()> {
     let (new, third) = ((old + 1) % 3, (old + 2) % 3);
     check_methods(&cluster, third).await?;
     check_callbacks(&cluster, new).await?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
 
     set([&cluster.members[third]], "pre_promote.fail", true)?;
-    wait_for("a promotion that fails", LIMIT, || async {
+    wait_for("a promotion that fails", || async {
         ensure!(cluster.switchover(&cluster.members[third].name).await.is_err());
         ensure!(read(&cluster.members[third], "calls").contains("pre_promote $HOME  *\n"));
         Ok(())
     })
     .await?;
-    ensure!(cluster.settle(LIMIT).await? != third);
-    cluster.wait_for_problem(third, "the script pre_promote has failed", LIMIT).await?;
+    ensure!(cluster.settle().await? != third);
+    cluster.wait_for_problem(third, "the script pre_promote has failed").await?;
     let explanation = cluster.howdah(&["explain"])?;
     ensure!(explanation.contains("pre_promote"), "{explanation}");
     configure(&mut cluster, &OF_MEMBER.replace("HOOK pre_promote", "HOOK corrected"))?;
     cluster.howdah(&["reload"])?;
-    cluster.wait_for_no_problem(third, LIMIT).await?;
-    switch_over(&cluster, third).await?;
-    cluster.settle(LIMIT).await?;
+    cluster.wait_for_no_problem(third).await?;
+    cluster.make_leader(third).await?;
+    cluster.settle().await?;
     check_neighbors(&cluster.members[third]).await?;
     ensure!(!read(&cluster.members[third], "calls").contains("post_bootstrap"));
 
     let member = &mut cluster.members[new];
     set([&*member], "calls", false)?;
     member.signal(member.guard()?, Signal::SIGTERM)?;
-    member.ended(LIMIT).await?;
+    member.ended().await?;
     ensure!(
         read(member, "calls").ends_with("before_stop\non_stop replica test\n"),
         "{}",

@@ -12,7 +12,7 @@ use howdah_tests::rest::{self, Request};
 use howdah_tests::{Cluster, Options, wait_for};
 use serde_json::Value;
 
-use super::{LIMIT, client_gets, edit_config, event, refusal, superuser_gets};
+use super::{client_gets, edit_config, event, refusal, superuser_gets};
 
 const STANDBYS: &str =
     "SELECT string_agg(sync_state, ' ' ORDER BY sync_state) FROM pg_stat_replication";
@@ -21,7 +21,7 @@ const HBA: &str = "SELECT count(*) FROM pg_hba_file_rules WHERE database = '{pos
 
 /// A key, its new value, a query on the leader, and its result afterwards.
 const CHANGES: [(&str, &str, &str, &str); 19] = [
-    ("ttl", "30", STANDBYS, "async async"),
+    ("ttl", "30", STANDBYS, "quorum quorum"),
     ("synchronous_mode", "on", STANDBYS, "async quorum"),
     ("synchronous_node_count", "2", STANDBYS, "quorum quorum"),
     ("synchronous_mode", "quorum", STANDBYS, "quorum quorum"),
@@ -65,19 +65,19 @@ async fn each_cluster_wide_key_changes_while_clients_write() -> Result<()> {
         wait_for_ack_after(&writer, Instant::now()).await?;
         ensure!(shown(&cluster, key)? == value, "{key} is {}", shown(&cluster, key)?);
     }
-    check_uninterrupted_writes(&writer).await?;
+    check_uninterrupted_writes(&writer, Duration::from_secs(5)).await?;
     before.check_unchanged(&cluster, &cluster.status().await?)?;
     event(&cluster, "(certificate) changed the cluster-wide settings to version 20: ttl").await?;
 
-    wait_for("the lease has the shorter ttl", LIMIT, || async {
+    wait_for("the lease has the shorter ttl", || async {
         let ttl_ms = cluster.status().await?.ttl_ms;
         ensure!(ttl_ms == 5000, "it has {ttl_ms} ms");
         Ok(())
     })
     .await?;
-    cluster.fail_leader(Duration::from_secs(25)).await?;
+    cluster.fail_leader().await?;
     wait_for_ack_after(&writer, Instant::now()).await?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     let acks = writer.finish().await;
     check_single_writer(&acks)?;
     ensure!(lost(&cluster, &acks).await?.is_empty(), "acknowledged writes were lost");

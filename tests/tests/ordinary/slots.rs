@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use howdah_tests::subscriber::{self, Subscriber};
 use howdah_tests::{Cluster, Member, Options, wait_for};
 
-use super::{LIMIT, edit_config, refusal, superuser_gets, switch_over};
+use super::{edit_config, refusal, superuser_gets};
 
 const NAMES: &str =
     "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots";
@@ -22,7 +22,7 @@ fn slots_except(cluster: &Cluster, member: &Member) -> String {
 }
 
 async fn output_contains(cluster: &Cluster, args: &[&str], text: &str) -> Result<()> {
-    wait_for(&format!("{args:?} prints `{text}`"), LIMIT, || async {
+    wait_for(&format!("{args:?} prints `{text}`"), || async {
         let output = String::from_utf8(cluster.howdah_command(args).output()?.stdout)?;
         ensure!(output.contains(text), "{output}");
         Ok(())
@@ -41,8 +41,8 @@ async fn adopt_slot(cluster: &Cluster, leader: &Member) -> Result<Subscriber> {
     let text = refusal(cluster, &["drill", "switchover", "--yes"])?;
     ensure!(text.contains("would lose the logical slots cdc"), "{text}");
     edit_config(cluster, &["--set", &format!("slots={}", subscriber::SLOTS)])?;
-    subscriber::wait_for_copies(cluster, LIMIT).await?;
-    cluster.settle(LIMIT).await?;
+    subscriber::wait_for_copies(cluster).await?;
+    cluster.settle().await?;
     if leader.psql("SELECT current_setting('server_version_num')::int >= 170000")? == "t" {
         let slots = slots_except(cluster, leader).replace(' ', ",");
         superuser_gets(leader, "SHOW synchronized_standby_slots", &slots).await?;
@@ -69,21 +69,21 @@ async fn permanent_slots_follow_the_leader() -> Result<()> {
     ensure!(text.contains("the slot cdc needs"), "{text}");
 
     old.psql("INSERT INTO t VALUES (1)")?;
-    switch_over(&cluster, (leader + 1) % 3).await?;
+    cluster.make_leader((leader + 1) % 3).await?;
     // The slot can be behind: PostgreSQL forgets its last advance when a standby restarts to load the logical slot.
     let sql = format!(
         "SELECT restart_lsn <= '{position}' FROM pg_replication_slots WHERE slot_name = 'backup'"
     );
     ensure!(new.psql(&sql)? == "t", "the slot is missing, or has moved without its consumer");
     new.psql("INSERT INTO t VALUES (2)")?;
-    ensure!(subscriber.has_rows_of(|sql| new.psql(sql), LIMIT).await? == 2);
-    cluster.settle(LIMIT).await?;
+    ensure!(subscriber.has_rows_of(|sql| new.psql(sql)).await? == 2);
+    cluster.settle().await?;
 
     // One member is down while the slots are removed, and one slot is in use.
     cluster.members[leader].kill_processes();
     // That member may have been the Raft leader.
     cluster.howdah(&["edit-config", "--yes", "--set", "slots=null"])?;
-    cluster.wait_for_problem((leader + 1) % 3, "is still in use", LIMIT).await?;
+    cluster.wait_for_problem((leader + 1) % 3, "is still in use").await?;
     drop(subscriber);
     cluster.start(leader)?;
     for member in &cluster.members {
@@ -100,7 +100,7 @@ async fn a_slot_waits_for_its_wal_level_and_for_transactions_and_then_keeps_that
     let first = cluster.leader().await?;
     edit_config(&cluster, &["-p", "wal_level=logical", "--set", &slots])?;
     cluster.howdah(&["restart", "--pending", "--rolling", "--yes"])?;
-    let leader = cluster.settle(LIMIT).await?;
+    let leader = cluster.settle().await?;
     ensure!(leader != first);
     let primary = &cluster.members[leader];
     superuser_gets(primary, subscriber::HAS_SLOT, "t").await?;
@@ -111,7 +111,7 @@ async fn a_slot_waits_for_its_wal_level_and_for_transactions_and_then_keeps_that
     let sleeping = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     superuser_gets(primary, &format!("SELECT count(*) {sleeping}"), "1").await?;
     edit_config(&cluster, &["--set", &slots.replace("cdc", "late")])?;
-    cluster.wait_for_problem(leader, "late waits for the transaction of process", LIMIT).await?;
+    cluster.wait_for_problem(leader, "late waits for the transaction of process").await?;
     primary.psql(&format!("SELECT pg_cancel_backend(pid) {sleeping}"))?;
     superuser_gets(primary, &subscriber::HAS_SLOT.replace("cdc", "late"), "t").await?;
 
@@ -127,7 +127,7 @@ async fn a_slot_waits_for_its_wal_level_and_for_transactions_and_then_keeps_that
     superuser_gets(primary, left, "by_hand").await?;
 
     primary.psql("ALTER SYSTEM SET hot_standby_feedback = off")?;
-    cluster.wait_for_problem(leader, "value of hot_standby_feedback", LIMIT).await?;
+    cluster.wait_for_problem(leader, "value of hot_standby_feedback").await?;
 
     cluster.members[leader].parameters = "    wal_level: replica\n".into();
     cluster.configure()?;
@@ -160,7 +160,7 @@ async fn a_standby_fetches_missing_wal_from_the_archive() -> Result<()> {
         format!("CHECKPOINT; SELECT count(*) FROM pg_ls_waldir() WHERE name = '{needed}'");
     superuser_gets(primary, &is_removed, "0").await?;
     cluster.start(standby)?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     superuser_gets(&cluster.members[standby], "SELECT count(*) FROM t", "3").await?;
     superuser_gets(&cluster.members[standby], "SHOW restore_command", "").await?;
     ensure!(cluster.copies() == copies, "data was copied");

@@ -6,10 +6,8 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{start_writer, wait_for_ack_after};
 use howdah_tests::process::KillOnDrop;
 use howdah_tests::writer::longest_gap;
-use howdah_tests::{Cluster, Disks, Member, Options, wait_for};
+use howdah_tests::{Cluster, Disks, Member, Options, check_speed, wait_for};
 use nix::sys::signal::Signal;
-
-use super::{LIMIT, switch_over};
 
 /// Waiting for the archiver or the receiver would take at least twice as long. `make perf` measures the outage.
 const NO_WAIT: Duration = Duration::from_secs(5);
@@ -20,7 +18,7 @@ fn process(member: &Member, title: &str) -> Result<i32> {
 }
 
 async fn dry_run_names_the_slot(cluster: &Cluster) -> Result<()> {
-    wait_for("the dry run names the logical slot", LIMIT, || async {
+    wait_for("the dry run names the logical slot", || async {
         let text = cluster.howdah(&["switchover", "--dry-run"])?;
         ensure!(text.contains("can miss changes: consumer"), "{text}");
         Ok(())
@@ -66,7 +64,7 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is
         tls = tls.display()
     );
     let receiver = KillOnDrop(receiver.args(["--no-loop", "-d", &dsn, "-D"]).arg(&target).spawn()?);
-    wait_for("the receiver streams", LIMIT, || async {
+    wait_for("the receiver streams", || async {
         let state = primary
             .psql("SELECT state FROM pg_stat_replication WHERE application_name = 'backup'")?;
         ensure!(state == "streaming", "its state is {state}");
@@ -75,7 +73,7 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is
     .await?;
     primary.signal(receiver.0.id().try_into()?, Signal::SIGSTOP)?;
     cluster.howdah(&["restart", &primary.name, "--yes"])?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
 
     dry_run_names_the_slot(&cluster).await?;
 
@@ -92,17 +90,17 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is
     ensure!(process(primary, "checkpointer")? == checkpointer, "PostgreSQL was stopped");
 
     let last = primary.psql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
-    switch_over(&cluster, new).await?;
+    cluster.make_leader(new).await?;
     wait_for_ack_after(&writer, Instant::now()).await?;
     let gap = longest_gap(&writer.finish().await, began, Instant::now());
-    ensure!(gap < NO_WAIT, "writes stopped for {gap:?}");
+    check_speed("the longest pause between writes", gap, NO_WAIT)?;
     std::fs::remove_file(&hangs)?;
-    wait_for("the former primary archives its last segment", LIMIT, || async {
+    wait_for("the former primary archives its last segment", || async {
         ensure!(archive.join(&last).exists(), "{last} is missing");
         Ok(())
     })
     .await?;
-    cluster.wait_for_problem(old, "logical slot consumer", LIMIT).await?;
+    cluster.wait_for_problem(old, "logical slot consumer").await?;
     cluster.check_logs()
 }
 

@@ -1,10 +1,22 @@
 //! Standbys follow whatever the settings are, and are copied only if their data is damaged.
 
 use anyhow::{Context as _, Result, ensure};
-use howdah_tests::{Cluster, Member, Options, wait_for};
+use howdah_tests::{Cluster, Member, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 
-use super::{LIMIT, client_gets, event};
+use super::{client_gets, event};
+
+#[tokio::test]
+async fn standbys_follow() -> Result<()> {
+    let mut cluster = Cluster::healthy("standbys", Options::default()).await?;
+    ask!(
+        cluster,
+        damaged_data_is_replaced_and_the_events_say_why,
+        members_find_each_other_after_all_addresses_have_changed,
+        standbys_adopt_the_limits_of_the_primary_and_may_be_delayed
+    );
+    cluster.check_own_logs()
+}
 
 /// After a power cut, the lock file of the socket can name a process that has nothing to do with this server.
 async fn starts_despite_a_stale_socket_lock(
@@ -16,17 +28,17 @@ async fn starts_despite_a_stale_socket_lock(
     let (text, postmaster) = (std::fs::read_to_string(&lock)?, member.postmaster()?);
     std::fs::write(&lock, text.replacen(&postmaster.to_string(), &other_pid.to_string(), 1))?;
     member.signal(postmaster, Signal::SIGKILL)?;
-    wait_for("PostgreSQL starts again", LIMIT, || async {
+    wait_for("PostgreSQL starts again", || async {
         ensure!(member.postmaster()? != postmaster, "the old postmaster still exists");
         member.psql("SELECT 1")
     })
     .await?;
-    cluster.settle(LIMIT).await.map(drop)
+    cluster.settle().await.map(drop)
 }
 
-#[tokio::test]
-async fn standbys_adopt_the_limits_of_the_primary_and_may_be_delayed() -> Result<()> {
-    let cluster = Cluster::healthy("limits", Options::default()).await?;
+async fn standbys_adopt_the_limits_of_the_primary_and_may_be_delayed(
+    cluster: &Cluster,
+) -> Result<()> {
     let (leader, copies) = (cluster.leader().await?, cluster.copies());
     let [primary, standby, delayed] = [0, 1, 2].map(|nth| &cluster.members[(leader + nth) % 3]);
     let restart = |name: &str| cluster.howdah(&["restart", name, "--yes"]);
@@ -46,14 +58,14 @@ async fn standbys_adopt_the_limits_of_the_primary_and_may_be_delayed() -> Result
     }
     standby.psql("ALTER SYSTEM SET max_locks_per_transaction = 32")?;
     restart(&standby.name)?;
-    starts_despite_a_stale_socket_lock(&cluster, standby, primary.postmaster()?).await?;
+    starts_despite_a_stale_socket_lock(cluster, standby, primary.postmaster()?).await?;
     ensure!(
         standby.psql("SHOW max_locks_per_transaction")?
             == primary.psql("SHOW max_locks_per_transaction")?
     );
 
     standby.psql("SELECT pg_wal_replay_pause()")?;
-    cluster.wait_for_problem((leader + 1) % 3, "pg_wal_replay_resume", LIMIT).await?;
+    cluster.wait_for_problem((leader + 1) % 3, "pg_wal_replay_resume").await?;
     standby.psql("SELECT pg_wal_replay_resume()")?;
 
     delayed.psql("ALTER SYSTEM SET recovery_min_apply_delay = '1h'")?;
@@ -62,7 +74,7 @@ async fn standbys_adopt_the_limits_of_the_primary_and_may_be_delayed() -> Result
     let end = primary.psql("SELECT pg_current_wal_lsn()")?;
     client_gets(delayed, "postgres", &format!("SELECT pg_last_wal_receive_lsn() >= '{end}'"), "t")
         .await?;
-    wait_for("the delayed standby is no candidate", LIMIT, || async {
+    wait_for("the delayed standby is no candidate", || async {
         let members = cluster.status().await?.members;
         let tags = &members.iter().find(|it| it.name == delayed.name).context("no member")?.tags;
         ensure!(
@@ -76,12 +88,10 @@ async fn standbys_adopt_the_limits_of_the_primary_and_may_be_delayed() -> Result
     restart(&delayed.name)?;
     client_gets(delayed, "postgres", "SELECT count(*) FROM t", "1").await?;
     ensure!(cluster.copies() == copies, "data was copied");
-    cluster.check_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn damaged_data_is_replaced_and_the_events_say_why() -> Result<()> {
-    let cluster = Cluster::healthy("damaged", Options::default()).await?;
+async fn damaged_data_is_replaced_and_the_events_say_why(cluster: &Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
     let [damaged, without_control] = [1, 2].map(|nth| &cluster.members[(leader + nth) % 3]);
     let agent = without_control.agent()?;
@@ -89,21 +99,21 @@ async fn damaged_data_is_replaced_and_the_events_say_why() -> Result<()> {
     damaged.signal(damaged.postmaster()?, Signal::SIGKILL)?;
     std::fs::remove_file(without_control.data.join("global/pg_control"))?;
     without_control.signal(without_control.postmaster()?, Signal::SIGKILL)?;
-    event(&cluster, &format!("{} found that its PostgreSQL had ended", damaged.name)).await?;
-    event(&cluster, "the local data is damaged (replication checkpoint has wrong").await?;
-    event(&cluster, "the local data was incomplete").await?;
-    cluster.settle(LIMIT).await?;
+    event(cluster, &format!("{} found that its PostgreSQL had ended", damaged.name)).await?;
+    event(cluster, "the local data is damaged (replication checkpoint has wrong").await?;
+    event(cluster, "the local data was incomplete").await?;
+    cluster.settle().await?;
     ensure!(without_control.agent()? == agent, "the agent has ended");
     ensure!(
         without_control.data.with_extension("diverged").join("base").exists(),
         "the old data was not kept"
     );
-    cluster.check_own_logs()
+    Ok(())
 }
 
-#[tokio::test]
-async fn members_find_each_other_after_all_addresses_have_changed() -> Result<()> {
-    let mut cluster = Cluster::healthy("moved", Options::default()).await?;
+async fn members_find_each_other_after_all_addresses_have_changed(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let copies = cluster.copies();
     for member in &mut cluster.members {
         member.kill_processes();
@@ -112,7 +122,7 @@ async fn members_find_each_other_after_all_addresses_have_changed() -> Result<()
     }
     cluster.configure()?;
     (0..3).try_for_each(|index| cluster.start(index))?;
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     ensure!(cluster.copies() == copies, "data was copied");
-    cluster.check_logs()
+    Ok(())
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use howdah_tests::{Cluster, Options, Volume, wait_for};
 
-use super::{LIMIT, refusal, switch_over};
+use super::refusal;
 
 fn make_dir(path: &Path, user: Option<(u32, u32)>) -> Result<()> {
     std::fs::create_dir(path)?;
@@ -30,15 +30,15 @@ async fn mount_points_and_links_survive_copies_and_a_frozen_volume_causes_a_fail
     cluster.start_all().await?;
     for index in [0, 1, 2] {
         // Each member is also the source of a copy.
-        switch_over(&cluster, (index + 1) % 3).await?;
-        cluster.settle(LIMIT).await?;
+        cluster.make_leader((index + 1) % 3).await?;
+        cluster.settle().await?;
         cluster.reinit(&cluster.members[index].name).await?;
     }
     ensure!(
         linked.read_link()? == real && with_wal.join("pg_wal").read_link()? == wal,
         "a link was replaced"
     );
-    wait_for("the old data is removed", LIMIT, || async {
+    wait_for("the old data is removed", || async {
         let old = [
             volume.mount_point.join("pgsql_tmp.howdah"),
             real.with_extension("replaced"),
@@ -55,21 +55,21 @@ async fn mount_points_and_links_survive_copies_and_a_frozen_volume_causes_a_fail
     std::fs::set_permissions(&unreadable, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
     let text = refusal(&cluster, &["reinit", "n2", "--yes"])?;
     ensure!(text.contains("unreadable"), "{text}");
-    ensure!(cluster.settle(LIMIT).await? == 0, "the leader has changed");
+    ensure!(cluster.settle().await? == 0, "the leader has changed");
 
     let frozen = volume.freeze()?;
-    wait_for("another member leads", LIMIT, || async {
+    wait_for("another member leads", || async {
         let status = cluster.status().await?;
         ensure!(status.not_writable_because.is_empty() && status.leader != "n1", "{status:?}");
         Ok(())
     })
     .await?;
     drop(frozen);
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     let frozen = volume.freeze()?;
-    cluster.wait_for_problem(0, "does not complete writes", LIMIT).await?;
+    cluster.wait_for_problem(0, "does not complete writes").await?;
     ensure!(cluster.status().await?.members[0].state == "stalled", "the state is not `stalled`");
     drop(frozen);
-    cluster.settle(LIMIT).await?;
+    cluster.settle().await?;
     cluster.check_logs()
 }

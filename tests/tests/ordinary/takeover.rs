@@ -1,14 +1,12 @@
 //! Streaming replication that was set up by hand is taken over while it runs.
 
 use std::io::Write as _;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use howdah_tests::checks::{check_uninterrupted_writes, lost, start_writer, wait_for_ack_after};
 use howdah_tests::cluster::{PASSWORD, printed};
 use howdah_tests::{Cluster, Member, Options, wait_for};
-
-use super::LIMIT;
 
 fn pg_ctl(cluster: &Cluster, member: &Member, command: &str) -> Result<()> {
     let options =
@@ -51,7 +49,7 @@ async fn running_servers_are_taken_over_when_they_stop() -> Result<()> {
     howdah_tests::member::copy(&data.join("pg_hba.conf"), &data.join("howdah_hba.conf"))?;
     let writer = start_writer(&cluster, 20).await?;
     (0..3).try_for_each(|index| cluster.start(index))?;
-    wait_for("all members wait", LIMIT, || async {
+    wait_for("all members wait", || async {
         let members = cluster.status().await?.members;
         let waiting =
             members.iter().filter(|member| member.reason.contains("waiting to take over"));
@@ -63,9 +61,9 @@ async fn running_servers_are_taken_over_when_they_stop() -> Result<()> {
         pg_ctl(&cluster, &cluster.members[index], "stop")?;
         wait_for_ack_after(&writer, Instant::now()).await?;
     }
-    check_uninterrupted_writes(&writer).await?;
+    check_uninterrupted_writes(&writer, Duration::from_secs(5)).await?;
     pg_ctl(&cluster, &cluster.members[1], "stop")?;
-    ensure!(cluster.settle(LIMIT).await? == 1, "the former primary does not lead");
+    ensure!(cluster.settle().await? == 1, "the former primary does not lead");
     wait_for_ack_after(&writer, Instant::now()).await?;
     ensure!(
         lost(&cluster, &writer.finish().await).await?.is_empty(),

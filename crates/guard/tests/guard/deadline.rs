@@ -7,10 +7,8 @@ use howdah_guard::clock::boot_now;
 use howdah_guard::wire::{Event, KillPath};
 use nix::sys::signal::Signal;
 
-use crate::member::{Member, is_alive, signal, until};
+use crate::member::{KILL_LIMIT, Member, check_kill_time, is_alive, signal, until};
 
-/// Maximum time from the deadline until no PostgreSQL process is left.
-const KILL_LIMIT: Duration = Duration::from_millis(500);
 /// Time until the deadline, unless a test needs more time before it.
 const SHORT: Duration = Duration::from_millis(700);
 
@@ -35,7 +33,7 @@ fn kills_busy_backends(mut member: Member, path: KillPath) {
     member.arm(1, 2, SHORT);
     let (epoch, incarnation, took) = wait_until_fired(&member);
     assert_eq!(member.postgres_processes(), [0; 0], "processes left after the event");
-    assert!(took < KILL_LIMIT, "took {took:?}");
+    check_kill_time(took);
     assert_eq!(epoch, Epoch(1));
     let after = member.status();
     assert!(incarnation == after.incarnation && incarnation != before.incarnation);
@@ -83,7 +81,7 @@ pub fn keeps_the_deadline_when_the_agent_is_killed() {
     assert_eq!(after.postmaster.map(|postmaster| postmaster.pid), Some(pid));
     assert!(member.sql("insert into t values (0) returning n").is_some(), "not writable");
     let (_, _, took) = wait_until_fired(&member);
-    assert!(took < KILL_LIMIT, "took {took:?}");
+    check_kill_time(took);
     assert_eq!(member.postgres_processes(), [0; 0]);
 }
 
@@ -95,7 +93,7 @@ pub fn kills_postgres_while_the_agent_is_suspended() {
     signal(agent, Signal::SIGSTOP);
     let begin = Instant::now();
     until("PostgreSQL to end", || member.postgres_processes().is_empty().then_some(()));
-    assert!(begin.elapsed() < SHORT + KILL_LIMIT, "took {:?}", begin.elapsed());
+    check_kill_time(begin.elapsed().saturating_sub(SHORT));
     signal(agent, Signal::SIGCONT);
     assert_eq!(wait_until_fired(&member).0, Epoch(1));
 }
@@ -103,7 +101,7 @@ pub fn kills_postgres_while_the_agent_is_suspended() {
 pub fn kills_postgres_without_an_agent() {
     let mut member = Member::new("no-restart");
     member.start_busy();
-    member.arm(1, 2, Duration::from_secs(2));
+    member.arm(1, 2, Duration::from_secs(6));
     signal(member.agent_pid(), Signal::SIGKILL);
     assert!(member.sql("select 1").is_some(), "PostgreSQL ended with the agent");
     until("PostgreSQL to end", || member.postgres_processes().is_empty().then_some(()));

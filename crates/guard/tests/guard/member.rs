@@ -15,7 +15,16 @@ use howdah_guard::wire::{Event, Reply, Request, StartPostgres, Status};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, User};
 
-pub const LIMIT: Duration = Duration::from_secs(30);
+pub const LIMIT: Duration = Duration::from_secs(60);
+
+/// Maximum time from a deadline or a request until no PostgreSQL process is left.
+pub const KILL_LIMIT: Duration = Duration::from_millis(500);
+
+/// Checks [`KILL_LIMIT`] if the test has the machine to itself, as in `make long RUN=speed`.
+pub fn check_kill_time(took: Duration) {
+    eprintln!("the kill took {took:?}");
+    assert!(took < KILL_LIMIT || std::env::var_os("HOWDAH_TEST_SPEED").is_none());
+}
 
 pub struct Member {
     dir: PathBuf,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use howdah_guard::wire::{Event, KillPath, Reply, Request};
 use nix::sys::signal::Signal;
 
-use crate::member::{LIMIT, Member, is_alive, signal, until};
+use crate::member::{LIMIT, Member, check_kill_time, is_alive, signal, until};
 
 fn wait_until_postgres_has_ended(member: &Member) {
     until("PostgreSQL's end", || member.postgres_processes().is_empty().then_some(()));
@@ -99,7 +99,7 @@ pub fn kill_request_is_answered_when_no_process_is_left() {
         match member.ask(Request::KillPostgres) {
             Reply::Killed { proof } => {
                 assert_eq!(proof.path, path);
-                assert!(proof.took < Duration::from_millis(500), "{proof:?}");
+                check_kill_time(proof.took);
             }
             other => panic!("{other:?}"),
         }

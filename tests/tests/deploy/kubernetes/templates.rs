@@ -7,7 +7,7 @@ use super::{TOOLS, shell};
 #[test]
 fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
     if !std::path::Path::new(TOOLS).exists() {
-        return howdah_tests::skip("Helm is not installed; run tools/needs kubernetes");
+        return howdah_tests::skip("Helm is not installed; run tools/needs helm promtool");
     }
     let it = shell("chart")?;
     it.run(r#"for file in "$CHART"/{values,examples/*}.yaml; do helm lint --strict --kube-version 1.29.0 "$CHART" -f "$file"; done"#)?;
