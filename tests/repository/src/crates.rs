@@ -1,6 +1,7 @@
 //! The dependencies between the crates are those in the table of docs/architecture.md.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
 use cargo_metadata::{DependencyKind, MetadataCommand};
 
@@ -50,4 +51,22 @@ fn only_rpc_api_and_cli_use_the_messages_of_peer_and_control() {
     assert!(sources.iter().any(|path| is_permitted(path)), "the search finds nothing");
     sources.retain(|path| !is_permitted(path));
     assert_none(&sources);
+}
+
+/// The packages that Cargo builds for these arguments, each with its features.
+fn built(arguments: &[&str]) -> BTreeSet<String> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo
+        .args(["tree", "--locked", "--all-features", "--prefix=none", "--format={p} {f}"])
+        .args(arguments);
+    let output = cargo.current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).lines().map(|line| line.replace(" (*)", "")).collect()
+}
+
+#[test]
+fn the_whole_workspace_reuses_the_build_of_the_default_members() {
+    let (basic, all) = (built(&[]), built(&["--workspace"]));
+    assert!(basic.len() < all.len());
+    assert_none(&basic.difference(&all).cloned().collect::<Vec<_>>());
 }

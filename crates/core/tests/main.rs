@@ -1,0 +1,12 @@
+//! The tests of the rules. They are one program, because each would compile the same generic code again.
+
+mod closed_loop;
+#[cfg(feature = "fault-injection")]
+mod fault_injection;
+mod golden;
+mod monitoring;
+mod properties;
+mod pure;
+mod released;
+mod sync_walk;
+mod timings;
