@@ -1,15 +1,16 @@
-# `make demo` and `make test` work on a fresh machine with Rust: they install what else is missing.
+# `make demo` and `make test` work on a fresh machine with Rust. Each target lists what else it needs, and installs it.
 
 SHELL := /bin/bash
 export CARGO_TERM_COLOR ?= auto
+export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
-.PHONY: help demo tour build release image images dist check test compat lint supply perf compare idle jepsen takeover long
+.PHONY: help demo tour build release image images dist check test test-deploy compat lint supply perf compare idle jepsen takeover long
 
 # Like a cluster from `howdah init`. `howdah demo` itself keeps the default on which existing scripts rely.
 DEMO_ARGS = $(if $(findstring --synchronous-mode,$(ARGS)),,--synchronous-mode quorum) $(ARGS)
 
 help: ## list the targets
-	@sed -n 's/^\([a-z]*\):.* ## /\1\t/p' Makefile | expand -t 10
+	@sed -n 's/^\([a-z-]*\):.* ## /\1\t/p' Makefile | expand -t 13
 
 demo: build ## start a local cluster of three PostgreSQL servers; Ctrl-C stops it
 	./target/debug/howdah demo $(DEMO_ARGS)
@@ -19,10 +20,10 @@ tour: build ## run the demo with five faults, and measure the outages
 
 build: ## build target/debug/howdah
 	@tools/needs build postgres
-	cargo build --locked -p howdah-cli
+	@tools/build program
 
 release: ## build target/release/howdah
-	@tools/needs build postgres
+	@tools/needs build
 	cargo build --locked --release -p howdah-cli
 	tools/no-test-switches target/release/howdah
 
@@ -38,7 +39,9 @@ images: release
 	done
 	cd target/images && sha256sum *.tar.gz >SHA256SUMS
 
-dist: release ## build the archive, the .deb and the .rpm in target/dist
+dist: ## build the archive, the .deb and the .rpm in target/dist
+	@tools/needs build dist cyclonedx
+	$(MAKE) release
 	tools/sbom
 	rm -rf target/dist
 	tools/dist target/release/howdah target/dist target/sbom/howdah.cdx.json
@@ -49,20 +52,23 @@ check: ## run lints, unit tests, golden scripts and a short simulation, for use 
 	tools/wording
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
-	cargo nextest run --locked --workspace --all-features --lib --bins
-	cargo nextest run --locked -p howdah-core
+	cargo nextest run --locked --all-features --lib --test core -E 'not test(/^fault_injection::/)'
+	cargo nextest run --locked -p howdah-repository-tests
 
-test: ## run all tests, or those with TESTS in their names; PG=16 or PG=18: on that version only
-	@HOWDAH_TEST_PG=$(PG) tools/test $(TESTS)
+test: ## run the basic tests, or those of any tier with TESTS in their names; PG: the version of PostgreSQL
+	@HOWDAH_TEST_PG=$(PG) tools/test $(if $(TESTS),selected $(TESTS),basic)
+
+test-deploy: ## test Kubernetes, the Compose files, the packages, all upgrades, all versions of PostgreSQL, and further clusters
+	@tools/test deploy
 
 compat: build ## check the compatibility with earlier versions; PARTS selects some checks
-	@tools/needs compat backups
+	@tools/needs compat pgbackrest
 	tests/compat/run $(PARTS)
 
 # The lints use no features, so that they compile the code of a release, which the tests do not.
 # With --examples, rustdoc selects the same features of the dependencies as clippy, and can use its results.
 lint: ## run rustfmt, clippy, rustdoc, shellcheck, ESLint and tsc, and check the terms of the glossary
-	@tools/needs shellcheck javascript
+	@tools/needs build shellcheck javascript
 	NODE_PATH=/usr/share/nodejs:/usr/lib/nodejs eslint --format unix crates/api/src/ui/ui.js
 	tsc --noEmit --strict --allowJs --checkJs --target es2017 crates/api/src/ui/ui.js
 	git grep -nE '^#!.*[/ ](ba)?sh$$' | sed -n 's/:1:.*//p' | xargs shellcheck --severity=warning
@@ -71,9 +77,8 @@ lint: ## run rustfmt, clippy, rustdoc, shellcheck, ESLint and tsc, and check the
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --lib --bins --examples --no-deps --document-private-items
 
-supply: ## check the dependencies (deny.toml), and list them in target/sbom/howdah.cdx.json
+supply: ## check the dependencies (deny.toml), including security advisories
 	tools/supply
-	tools/sbom
 
 perf: ## check the limits of outages, on an idle machine; RUNS (10), BINARY (the release build)
 	@tools/long perf
