@@ -1,4 +1,4 @@
-//! A short run of the chaos test, as in CI. If an anomaly is found, the directory of the run is
+//! A short run of the chaos test, for `make test-deploy`. If an anomaly is found, the directory of the run is
 //! kept.
 //!
 //! Without `SEED`, the faults are always the same, so that a failure is caused by a change of the

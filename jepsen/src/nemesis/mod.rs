@@ -489,7 +489,7 @@ impl Nemesis {
 
 /// A standby that can take over: with synchronous replication, only a synchronous one.
 async fn candidate(cluster: &Cluster, wanted: usize) -> Result<usize> {
-    if !cluster.options.dcs.contains("synchronous_mode") {
+    if cluster.options.synchronous_mode.as_deref() == Some("off") {
         return Ok(wanted);
     }
     wait_up_to("a synchronous standby", RECOVERY_LIMIT, || async {
