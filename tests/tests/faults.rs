@@ -248,7 +248,7 @@ async fn a_leader_whose_guard_hangs_stops_postgresql_before_another_member_leads
     let guard = cluster.members[leader].guard()?;
     // A page fault must not make the guard hang. Without root, it may lack the permission to prevent this.
     let is_locked = howdah_tests::process::status_line(guard, "VmLck")? != "0 kB";
-    let has_tried = cluster.members[leader].log().contains("cannot lock its memory");
+    let has_tried = cluster.members[leader].whole_log().contains("cannot lock its memory");
     ensure!(is_locked || has_tried, "the guard has not locked its memory");
     cluster.members[leader].signal(guard, Signal::SIGSTOP)?;
     let new = cluster.other_leader(leader).await?;

@@ -20,6 +20,7 @@ async fn members_are_cut_off() -> Result<()> {
     ask!(cluster with &net, cut_off_standby_does_not_interrupt_writes, cut_off_primary_acknowledges_nothing_after_a_failover);
     // Only the lease stops the old primary now.
     cluster.set("synchronous_mode=off")?;
+    cluster.wait_for_sync_standbys(&[]).await?;
     ask!(cluster with &net, cut_off_primary_acknowledges_nothing_after_a_failover, proxy_of_a_primary_that_is_cut_off_returns_nothing_after_a_failover);
     cluster.check_logs()
 }

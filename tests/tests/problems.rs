@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::FailoverRequest;
 use howdah_tests::checks::{lost, open_sessions, start_writer, wait_for_ack_after};
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::{Cluster, Disks, Options, Volume, ask, skip, wait_for};
+use howdah_tests::{Cluster, Disks, Options, Volume, ask, check_speed, skip, wait_for};
 use nix::sys::signal::Signal;
 
 /// n1 has its data on its own volume.
@@ -88,7 +88,9 @@ async fn leader_with_a_full_volume_is_replaced_and_rejoins(
     cluster.wait_for_problem(full, "free some space").await?;
     volume.free()?;
     // The WAL ends with an incomplete record. The member must not wait until the idle leader has passed its end.
+    let began = Instant::now();
     ensure!(cluster.settle().await? == new, "the leader changed again");
+    check_speed("the return of the member", began.elapsed(), Duration::from_secs(60))?;
     ensure!(cluster.members[full].psql("SELECT count(*) FROM t")? == "1", "the row is missing");
     Ok(())
 }

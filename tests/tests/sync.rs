@@ -17,6 +17,7 @@ async fn in_strict_mode() -> Result<()> {
     ask!(
         cluster,
         failures_and_changes_of_the_leader_lose_no_acknowledged_write,
+        primary_suspended_beyond_its_lease_loses_no_acknowledged_write,
         without_standbys_writes_wait_only_in_strict_mode,
         unacknowledged_commit_is_hidden_until_a_standby_has_it
     );
@@ -26,11 +27,7 @@ async fn in_strict_mode() -> Result<()> {
 #[tokio::test]
 async fn without_strict_mode() -> Result<()> {
     let mut cluster = Cluster::healthy("sync", Options::default()).await?;
-    ask!(
-        cluster,
-        without_standbys_writes_wait_only_in_strict_mode,
-        primary_suspended_beyond_its_lease_loses_no_acknowledged_write
-    );
+    ask!(cluster, without_standbys_writes_wait_only_in_strict_mode);
     cluster.check_logs()
 }
 

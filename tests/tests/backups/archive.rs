@@ -99,7 +99,7 @@ async fn a_switchover_does_not_wait_for_a_hanging_archive() -> Result<()> {
     for id in 1..=2 {
         insert_in_segments(&cluster, id..=id).await?;
         let (leader, began) = (cluster.settle().await?, Instant::now());
-        cluster.make_leader(1 - leader).await?;
+        wait_for("a switchover", || cluster.switchover(&cluster.members[1 - leader].name)).await?;
         check_speed("the switchover", began.elapsed(), Duration::from_secs(8))?;
     }
     // If the archiver did not give up, the agent would kill it after half a second.

@@ -92,7 +92,11 @@ async fn after_the_loss_of_all_machines_a_new_cluster_has_all_but_the_last_secon
     let (archived, leader) = (writer.acks(), &old.members[old.leader().await?]);
     let segment = leader.psql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
     let is_archived = format!("SELECT last_archived_wal >= '{segment}' FROM pg_stat_archiver");
+    let began = Instant::now();
     superuser_gets(leader, &is_archived, "t").await?;
+    // Half of the default of `archive_timeout`.
+    ensure!(began.elapsed() < Duration::from_secs(30), "the setting has no effect");
+    check_speed("the wait for the archive", began.elapsed(), ARCHIVE_TIMEOUT)?;
     wait_for_ack_after(&writer, Instant::now() + ARCHIVE_TIMEOUT / 2).await?;
     let end = Instant::now();
     old.members.iter_mut().for_each(howdah_tests::Member::kill_processes);

@@ -21,7 +21,11 @@ use crate::ordinary::superuser_gets;
 /// Small segments make the tests faster.
 fn options(members: u16) -> Options {
     let extra = "  initdb: [data-checksums, { wal-segsize: 1 }]\n".to_owned();
-    Options { members, extra, ..Options::default() }
+    Options {
+        members,
+        extra,
+        ..Options::synchronous(if members > 1 { "quorum" } else { "off" }, false)
+    }
 }
 
 /// Starts a cluster with these lines in `backup`, and waits for its first backup.
