@@ -139,8 +139,6 @@ rules! {
     drop_last,
     /// A renewal names new supporters only if it has seen the previous renewal (F5).
     supporters_seen,
-    /// A withdrawal before the end of the promise counts only while the log has an election quorum (F6).
-    ended_needs_quorum,
 }
 
 /// The rules in force: all of them.

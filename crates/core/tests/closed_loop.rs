@@ -129,7 +129,7 @@ fn in_mode(synchronous_mode: Mode, synchronous_mode_strict: bool) -> Settings {
 fn no_acknowledged_commit_is_lost(synchronous_mode: Mode, synchronous_mode_strict: bool) {
     let settings = in_mode(synchronous_mode, synchronous_mode_strict);
     let totals = run_all(&settings, identity);
-    check_early_elections(&settings, &totals);
+    check_early_elections(&totals);
     check_commits(&totals);
 }
 
@@ -166,7 +166,7 @@ fn on_strict_loses_no_acknowledged_commit() {
 fn changes_of_the_settings_lose_no_acknowledged_commit() {
     let settings = in_mode(Mode::Quorum, false);
     let totals = run_all(&settings, Sim::with_changing_settings);
-    check_early_elections(&settings, &totals);
+    check_early_elections(&totals);
     let acknowledged = totals.acknowledged;
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
@@ -190,7 +190,7 @@ fn members_come_and_go(synchronous_mode: Mode, synchronous_mode_strict: bool) {
     let settings = in_mode(synchronous_mode, synchronous_mode_strict);
     let totals = run_all(&settings, Sim::with_membership);
     if synchronous_mode != Mode::Off {
-        check_early_elections(&settings, &totals);
+        check_early_elections(&totals);
     }
     check_changes_of_members(&totals);
 }
@@ -258,12 +258,9 @@ fn failover_delay_loses_no_acknowledged_commit() {
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
 
-fn check_early_elections(settings: &Settings, Totals { situations, .. }: &Totals) {
-    let usual =
-        ["its guard suspends PostgreSQL", "PostgreSQL continues", "it opens an early election"];
-    let ended = "it opens an election after the leader's end";
+fn check_early_elections(Totals { situations, .. }: &Totals) {
     for situation in
-        usual.into_iter().chain((settings.synchronous_mode != Mode::Off).then_some(ended))
+        ["its guard suspends PostgreSQL", "PostgreSQL continues", "it opens an early election"]
     {
         assert!(
             seeds().count() <= 100 || situations.contains_key(situation),
@@ -276,5 +273,5 @@ fn check_early_elections(settings: &Settings, Totals { situations, .. }: &Totals
 fn early_elections_in_mode_off() {
     let mut settings = Settings::default();
     settings.failover_after.ms = Some(700);
-    check_early_elections(&settings, &run_all(&settings, identity));
+    check_early_elections(&run_all(&settings, identity));
 }

@@ -165,13 +165,6 @@ fn flushed_first() {
     assert_script_detects("flushed_first", script, "wins without acknowledged commits");
 }
 
-/// With asynchronous replication, nothing would stop a leader that only seems to have ended.
-#[test]
-fn ended_needs_quorum() {
-    let script = "healthy n1 n2 n3 beats=yes failover-after=4500\nreject n1 for=5s\nrun 4s\n---\n";
-    assert_script_detects("ended_needs_quorum", script, "more than one primary");
-}
-
 /// The random faults do not change the data of a stopped server, so a script does.
 #[test]
 fn data_changed_by_hand() {

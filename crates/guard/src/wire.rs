@@ -76,9 +76,6 @@ pub enum Request {
     Withdraw {
         epoch: Epoch,
         renewals: u64,
-        /// The leader's processes have ended, so the promise need not run out first.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        has_ended: bool,
     },
     /// The agent has suspended PostgreSQL, because the guard was late.
     ContinueIfSupported,

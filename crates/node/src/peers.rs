@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::MemberName;
-use howdah_rpc::status_stream::{StatusStream, StreamEnd};
+use howdah_rpc::status_stream::StatusStream;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
@@ -79,15 +79,10 @@ async fn receive(
 ) {
     loop {
         match timeout(silence, stream.next()).await {
-            Ok(Ok(status)) if status.member == *name => {
+            Ok(Some(status)) if status.member == *name => {
                 node.statuses.record(status, clock::boot(), awaits_positions(node));
             }
-            Ok(Ok(_)) => {}
-            Ok(Err(StreamEnd::Abandoned))
-                if node.state().held().is_some_and(|it| it.holder == *name) =>
-            {
-                return node.statuses.note_end_of_leaders_agent();
-            }
+            Ok(Some(_)) => {}
             _ => return,
         }
     }

@@ -31,7 +31,6 @@ pub struct StatusStore {
     lease: watch::Sender<OwnLease>,
     peers: Mutex<BTreeMap<MemberName, ReceivedStatus>>,
     peer_changed: watch::Sender<()>,
-    leaders_agent_ended: watch::Sender<()>,
     sources: watch::Sender<BTreeMap<MemberName, IpAddr>>,
 }
 
@@ -126,15 +125,6 @@ impl StatusStore {
         if previous.is_none_or(|previous| is_news(previous.status)) {
             self.peer_changed.send_replace(());
         }
-    }
-
-    pub(crate) fn note_end_of_leaders_agent(&self) {
-        self.leaders_agent_ended.send_replace(());
-    }
-
-    /// Notifies when the leader's machine closes the connection as it does when the agent has died.
-    pub fn ends_of_leaders_agent(&self) -> watch::Receiver<()> {
-        self.leaders_agent_ended.subscribe()
     }
 
     /// The latest status of each other member.

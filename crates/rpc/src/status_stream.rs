@@ -3,8 +3,6 @@
 //! Each member has a stream to each other one. The leader's status lists all members, so it would cause traffic that grows
 //! with the square of their number. Long lists are therefore sent less often, and an unchanged status is not repeated.
 
-use std::error::Error;
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -59,15 +57,6 @@ impl StatusSender {
     }
 }
 
-/// Why a stream has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StreamEnd {
-    /// The other machine has closed the connection without ending its TLS session, as it does when a process dies. A
-    /// firewall resets a connection instead.
-    Abandoned,
-    Other,
-}
-
 /// The status of another member, whenever it sends one.
 pub struct StatusStream {
     messages: Streaming<Status>,
@@ -79,12 +68,11 @@ impl StatusStream {
         Self { messages, last: None }
     }
 
-    /// # Errors
-    /// If the stream has ended or is broken.
-    pub async fn next(&mut self) -> Result<Arc<MemberStatus>, StreamEnd> {
-        let message = self.messages.message().await.map_err(|why| end_of(&why))?;
-        self.last = message.and_then(|message| decode(message, self.last.take()));
-        self.last.clone().ok_or(StreamEnd::Other)
+    /// `None` if the stream has ended or is broken.
+    pub async fn next(&mut self) -> Option<Arc<MemberStatus>> {
+        let message = self.messages.message().await.ok()??;
+        self.last = decode(message, self.last.take());
+        self.last.clone()
     }
 }
 
@@ -100,18 +88,6 @@ fn decode(message: Status, last: Option<Arc<MemberStatus>>) -> Option<Arc<Member
         status.slot_positions.clone_from(&last.slot_positions);
     }
     Some(Arc::new(status))
-}
-
-fn end_of(error: &tonic::Status) -> StreamEnd {
-    let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    let mut of_io = causes.filter_map(|cause| match cause.downcast_ref::<h2::Error>() {
-        Some(of_http) => of_http.get_io(),
-        None => cause.downcast_ref(),
-    });
-    match of_io.any(|it| it.kind() == ErrorKind::UnexpectedEof) {
-        true => StreamEnd::Abandoned,
-        false => StreamEnd::Other,
-    }
 }
 
 #[cfg(test)]

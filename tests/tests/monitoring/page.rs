@@ -140,7 +140,7 @@ async fn page_follows_a_failover_and_only_operators_act() -> Result<()> {
     browser.shows("#members", TAG).await?;
     browser.click("#epoch-1 summary")?;
     browser.run("window.states = new Set(); setInterval(() => states.add(document.querySelector('main').dataset.state), 50)")?;
-    // If the leader's processes ended at once, the election would begin before the page shows a late leader.
+    // While the guard sends beats, no election begins before the page shows a late leader.
     cluster.members[old].signal(cluster.members[old].agent()?, Signal::SIGSTOP)?;
     until_shown("leader_not_responding", || Ok(browser.run("return [...states]")?.to_string()))
         .await?;

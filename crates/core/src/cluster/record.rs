@@ -151,7 +151,7 @@ pub enum OpenReason {
     Operator,
     /// Enough supporters have received no beat for `failover_after`.
     SupportWithdrawn,
-    /// Enough supporters have withdrawn, and one or more because the leader's processes have ended.
+    /// Enough supporters have withdrawn, and one or more with `Withdraw::has_ended`.
     LeaderEnded,
 }
 

@@ -44,7 +44,7 @@ pub struct Support {
     /// These supporters have withdrawn since the last renewal.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub withdrawn: BTreeSet<MemberName>,
-    /// One of them has found that the leader's processes have ended, and has not waited for the end of its promise.
+    /// See `Withdraw::has_ended`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_ended: bool,
 }
@@ -96,20 +96,9 @@ impl ClusterState {
             && self.feature_level >= V0_3_0
     }
 
-    /// Whether a supporter may act on evidence that the leader's processes have ended (rule F6). If the evidence is wrong,
-    /// the election quorum still keeps the old primary from acknowledging commits.
-    pub fn accepts_evidence_of_end(&self) -> bool {
-        self.sync.record().is_some() || !safety_rules().ended_needs_quorum
-    }
-
     /// The epoch and the renewal for which the supporter `me` is to withdraw, because the leader is silent.
     pub fn withdrawal_due(&self, me: &MemberName, report: &SupportReport) -> Option<(Epoch, u64)> {
-        self.possible_withdrawal(me).filter(|(epoch, _)| report.silent_epoch == Some(*epoch))
-    }
-
-    /// The epoch and the renewal that `me` supports.
-    pub fn possible_withdrawal(&self, me: &MemberName) -> Option<(Epoch, u64)> {
-        let record = self.held()?;
+        let record = self.held().filter(|it| report.silent_epoch == Some(it.epoch))?;
         let support = record.support.as_ref()?;
         let supports = support.terms.supporters.contains_key(me) && !support.withdrawn.contains(me);
         supports.then_some((record.epoch, record.renewals))

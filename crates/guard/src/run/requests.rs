@@ -68,8 +68,8 @@ impl Guard {
             }
             Request::Network(network) => done(self.configure_beats(network)),
             Request::Enforce { epoch, seen, terms } => done(self.enforce(epoch, seen, terms)),
-            Request::Withdraw { epoch, renewals, has_ended } => {
-                let withdrawn = self.support.withdraw(epoch, renewals, has_ended, boot_now());
+            Request::Withdraw { epoch, renewals } => {
+                let withdrawn = self.support.withdraw(epoch, renewals, boot_now());
                 withdrawn.map_or_else(Reply::Refused, |()| Reply::Status(self.status()))
             }
             Request::ContinueIfSupported => {

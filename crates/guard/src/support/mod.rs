@@ -146,17 +146,14 @@ impl Support {
         self.rounds.answered(by, incarnation, beat.sent.min(now), now);
     }
 
-    /// See [`Promise::withdraw`]. A promise does not bind if the leader `has_ended` (rule F6).
+    /// See [`Promise::withdraw`].
     pub fn withdraw(
         &mut self,
         epoch: Epoch,
         renewals: u64,
-        has_ended: bool,
+
         now: BootInstant,
     ) -> Result<(), Refusal> {
-        if has_ended {
-            return self.promise.withdraw(epoch, renewals, self.promise.until());
-        }
         self.promise.withdraw(epoch, renewals, now)?;
         self.rounds.note_silent_leader(epoch, now);
         Ok(())

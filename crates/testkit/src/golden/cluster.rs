@@ -120,7 +120,6 @@ fn on_member(
         "hang-postgres" => Fault::PostgresHang,
         "hang-guard" => Fault::GuardHang,
         "isolate" => Fault::Isolation,
-        "reject" => Fault::Rejection,
         "block-port" => Fault::BlockedPort,
         "block-sessions" => Fault::BlockedSessions,
         "block-udp" => Fault::BlockedUdp,

@@ -13,7 +13,6 @@ impl Sim {
             // until the guard runs again. Synchronous replication protects the data in the meantime.
             .filter(|(_, machine)| machine.is_primary() && self.now > machine.frozen_until)
             .filter(|(_, machine)| !machine.guard.support.is_suspended())
-            .filter(|(_, machine)| !self.is_mistaken_for_ended(machine))
             // A script can promote a server by hand.
             .filter(|(_, machine)| {
                 !self.chance.is_script() || machine.guard.lease.armed().is_some()

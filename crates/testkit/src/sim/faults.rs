@@ -29,8 +29,6 @@ pub(crate) enum Fault {
     BlockedPort,
     /// The agent's probes cannot open a session, but clients can.
     BlockedSessions,
-    /// A firewall cuts it off, closes its connections, and rejects new ones.
-    Rejection,
     /// Beats and their answers are lost.
     BlockedUdp,
     /// PostgreSQL remains connected, but receives no WAL.
@@ -61,8 +59,7 @@ impl Sim {
         if self.datagrams.is_some() && self.chance.once_in(150) {
             let fault = match self.chance.between(0, 4) {
                 0 | 1 => Fault::BlockedUdp,
-                2 | 3 => Fault::Isolation,
-                _ => Fault::Rejection,
+                _ => Fault::Isolation,
             };
             let (name, lasts) = (self.any_member(), self.steps(4, 30));
             self.inject(&name, fault, lasts);
@@ -134,10 +131,7 @@ impl Sim {
                 machine.cut = (now, until);
                 "isolated"
             }
-            Fault::Rejection => {
-                (machine.cut, machine.rejects_until) = ((now, until), until);
-                "a firewall rejects its connections"
-            }
+
             Fault::BlockedPort => {
                 machine.port_blocked_until = until;
                 "its PostgreSQL port is blocked"

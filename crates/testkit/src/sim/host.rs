@@ -211,8 +211,6 @@ pub(super) struct Machine {
     pub port_blocked_until: BootInstant,
     /// It neither sends nor receives beats until this time.
     pub udp_blocked_until: BootInstant,
-    /// Until this time, a firewall makes it seem as if its processes had ended.
-    pub rejects_until: BootInstant,
     /// Its agent's probes get no status until this time.
     pub sessions_blocked_until: BootInstant,
     /// Its standby receives no WAL until this time, although it is connected.

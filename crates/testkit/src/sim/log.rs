@@ -141,10 +141,6 @@ impl Sim {
         match (&command, &outcome) {
             (Command::Renew(_), Outcome::Applied) => {}
             (Command::Withdraw(it), Outcome::Applied) => match &self.state.election {
-                Some(open) if open.reason == howdah_core::OpenReason::LeaderEnded => {
-                    self.ended_under_quorum = self.state.sync.record().map(|_| it.epoch);
-                    self.note_situation(&it.member, "it opens an election after the leader's end");
-                }
                 Some(_) => self.note_situation(&it.member, "it opens an early election"),
                 None => self.note_situation(&it.member, "it withdraws its support"),
             },

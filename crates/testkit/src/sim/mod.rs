@@ -109,8 +109,6 @@ pub struct Sim {
     recovers_during_rewinds: bool,
     /// The beats and answers that are under way; `None` if the guards exchange none.
     datagrams: Option<Vec<support::Datagram>>,
-    /// The last epoch that was revoked by rule F6 while the log had an election quorum.
-    ended_under_quorum: Option<howdah_core::Epoch>,
 }
 
 impl Sim {
@@ -144,7 +142,6 @@ impl Sim {
             recovery: recovery::Recovery::None,
             recovers_during_rewinds: false,
             datagrams: None,
-            ended_under_quorum: None,
         };
         sim.commit(Command::from(FoundGroup {
             cluster_id: ClusterId(1),

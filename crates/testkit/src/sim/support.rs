@@ -10,7 +10,6 @@ use howdah_guard::support::Pace;
 use howdah_guard::support::promise::Beat;
 
 use super::Sim;
-use super::host::Machine;
 
 /// An agent repeats a withdrawal that is not applied after this time.
 const WITHDRAWAL_PAUSE: Duration = Duration::from_millis(200);
@@ -122,42 +121,20 @@ impl Sim {
     /// What the agent does: it configures its guard, and proposes a withdrawal.
     fn act_for_support(&mut self, name: &MemberName) -> Option<()> {
         let (now, state) = (self.now, self.applied_by(name)?.clone());
-        let has_ended = state.held().is_some_and(|it| self.seems_to_have_ended(&it.holder));
-        let has_ended = has_ended && state.accepts_evidence_of_end();
         let machine = self.machines.get_mut(name)?;
         let (agent, guard) = (machine.agent.as_mut()?, &mut machine.guard);
         let peers = state.possible_supporters().filter(|it| *it != name).cloned().collect();
         guard.support.configure(state.wants_support(), Pace::of(&state), peers);
-        let due = match has_ended {
-            true => state.possible_withdrawal(name),
-            false => state.withdrawal_due(name, &agent.support),
-        };
+        let due = state.withdrawal_due(name, &agent.support);
         let (epoch, renewals) = due.filter(|_| now >= agent.next_withdrawal)?;
-        guard.support.withdraw(epoch, renewals, has_ended, now).ok()?;
+        guard.support.withdraw(epoch, renewals, now).ok()?;
         agent.next_withdrawal = now + WITHDRAWAL_PAUSE;
         let (member, incarnation, at) = (name.clone(), guard.incarnation, WallTime(0));
         self.propose(
             name,
             None,
-            Command::from(Withdraw { epoch, renewals, member, incarnation, has_ended, at }),
+            Command::from(Withdraw { epoch, renewals, member, incarnation, has_ended: false, at }),
         );
         Some(())
-    }
-
-    /// Whether the other members find evidence that the processes of a machine have ended (rule F6).
-    fn seems_to_have_ended(&self, name: &MemberName) -> bool {
-        self.machines.get(name).is_some_and(|machine| {
-            let has_ended =
-                machine.guard.incarnation == Incarnation(0) && !machine.is_cut(self.now);
-            // Other machines fall silent when they crash.
-            has_ended && machine.servers_started % 2 == 0 || self.now < machine.rejects_until
-        })
-    }
-
-    /// Whether this primary was replaced because of wrong evidence. Until its support ends, only the election quorum keeps
-    /// it from acknowledging commits.
-    pub(super) fn is_mistaken_for_ended(&self, machine: &Machine) -> bool {
-        let epoch = machine.server.as_ref().and_then(|server| server.primary_epoch);
-        epoch.is_some() && epoch == self.ended_under_quorum
     }
 }

@@ -17,7 +17,7 @@ pub struct Withdraw {
     pub renewals: u64,
     pub member: MemberName,
     pub incarnation: Incarnation,
-    /// Its promise has not ended, but the leader's processes have (rule F6).
+    /// Only version 0.3.0 sets this. It withdraws before its promise has ended if the leader's ports are closed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_ended: bool,
     pub at: WallTime,
@@ -37,7 +37,7 @@ impl Apply for Withdraw {
         let mut support = support.ok_or(Rejection::Stale { epoch, renewals })?;
         support.withdrawn.insert(member.clone());
         support.has_ended |= has_ended;
-        if support.has_ended && !state.accepts_evidence_of_end() {
+        if support.has_ended && state.sync.record().is_none() {
             return Err(Rejection::Stale { epoch, renewals });
         }
         if support.opens_election() {

@@ -1,8 +1,6 @@
 //! The agent's part in early elections: it gives the guard the addresses for beats, and proposes the guard's withdrawals.
 //! Witnesses do the same.
 
-mod closed_ports;
-
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -37,7 +35,6 @@ pub fn start(node: &Arc<NodeHandle>, guard: GuardClient) -> watch::Sender<Suppor
     let (sender, reports) = watch::channel(SupportReport::default());
     let input = (node.clone(), guard, reports);
     node.tasks.spawn("addresses for beats", input.clone(), configure);
-    node.tasks.spawn("end of the leader", input.clone(), withdraw_after_end);
     node.tasks.spawn("withdrawals", input, withdraw);
     sender
 }
@@ -67,55 +64,13 @@ async fn propose_withdrawal(
     node: &NodeHandle,
     guard: &GuardClient,
     (epoch, renewals): (Epoch, u64),
-    has_ended: bool,
 ) -> bool {
-    let Ok(Reply::Status(status)) =
-        ask(guard, Request::Withdraw { epoch, renewals, has_ended }).await
-    else {
+    let Ok(Reply::Status(status)) = ask(guard, Request::Withdraw { epoch, renewals }).await else {
         return false;
     };
     let (member, incarnation, at) = (node.me.clone(), status.incarnation, WallTime::default());
-    let command = Withdraw { epoch, renewals, member, incarnation, has_ended, at };
+    let command = Withdraw { epoch, renewals, member, incarnation, has_ended: false, at };
     node.propose(command, Proposer::Member, node.timings().election_max).await.is_ok()
-}
-
-/// Rule F6. If this fails, the member withdraws when its promise has ended.
-async fn withdraw_after_end((node, guard, _): (Arc<NodeHandle>, GuardClient, Reports)) {
-    let (mut ends, mut applied) = (node.statuses.ends_of_leaders_agent(), node.log.applied());
-    let untried = |state: &ClusterState, tried| {
-        let renewal = state.possible_withdrawal(&node.me);
-        renewal.filter(|_| renewal != tried && state.accepts_evidence_of_end())
-    };
-    // The kernel resets the connection of a dying process if data is unread, so another supporter may be the only one that
-    // has the first sign.
-    let is_reported = |state: &ClusterState| {
-        state.held().and_then(|it| it.support.as_ref()).is_some_and(|it| it.has_ended)
-    };
-    let mut tried = None;
-    loop {
-        let is_due = |state: &ClusterState| is_reported(state) && untried(state, tried).is_some();
-        tokio::select! {
-            Ok(()) = ends.changed() => {}
-            true = async { applied.wait_for(|it| is_due(&it.state)).await.is_ok() } => {}
-            else => std::future::pending().await,
-        }
-        // The leader's last renewal can be applied after its end, and makes the first withdrawal void.
-        for _ in 0..2 {
-            let state = node.state();
-            let Some(renewal) = untried(&state, tried) else { break };
-            tried = Some(renewal);
-            let Some(leader) = state.held().and_then(|it| state.members.get(&it.holder)) else {
-                break;
-            };
-            if !closed_ports::has_ended(leader).await {
-                break;
-            }
-            if propose_withdrawal(&node, &guard, renewal, true).await {
-                tracing::info!(epoch = %renewal.0, "the leader's processes have ended, so this member has withdrawn its support");
-                break;
-            }
-        }
-    }
 }
 
 async fn withdraw((node, guard, mut reports): (Arc<NodeHandle>, GuardClient, Reports)) {
@@ -124,7 +79,7 @@ async fn withdraw((node, guard, mut reports): (Arc<NodeHandle>, GuardClient, Rep
         let report = reports.borrow_and_update().clone();
         let due = applied.borrow_and_update().state.withdrawal_due(&node.me, &report);
         if let Some((epoch, renewals)) = due {
-            if !propose_withdrawal(&node, &guard, (epoch, renewals), false).await {
+            if !propose_withdrawal(&node, &guard, (epoch, renewals)).await {
                 sleep(RETRY_PAUSE).await;
                 continue;
             }
