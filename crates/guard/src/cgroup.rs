@@ -20,6 +20,8 @@ pub(crate) struct Cgroup {
     top: PathBuf,
     /// `cgroup.kill` of the group `postgres`.
     kill: File,
+    /// `cgroup.freeze` of the group `postgres`.
+    freeze: File,
     /// `cgroup.procs` of the group `postgres`.
     join: File,
 }
@@ -46,7 +48,7 @@ impl Cgroup {
                 _ => {}
             }
             if let Some((uid, gid)) = owner {
-                for name in ["", "cgroup.procs", "cgroup.kill"] {
+                for name in ["", "cgroup.procs", "cgroup.kill", "cgroup.freeze"] {
                     let path = dir.join(name);
                     if path.exists() {
                         nix::unistd::chown(&path, Some(uid), Some(gid))?;
@@ -57,13 +59,22 @@ impl Cgroup {
         let write = |path: PathBuf| OpenOptions::new().write(true).open(path);
         let kill = write(postgres.join("cgroup.kill"))?;
         let join = write(postgres.join("cgroup.procs"))?;
+        let mut freeze = write(postgres.join("cgroup.freeze"))?;
+        // An earlier guard may have died while the group was frozen.
+        freeze.write_all(b"0")?;
         fs::write(agent.join("cgroup.procs"), "0")?;
-        Ok(Self { parent: parent.to_owned(), top: top.to_owned(), kill, join })
+        Ok(Self { parent: parent.to_owned(), top: top.to_owned(), kill, freeze, join })
     }
 
     /// Moves the calling process into `postgres`.
     pub fn join(&self) -> io::Result<()> {
         (&self.join).write_all(b"0")
+    }
+
+    /// Stops or continues all processes in `postgres`. A frozen process ends at SIGKILL, and receives other signals when
+    /// it continues.
+    pub fn set_frozen(&self, is_frozen: bool) -> io::Result<()> {
+        (&self.freeze).write_all(if is_frozen { b"1" } else { b"0" })
     }
 
     /// Kills all processes in `postgres`.

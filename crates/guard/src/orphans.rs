@@ -75,6 +75,16 @@ pub(crate) fn suspend_postgres_of(data_dir: &Path) -> Result<(), OrphanError> {
     let read = |path: &Path, error| OrphanError::Read { path: path.to_owned(), error };
     let data_dir_id = fs::metadata(data_dir).map_err(|error| read(data_dir, error))?;
     let (guard, agent) = (nix::unistd::getppid().as_raw(), std::process::id().cast_signed());
+    // A scan takes long while the sessions run.
+    let postmaster = lock_file::owner(data_dir).ok().flatten();
+    if let Some(pid) =
+        postmaster.filter(|it| procfs::process(*it).is_some_and(|it| it.ppid == guard))
+    {
+        let _ = kill(Pid::from_raw(pid), Signal::SIGSTOP);
+        for child in procfs::children(pid) {
+            let _ = kill(Pid::from_raw(child), Signal::SIGSTOP);
+        }
+    }
     let mut reached = std::collections::BTreeSet::new();
     // A process can fork before its signal arrives.
     loop {

@@ -39,6 +39,7 @@ pub(crate) struct Program<'a> {
     /// Descriptors that must not stay open in a child that hangs before exec.
     pub close: Vec<RawFd>,
     pub cgroup: Option<&'a Cgroup>,
+    pub nice: i32,
     /// The signal that the program gets when the guard dies.
     pub death_signal: Option<Signal>,
     /// File for the output.
@@ -158,6 +159,8 @@ fn prepare(program: &Program<'_>, parent: u32) -> io::Result<()> {
             log!("cannot use PostgreSQL's control group: {error}");
         }
     }
+    // It works with any priority, and a filter for system calls may forbid the change.
+    let _ = sys::set_nice(program.nice);
     if let Some(signal) = program.death_signal {
         sys::set_parent_death_signal(signal)?;
         // The guard may have died before the previous call.

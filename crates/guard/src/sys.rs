@@ -66,6 +66,19 @@ pub(crate) fn set_no_new_privileges() -> io::Result<()> {
     Ok(prctl::set_no_new_privs()?)
 }
 
+/// The nice value of this process.
+pub(crate) fn nice() -> i32 {
+    // SAFETY: takes integers. For the calling process, it cannot fail.
+    unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) }
+}
+
+/// A value below the present one needs root, or a sufficient `RLIMIT_NICE`.
+pub(crate) fn set_nice(value: i32) -> io::Result<()> {
+    // SAFETY: takes integers.
+    let result = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, value) };
+    Errno::result(result).map(drop).map_err(io::Error::from)
+}
+
 /// Generates a new incarnation, a random number. This works even if no descriptors are free.
 pub(crate) fn random_incarnation() -> io::Result<Incarnation> {
     let mut bytes = [0_u8; 8];

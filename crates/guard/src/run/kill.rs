@@ -1,7 +1,7 @@
 //! Kills every process of PostgreSQL, and proves that none is left.
 //!
-//! If PostgreSQL has a control group, the guard first kills everything in it. In any case, it then
-//! goes through the process tree: it suspends the postmaster, so that no new processes start, kills
+//! The guard first halts the server (see `halt`), and then
+//! goes through the process tree: it keeps the postmaster suspended, so that no new processes start, kills
 //! all other descendants of the guard except those in `excluded_from_kill`, and the postmaster
 //! last. Orphans become children of the guard, so the next scan finds them. The proof is complete
 //! when two consecutive scans find nothing, not even zombies. Killing a process group or session
@@ -70,6 +70,7 @@ impl Killing {
 impl Guard {
     /// Starts a kill, or adds a reason to the one in progress. `since` is when the reason arose.
     pub(super) fn kill_postgres(&mut self, why: KillReason, since: BootInstant) {
+        self.halt_server(Signal::SIGKILL);
         self.release_vip();
         let began = boot_now();
         let killing = self.killing.get_or_insert_with(|| Killing {
@@ -80,6 +81,7 @@ impl Guard {
         });
         killing.reasons.push((why, since));
         self.send_kill();
+        self.thaw();
     }
 
     /// Continues the kill in progress, and reports the result once nothing is left.
@@ -141,6 +143,7 @@ impl Guard {
     /// Loads the code for a suspension and a kill into memory, where it remains; see `memory`.
     pub(super) fn rehearse_kill(&mut self) {
         send(self.own_pid(), None);
+        crate::procfs::children(self.own_pid());
         self.signal_all(Signal::SIGCONT);
         self.kill_postgres(KillReason::Shutdown, boot_now());
         self.continue_killing();

@@ -7,6 +7,7 @@
 mod address;
 mod beats;
 mod children;
+mod halt;
 mod init;
 mod kill;
 pub(crate) mod link;
@@ -135,6 +136,8 @@ struct Guard {
     timer_at: Option<BootInstant>,
     /// Environment variables for PostgreSQL only.
     postgres_env: Vec<(String, String)>,
+    /// The nice value of PostgreSQL and the agent.
+    nice_of_children: i32,
 }
 
 impl Guard {

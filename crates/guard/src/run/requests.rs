@@ -214,6 +214,7 @@ impl Guard {
             inherited: None,
             close: self.link.iter().map(|link| link.raw()).collect(),
             cgroup: self.cgroup.as_ref(),
+            nice: self.nice_of_children,
             death_signal: Some(Signal::SIGQUIT),
             log: start.log.as_deref(),
             not_after,

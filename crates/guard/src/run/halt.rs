@@ -1,0 +1,43 @@
+//! Stops a busy PostgreSQL within the margins of rules S2 and F1.
+//!
+//! A scan of all processes takes seconds if the guard must share a limited CPU with hundreds of sessions. The guard
+//! therefore gets more of the CPU than they do, and halts them before it scans.
+
+use nix::sys::signal::Signal;
+
+use super::Guard;
+use super::kill::send;
+use crate::log::log;
+use crate::{procfs, sys};
+
+/// The difference between the nice values of the guard and its children. It gives the guard nine times their weight.
+const NICE_DISTANCE: i32 = 10;
+
+/// Raises the priority of this process, if that is permitted. Returns the nice value for PostgreSQL and the agent.
+pub(super) fn outrank_children() -> i32 {
+    let given = sys::nice();
+    let wanted = given.min(-NICE_DISTANCE);
+    let own = sys::set_nice(wanted).map_or(given, |()| wanted);
+    given.max(own + NICE_DISTANCE)
+}
+
+impl Guard {
+    /// Sends SIGSTOP to the postmaster, and `signal` to its children. Only a scan proves that none was missed.
+    pub(super) fn halt_server(&self, signal: Signal) {
+        let Some(pid) = self.postmaster.as_ref().map(|it| it.pid) else { return };
+        self.set_frozen(true);
+        send(pid, Signal::SIGSTOP);
+        procfs::children(pid).into_iter().for_each(|child| send(child, signal));
+    }
+
+    /// Ends the effect of [`Self::halt_server`] on the control group. All processes must have got their signal.
+    pub(super) fn thaw(&self) {
+        self.set_frozen(false);
+    }
+
+    fn set_frozen(&self, is_frozen: bool) {
+        if let Some(Err(error)) = self.cgroup.as_ref().map(|it| it.set_frozen(is_frozen)) {
+            log!("cannot use cgroup.freeze: {error}");
+        }
+    }
+}
