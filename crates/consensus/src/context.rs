@@ -213,9 +213,9 @@ impl NodeContext {
         }
     }
 
-    /// Time limit for [`Self::hello`].
+    /// Time limit for [`Self::hello`], which may have to open the connection.
     pub fn call_timeout(&self) -> Duration {
-        self.options.timings.rpc_timeout.max(Duration::from_millis(300))
+        howdah_rpc::channel::opening_limit(self.options.timings.connect_timeout)
     }
 
     /// Asks the node at `address` for its identity and group; `None` if there is no response.

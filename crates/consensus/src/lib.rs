@@ -71,7 +71,7 @@ pub struct Timings {
     pub election_max: Duration,
     /// Time limit for a message with log entries; must be below `election_min`.
     pub rpc_timeout: Duration,
-    /// Must be below `rpc_timeout`.
+    /// Time limit for one round trip while a connection is opened.
     pub connect_timeout: Duration,
 }
 

@@ -116,7 +116,7 @@ pub struct Timings {
     pub election_max: Duration,
     /// The time limit of an RPC between members.
     pub rpc_timeout: Duration,
-    /// The time limit for a connection to another member.
+    /// Time limit for one round trip while a connection is opened.
     pub connect_timeout: Duration,
     /// How long a member waits for the outcome of a command that it has decided to propose.
     pub proposal: Duration,
@@ -252,8 +252,8 @@ impl Timings {
     pub fn new(profile: Profile, ttl: Duration) -> Timings {
         let ms = Duration::from_millis;
         let (heartbeat, election_min, election_max, rpc_timeout, connect_timeout) = match profile {
-            Profile::Default => (ms(250), ms(400), ms(600), ms(250), ms(150)),
-            Profile::Fast => (ms(50), ms(120), ms(200), ms(80), ms(50)),
+            Profile::Default => (ms(250), ms(400), ms(600), ms(250), ms(300)),
+            Profile::Fast => (ms(50), ms(120), ms(200), ms(80), ms(100)),
         };
         Timings {
             ttl,

@@ -26,9 +26,14 @@ pub struct BadAddress {
     pub address: String,
 }
 
+/// The time for a lookup, TCP, TLS and a first call, each of which can take a round trip.
+pub fn opening_limit(connect_timeout: Duration) -> Duration {
+    connect_timeout.saturating_mul(4)
+}
+
 /// A channel to `address` (`HOST:PORT` or `unix:PATH`) that connects at the first call and reconnects automatically.
-/// With TLS, the server must be a member of the cluster. `connect_timeout` must be shorter than the timeout of the
-/// calls.
+/// With TLS, the server must be a member of the cluster. `connect_timeout` applies to each round trip of a new
+/// connection. If a call ends earlier, the next one continues to open it.
 ///
 /// # Errors
 /// If the address is malformed. If the peer is unreachable, the calls fail.
@@ -67,7 +72,7 @@ pub fn with_silence_limit(
     // The scheme is `http`, because the connector, not tonic, adds TLS.
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| bad())?;
     let endpoint = endpoint
-        .connect_timeout(connect_timeout)
+        .connect_timeout(opening_limit(connect_timeout))
         .http2_keep_alive_interval(Duration::from_secs(2))
         .keep_alive_timeout(silence_limit)
         .keep_alive_while_idle(true);
