@@ -75,6 +75,8 @@ rules! {
     recent_inspection,
     /// A leader whose disk has lost WAL does not restart PostgreSQL as the primary.
     complete_wal,
+    /// A member that lacks a tablespace neither starts nor votes.
+    tablespaces,
     /// The data of a standby that has run read-write without Howdah is replaced.
     standby_only,
     /// Data of unknown origin is compared with the leader's WAL before it follows the leader (S10).

@@ -181,6 +181,8 @@ pub struct ServerStatus {
     pub replayed_by: BTreeMap<Standby, Lsn>,
     /// A volume of the data does not complete writes.
     pub stalled: bool,
+    /// The files of a tablespace have disappeared since the server was started.
+    pub lacks_tablespace: bool,
     /// See `RunningPg::has_unloaded_slot`.
     pub has_unloaded_slot: bool,
     /// See `Ballot::lacks_slot`.

@@ -90,6 +90,7 @@ impl Member {
         if self.job().is_some_and(replaces_data) {
             return;
         }
+        let found = found.and_then(with_all_tablespaces);
         self.postgres.inspected_at = self.now;
         self.postgres.inspected_in = self.postgres.inspecting_in;
         self.postgres.inspect_again = match found {
@@ -104,6 +105,18 @@ impl Member {
             Ok(data) => data.unwrap_or_default(),
             Err(why) => DataView::Unusable(why),
         };
+    }
+}
+
+/// A member without one of its tablespaces must not start, vote, or be the source of other members' data.
+fn with_all_tablespaces(data: Option<DataView>) -> Result<Option<DataView>, Diagnostic> {
+    match data {
+        Some(DataView::Cluster(ClusterData { missing_tablespace: Some(location), .. }))
+            if safety_rules().tablespaces =>
+        {
+            Err(Diagnostic(format!("the files of the tablespace in {location} are missing")))
+        }
+        data => Ok(data),
     }
 }
 

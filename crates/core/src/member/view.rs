@@ -173,6 +173,8 @@ pub struct ClusterData {
     pub damage: Option<Diagnostic>,
     /// Only the end of the WAL was read. That is sufficient to release the lease, but not to use the data.
     pub is_provisional: bool,
+    /// The location of a tablespace whose files are not there.
+    pub missing_tablespace: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -11,6 +11,7 @@ impl Display for Problem {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::Volume { .. }
+            | Self::MissingTablespace(_)
             | Self::WrongOwner { .. }
             | Self::WrongMode { .. }
             | Self::LeftOut(_)
@@ -196,6 +197,11 @@ fn files(problem: &Problem, f: &mut Formatter<'_>) -> Result {
         Problem::Volume { volume, path, state } => {
             write!(f, "the volume of {volume} ({path}) {state}")
         }
+        Problem::MissingTablespace(location) => write!(
+            f,
+            "the files of the tablespace in {location} are missing, so PostgreSQL is kept stopped: mount its volume; \
+             if that was replaced by an empty one, run `howdah reinit` with this member's name"
+        ),
         Problem::WrongOwner { path, owner, required } => write!(
             f,
             "{path} belongs to user {owner}, but PostgreSQL runs as user {required}: run `chown -R \
@@ -388,6 +394,7 @@ impl Display for Volume {
             Self::Data => "the data",
             Self::Wal => "the WAL",
             Self::RaftLog => "the replicated log",
+            Self::Tablespace => "a tablespace",
         })
     }
 }
@@ -401,7 +408,8 @@ impl Display for VolumeState {
             Self::ReadOnly => f.write_str(
                 "is read-only: check the kernel log for errors, then remount the volume read-write",
             ),
-            Self::Stalled => f.write_str(
+            Self::NotPersistent => f.write_str("ends with the container: move its files to a volume, and mount that there"),
+Self::Stalled => f.write_str(
                 "does not complete writes: check its storage, and whether it is frozen (`fsfreeze -u` ends this)",
             ),
             Self::NearlyFull { free_mb, total_mb } => write!(

@@ -16,6 +16,8 @@ pub enum Problem {
         path: String,
         state: VolumeState,
     },
+    /// The files of the tablespace with this location are not there.
+    MissingTablespace(String),
     /// The data directory does not belong to the user that runs PostgreSQL.
     WrongOwner {
         path: String,
@@ -245,12 +247,15 @@ pub enum Volume {
     Data,
     Wal,
     RaftLog,
+    Tablespace,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeState {
     Inaccessible(Diagnostic),
     ReadOnly,
+    /// It is the container's own file system.
+    NotPersistent,
     /// A write has not ended for some seconds.
     Stalled,
     NearlyFull {

@@ -23,6 +23,9 @@ pub enum ProblemKind {
     WalVolume,
     /// The same for the volume of the replicated log, if it is a separate one.
     RaftVolume,
+    /// The same for the volume of a tablespace.
+    TablespaceVolume,
+    MissingTablespace,
     /// A volume does not complete writes.
     Stalled,
     /// PostgreSQL refuses a part of Howdah's configuration.

@@ -9,7 +9,7 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::{Epoch, MemberName};
 use nix::sys::statvfs::statvfs;
 
-use super::rebuild::{link_wal_dir, rewind_source, save_diverged_before_copy};
+use super::rebuild::{link_wal_dir, require_tablespaces, rewind_source, save_diverged_before_copy};
 use super::until_epoch_ends;
 use crate::data::clone::{self, Destination};
 use crate::data::datadir::Marker;
@@ -40,6 +40,7 @@ pub async fn copy(
         tracing::debug!(%why, "cannot query the leader");
         Leader::default()
     });
+    require_tablespaces(leader.missing_tablespace)?;
     link_wal_dir(postgres)?;
     let to = Destination::new(&postgres.data_dir(), postgres.install.major, leader.tablespaces)?;
     let from = postgres.source(source, &postgres.config.replication.username)?;
@@ -87,6 +88,7 @@ pub async fn copy(
 struct Leader {
     /// Their locations.
     tablespaces: Vec<PathBuf>,
+    missing_tablespace: Option<String>,
     has_free_slot: bool,
 }
 
@@ -98,7 +100,12 @@ async fn ask_leader(postgres: &LocalPostgres, source: &MemberName) -> Result<Lea
     let tablespaces = locations.filter(|location| location.is_absolute()).collect();
     let free =
         "SELECT count(*) < current_setting('max_replication_slots')::int FROM pg_replication_slots";
-    Ok(Leader { tablespaces, has_free_slot: leader.row(free).await?.flag(0, "free slots")? })
+    let missing_tablespace = rewind::missing_tablespace(&leader).await?;
+    Ok(Leader {
+        tablespaces,
+        missing_tablespace,
+        has_free_slot: leader.row(free).await?.flag(0, "free slots")?,
+    })
 }
 
 /// The leader creates the slot of a new member at its next probe. If it cannot, the copy reports this.

@@ -318,6 +318,7 @@ async fn check_source(
         // read-write.
         return Err(RequestError::Failed("the source of the rewind has no standby.signal".into()));
     }
+    require_tablespaces(check.missing_tablespace)?;
     let newest = postgres.state().timelines.newest();
     if Some(check.checkpoint_timeline) != newest {
         return Err(RequestError::Failed(
@@ -325,6 +326,11 @@ async fn check_source(
         ));
     }
     Ok(check.database)
+}
+
+pub(super) fn require_tablespaces(missing: Option<String>) -> Result<(), RequestError> {
+    let why = |name| format!("the source lacks the files of tablespace {name}");
+    missing.map_or(Ok(()), |name| Err(RequestError::Failed(why(name))))
 }
 
 /// Parses a line such as `  123/456 kB (27%) copied`.

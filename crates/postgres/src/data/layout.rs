@@ -185,6 +185,20 @@ pub fn tablespace_links(data_dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, File
     links.map(|link| Ok((link.clone(), fs::read_link(&link).context("read", &link)?))).collect()
 }
 
+/// The location of the first tablespace whose directory is missing or cannot be read. PostgreSQL would start without it,
+/// and create empty files there when it replays WAL.
+pub fn missing_tablespace(data_dir: &Path, major: u32) -> Result<Option<PathBuf>, FileError> {
+    let is_complete = |link: &Path| {
+        let dirs = version_dirs(link, major).unwrap_or_default();
+        dirs.iter().any(|dir| fs::read_dir(dir).is_ok())
+    };
+    // The link is checked again, because `DROP TABLESPACE` may have removed it in the meantime.
+    let mut links = tablespace_links(data_dir)?.into_iter();
+    Ok(links
+        .find(|(link, _)| !is_complete(link) && link.is_symlink())
+        .map(|(_, location)| location))
+}
+
 /// The directories in a tablespace's location that belong to this major version, such as `PG_15_202209061`.
 pub(crate) fn version_dirs(location: &Path, major: u32) -> Result<Vec<PathBuf>, FileError> {
     let prefix = format!("PG_{major}_");
@@ -193,4 +207,25 @@ pub(crate) fn version_dirs(location: &Path, major: u32) -> Result<Vec<PathBuf>, 
         dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix))
     });
     Ok(dirs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tablespace_needs_the_directory_of_this_version() {
+        let root = tempfile::tempdir().unwrap();
+        let (data, location) = (root.path().join("data"), root.path().join("disk/pg"));
+        fs::create_dir_all(data.join("pg_tblspc/16390")).unwrap();
+        assert_eq!(missing_tablespace(&data, 15).unwrap(), None, "one is in the data directory");
+        std::os::unix::fs::symlink(&location, data.join("pg_tblspc/16384")).unwrap();
+        for dir in ["", "lost+found", "PG_14_202107181"] {
+            assert_eq!(missing_tablespace(&data, 15).unwrap().as_ref(), Some(&location));
+            fs::create_dir_all(location.join(dir)).unwrap();
+        }
+        assert_eq!(missing_tablespace(&data, 15).unwrap().as_ref(), Some(&location));
+        fs::create_dir(location.join("PG_15_202209061")).unwrap();
+        assert_eq!(missing_tablespace(&data, 15).unwrap(), None);
+    }
 }

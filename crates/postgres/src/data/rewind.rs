@@ -68,6 +68,8 @@ pub struct SourceCheck {
     /// this is the old timeline, and pg_rewind may wrongly conclude that no rewind is necessary.
     pub checkpoint_timeline: Timeline,
     pub checkpoint_redo: Lsn,
+    /// See [`missing_tablespace`].
+    pub missing_tablespace: Option<String>,
 }
 
 /// Checks whether pg_rewind can run on this data directory.
@@ -159,7 +161,17 @@ pub async fn check_source(
         in_recovery: get(row, 1, what)?,
         checkpoint_timeline: Timeline(get::<i32>(row, 2, what)?.cast_unsigned()),
         checkpoint_redo: redo.parse().map_err(|_| bad(redo))?,
+        missing_tablespace: missing_tablespace(&session).await?,
     })
+}
+
+/// The name of a tablespace whose files the server does not have. A rewind or a copy from it would delete them here.
+pub async fn missing_tablespace(source: &Session) -> Result<Option<String>, SessionError> {
+    let sql = "SELECT spcname::text FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global') AND NOT EXISTS (
+        SELECT FROM pg_ls_dir('pg_tblspc/' || oid, true, false) entry
+        WHERE starts_with(entry, 'PG_' || current_setting('server_version_num')::int / 10000 || '_'))";
+    let rows = source.query(sql, &[]).await?;
+    rows.first().map(|row| get(row, 0, "a tablespace")).transpose()
 }
 
 /// Sets the marker and runs pg_rewind; `progress` receives its output lines. The marker stays set

@@ -219,6 +219,8 @@ pub(super) struct Machine {
     pub frozen_until: BootInstant,
     /// The identity file cannot be written until this time.
     pub full_until: BootInstant,
+    /// The disk of its tablespace is not mounted until this time.
+    pub unmounted_until: BootInstant,
     /// Since when the agent has worked without disturbance.
     pub steady_since: BootInstant,
     /// Two earlier states of the WAL, and when each was noted. The first one is older, by at least 2 seconds.
@@ -356,7 +358,7 @@ impl Machine {
         });
     }
 
-    pub fn data(&self) -> DataView {
+    pub fn data(&self, now: BootInstant) -> DataView {
         if self.disk.unusable {
             return DataView::Unusable(Diagnostic("it belongs to PostgreSQL 9.6".into()));
         }
@@ -375,6 +377,7 @@ impl Machine {
             can_rewind: true,
             was_writable: self.disk.was_writable,
             is_provisional: false,
+            missing_tablespace: (now < self.unmounted_until).then(|| "/srv/disk2".to_owned()),
             damage: self.disk.damaged.then(|| Diagnostic("invalid checkpoint record".into())),
             shutdown_end: self.disk.shut_down.then_some(self.disk.wal.end.lsn),
         })
@@ -392,6 +395,7 @@ impl Machine {
             replay: server.replay.clone(),
             replayed_by: BTreeMap::new(),
             stalled: server.stalled,
+            lacks_tablespace: false,
             has_unloaded_slot: server.has_unloaded_slot,
             lacks_slot: server.has_unloaded_slot,
             streaming: server.streaming,

@@ -35,6 +35,10 @@ impl Sim {
             self.fail(what);
             return Ok(Answer::Done);
         }
+        if now < machine.unmounted_until {
+            self.fail(format!("{name} starts PostgreSQL without its tablespace"));
+            return Ok(Answer::Done);
+        }
         let lease = &mut machine.guard.lease;
         if let Some(epoch) = start.primary_epoch {
             lease.authority(epoch, reading(now)).map_err(refused)?;

@@ -222,7 +222,7 @@ impl Sim {
                 return Ok(Answer::History(machine.disk.wal.history.clone()));
             }
             Request::FindMissingWal => return Ok(Answer::MissingWal(None)),
-            Request::Inspect { .. } => return Ok(Answer::Data(machine.data())),
+            Request::Inspect { .. } => return Ok(Answer::Data(machine.data(now))),
             Request::Start(start) => return self.start(name, start),
             Request::Promote { epoch, timeline, .. } => {
                 machine.guard.lease.authority(*epoch, reading(now)).map_err(refused)?;

@@ -94,5 +94,6 @@ fn name(volume: Volume) -> &'static str {
         Volume::Data => "data",
         Volume::Wal => "wal",
         Volume::RaftLog => "raft",
+        Volume::Tablespace => "tablespace",
     }
 }

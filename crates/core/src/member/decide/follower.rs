@@ -43,7 +43,7 @@ pub(super) fn leader<'a>(view: &View<'a>) -> Option<&'a LeaderRecord> {
 }
 
 /// Copies the data as soon as the leader is the primary and has completed its first checkpoint.
-fn clone(view: &View<'_>, why: impl FnOnce(MemberName) -> Reason) -> Decision {
+pub(super) fn clone(view: &View<'_>, why: impl FnOnce(MemberName) -> Reason) -> Decision {
     let Some(record) = leader(view) else {
         return Decision::wait(Reason::AwaitsLeader(view.state.epoch()));
     };

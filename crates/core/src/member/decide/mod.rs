@@ -33,7 +33,7 @@ use crate::ids::{BootInstant, MemberName};
 use crate::reason::Reason;
 use crate::record::LeaderRecord;
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Failure, Job, PeerView, Stopping, View};
+use crate::view::{DataView, Failure, Job, PeerView, PgView, Stopping, View};
 
 pub fn decide(view: &View<'_>) -> Decision {
     let mut decision = maintenance::filter(view, decide_without_renewal(view));
@@ -138,6 +138,10 @@ fn unusable_data(view: &View<'_>) -> Option<Decision> {
                 _ => ReleaseReason::UnusableData,
             };
             holder::give_up(view, record, release_reason)
+        }
+        None if matches!(view.local.pg, PgView::Running(_)) => Decision::act(Action::Stop, reason),
+        None if view.local.reinit && matches!(reason, Reason::UnusableData(_)) => {
+            follower::clone(view, Reason::ClonesOnRequest)
         }
         None => Decision::wait(reason),
     })

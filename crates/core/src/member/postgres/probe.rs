@@ -57,6 +57,8 @@ impl Postgres {
         }) {
             self.since = now;
         }
+        let was_complete = before.as_ref().is_none_or(|it| !it.lacks_tablespace);
+        self.inspect |= status.lacks_tablespace && was_complete;
         self.raise_disk_end(&status);
         self.server.unresponsive_since = None;
         let restores = self.server.source == WalSource::Archive

@@ -12,7 +12,7 @@ use super::{LocalPostgres, RequestError, lock};
 use crate::data::control::{ClusterControlState, ControlData, ControlError};
 use crate::data::datadir::{self, DataDir, Marker};
 use crate::data::identity::{self, Loaded};
-use crate::data::{signals, swap};
+use crate::data::{layout, signals, swap};
 use crate::wal::history;
 use crate::wal::walscan::{DiskEnd, WalScan};
 
@@ -230,6 +230,9 @@ impl LocalPostgres {
         };
         let shutdown_end =
             disk_end.filter(|_| control.state == ClusterControlState::ShutDown).map(|end| end.lsn);
+        let (data_dir, major) = (self.data_dir(), self.install.major);
+        let find = move || layout::missing_tablespace(&data_dir, major);
+        let missing = tokio::task::spawn_blocking(find).await??;
         Ok(ClusterData {
             system_identifier: control.system_identifier,
             disk_end,
@@ -240,6 +243,7 @@ impl LocalPostgres {
             was_writable: control.state.is_of_primary() && !has_backup_label,
             damage: if running { None } else { self.damage().await },
             is_provisional: flushed.is_some(),
+            missing_tablespace: missing.map(|it| it.display().to_string()),
         })
     }
 

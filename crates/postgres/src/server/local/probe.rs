@@ -204,6 +204,7 @@ impl LocalPostgres {
                 BTreeMap::new()
             },
             stalled: self.problems.has(ProblemKind::Stalled),
+            lacks_tablespace: self.problems.has(ProblemKind::MissingTablespace),
             has_unloaded_slot: probe.in_recovery && !self.unloaded_slots(probe).is_empty(),
             lacks_slot: self.lacks_logical_slot(probe),
             in_recovery: probe.in_recovery,

@@ -14,7 +14,8 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::sys::time::TimeSpec;
 
 use super::ProblemKind;
-use crate::data::layout::tablespace_links;
+use crate::data::layout::{missing_tablespace, tablespace_links};
+use crate::data::mounts::{self, Storage};
 use crate::data::swap::any_kept_data;
 use crate::server::local::LocalPostgres;
 
@@ -28,11 +29,17 @@ const MIN_FREE_PERCENT: u64 = 5;
 
 pub(super) async fn check(postgres: &LocalPostgres) {
     let (data, raft) = (postgres.data_dir(), postgres.config.raft_dir.clone());
+    let major = postgres.install.major;
     let find = move || {
         crate::data::modes::repair(&data);
-        VolumeProblems::find(&data, &raft)
+        (VolumeProblems::find(&data, &raft), missing_tablespace(&data, major))
     };
-    if let Ok(found) = tokio::task::spawn_blocking(find).await {
+    if let Ok((found, missing)) = tokio::task::spawn_blocking(find).await {
+        if let Ok(location) = missing {
+            let problem = location.map(|it| Problem::MissingTablespace(it.display().to_string()));
+            postgres.problems.set(ProblemKind::MissingTablespace, problem);
+        }
+        postgres.problems.set(ProblemKind::TablespaceVolume, found.tablespace);
         postgres.problems.set(ProblemKind::DataVolume, found.data);
         postgres.problems.set(ProblemKind::WalVolume, found.wal);
         postgres.problems.set(ProblemKind::RaftVolume, found.raft);
@@ -50,7 +57,7 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
         tablespace_links(&data_dir).unwrap_or_default().into_iter().map(|(_, dir)| dir);
     let own = [(Volume::Data, data_dir.clone()), (Volume::Wal, data_dir.join("pg_wal"))];
     let mut dirs: Vec<(Volume, PathBuf)> =
-        own.into_iter().chain(tablespaces.map(|dir| (Volume::Data, dir))).collect();
+        own.into_iter().chain(tablespaces.map(|dir| (Volume::Tablespace, dir))).collect();
     dirs.dedup_by_key(|(_, dir)| device(dir));
     for (volume, dir) in dirs {
         let path = dir.display().to_string();
@@ -85,6 +92,7 @@ struct VolumeProblems {
     data: Option<Problem>,
     wal: Option<Problem>,
     raft: Option<Problem>,
+    tablespace: Option<Problem>,
     permissions: Option<Problem>,
     old_data: Option<Problem>,
     usage: Vec<(Volume, Usage)>,
@@ -105,18 +113,31 @@ impl VolumeProblems {
             (Volume::RaftLog, own_raft),
         ];
         let [data, wal, raft] = paths.map(|(kind, path)| volume(kind, path?));
+        let links = tablespace_links(data_dir).unwrap_or_default().into_iter();
+        let mut tablespaces: Vec<_> =
+            links.filter_map(|(link, _)| link.canonicalize().ok()).collect();
+        tablespaces.retain(|dir| device(dir) != device(existing));
+        let fullest = tablespaces.iter().filter_map(|dir| usage(dir)).max_by_key(|it| it.percent());
+        let own = paths.into_iter().filter_map(|(kind, path)| Some((kind, usage(path?)?)));
         Self {
             data,
             wal,
             raft,
-            usage: paths
-                .into_iter()
-                .filter_map(|(kind, path)| Some((kind, usage(path?)?)))
-                .collect(),
+            tablespace: tablespaces.iter().find_map(|dir| tablespace_volume(dir)),
+            usage: own.chain(fullest.map(|it| (Volume::Tablespace, it))).collect(),
             permissions: permissions(data_dir),
             old_data: kept.map(|kept| Problem::OldDataKept(kept.display().to_string())),
         }
     }
+}
+
+/// A tablespace in memory is not reported, because it may be meant for temporary files.
+fn tablespace_volume(dir: &Path) -> Option<Problem> {
+    if matches!(mounts::storage(dir), Ok(Storage::ContainerLayer)) {
+        let (volume, path) = (Volume::Tablespace, dir.display().to_string());
+        return Some(Problem::Volume { volume, path, state: VolumeState::NotPersistent });
+    }
+    volume(Volume::Tablespace, dir)
 }
 
 /// As in `df`, the space that is reserved for root does not count.
