@@ -57,7 +57,7 @@ pub enum RewindError {
 }
 
 /// State of a rewind source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceCheck {
     /// Whether the source has a `standby.signal`. If not, pg_rewind deletes the target's.
     pub standby_signal: bool,
