@@ -120,7 +120,7 @@ impl Guard {
         let epoch = primary.and_then(|it| it.authority);
         let change = self.support.update_suspension(epoch, boot_now());
         if change == Some(true) {
-            self.halt_server(Signal::SIGSTOP);
+            self.halt_server();
             self.signal_all(Signal::SIGSTOP);
             self.thaw();
             self.release_vip();

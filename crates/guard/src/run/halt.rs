@@ -22,12 +22,14 @@ pub(super) fn outrank_children() -> i32 {
 }
 
 impl Guard {
-    /// Sends SIGSTOP to the postmaster, and `signal` to its children. Only a scan proves that none was missed.
-    pub(super) fn halt_server(&self, signal: Signal) {
+    /// Sends SIGSTOP to the postmaster and its children. Only a scan proves that none was missed.
+    ///
+    /// This also precedes SIGKILL, because the exits of the first processes would use up the CPU time of the guard.
+    pub(super) fn halt_server(&self) {
         let Some(pid) = self.postmaster.as_ref().map(|it| it.pid) else { return };
         self.set_frozen(true);
         send(pid, Signal::SIGSTOP);
-        procfs::children(pid).into_iter().for_each(|child| send(child, signal));
+        procfs::children(pid).into_iter().for_each(|child| send(child, Signal::SIGSTOP));
     }
 
     /// Ends the effect of [`Self::halt_server`] on the control group. All processes must have got their signal.

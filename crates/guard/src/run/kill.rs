@@ -70,7 +70,7 @@ impl Killing {
 impl Guard {
     /// Starts a kill, or adds a reason to the one in progress. `since` is when the reason arose.
     pub(super) fn kill_postgres(&mut self, why: KillReason, since: BootInstant) {
-        self.halt_server(Signal::SIGKILL);
+        self.halt_server();
         self.release_vip();
         let began = boot_now();
         let killing = self.killing.get_or_insert_with(|| Killing {
