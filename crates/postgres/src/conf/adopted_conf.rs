@@ -78,8 +78,8 @@ fn find(data_dir: &Path, debian: &Path) -> Result<Option<PathBuf>, FileError> {
     Ok(entries(debian)?.into_iter().map(|dir| dir.join("postgresql.conf")).find(is_ours))
 }
 
-/// The lines of a file, with the lines of each included file in the place of its directive.
-fn with_includes(file: &Path, depth: u32) -> Result<Vec<String>, FileError> {
+/// The lines of a file, with the lines of each included file, except Howdah's, in the place of its directive.
+pub(super) fn with_includes(file: &Path, depth: u32) -> Result<Vec<String>, FileError> {
     let mut lines = Vec::new();
     for line in read_text(file)?.lines() {
         let directive = setting(line).filter(|_| depth < MAX_DEPTH);
@@ -99,7 +99,9 @@ fn with_includes(file: &Path, depth: u32) -> Result<Vec<String>, FileError> {
             }
         };
         lines.push(format!("#{line}"));
-        for path in included {
+        for path in
+            included.into_iter().filter(|it| !it.ends_with(super::adopted_values::HOWDAH_CONF))
+        {
             lines.extend(with_includes(&path, depth + 1)?);
         }
     }
@@ -112,9 +114,10 @@ fn last_value(lines: &[String], parameter: &str) -> Option<PathBuf> {
 }
 
 /// The name in a line, in lower case, and its value as a path.
-fn setting(line: &str) -> Option<(String, PathBuf)> {
+pub(super) fn setting(line: &str) -> Option<(String, PathBuf)> {
     let line = line.trim_start();
-    let (name, rest) = line.split_at(line.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')?);
+    let (name, rest) =
+        line.split_at(line.find(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c))?);
     let rest = rest.trim_start_matches([' ', '\t', '=']);
     let value = match rest.strip_prefix('\'') {
         Some(quoted) => quoted.replace("''", "\0").split('\'').next()?.replace('\0', "'"),

@@ -2,6 +2,7 @@
 
 pub mod adopted_conf;
 pub mod adopted_hba;
+pub mod adopted_values;
 pub mod args;
 pub mod hba;
 pub mod judge;

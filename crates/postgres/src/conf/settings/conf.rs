@@ -10,8 +10,7 @@ use super::{Dynamic, Follow, PgSettings, SettingsError, TargetTimeline, Upstream
 use crate::versions;
 
 /// Defaults for parameters that the user does not set.
-const DEFAULTS: [(&str, &str); 12] = [
-    ("superuser_reserved_connections", SUPERUSER_RESERVED),
+const DEFAULTS: [(&str, &str); 11] = [
     ("wal_receiver_status_interval", "1s"),
     ("password_encryption", "scram-sha-256"),
     ("tcp_keepalives_idle", "10"),
@@ -36,10 +35,10 @@ const SLOT_WAL_MB: u64 = 8192;
 /// WAL since the last checkpoint before the fork point, which a later checkpoint would remove.
 const KEPT_WAL_MB: u64 = 128;
 
-/// Connections reserved for the agent: each probe can open one while an action uses another.
-const SUPERUSER_RESERVED: &str = "5";
-/// Connections reserved for the rewinds of other members, if the version supports it.
-const REWIND_RESERVED: &str = "2";
+/// Connections for the agent, of which each probe can open one while an action uses another, and for the rewinds of other
+/// members.
+pub const RESERVED: [(&str, u32); 2] =
+    [("superuser_reserved_connections", 5), ("reserved_connections", 2)];
 
 /// Parameters that end recovery early. A standby must not have a recovery target, so they are
 /// empty. For a restore, the `recovery_target*` lines must be removed from `howdah.conf`: until
@@ -116,14 +115,20 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
 }
 
 fn defaults(settings: &PgSettings) -> Vec<(&'static str, String)> {
-    let reserved = versions::has_reserved_connections(settings.major);
-    let reserved = reserved.then_some(("reserved_connections", REWIND_RESERVED));
+    let exists =
+        |name| name != "reserved_connections" || versions::has_reserved_connections(settings.major);
+    let reserved = RESERVED
+        .into_iter()
+        .filter(|(name, _)| exists(*name))
+        .map(|(name, count)| (name, count.to_string()));
     let tls = settings.tls.as_ref().map_or([].as_slice(), |_| &tls::DEFAULTS);
     let slot_wal_mb = settings.wal_volume_mb.map_or(SLOT_WAL_MB, |mb| SLOT_WAL_MB.min(mb / 4));
     let slot_wal = format!("{slot_wal_mb}MB");
-    let computed = [reserved, Some(("max_slot_wal_keep_size", &*slot_wal))];
-    let all = DEFAULTS.into_iter().chain(computed.into_iter().flatten()).chain(tls.iter().copied());
-    all.map(|(name, value)| (name, value.to_owned())).collect()
+    let all = DEFAULTS
+        .into_iter()
+        .chain([("max_slot_wal_keep_size", &*slot_wal)])
+        .chain(tls.iter().copied());
+    reserved.chain(all.map(|(name, value)| (name, value.to_owned()))).collect()
 }
 
 /// Who decides the value of a parameter in Howdah's files.

@@ -23,10 +23,10 @@ use howdah_pki::Paths;
 
 use crate::data::SideFile;
 pub(crate) use conf::RECOVERY_TARGETS;
-pub use conf::{AT_LEAST, Rendered, SetBy, planned, render_conf};
+pub use conf::{AT_LEAST, RESERVED, Rendered, SetBy, planned, render_conf};
 pub use sync_names::{parse_sync_names, sync_names};
 pub use text::{
-    boolean, clean_auto_conf, conninfo_value, host_options, quote, with_include,
+    boolean, clean_auto_conf, conninfo_value, host_options, is_patronis, quote, with_include,
     without_patronis_values,
 };
 pub use tls::replaces_tls;

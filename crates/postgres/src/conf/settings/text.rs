@@ -67,10 +67,14 @@ pub fn clean_auto_conf(text: &str, names: &[&str]) -> (String, Vec<String>) {
     (kept, removed)
 }
 
+pub fn is_patronis(postgresql_conf: &str) -> bool {
+    postgresql_conf.lines().nth(1) == Some(PATRONI_MARK)
+}
+
 /// If Patroni has written this `postgresql.conf`, turns the lines that set one of `names` into comments. A parameter that is
 /// later removed from Howdah's configuration would otherwise get its value from the time of the takeover.
 pub fn without_patronis_values(postgresql_conf: &str, names: &[&str]) -> String {
-    if postgresql_conf.lines().nth(1) != Some(PATRONI_MARK) {
+    if !is_patronis(postgresql_conf) {
         return postgresql_conf.to_owned();
     }
     // This one names the slots of Patroni's members, which nothing uses any longer.

@@ -6,6 +6,7 @@ use howdah_core::ClusterState;
 use howdah_core::settings_history::SlotState;
 
 use super::{LocalPostgres, RequestError, lock};
+use crate::conf::adopted_values;
 use crate::conf::settings::{boolean, parse_sync_names};
 use crate::data::needs;
 use crate::server::slots::slot_name;
@@ -40,8 +41,15 @@ impl LocalPostgres {
         &self,
         configured: &BTreeMap<String, String>,
     ) -> BTreeMap<String, String> {
-        let needs = needs::unmet(&self.config.data_dir, configured).into_iter();
-        let mut derived: BTreeMap<_, _> = needs.map(|it| (it.name.to_owned(), it.value)).collect();
+        let mut derived = adopted_values::kept(&self.config.data_dir);
+        derived.retain(|name, _| !configured.contains_key(name));
+        let wanted = configured
+            .iter()
+            .chain(&derived)
+            .map(|(name, it)| (name.clone(), it.clone()))
+            .collect();
+        let needs = needs::unmet(&self.config.data_dir, &wanted).into_iter();
+        derived.extend(needs.map(|it| (it.name.to_owned(), it.value)));
         // Otherwise, vacuum would remove rows of the catalog that the copies need.
         if may_have_copies(&self.state()) {
             derived.insert("hot_standby_feedback".to_owned(), "on".to_owned());

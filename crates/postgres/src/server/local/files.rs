@@ -8,9 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{LocalConfig, LocalPostgres, RequestError, lock};
+use crate::conf::adopted_values;
 use crate::conf::hba::HbaMode;
 use crate::conf::settings::{Dynamic, MemberAddresses, Upstream};
 use crate::conf::{adopted_conf, adopted_hba, prepare};
+use crate::data::control::ControlData;
 use crate::server::slots::slot_name;
 
 /// Time limit for each call to PostgreSQL after a reload.
@@ -56,16 +58,7 @@ impl LocalPostgres {
         if role_settings.synchronous_standby_names.is_empty() {
             self.set_sync_check_proven(0);
         }
-        if let Some(from) = adopted_conf::take_over(
-            &self.config.data_dir,
-            self.config.config_dir.as_deref(),
-            self.install.major,
-        )? {
-            tracing::info!(
-                "copied the configuration from {} into the data directory",
-                from.display()
-            );
-        }
+        self.take_over_files()?;
         let derived = self.derived(&role_settings.synchronous_standby_names);
         let mut settings = self.settings();
         settings.awaited_slots.clone_from(&derived.1);
@@ -104,6 +97,28 @@ impl LocalPostgres {
             self.set_clients_blocked(0);
         }
         Ok(())
+    }
+
+    fn take_over_files(&self) -> Result<(), RequestError> {
+        let (data_dir, config_dir) = (&self.config.data_dir, self.config.config_dir.as_deref());
+        if let Some(from) = adopted_conf::take_over(data_dir, config_dir, self.install.major)? {
+            tracing::info!(
+                "copied the configuration from {} into the data directory",
+                from.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Called before a start.
+    pub(super) async fn keep_adopted_values(&self) -> Result<(), RequestError> {
+        let data_dir = &self.config.data_dir;
+        if !adopted_values::is_first_use(data_dir)? {
+            return Ok(());
+        }
+        self.take_over_files()?;
+        let control = ControlData::read(&self.install, data_dir).await?;
+        Ok(adopted_values::record(data_dir, &control, &self.parameters())?)
     }
 
     /// Puts a changed configuration in force, except for the [`Self::refusals`]. Returns the parameters that require a

@@ -112,7 +112,8 @@ impl LocalPostgres {
 
     /// Lets the installed server judge the parameters, unless it has accepted the same ones before.
     pub(super) async fn judge_parameters(&self) -> Result<(), RequestError> {
-        let parameters = self.parameters();
+        let mut parameters = crate::conf::adopted_values::kept(&self.data_dir());
+        parameters.extend(self.parameters());
         let is_known = {
             let refused = lock(&self.refused);
             refused.judged.as_ref() == Some(&parameters) && refused.parameters.is_empty()

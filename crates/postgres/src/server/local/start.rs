@@ -57,6 +57,7 @@ impl LocalPostgres {
             }
             signals::write_standby_signal(&data_dir)?;
         }
+        self.keep_adopted_values().await?;
         self.judge_parameters().await?;
         // The `synchronous_standby_names` of an earlier server are irrelevant now.
         self.sync_names_known.store(true, Ordering::Relaxed);
