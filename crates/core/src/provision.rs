@@ -57,6 +57,8 @@ pub struct Database {
 /// No change drops a role or a database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
+    /// Too few standbys have confirmed the present roles and databases.
+    Replicate,
     CreateRole(String),
     /// The keywords of `ALTER ROLE`, such as `NOLOGIN`.
     SetAttributes {
@@ -157,6 +159,7 @@ impl Display for Change {
             Self::CreateDatabase { name, owner: Some(owner) } => {
                 write!(f, "create database {name} with the owner {owner}")
             }
+            Self::Replicate => f.write_str("wait until the standbys have the roles and databases"),
             Self::SetOwner { database, owner } => {
                 write!(f, "change the owner of database {database} to {owner}")
             }

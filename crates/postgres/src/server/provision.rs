@@ -17,6 +17,9 @@ use crate::server::session::{Session, SessionError, get, identifier, literal};
 
 /// Time limit for each statement. `CREATE DATABASE` copies the template.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(120);
+/// Time limit for the standbys to receive the changes.
+const REPLICATION_LIMIT: Duration = Duration::from_secs(15);
+const PLANNING_LIMIT: Duration = Duration::from_secs(3);
 /// A verifier with more iterations is replaced, because any role can choose its own, and thereby the time of the check.
 const MAX_ITERATIONS: u32 = 100_000;
 
@@ -30,6 +33,11 @@ pub enum ProvisionError {
     Read(#[from] SessionError),
     #[error("cannot {change}: {cause}; correct the cause, and run `howdah apply` again")]
     Change { change: Change, cause: SessionError },
+    #[error(
+        "the leader has the roles and databases, but too few standbys have confirmed them, so a failover can undo \
+         them; see `howdah doctor`, and run `howdah apply` again"
+    )]
+    NotReplicated,
 }
 
 /// Returns the changes that were made, or would be. `reserved` are the roles that Howdah uses.
@@ -52,6 +60,15 @@ pub async fn provision(
     for change in changes.iter().filter(|_| !dry_run) {
         let made = session.execute(&statement(change, wanted)).await;
         made.map_err(|cause| ProvisionError::Change { change: change.clone(), cause })?;
+    }
+    if dry_run {
+        // An earlier attempt may have made changes that only the leader has.
+        let is_pending =
+            changes.is_empty() && !postgres.is_replicated(&session, PLANNING_LIMIT).await?;
+        return Ok(if is_pending { vec![Change::Replicate] } else { changes });
+    }
+    if !postgres.is_replicated(&session, REPLICATION_LIMIT).await? {
+        return Err(ProvisionError::NotReplicated);
     }
     Ok(changes)
 }
@@ -112,6 +129,7 @@ fn matches(verifier: &str, password: &Password) -> Option<bool> {
 fn statement(change: &Change, wanted: &Objects) -> String {
     let quoted = |name: &String| identifier(name);
     match change {
+        Change::Replicate => String::new(),
         Change::CreateRole(role) => format!("CREATE ROLE {}", quoted(role)),
         Change::SetAttributes { role, keywords } => {
             format!("ALTER ROLE {} {}", quoted(role), keywords.join(" "))

@@ -1,5 +1,5 @@
 //! Finds out when a standby last received WAL, and since when a primary has not completed commits. These times are the
-//! beginnings of outages (`howdah_core::report::OutageWatch`). No decision uses them.
+//! beginnings of outages (`howdah_core::report::OutageWatch`). No decision of the cluster uses them.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use howdah_core::{BootInstant, Lsn, MemberName, WallTime};
 use howdah_guard::clock::boot_now;
 
 use super::{LocalPostgres, RequestError, lock};
-use crate::server::session::{Probe, Session};
+use crate::server::session::{Probe, Session, SessionError};
 
 /// Commits that wait for a connected standby are slow rather than stopped, until they have waited for this time.
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
@@ -115,6 +115,27 @@ impl LocalPostgres {
         let since = waited.map(|waited| (now - waited).max(evidence.progress_after));
         let since = since.or(confirmed(seen).is_none().then_some(now));
         evidence.waiting = since.map(|since| (since, cause(seen)));
+    }
+
+    /// Whether the WAL that the primary has flushed by now reaches its commit quorum within the limit. Without a quorum,
+    /// one standby suffices, if any is streaming.
+    pub(crate) async fn is_replicated(
+        &self,
+        session: &Session,
+        limit: Duration,
+    ) -> Result<bool, SessionError> {
+        let (began, mut seen) = (boot_now(), self.status_from(&session.probe().await?));
+        let end = seen.received;
+        let has_left =
+            |seen: &ServerStatus| seen.standbys.values().max().is_none_or(|it| *it >= end);
+        while seen.in_recovery || confirmed(&seen) < Some(end) || !has_left(&seen) {
+            if boot_now().since(began) >= limit {
+                return Ok(false);
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            seen = self.status_from(&session.probe().await?);
+        }
+        Ok(true)
     }
 
     /// Called at the request for a shutdown, which ends the sessions of its clients.
