@@ -225,8 +225,8 @@ fn configurations(args: &InitArgs, members: &[MemberArg]) -> Vec<String> {
         );
     }
     tail += TAIL;
-    // With only one standby, its failure would delay all commits.
-    tail += if args.members.len() >= 3 { "quorum\n" } else { "off\n" };
+    // Of two members, neither takes over automatically.
+    tail += if members.len() >= 3 && args.members.len() >= 2 { "quorum\n" } else { "off\n" };
     members.iter().map(|member| yaml(args, members, member, &tail)).collect()
 }
 
@@ -450,9 +450,9 @@ mod tests {
     }
 
     #[test]
-    fn three_servers_get_quorum_commit() {
+    fn three_members_get_quorum_commit() {
         use howdah_core::sync::choose::Mode;
-        for (third, expected) in [("n3=c", Mode::Quorum), ("--witness n3=c", Mode::Off)] {
+        for (third, expected) in [("n3=c", Mode::Quorum), ("--witness n3=c", Mode::Quorum)] {
             let member = config(&format!("--scope main n1=a n2=b {third}"), 0);
             assert_eq!(member.bootstrap.settings.synchronous_mode, expected);
         }
