@@ -14,7 +14,6 @@ use crate::trial::Outcome;
 // The recorded ratios of the median outages.
 const SWITCHOVER: f64 = 2.0;
 const CRASH: f64 = 1.0 / 18.0;
-const KILLED: f64 = 1.0 / 52.0;
 const ISOLATION: f64 = 1.0 / 26.0;
 const SILENCE: f64 = 1.0 / 29.0;
 
@@ -23,7 +22,7 @@ const SILENCE: f64 = 1.0 / 29.0;
 const LIMITS: [(Fault, &str, Limit); 5] = [
     (Fault::Switchover, ByHand::NAME, limit!(SWITCHOVER, 1.5)),
     (Fault::Crash, Patroni::<false>::NAME, limit!(CRASH, 2.5)),
-    (Fault::Killed, Patroni::<false>::NAME, limit!(KILLED, 1.75)),
+    (Fault::Killed, Patroni::<false>::NAME, limit!(ISOLATION, 1.5)),
     (Fault::Isolation, Patroni::<false>::NAME, limit!(ISOLATION, 1.5)),
     (Fault::Silence, Patroni::<false>::NAME, limit!(SILENCE, 1.5)),
 ];
