@@ -113,8 +113,10 @@ async fn diverged_member_rejoins_while_clients_wait_for_it_on_all_connections() 
     let (old, new) = diverge(&mut cluster).await?;
     let third = 3 - old - new;
     cluster.fence_via(new, &cluster.members[third].name, true).await?;
-    let _clients = open_sessions(&cluster, new, 60)?;
+    let mut clients = open_sessions(&cluster, new, 60)?;
     cluster.wait_for_problem(new, "clients use").await?;
+    // A brief session of the agent may have occupied a slot while the others were refused.
+    clients.extend(open_sessions(&cluster, new, 5)?);
     cluster.start(old)?;
     cluster.wait_for_sync_standbys(&[old]).await?;
     cluster.members[new].psql("INSERT INTO t VALUES (1)")?;
