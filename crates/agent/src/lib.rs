@@ -16,6 +16,7 @@ mod directories;
 #[doc(hidden)]
 pub mod fuzzing;
 mod hand_over;
+mod last_commit;
 mod local_postgres;
 mod member_addresses;
 mod member_record;
@@ -33,3 +34,10 @@ mod witness;
 
 pub use program::Program;
 pub use start::{ExitCode, run};
+
+/// The control addresses of the members that a machine remembers in this file.
+pub fn remembered_addresses(file: &std::path::Path) -> Vec<String> {
+    howdah_consensus::Memory::read(file)
+        .map(|it| it.members.into_values().collect())
+        .unwrap_or_default()
+}

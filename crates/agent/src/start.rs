@@ -215,6 +215,7 @@ impl Agent {
             program,
             reloading: tokio::sync::Mutex::default(),
             settings_version: 1.into(),
+            last_commit: Default::default(),
         });
         let client_access = ClientAccess::open(&node.config).await.map_err(other)?;
         start_node(&node, &context.metrics, Some(context.postgres.clone())).await?;
@@ -321,6 +322,7 @@ fn start_tasks(
     tasks.spawn("member record", context.clone(), |it| {
         member_record::run(it.node.clone(), Some(it.postgres.clone()))
     });
+    tasks.spawn("last commit", context.clone(), crate::last_commit::run);
     tasks.spawn("passwords", context.clone(), passwords::run);
     tasks.spawn("cluster-wide settings", context.clone(), settings::run);
     if context.node.config.log.with_postgresql {
@@ -387,6 +389,7 @@ fn options(config: &Config, timings: Timings, access: &Access) -> Options {
         founding_refusal: config.weak_password().map(|weak| weak.to_string()),
         dir: config.raft.data_dir.clone(),
         scope: config.scope.clone(),
+        memory: config.members_file(),
         member: config.name.clone(),
         self_addr: config.raft.self_addr.clone(),
         partner_addrs: config.raft.partner_addrs.clone(),

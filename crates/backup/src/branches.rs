@@ -3,14 +3,19 @@
 //! After a restore, the archive has two branches. The history file of the restored timeline therefore has a comment
 //! that states when the restore happened, and which timeline was current until then. PostgreSQL copies the comment to
 //! the history files of all later timelines, so the archive alone answers the question.
+//!
+//! A recovery that lacks archived WAL creates a second branch, too. Only the archive's copy of the history file of its
+//! first timeline has the comment.
 
 use howdah_core::backup::wal::WalPath;
+use howdah_core::recovery::TIMELINES_SKIPPED;
 use howdah_core::{Timeline, WallTime};
 use howdah_postgres::history;
 
 use crate::{BackupError, Contents, Engine, Result};
 
 const MARK: &str = "# restored by Howdah at ";
+const RECOVERY_MARK: &str = "# recovered by Howdah at ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restored {
@@ -23,8 +28,13 @@ impl Restored {
         format!("{MARK}{} ms instead of timeline {}\n", self.at.0, self.previous)
     }
 
-    fn last_in(history: &str) -> Option<Self> {
-        let mut words = history.lines().rev().find_map(|line| line.strip_prefix(MARK))?.split(' ');
+    /// The comment for a recovery at this time.
+    pub fn comment_of_recovery(self) -> String {
+        self.comment().replace(MARK, RECOVERY_MARK)
+    }
+
+    fn last_in(history: &str, mark: &str) -> Option<Self> {
+        let mut words = history.lines().rev().find_map(|line| line.strip_prefix(mark))?.split(' ');
         Some(Self {
             at: WallTime(words.next()?.parse().ok()?),
             previous: Timeline(words.next_back()?.parse().ok()?),
@@ -52,7 +62,7 @@ impl Branch {
             }
         };
         let ancestors = history::parse(&history::file_name(timeline), &text)?;
-        let restored = Restored::last_in(&text).filter(|it| it.previous < timeline);
+        let restored = Restored::last_in(&text, MARK).filter(|it| it.previous < timeline);
         Ok(Self {
             path: WalPath { ancestors, timeline, segment_size: contents.segment_size },
             restored,
@@ -72,9 +82,41 @@ impl Branch {
         contents: &Contents,
         time: WallTime,
     ) -> Result<Self> {
-        while let Some(restored) = self.restored.filter(|it| it.at > time) {
-            self = Self::of(engine, contents, restored.previous).await?;
+        loop {
+            let restored = self.restored.filter(|it| it.at > time).map(|it| it.previous);
+            let Some(previous) = self.before_recovery(engine, contents, time).await?.max(restored)
+            else {
+                return Ok(self);
+            };
+            self = Self::of(engine, contents, previous).await?;
         }
-        Ok(self)
+    }
+
+    /// The timeline that was current before a recovery after `time`, if the archive has WAL of it that this branch lacks.
+    async fn before_recovery(
+        &self,
+        engine: &impl Engine,
+        contents: &Contents,
+        time: WallTime,
+    ) -> Result<Option<Timeline>> {
+        let mut child = self.path.timeline;
+        for parent in self.path.ancestors.iter().rev() {
+            let is_after_gap = child.0.saturating_sub(parent.timeline.0) > TIMELINES_SKIPPED;
+            if is_after_gap && contents.history_files.contains(&child) {
+                let mark = Restored::last_in(&engine.history_file(child).await?, RECOVERY_MARK);
+                if let Some(Restored { previous, .. }) =
+                    mark.filter(|it| it.at > time && it.previous < child)
+                {
+                    let other = Self::of(engine, contents, previous).await?.path;
+                    if previous > parent.timeline
+                        || contents.catalog.reach(&other, parent.end).end > parent.end
+                    {
+                        return Ok(Some(previous));
+                    }
+                }
+            }
+            child = parent.timeline;
+        }
+        Ok(None)
     }
 }

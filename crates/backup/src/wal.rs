@@ -57,6 +57,18 @@ pub(crate) async fn fetch(
         .ok_or_else(|| BackupError(format!("the archive lacks the segment {name}")))
 }
 
+/// Like [`fetch`], but the file appears in `pg_wal` only when it is complete.
+pub(crate) async fn fetch_into_pg_wal(
+    engine: &impl Engine,
+    data_dir: &Path,
+    name: &str,
+) -> Result<()> {
+    let partial = data_dir.join("pg_wal/RECOVERYXLOG");
+    fetch(engine, data_dir, name, &partial).await?;
+    std::fs::File::open(&partial).and_then(|it| it.sync_all()).context("flush", &partial)?;
+    Ok(std::fs::rename(&partial, partial.with_file_name(name)).context("rename", &partial)?)
+}
+
 /// Fetches the segments that are missing between the last checkpoint before `fork` and `fork`. A rewind needs them, and
 /// PostgreSQL removes them early, because each segment that is ended for the archive counts in full for `wal_keep_size`.
 pub async fn fetch_for_rewind(
@@ -70,13 +82,8 @@ pub async fn fetch_for_rewind(
     let mut redo = None;
     loop {
         let name = file_name(segment, path.segment_size);
-        let (file, partial) = (dir.join(&name), dir.join("RECOVERYXLOG"));
-        if segment.lsn < fork.lsn && !files::exists(&file)? {
-            fetch(engine, data_dir, &name, &partial).await?;
-            std::fs::File::open(&partial)
-                .and_then(|it| it.sync_all())
-                .context("flush", &partial)?;
-            std::fs::rename(&partial, &file).context("rename", &partial)?;
+        if segment.lsn < fork.lsn && !files::exists(&dir.join(&name))? {
+            fetch_into_pg_wal(engine, data_dir, &name).await?;
         }
         if redo.is_none() {
             let last_redo = move |last: &mut Option<Lsn>, record: Record| match record.meaning {

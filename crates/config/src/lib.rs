@@ -73,7 +73,7 @@ pub use proxy::ProxyConfig;
 pub use rest::{Allowed, Allowlist, Anonymous, BasicAuth, PATRONI_VERSION, RestConfig};
 pub use secret::Secret;
 pub use separate_proxy::SeparateProxyConfig;
-pub use source::{SourceFile, Sources, default_path};
+pub use source::{SourceFile, Sources, backup_section, default_path};
 pub use tags::{KNOWN_TAGS, Tags};
 pub use value::Place;
 
@@ -383,6 +383,11 @@ impl Config {
     pub fn identity_files(&self) -> [PathBuf; 2] {
         use howdah_postgres::identity;
         [identity::path(&self.postgresql.data_dir), self.raft.data_dir.join(identity::COPY)]
+    }
+
+    /// The file in which the machine remembers the members. A witness has none.
+    pub fn members_file(&self) -> Option<PathBuf> {
+        (!self.is_witness).then(|| SideFile::Members.path(&self.postgresql.data_dir))
     }
 
     /// The directory of PostgreSQL's socket. Other users cannot enter it.

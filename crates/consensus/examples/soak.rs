@@ -38,6 +38,7 @@ fn options(dir: &Path) -> Options {
         },
         settings: Settings::default(),
         founding_refusal: None,
+        memory: None,
         is_witness: false,
     }
 }
@@ -53,6 +54,7 @@ fn renewal(number: u64) -> Command {
         seen: 0,
         acknowledged: None,
         support: None,
+        at: None,
     })
 }
 

@@ -7,17 +7,30 @@ use std::sync::atomic::Ordering;
 use howdah_core::membership::JoinRefusal;
 use howdah_core::{MemberName, NodeId};
 
-use crate::bootstrap;
 use crate::context::{Fatal, NodeContext};
 use crate::node::NodeCore;
 use crate::succession;
 use crate::types::Peer;
+use crate::{Options, bootstrap};
 
 /// Whether this member's address in the configuration differs from the one in the membership.
 pub(crate) fn has_changed(core: &NodeCore) -> bool {
     let metrics = core.metrics();
     let known = metrics.membership_config.get_node(&core.context.me);
     known.is_some_and(|known| known.address != core.context.options.self_addr)
+}
+
+/// The namespace in an address of Kubernetes, such as `pg-1.shop.svc.cluster.local:7432`.
+pub(crate) fn namespace(address: &str) -> Option<&str> {
+    let labels: Vec<&str> = address.split(['.', ':']).skip(1).collect();
+    labels.windows(2).find(|pair| pair[1] == "svc").map(|pair| pair[0])
+}
+
+/// Whether this member had the address `earlier` in another namespace. Volumes get there only as copies.
+pub(crate) fn is_in_other_namespace(earlier: &str, options: &Options) -> bool {
+    namespace(earlier)
+        .zip(namespace(&options.self_addr))
+        .is_some_and(|(earlier, own)| earlier != own)
 }
 
 /// The addresses of all other nodes in the configuration and in the membership.
@@ -43,7 +56,9 @@ pub(crate) async fn check_at_start(core: &NodeCore) {
         .raft
         .with_raft_state(move |state| state.membership_state.effective().get_node(&me).cloned());
     let address = &context.options.self_addr;
-    if let Some(old) = known.await.ok().flatten().filter(|old| old.address != *address) {
+    if let Some(old) =
+        known.await.ok().flatten().filter(|old| old.address != *address && !context.is_stopped())
+    {
         match ask_old_address(context, me, &old, address).await {
             OldAddress::Original => context.fail(Fatal::NameInUse(is_clone(&old))),
             OldAddress::Same | OldAddress::Silent => announce(core).await,
@@ -52,7 +67,9 @@ pub(crate) async fn check_at_start(core: &NodeCore) {
     if context.cluster_id() != 0 {
         succession::greet(core, of_others(core)).await;
     }
-    context.may_send.store(context.fatal().borrow().is_none(), Ordering::Relaxed);
+    context
+        .may_send
+        .store(context.fatal().borrow().is_none() && !context.is_stopped(), Ordering::Relaxed);
 }
 
 /// Asks the Raft leader to record the new address. The other nodes cannot reach this one until then.
@@ -102,4 +119,22 @@ async fn ask_old_address(context: &NodeContext, id: u64, old: &Peer, new: &str) 
 fn is_clone(original: &Peer) -> JoinRefusal {
     let member = MemberName::from(original.member.as_str());
     JoinRefusal::IsClone { member, address: original.address.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::namespace;
+
+    #[test]
+    fn only_addresses_of_services_have_a_namespace() {
+        for (address, expected) in [
+            ("pg-1.shop.svc.cluster.local:7432", Some("shop")),
+            ("pg-0.pg.shop.svc:7432", Some("shop")),
+            ("pg-1.svc.svc.cluster.local:7432", Some("svc")),
+            ("db1.svc.example.org:7432", None),
+            ("10.0.0.1:7432", None),
+        ] {
+            assert_eq!(namespace(address), expected, "{address}");
+        }
+    }
 }

@@ -6,6 +6,9 @@
 //! both found a group: each asks after it has stored its claim, so at least one of them sees the other's. If there are
 //! two claims, the node with the higher token withdraws its own.
 //!
+//! The partners are those of the configuration, unless the machine remembers the members of its cluster. Nodes that have
+//! greeted this one from a group are partners, too. A node listens for them before it claims.
+//!
 //! A node that restarts with a claim asks again, unless Raft is initialized: then it has already founded the group.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,15 +16,17 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
+use howdah_core::MemberName;
 use howdah_core::membership::JoinRefusal;
+use howdah_core::succession::{Addresses, Standing, Succession, awaited_before_founding};
 use howdah_rpc::raft::{HelloResponse, JoinRequest, JoinResponse};
 use openraft::error::{InitializeError, RaftError};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::context::Fatal;
+use crate::context::{Fatal, lock};
+use crate::greeting::{self, Apart};
 use crate::node::NodeCore;
 use crate::store::Identity;
-use crate::succession;
 use crate::types::Peer;
 
 /// Pause between two attempts.
@@ -89,21 +94,25 @@ pub(crate) fn decide(me: &Identity, answers: &[(String, Option<HelloResponse>)])
 
 /// Runs until this node belongs to a group.
 pub(crate) async fn run(core: &NodeCore) {
-    if let Err(error) = try_run(core).await {
+    let result = try_run(core).await;
+    lock(&core.context.heard).stop_waiting();
+    if let Err(error) = result {
         core.context.fail(Fatal::Storage(format!("cannot join or found a Raft group: {error}")));
     }
 }
 
 async fn try_run(core: &NodeCore) -> io::Result<()> {
-    let context = &core.context;
+    let (context, started, mut named) = (&core.context, Instant::now(), Addresses::new());
+    // Any voter that runs calls the others within this time.
+    let listening = context.options.timings.election_max * 2;
     loop {
         let identity = context.identity();
         if identity.cluster_id != 0 && (!identity.founding || is_initialized(core).await) {
             return context.save_identity(Identity { founding: false, ..identity }).await;
         }
-        let answers = ask_partners(core, &identity).await;
+        let answers = ask_partners(core, &identity, &mut named).await;
         warn_about_other_clusters(&identity, &answers);
-        match decide(&identity, &answers) {
+        match decide(&Identity { token: context.bootstrap_token(), ..identity.clone() }, &answers) {
             Next::Join(addresses) => {
                 match ask_to_join(core, addresses).await {
                     Ok(cluster_id) => {
@@ -119,6 +128,8 @@ async fn try_run(core: &NodeCore) -> io::Result<()> {
                 }
             }
             Next::Claim if context.options.is_witness || identity.referral.is_some() => {}
+            Next::Claim
+                if started.elapsed() < listening || lock(&context.heard).is_called(listening) => {}
             Next::Claim => {
                 if let Some(why) = context.options.founding_refusal.clone() {
                     context.fail(Fatal::MayNotFound(why));
@@ -145,25 +156,61 @@ async fn try_run(core: &NodeCore) -> io::Result<()> {
     }
 }
 
-/// The answers of nodes whose group has a successor are omitted.
-async fn ask_partners(core: &NodeCore, me: &Identity) -> Vec<(String, Option<HelloResponse>)> {
-    let context = &core.context;
+type Answers = Vec<(String, Option<HelloResponse>)>;
+
+/// Asks all partners. `named` collects the members that this machine, or another one without a group, remembers.
+async fn ask_partners(core: &NodeCore, me: &Identity, named: &mut Addresses) -> Answers {
+    let (context, callers) = (&core.context, lock(&core.context.heard).callers());
+    named.extend(context.memory.iter().flat_map(|it| it.members.clone()));
+    named.remove(&context.options.member);
     let referred = me.referral.iter().flat_map(|referral| &referral.addresses);
-    let partners: BTreeSet<&String> =
-        context.options.partner_addrs.iter().chain(referred).collect();
-    let ask = async |address: &String| (address.clone(), context.hello(address).await);
-    let mut answers = join_all(partners.into_iter().map(ask)).await;
-    let group_of = |answer: &HelloResponse| succession::decode(&answer.succession);
-    let known = answers.iter().filter_map(|(_, answer)| group_of(answer.as_ref()?));
-    let known: Vec<_> = known.chain(context.succession()).collect();
-    for (_, answer) in &mut answers {
+    let partners = context.options.partner_addrs.iter().chain(referred).chain(&callers);
+    let partners: BTreeSet<String> = partners.chain(named.values()).cloned().collect();
+    let ask = async |address: String| {
+        let answer = context.hello(&address).await;
+        (address, answer)
+    };
+    let mut answers: Answers = join_all(partners.into_iter().map(ask)).await;
+    omit_ended_groups(&mut answers, context.succession());
+    let in_scope =
+        || answers.iter().filter_map(|(_, it)| it.as_ref()).filter(|it| it.scope == me.scope);
+    let standings = in_scope().filter_map(|it| greeting::decode::<Standing>(&it.standing));
+    named.extend(standings.filter(|it| it.group.is_none()).flat_map(|it| it.members));
+    let has_answered =
+        |name: &MemberName| name.0 == me.member || in_scope().any(|it| it.member == name.0);
+    let awaited = awaited_before_founding(named, has_answered);
+    let has_group = in_scope().any(|it| it.cluster_id != 0);
+    if let Some(file) = context.options.memory.clone().filter(|_| context.memory.is_some()) {
+        answers.retain(|(address, answer)| answer.is_some() || callers.contains(address));
+        match awaited.is_empty() || has_group {
+            true => lock(&context.heard).stop_waiting(),
+            false => lock(&context.heard)
+                .note(Apart::Awaits { members: awaited.keys().cloned().collect(), file }),
+        }
+    }
+    answers.extend(awaited.into_values().map(|address| (address, None)));
+    answers
+}
+
+/// Nodes whose group has a successor, or was rejected by another, count as silent.
+fn omit_ended_groups(answers: &mut Answers, referred: Option<Succession>) {
+    let greeting =
+        |it: &HelloResponse| greeting::greeting(&it.member, &it.succession, &it.standing);
+    let greetings: Vec<_> =
+        answers.iter().filter_map(|(_, it)| it.as_ref().map(greeting)).collect();
+    let is_rejected =
+        |group: &Succession| greetings.iter().any(|it| it.standing.rejects == Some(group.group));
+    let known = greetings.iter().filter_map(|it| it.newest.clone()).chain(referred);
+    let known: Vec<_> = known.filter(|it| !is_rejected(it)).collect();
+    for (_, answer) in answers {
         // A version that names no group has never taken part in a recovery.
-        answer.take_if(|answer| match group_of(answer) {
-            Some(group) => known.iter().any(|other| other.supersedes(&group)),
+        answer.take_if(|answer| match greeting(answer).newest {
+            Some(group) => {
+                is_rejected(&group) || known.iter().any(|other| other.supersedes(&group))
+            }
             None => known.iter().any(|it| it.first.0 == answer.cluster_id && it.first != it.group),
         });
     }
-    answers
 }
 
 fn warn_about_other_clusters(me: &Identity, answers: &[(String, Option<HelloResponse>)]) {
@@ -221,7 +268,8 @@ pub(crate) async fn ask_to_join(
                 if let Ok(
                     refusal @ (JoinRefusal::NameInUse { .. }
                     | JoinRefusal::IsClone { .. }
-                    | JoinRefusal::MemberWasRemoved(_)),
+                    | JoinRefusal::MemberWasRemoved(_)
+                    | JoinRefusal::MachineWasReplaced(_)),
                 ) = serde_json::from_slice(&answer.refusal)
                 {
                     return Err(Some(refusal));
@@ -252,6 +300,7 @@ async fn ask(core: &NodeCore, address: &str) -> Option<JoinResponse> {
     let request = JoinRequest {
         scope: options.scope.clone(),
         member: options.member.0.clone(),
+        previous_node_id: core.context.recorded_node().unwrap_or_default().0,
         node_id: core.context.me,
         address: options.self_addr.clone(),
     };
@@ -271,6 +320,7 @@ mod tests {
             token: 50,
             cluster_id: u64::from(founding),
             referral: None,
+            rival: None,
             founding,
         }
     }
@@ -285,6 +335,7 @@ mod tests {
             leader_address: String::new(),
             bootstrap_token: token,
             succession: Vec::new(),
+            standing: Vec::new(),
             may_return: false,
             founding,
             removed: false,

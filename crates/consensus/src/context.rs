@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use howdah_core::ClusterState;
 use howdah_core::membership::JoinRefusal;
+use howdah_core::succession::LastEntry;
 use howdah_rpc::channel::{BadAddress, lazy};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, HelloRequest, HelloResponse};
@@ -18,8 +19,9 @@ use tonic::transport::Channel;
 
 use crate::Options;
 use crate::ack_history::AckHistory;
+use crate::greeting::{self, Heard};
+use crate::memory::Memory;
 use crate::store::{Applied, Identity, StoreHandle};
-use crate::succession;
 use crate::types::MAX_MESSAGE_BYTES;
 
 /// Value of `Envelope.encoding`: payloads are encoded with postcard, except commands and their results, which are JSON.
@@ -39,9 +41,9 @@ pub enum Fatal {
          return when you have run `howdah member add` with its name"
     )]
     Removed(String),
-    /// Not a failure: after a restart, the member continues as a new node.
+    /// Not a failure: after a restart, the member continues as a new node, or as one of a side that has stopped.
     #[error(
-        "this node is replaced by a new one, because the cluster has a new Raft group or has retired this node"
+        "this node leaves its Raft group, because the cluster has another one or has retired this node"
     )]
     Superseded,
     /// Another running node has this member's name or this node's id, or the member was removed.
@@ -56,10 +58,29 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// See [`NodeContext::fail`].
+pub(crate) fn report(fatal: &watch::Sender<Option<Fatal>>, why: Fatal) {
+    fatal.send_if_modified(|reported| {
+        let is_first = reported.is_none();
+        if is_first {
+            match why {
+                Fatal::Superseded => tracing::warn!("{why}"),
+                _ => tracing::error!(why = %why, "this Raft node cannot continue"),
+            }
+            *reported = Some(why);
+        }
+        is_first
+    });
+}
+
 pub(crate) struct NodeContext {
     pub options: Options,
     /// Id of this node.
     pub me: u64,
+    /// As it was at the start.
+    pub memory: Option<Memory>,
+    pub last_entry_at_open: LastEntry,
+    pub heard: Mutex<Heard>,
     identity: Mutex<Identity>,
     store: StoreHandle,
     channels: Mutex<BTreeMap<String, Channel>>,
@@ -83,9 +104,13 @@ impl NodeContext {
         identity: Identity,
         store: StoreHandle,
         applied: watch::Receiver<Applied>,
+        last_entry_at_open: LastEntry,
     ) -> Self {
         let (fatal, _) = watch::channel(None);
         Self {
+            memory: Memory::load(&options),
+            last_entry_at_open,
+            heard: Mutex::default(),
             options,
             me: identity.node_id,
             identity: Mutex::new(identity),
@@ -131,17 +156,16 @@ impl NodeContext {
 
     /// Reports that this node cannot continue. Only the first reason is reported.
     pub fn fail(&self, why: Fatal) {
-        self.fatal.send_if_modified(|reported| {
-            let is_first = reported.is_none();
-            if is_first {
-                match why {
-                    Fatal::Superseded => tracing::warn!("{why}"),
-                    _ => tracing::error!(why = %why, "this Raft node cannot continue"),
-                }
-                *reported = Some(why);
-            }
-            is_first
-        });
+        report(&self.fatal, why);
+    }
+
+    pub fn fatal_sender(&self) -> watch::Sender<Option<Fatal>> {
+        self.fatal.clone()
+    }
+
+    /// Whether this node belongs to a side that has stopped. It then neither sends nor accepts Raft's messages.
+    pub fn is_stopped(&self) -> bool {
+        lock(&self.identity).rival.is_some()
     }
 
     pub fn client(&self, address: &str) -> Result<RaftClient<Channel>, BadAddress> {
@@ -231,9 +255,20 @@ impl NodeContext {
             tokio::time::timeout(self.call_timeout(), client.hello(self.introduction())).await;
         let answer = answer.ok()?.ok()?.into_inner();
         if answer.scope == self.options.scope {
-            self.compare_groups(&answer.succession, address);
+            let greeting = greeting::greeting(&answer.member, &answer.succession, &answer.standing);
+            self.react(&greeting, address).await;
         }
         Some(answer)
+    }
+
+    /// The node with the lowest token founds a group. Those that remember the members come first, because they do not wait
+    /// for all configured partners. No node waits for a witness.
+    pub fn bootstrap_token(&self) -> u64 {
+        match (self.options.is_witness, self.memory.is_some()) {
+            (true, _) => u64::MAX,
+            (false, true) => self.identity().token >> 32,
+            (false, false) => self.identity().token,
+        }
     }
 
     pub fn introduction(&self) -> HelloRequest {
@@ -244,7 +279,8 @@ impl NodeContext {
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
             address: self.options.self_addr.clone(),
-            succession: succession::encode(self.succession()),
+            succession: greeting::encode(self.succession()),
+            standing: greeting::encode(Some(self.standing())),
         }
     }
 }

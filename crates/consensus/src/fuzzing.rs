@@ -67,6 +67,7 @@ pub fn step(me: &HelloResponse, answers: &[Option<HelloResponse>]) -> Step {
         node_id: me.node_id,
         token: me.bootstrap_token,
         referral: None,
+        rival: None,
         cluster_id: me.cluster_id,
         founding: me.founding,
     };

@@ -15,8 +15,10 @@ mod bootstrap;
 mod context;
 #[doc(hidden)]
 pub mod fuzzing;
+mod greeting;
 mod maintenance;
 mod membership;
+mod memory;
 mod network;
 mod node;
 mod propose;
@@ -44,6 +46,8 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
 pub use crate::context::Fatal;
+pub use crate::greeting::Apart;
+pub use crate::memory::Memory;
 pub use crate::propose::{ProposeError, Proposed, UnknownCause};
 pub use crate::service::RaftService;
 pub use crate::store::{Applied, OpenError};
@@ -85,7 +89,9 @@ pub struct Options {
     pub member: MemberName,
     /// `HOST:PORT` at which other nodes can reach this one.
     pub self_addr: String,
-    /// `HOST:PORT` of the other members in the configuration. If empty, this node founds a group alone.
+    /// The file for the [`Memory`], if the member has a place for it.
+    pub memory: Option<PathBuf>,
+    /// `HOST:PORT` of the other members in the configuration.
     pub partner_addrs: Vec<String>,
     pub access: Access,
     pub timings: Timings,
@@ -123,7 +129,8 @@ async fn open_store(options: &Options) -> Result<store::Opened, OpenError> {
         let Options { dir, scope, member, .. } = options.clone();
         let opened = tokio::task::spawn_blocking(move || store::open(&dir, &scope, &member.0));
         let opened = opened.await.map_err(|error| io_error(io::Error::other(error)))??;
-        if !succession::adopt(options, &opened).await.map_err(io_error)? {
+        let is_copy = succession::leave_original(options, &opened).await.map_err(io_error)?;
+        if !is_copy && !succession::adopt(options, &opened).await.map_err(io_error)? {
             return Ok(opened);
         }
     }
@@ -168,11 +175,18 @@ impl Node {
         let mut opened = open_store(&options).await?;
         let stored = opened.log.get_log_state().await.map_err(|it| io_error(it.to_string()))?;
         let last_log_at_open = stored.last_log_id.map_or(0, |id| id.index);
+        let last_entry =
+            stored.last_log_id.map(|id| (id.leader_id.term, id.leader_id.node_id, id.index));
         let applied = opened.machine.applied();
         // Raft has not applied any log entries yet, so this is the level of the snapshot.
         let snapshot_level = applied.borrow().state.feature_level;
-        let context =
-            Arc::new(NodeContext::new(options, opened.identity, opened.handle, applied.clone()));
+        let context = Arc::new(NodeContext::new(
+            options,
+            opened.identity,
+            opened.handle,
+            applied.clone(),
+            last_entry.unwrap_or_default(),
+        ));
         let reader = opened.log.reader();
         let network = Network(Arc::clone(&context));
         let raft =
@@ -206,6 +220,7 @@ impl Node {
         spawn("Raft store", self.task(maintenance::watch_store));
         spawn("Raft membership", self.task(maintenance::maintain_membership));
         spawn("Raft succession", self.task(succession::keep_in_touch));
+        spawn("Raft memory", self.task(memory::keep));
         spawn("Raft timers", self.task(maintenance::pause_election_timer));
         spawn("Raft feature level", self.task(maintenance::record_feature_level));
     }
@@ -250,6 +265,29 @@ impl Node {
     /// Notifies of changes to the Raft leader, the membership, the term and the quorum.
     pub fn status_changes(&self) -> watch::Receiver<RaftStatus> {
         self.core.status.subscribe()
+    }
+
+    /// Why this node is not in one group with all other nodes of its cluster, if it knows a reason.
+    pub fn apart(&self) -> Option<Apart> {
+        let (context, overruled) = (&self.core.context, &self.core.context.state().overruled);
+        let is_decided = |apart: &Apart| match apart {
+            Apart::Rejects { group, .. } => overruled.contains_key(group),
+            Apart::Running(rival) => {
+                overruled.get(&rival.group.group).is_some_and(|at| Some(*at) > rival.last_renewal)
+            }
+            Apart::Stopped(_) | Apart::Awaits { .. } => false,
+        };
+        let heard = context::lock(&context.heard).apart().filter(|it| !is_decided(it));
+        context.identity().rival.map(Apart::Stopped).or(heard)
+    }
+
+    /// The number of members with which a new cluster begins, including this one.
+    pub fn members_expected(&self) -> usize {
+        let context = &self.core.context;
+        context
+            .memory
+            .as_ref()
+            .map_or(context.options.partner_addrs.len() + 1, |it| it.members.len())
     }
 
     /// Asks the other nodes of this group for their copies of the log. This needs no majority.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use howdah_core::report::{GroupNode, RaftStatus};
 use howdah_core::{ClusterId, MemberName, NodeId};
+use howdah_rpc::raft::JoinRequest;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, Raft, RaftMetrics};
 use tokio::sync::watch;
@@ -52,6 +53,13 @@ impl NodeCore {
         self.applied.borrow().state.tombstones.contains(&NodeId(node))
     }
 
+    /// Whether the request comes from a machine that another one has replaced. The member's own node may ask again, with the
+    /// same predecessor, when its address has changed.
+    pub fn is_replaced_machine(&self, member: &MemberName, request: &JoinRequest) -> bool {
+        self.member_of(request.node_id).is_none()
+            && self.context.state().has_replaced(member, NodeId(request.previous_node_id))
+    }
+
     /// The member to which a node belongs; `None` if the node is not in the last membership in this node's log.
     pub fn member_of(&self, node: u64) -> Option<MemberName> {
         let metrics = self.raft.metrics();
@@ -78,7 +86,7 @@ impl NodeCore {
     /// Id and address of the leader.
     pub fn leader(&self) -> Option<(u64, String)> {
         let metrics = self.metrics();
-        let leader = metrics.current_leader?;
+        let leader = metrics.current_leader.filter(|_| !self.context.is_stopped())?;
         let node = metrics.membership_config.get_node(&leader)?;
         Some((leader, self.context.current_address(leader, node.address.clone())))
     }
@@ -115,7 +123,8 @@ impl NodeCore {
         let votes = |id: &u64| !configs.is_empty() && configs.iter().all(|c| c.contains(id));
         let (voters, learners): (Vec<u64>, Vec<u64>) =
             membership.nodes().map(|(id, _)| *id).partition(votes);
-        let is_leader = metrics.current_leader == Some(self.context.me);
+        let is_leader =
+            metrics.current_leader == Some(self.context.me) && !self.context.is_stopped();
         let (reached, quorum) = if is_leader {
             reached_voters(&metrics, self.context.me, recent)
         } else {

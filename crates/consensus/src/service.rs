@@ -21,12 +21,12 @@ use serde::{Serialize, de::DeserializeOwned};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use crate::context::{ENCODING, REMOVED_KEY};
-use crate::membership;
+use crate::context::{ENCODING, REMOVED_KEY, lock};
 use crate::node::NodeCore;
 use crate::propose::propose_here;
-use crate::succession::{self, LogCopy};
+use crate::succession::LogCopy;
 use crate::types::{Logged, SnapshotMeta, Types, Vote};
+use crate::{greeting, membership};
 
 /// Time limit for commands from other nodes. The caller usually has a shorter one.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,7 +58,11 @@ impl RaftService {
         let (context, core) = (&self.0.context, &self.0);
         let ours = context.cluster_id();
         if ours == 0 {
+            lock(&context.heard).note_message(envelope.cluster_id);
             return Err(Status::unavailable("this node has not joined a group yet"));
+        }
+        if context.is_stopped() {
+            return Err(Status::unavailable("this node belongs to a side that has stopped"));
         }
         if envelope.cluster_id != ours {
             return Err(Status::permission_denied(format!(
@@ -177,16 +181,23 @@ impl Raft for RaftService {
         let (context, member) = (&self.0.context, MemberName(request.member));
         caller.require_member(&member)?;
         let (identity, state) = (context.identity(), context.state());
-        if request.scope == identity.scope {
-            context.compare_groups(&request.succession, &request.address);
+        let is_in_scope = request.scope == identity.scope;
+        if is_in_scope {
+            let greeting = greeting::greeting(&member.0, &request.succession, &request.standing);
+            context.react(&greeting, &request.address).await;
+        }
+        if request.cluster_id != 0
+            && (identity.cluster_id == 0 || identity.founding)
+            && !request.address.is_empty()
+        {
+            lock(&context.heard)
+                .note_caller(request.cluster_id, is_in_scope.then_some(request.address));
         }
         let same_group = identity.cluster_id != 0 && request.cluster_id == identity.cluster_id;
         let removed = same_group && self.0.is_removed(request.node_id);
         let is_replaced =
             state.any_member(&member).is_some_and(|it| it.node_id.0 != request.node_id);
         let is_free = !is_replaced && !state.membership.removed.contains(&member);
-        // No other node waits for a witness to found the group.
-        let bootstrap_token = if context.options.is_witness { u64::MAX } else { identity.token };
         // No other node founds a group while this one knows that there is one.
         let seeks_group = identity.cluster_id == 0 && identity.referral.is_some();
         Ok(Response::new(HelloResponse {
@@ -198,9 +209,10 @@ impl Raft for RaftService {
             member: identity.member,
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
-            bootstrap_token,
+            bootstrap_token: context.bootstrap_token(),
             address: context.options.self_addr.clone(),
-            succession: succession::encode(context.succession()),
+            succession: greeting::encode(context.succession()),
+            standing: greeting::encode(Some(context.standing())),
         }))
     }
 
@@ -228,12 +240,14 @@ impl Raft for RaftService {
                 scope: identity.scope,
                 requested: request.scope.clone(),
             })
-        } else if identity.cluster_id == 0 || identity.founding {
+        } else if identity.cluster_id == 0 || identity.founding || identity.rival.is_some() {
             Some(JoinRefusal::NotFounded)
         } else if self.0.is_removed(request.node_id) {
             Some(JoinRefusal::NodeWasRemoved(NodeId(request.node_id)))
         } else if self.0.context.state().membership.removed.contains(&member) {
             Some(JoinRefusal::MemberWasRemoved(member))
+        } else if self.0.is_replaced_machine(&member, &request) {
+            Some(JoinRefusal::MachineWasReplaced(member))
         } else {
             None
         };

@@ -1,18 +1,21 @@
 //! Replaces the Raft group by a new one (rule S12).
 //!
 //! One node founds the successor. Every `Hello` names the newest group that its sender knows, so each other node learns
-//! of the successor at the first contact in either direction. It then ends, sets its store aside, and joins as a new node.
+//! of the successor at the first contact in either direction. Unless it has a reason not to (see `greeting`), it
+//! then ends, sets its store aside, and joins as a new node.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::join_all;
 use howdah_core::options::raft::ADOPT;
-use howdah_core::recovery::{NewGroup, Succession};
+use howdah_core::recovery::NewGroup;
+use howdah_core::succession::LastEntry;
 use howdah_core::{ClusterId, ClusterState, MemberName, NodeId, WallTime};
+use howdah_rpc::channel::refused_certificate;
 use openraft::{EntryPayload, RaftLogReader};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -20,8 +23,8 @@ use tonic::Code;
 
 use crate::context::{Fatal, NodeContext};
 use crate::node::NodeCore;
-use crate::store::{Applied, LogReader, Opened, Referral, Start, Successor};
-use crate::{Options, address};
+use crate::store::{Applied, LogReader, Opened, Start, Successor, sync_dir};
+use crate::{Options, address, greeting};
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between the calls to members that may be in another group.
@@ -35,8 +38,7 @@ const ANSWER_TIME: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LogCopy {
     pub node_id: NodeId,
-    /// Term, Raft leader and index of the last entry. The copy with the highest value is the newest.
-    pub last: (u64, u64, u64),
+    pub last: LastEntry,
     /// The state after that entry.
     pub state: ClusterState,
     pub has_quorum: bool,
@@ -53,13 +55,22 @@ pub struct Survey {
     pub newest: LogCopy,
     /// A node answers, but its version cannot take part in a recovery.
     pub has_old_node: bool,
+    /// The members that run with a node that has no group.
+    pub without_log: BTreeMap<MemberName, NodeId>,
+    /// The members at whose address a server answers with another certificate.
+    pub other_certificate: Vec<MemberName>,
 }
 
 impl LogCopy {
-    /// The identity of a group that begins with this copy.
-    pub fn new_group(&self, now: WallTime) -> NewGroup {
+    /// A group that begins with this copy, and is founded by this node of `member`.
+    pub fn new_group(&self, member: MemberName, node: NodeId, now: WallTime) -> NewGroup {
         let id = ClusterId(rand::random_range(1..u64::MAX));
-        NewGroup { id, index: self.last.2.saturating_add(1), now }
+        NewGroup { id, now, member, node, last_entry: self.last }
+    }
+
+    async fn of_store(opened: &Opened) -> io::Result<Self> {
+        let applied = opened.machine.applied().borrow().clone();
+        Self::read(opened.identity.node_id, applied, opened.log.reader()).await
     }
 
     async fn read(node_id: u64, applied: Applied, mut log: LogReader) -> io::Result<Self> {
@@ -101,7 +112,9 @@ impl Survey {
 pub(crate) async fn survey(core: &NodeCore) -> io::Result<Survey> {
     let own = LogCopy::of(core).await?;
     let copies = BTreeMap::from([(core.context.options.member.clone(), own.clone())]);
-    let (mut survey, mut asked) = (Survey { copies, newest: own, has_old_node: false }, Vec::new());
+    let (without_log, other_certificate, mut asked) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut survey =
+        Survey { copies, newest: own, has_old_node: false, without_log, other_certificate };
     // A newer copy can name further members, or other addresses.
     loop {
         let members = survey.newest.state.all_members();
@@ -112,9 +125,14 @@ pub(crate) async fn survey(core: &NodeCore) -> io::Result<Survey> {
         if members.is_empty() {
             return Ok(survey.prefer_leaders());
         }
-        let answers = join_all(members.iter().map(|(_, at)| ask(&core.context, at))).await;
+        let answers = join_all(members.iter().map(|(name, at)| ask(&core.context, name, at))).await;
         for ((name, _), answer) in members.iter().zip(answers) {
-            survey.has_old_node |= matches!(answer, Err(Code::Unimplemented));
+            match answer {
+                Err(NoCopy::OldVersion) => survey.has_old_node = true,
+                Err(NoCopy::NoGroup(node)) => _ = survey.without_log.insert(name.clone(), node),
+                Err(NoCopy::OtherCertificate) => survey.other_certificate.push(name.clone()),
+                Ok(_) | Err(NoCopy::Silent) => {}
+            }
             let is_of_member = |copy: &LogCopy| {
                 copy.state.any_member(name).is_some_and(|it| it.node_id == copy.node_id)
             };
@@ -128,22 +146,69 @@ pub(crate) async fn survey(core: &NodeCore) -> io::Result<Survey> {
     }
 }
 
-async fn ask(context: &NodeContext, address: &str) -> Result<LogCopy, Code> {
-    let mut client = context.client(address).map_err(|_| Code::InvalidArgument)?;
+enum NoCopy {
+    /// Or in another group.
+    Silent,
+    OldVersion,
+    NoGroup(NodeId),
+    OtherCertificate,
+}
+
+async fn ask(context: &NodeContext, name: &MemberName, address: &str) -> Result<LogCopy, NoCopy> {
+    let mut client = context.client(address).map_err(|_| NoCopy::Silent)?;
     let answer = timeout(SURVEY_TIMEOUT, client.survey(context.introduction())).await;
-    let answer = answer.map_err(|_| Code::DeadlineExceeded)?.map_err(|status| status.code())?;
-    serde_json::from_slice(&answer.into_inner().payload).map_err(|_| Code::Unimplemented)
+    match answer.map_err(|_| NoCopy::Silent)? {
+        Ok(answer) => {
+            serde_json::from_slice(&answer.into_inner().payload).map_err(|_| NoCopy::OldVersion)
+        }
+        Err(why) if why.code() == Code::Unimplemented => Err(NoCopy::OldVersion),
+        Err(why) if refused_certificate(&why).is_some() => Err(NoCopy::OtherCertificate),
+        Err(why) if why.code() == Code::PermissionDenied => {
+            let answer = context.hello(address).await.ok_or(NoCopy::Silent)?;
+            let is_member = answer.scope == context.options.scope && answer.member == name.0;
+            let has_no_group = is_member && answer.cluster_id == 0;
+            Err(if has_no_group { NoCopy::NoGroup(NodeId(answer.node_id)) } else { NoCopy::Silent })
+        }
+        Err(_) => Err(NoCopy::Silent),
+    }
 }
 
 /// Records that this node founds a group with `state`, and then ends it.
 pub(crate) fn found(core: &NodeCore, state: ClusterState, index: u64) -> io::Result<()> {
     let (context, address) = (core.context.clone(), core.context.options.self_addr.clone());
-    context.replace_store(Start::Found { state: Box::new(state), index, address })?;
+    let start = Start::Found { state: Box::new(state), index, address };
+    context.leave(|| Successor { replaces: context.me, start }.write(&context.options.dir))?;
     tokio::spawn(async move {
         sleep(ANSWER_TIME).await;
         context.fail(Fatal::Superseded);
     });
     Ok(())
+}
+
+/// Does what `howdah adopt` has done on another member at this time. The file's time is that of the request.
+pub(crate) fn request_adoption(options: &Options, at: WallTime) -> io::Result<()> {
+    let file = std::fs::File::create(options.dir.join(ADOPT))?;
+    file.set_modified(UNIX_EPOCH + Duration::from_millis(at.0))?;
+    file.sync_all().and_then(|()| sync_dir(&options.dir))
+}
+
+/// If the store is a copy of one in another namespace of Kubernetes, closes it, so that the member begins as at its first
+/// start. It would otherwise call the original's members, and write to their archive. Returns whether it has done so.
+pub(crate) async fn leave_original(options: &Options, opened: &Opened) -> io::Result<bool> {
+    if address::namespace(&options.self_addr).is_none() {
+        return Ok(false);
+    }
+    let addresses = LogCopy::of_store(opened).await?.state.addresses();
+    let original = addresses.get(&options.member);
+    let Some(original) = original.filter(|it| address::is_in_other_namespace(it, options)) else {
+        return Ok(false);
+    };
+    tracing::warn!(
+        original,
+        "this volume is a copy from another namespace; its data begins a new cluster"
+    );
+    Successor { replaces: opened.identity.node_id, start: Start::Empty }.write(&options.dir)?;
+    opened.handle.close().await.map(|()| true)
 }
 
 /// If `howdah adopt` has requested a new group, prepares it, and closes the store. Returns whether it has done so.
@@ -152,76 +217,22 @@ pub(crate) async fn adopt(options: &Options, opened: &Opened) -> io::Result<bool
     if !request.try_exists()? {
         return Ok(false);
     }
-    let (replaces, applied) = (opened.identity.node_id, opened.machine.applied().borrow().clone());
-    let copy = LogCopy::read(replaces, applied, opened.log.reader()).await?;
+    let (replaces, copy) = (opened.identity.node_id, LogCopy::of_store(opened).await?);
     if copy.state.cluster_id == ClusterId(0) {
         return std::fs::remove_file(request).map(|()| false);
     }
-    let group = copy.new_group(crate::wall_time());
-    let mut state = Box::new(copy.state.for_other_data(group));
+    let requested = request.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let group =
+        copy.new_group(options.member.clone(), copy.node_id, WallTime(crate::millis(requested)));
+    let mut state = Box::new(copy.state.for_other_data(&group));
     // The timers of Raft can change only with the group.
     if state.settings.profile != options.settings.profile {
         (state.settings.profile, state.settings.ttl_ms) =
             (options.settings.profile, options.settings.ttl_ms);
     }
-    let start = Start::Found { state, index: group.index, address: options.self_addr.clone() };
+    let start = Start::Found { state, index: group.index(), address: options.self_addr.clone() };
     Successor { replaces, start }.write(&options.dir)?;
     opened.handle.close().await.map(|()| true)
-}
-
-impl NodeContext {
-    /// The newest group of this cluster that this node knows.
-    pub fn succession(&self) -> Option<Succession> {
-        let applied = self.state().succession();
-        let referred = || Some(self.identity().referral?.succession);
-        Some(applied).filter(|it| it.group != ClusterId(0)).or_else(referred)
-    }
-
-    /// Ends this node if the node at `address` knows of a successor of its group.
-    pub fn compare_groups(&self, theirs: &[u8], address: &str) {
-        let (Some(theirs), identity) = (decode(theirs), self.identity()) else { return };
-        let is_newer = match self.succession() {
-            Some(own) => theirs.supersedes(&own),
-            // This node has applied nothing yet, so it loses nothing.
-            None => theirs.at != WallTime(0),
-        };
-        let is_in_other = ![0, theirs.group.0].contains(&identity.cluster_id) && !identity.founding;
-        if is_newer && is_in_other {
-            self.join_again(theirs, address);
-        }
-    }
-
-    /// Ends this node, so that a new one joins this group.
-    pub fn join_again(&self, succession: Succession, address: &str) {
-        let state = self.state();
-        let known = state.all_members().map(|(_, member)| member.control_address.clone());
-        let addresses = [address.to_owned()].into_iter().chain(known).collect();
-        match self.replace_store(Start::Join(Referral { succession, addresses })) {
-            Ok(()) => self.fail(Fatal::Superseded),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => {
-                self.fail(Fatal::Storage(format!("cannot leave the Raft group: {error}")))
-            }
-        }
-    }
-
-    fn replace_store(&self, start: Start) -> io::Result<()> {
-        if self.is_replaced.swap(true, Ordering::Relaxed) {
-            let text = "this node is already leaving its Raft group";
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
-        }
-        // This blocks for a moment, so that no caller can be cancelled between the file and the end of the node.
-        let written = Successor { replaces: self.me, start }.write(&self.options.dir);
-        written.inspect_err(|_| self.is_replaced.store(false, Ordering::Relaxed))
-    }
-}
-
-pub(crate) fn encode(succession: Option<Succession>) -> Vec<u8> {
-    succession.and_then(|it| serde_json::to_vec(&it).ok()).unwrap_or_default()
-}
-
-pub(crate) fn decode(json: &[u8]) -> Option<Succession> {
-    serde_json::from_slice(json).ok()
 }
 
 /// Calls the members that may be in another group, and finds out whether this node was removed.
@@ -237,7 +248,6 @@ pub(crate) async fn keep_in_touch(core: Arc<NodeCore>) {
             || core.context.is_refused.swap(false, Ordering::Relaxed);
         if status.cluster_id.is_some() && (is_out || last_quorum.elapsed() > ask_after) {
             greet(&core, address::of_others(&core)).await;
-            last_quorum = Instant::now();
         } else if status.is_leader {
             let state = core.context.state();
             let others = state.all_members().filter(|(name, member)| {
@@ -258,7 +268,7 @@ pub(crate) async fn greet(core: &NodeCore, addresses: Vec<String>) {
     let Some((address, answer)) = removed.max_by_key(|(_, answer)| answer.may_return) else {
         return;
     };
-    match decode(&answer.succession).filter(|_| answer.may_return) {
+    match greeting::decode(&answer.succession).filter(|_| answer.may_return) {
         Some(succession) => context.join_again(succession, address),
         None => context.fail(Fatal::Removed(format!(
             "{address} reports that this node was removed from cluster `{}`",

@@ -204,7 +204,7 @@ impl std::ops::Sub<std::time::Duration> for BootInstant {
     }
 }
 
-/// Milliseconds since 1970, for display and for the expiry of tokens. `apply` and `decide` do not depend on it.
+/// Milliseconds since 1970, for display, the expiry of tokens, and the order of Raft groups. No lease depends on it.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -215,6 +215,14 @@ impl WallTime {
     /// Zero if `earlier` is not earlier.
     pub fn since(self, earlier: WallTime) -> std::time::Duration {
         std::time::Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
+impl std::ops::Add<std::time::Duration> for WallTime {
+    type Output = WallTime;
+
+    fn add(self, span: std::time::Duration) -> WallTime {
+        WallTime(self.0.saturating_add(millis(span)))
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S12 are rules in docs/protocol.md,
+//! names, both when it decides and when it applies the log. S2 to S13 are rules in docs/protocol.md,
 //! and F1 to F6 in docs/early-elections.md.
 
 /// Declares each rule once.
@@ -117,6 +117,14 @@ rules! {
     recovery_skips_timelines,
     /// After a recovery, the election needs the ballots of all surviving candidates (S12).
     recovery_ballots,
+    /// A member that runs without its log is a survivor, too (S12).
+    survivor_without_log,
+    /// A machine without a log founds no group while a member that it remembers is silent.
+    remembered_members,
+    /// No group follows one that was founded on a machine which it has removed or replaced (S13).
+    dismissed,
+    /// A group that has renewed a lease since its successor was founded does not join it (S13).
+    outlived,
     /// A single voter elects itself only while it hears from another member (S12).
     single_voter_waits,
     /// An answer supports the leader from the moment when its beat was sent (F1).

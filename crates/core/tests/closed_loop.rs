@@ -245,6 +245,39 @@ fn a_recovery_during_a_rewind_loses_no_more_than_announced() {
     assert!(seeds().count() <= 100 || occurred, "only these occurred: {:?}", totals.situations);
 }
 
+fn an_operator_makes_mistakes(mode: Mode, is_strict: bool) {
+    let Totals { situations, .. } = run_all(&in_mode(mode, is_strict), Sim::with_careless_operator);
+    for situation in [
+        "it rejects another group",
+        "it stops for another side",
+        "its Raft directory is moved away",
+        "it restarts without its tablespace",
+    ] {
+        let occurred = situations.contains_key(situation);
+        assert!(seeds().count() <= 100 || occurred, "this never occurred: {situation}");
+    }
+}
+
+#[test]
+fn mistakes_in_mode_off() {
+    an_operator_makes_mistakes(Mode::Off, false);
+}
+
+#[test]
+fn mistakes_in_mode_quorum() {
+    an_operator_makes_mistakes(Mode::Quorum, false);
+}
+
+#[test]
+fn mistakes_in_mode_quorum_strict() {
+    an_operator_makes_mistakes(Mode::Quorum, true);
+}
+
+#[test]
+fn mistakes_in_mode_on_strict() {
+    an_operator_makes_mistakes(Mode::On, true);
+}
+
 #[test]
 fn membership_in_mode_on_strict() {
     members_come_and_go(Mode::On, true);

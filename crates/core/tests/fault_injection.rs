@@ -116,6 +116,17 @@ fn membership() {
     }
 }
 
+#[test]
+fn mistakes() {
+    for name in
+        ["remembered_members", "dismissed", "outlived", "survivor_without_log", "tablespaces"]
+    {
+        assert_seed_detects(name, |seed| {
+            Sim::with(seed, settings(Mode::Quorum, false)).with_careless_operator()
+        });
+    }
+}
+
 /// Few seeds cut off the leader just before a short restore on another member, so a script does.
 #[test]
 fn restore_after_release() {

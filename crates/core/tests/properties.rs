@@ -182,6 +182,7 @@ impl World {
                 seen: record.renewals,
                 acknowledged: None,
                 support: None,
+                at: None,
             }),
             Kind::Release => Command::from(Release {
                 epoch,

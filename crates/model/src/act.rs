@@ -167,6 +167,7 @@ fn opens(world: &World, id: Id) -> Option<OpenReason> {
             // A guard that has lost its lease has a new incarnation.
             incarnation: member.lease.incarnation,
             members_expected: usize::from(world.remaining.members),
+            is_stopped_side: false,
             registered: true,
             ..AgentView::default()
         },

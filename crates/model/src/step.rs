@@ -46,6 +46,7 @@ impl World {
                     seen,
                     acknowledged: None,
                     support: None,
+                    at: None,
                 }));
             }
             Act::ApplyNext(id) => self.apply_next(id),

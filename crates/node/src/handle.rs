@@ -91,6 +91,7 @@ impl NodeHandle {
     pub fn start(self: &Arc<Self>) {
         self.log.start_with(|name, task| self.tasks.spawn(name, task, |task| task()));
         self.tasks.spawn("status of the members", self.clone(), peers::run);
+        self.tasks.spawn("problems of the group", self.clone(), crate::group::report_problems);
         self.tasks.spawn("presence of the members", self.clone(), journal::record_presence);
     }
 

@@ -2,6 +2,7 @@
 //! the background tasks. Nothing here needs a local PostgreSQL.
 
 pub mod clock;
+mod group;
 mod handle;
 mod journal;
 mod local_commands;

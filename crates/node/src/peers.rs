@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::MemberName;
+use howdah_rpc::channel::refused_certificate;
 use howdah_rpc::status_stream::StatusStream;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
@@ -56,7 +57,9 @@ async fn watch(node: Arc<NodeHandle>, name: MemberName) {
         // A member sends each change immediately, and an unchanged status at an interval, to show that it is alive. A new
         // member learns the cluster's ttl only when it has joined.
         let timings = node.timings();
-        if let Some(stream) = remote.watch(&node.me, timings.status_every).await {
+        let opened = remote.watch(&node.me, timings.status_every).await;
+        node.statuses.note_handshake(&name, opened.as_ref().err().and_then(refused_certificate));
+        if let Ok(stream) = opened {
             let receiving = receive(&node, &name, stream, timings.status_stream_silence);
             let mut applied = node.log.applied();
             let has_other_ttl =

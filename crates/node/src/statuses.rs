@@ -31,6 +31,7 @@ pub struct StatusStore {
     lease: watch::Sender<OwnLease>,
     peers: Mutex<BTreeMap<MemberName, ReceivedStatus>>,
     peer_changed: watch::Sender<()>,
+    refusals: Mutex<BTreeMap<MemberName, String>>,
     sources: watch::Sender<BTreeMap<MemberName, IpAddr>>,
 }
 
@@ -125,6 +126,18 @@ impl StatusStore {
         if previous.is_none_or(|previous| is_news(previous.status)) {
             self.peer_changed.send_replace(());
         }
+    }
+
+    /// Records why a certificate was refused in the last attempt to reach a member, if one was.
+    pub(crate) fn note_handshake(&self, member: &MemberName, refusal: Option<String>) {
+        match refusal {
+            Some(cause) => self.refusals.lock().insert(member.clone(), cause),
+            None => self.refusals.lock().remove(member),
+        };
+    }
+
+    pub(crate) fn refused_handshakes(&self) -> BTreeMap<MemberName, String> {
+        self.refusals.lock().clone()
     }
 
     /// The latest status of each other member.

@@ -139,6 +139,14 @@ pub fn root_cause(status: &tonic::Status) -> String {
     text
 }
 
+/// Why the TLS handshake has failed, if a server has answered and one side has refused the other's certificate.
+pub fn refused_certificate(status: &tonic::Status) -> Option<String> {
+    let cause = root_cause(status);
+    let is_refusal = cause.starts_with("TLS: ") && cause.contains("certificate")
+        || cause.contains("fatal alert");
+    is_refusal.then_some(cause)
+}
+
 fn timed_out(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, what.to_owned())
 }

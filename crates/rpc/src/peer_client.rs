@@ -29,9 +29,13 @@ impl RemoteMember {
         Self { client: PeerClient::new(channel), scope, name }
     }
 
-    /// Asks the member to send each change of its status, and an unchanged status at the interval `every`. `None` if it
-    /// cannot be reached within that time.
-    pub async fn watch(&mut self, me: &MemberName, every: Duration) -> Option<StatusStream> {
+    /// Asks the member to send each change of its status, and an unchanged status at the interval `every`. Waits for as long
+    /// as that interval.
+    pub async fn watch(
+        &mut self,
+        me: &MemberName,
+        every: Duration,
+    ) -> Result<StatusStream, Status> {
         let every_ms = u32::try_from(every.as_millis()).unwrap_or(u32::MAX);
         let request = WatchRequest {
             scope: self.scope.clone(),
@@ -39,8 +43,9 @@ impl RemoteMember {
             every_ms,
             accepts_parts: true,
         };
-        let opened = tokio::time::timeout(every, self.client.watch(request)).await.ok()?.ok()?;
-        Some(StatusStream::new(opened.into_inner()))
+        let opened = tokio::time::timeout(every, self.client.watch(request)).await;
+        let opened = opened.map_err(|_| Status::deadline_exceeded("no answer"))??;
+        Ok(StatusStream::new(opened.into_inner()))
     }
 
     /// Returns when the member has accepted the request.

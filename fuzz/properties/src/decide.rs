@@ -101,6 +101,7 @@ fn view<'a>(draw: &mut Draw<'_>, situation: &'a Situation) -> View<'a> {
             registered: draw.flag(),
             has_moved: draw.byte() == u8::MAX,
             members_expected: usize::from(draw.byte() % 8),
+            is_stopped_side: false,
         },
         lease: LeaseView {
             record_seen: instant(draw),
@@ -204,6 +205,7 @@ fn data(draw: &mut Draw<'_>, situation: &Situation) -> DataView {
         2 => DataView::Incomplete,
         3 => DataView::Unusable(Diagnostic("of another version".into())),
         other => DataView::Cluster(ClusterData {
+            missing_tablespace: None,
             system_identifier: match (other, situation.state.system_identifier()) {
                 (4, _) | (_, None) => draw.number(),
                 (_, Some(known)) => known,

@@ -123,6 +123,7 @@ fn create_member() -> (Runtime, Router, Router) {
     let dir = tempfile::tempdir().expect("a directory");
     let timings = Timings::for_profile(Profile::Default, Profile::Default.ttl()).expect("timings");
     let options = Options {
+        memory: None,
         founding_refusal: None,
         dir: dir.path().join("raft"),
         scope: "demo".to_owned(),

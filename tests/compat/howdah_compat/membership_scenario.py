@@ -13,7 +13,7 @@ def observe_membership(observer: Observer, members: Members, survivor: str, *los
     observe_witness(observer, members, survivor)
     adopt = ("adopt", "-c", str(members.root / survivor / "howdah.yml"))
     observer.exit_code("adopt on a running member", *adopt, "--yes")
-    members.stop(survivor)
+    members.stop(*members.running)
     observer.exit_code("adopt without --yes and without a terminal", *adopt)
     observer.exit_code("adopt", *adopt, "--yes")
 

@@ -35,7 +35,9 @@ impl ControlLoop {
                     let prepared = context.program.prepare_replacement(&context.node).await;
                     let replace = prepared.is_ok().then_some(LoopEvent::Replace);
                     let _ = result.send(prepared.map(|()| Vec::new()));
-                    let _ = replace.map(|event| inbox.send(event));
+                    if let Some(event) = replace {
+                        let _ = inbox.send(event);
+                    }
                 })
             }
         };

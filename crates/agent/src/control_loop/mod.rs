@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_consensus::{Applied, Fatal};
+use howdah_consensus::{Apart, Applied, Fatal};
 use howdah_core::incident::Incident;
 use howdah_core::member::host::{self, Effect, Event, PeerReport, TaskId};
 use howdah_core::member::{Config, Member};
@@ -119,7 +119,8 @@ impl ControlLoop {
             node_id: context.node.log.status().node_id,
             control_address: context.node.config.raft.self_addr.clone(),
             timings: context.node.timings(),
-            members_expected: context.node.config.raft.partner_addrs.len() + 1,
+            members_expected: context.node.log.members_expected(),
+            is_stopped_side: matches!(context.node.log.apart(), Some(Apart::Stopped(_))),
         };
         let mut applied = context.node.log.applied();
         // The first iteration processes the state that is already known.

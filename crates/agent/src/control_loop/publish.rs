@@ -37,6 +37,7 @@ impl ControlLoop {
             reason: Reported::Known(member.decision().reason.clone()),
             problems: problems.map(Reported::Known).collect(),
             has_quorum: raft.quorum,
+            last_commit: *self.context.last_commit.borrow(),
             promise: local.promise,
             progress: matches!(local.job, Some(Job::Clone | Job::Rewind))
                 .then_some(CopyProgress { percent: progress.percent, bytes: progress.bytes }),

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use howdah_backup::worker::new_data;
+use howdah_backup::worker::{new_data, survivor};
 use howdah_core::Command;
 use howdah_core::member::host::{Answer, Event, Request, TaskId};
 use howdah_core::reason::Diagnostic;
@@ -88,6 +88,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::FindMissingWal => {
             // If the guard hangs, the start fails here, before it has begun.
             postgres.find_postmaster().await?;
+            Box::pin(survivor::fetch_archived_wal(&context.node, postgres)).await;
             return Ok(Answer::MissingWal(start::missing_wal(postgres).await?));
         }
         Request::Start(start) => return start::start(postgres, start).await,

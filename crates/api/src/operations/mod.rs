@@ -260,6 +260,15 @@ impl Control for ControlService {
         backups::key(&self.0, &Caller::from_request(&request)).await.map(Response::new)
     }
 
+    async fn backup_section(
+        &self,
+        _: Request<BackupSectionRequest>,
+    ) -> Answer<BackupSectionResponse> {
+        let section = howdah_config::backup_section(&self.0.configured().file)
+            .map_err(|why| ErrorReason::Refused.status(why.to_string()))?;
+        Ok(Response::new(BackupSectionResponse { json: section.to_string() }))
+    }
+
     type AddMemberStream = Steps;
     async fn add_member(&self, request: Request<MemberRequest>) -> Answer<Steps> {
         if request.get_ref().dry_run {

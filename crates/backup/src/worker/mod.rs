@@ -13,6 +13,7 @@ mod segments;
 mod server;
 mod standby;
 pub mod store;
+pub mod survivor;
 mod tasks;
 
 use std::collections::BTreeMap;

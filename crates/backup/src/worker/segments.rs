@@ -12,6 +12,7 @@ use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::history;
 
 use super::{Worker, propose};
+use crate::branches::Restored;
 use crate::{Engine, Result, file_name, work_dir};
 
 /// The offset of `xlp_pageaddr` in the header of a page.
@@ -60,7 +61,7 @@ impl Worker {
         for number in numbers.filter(|it| !stored.contains(it)).collect::<Vec<_>>() {
             let (name, ancestors) = (history::file_name(number), &path.ancestors);
             let nth = ancestors.iter().position(|it| it.timeline == number);
-            let text = match nth.or((number == path.timeline).then_some(ancestors.len())) {
+            let mut text = match nth.or((number == path.timeline).then_some(ancestors.len())) {
                 Some(nth) => {
                     files::read_if_there(&self.node.data_dir().join("pg_wal").join(&name))?
                         .unwrap_or_else(|| {
@@ -70,6 +71,9 @@ impl Worker {
                 }
                 None => b"# This timeline is not in use.\n".to_vec(),
             };
+            if let Some(mark) = self.recovery_before(number, path, &stored) {
+                text.extend(mark.comment_of_recovery().bytes());
+            }
             let file = work_dir(self.node.data_dir()).join(name);
             files::overwrite(&file, &text, 0o600)?;
             engine.push(&file).await?;
@@ -78,6 +82,21 @@ impl Worker {
         }
         *known = Some(stored);
         Ok(())
+    }
+
+    /// The recovery whose first timeline has this number.
+    fn recovery_before(
+        &self,
+        number: Timeline,
+        path: &WalPath,
+        stored: &BTreeSet<Timeline>,
+    ) -> Option<Restored> {
+        let state = self.node.state();
+        let (at, skipped) =
+            state.recovery.as_ref().and_then(|it| Some((it.at, it.last_skipped?)))?;
+        let mut timelines = path.ancestors.iter().map(|it| it.timeline).chain([path.timeline]);
+        let previous = stored.range(..number).next_back().copied().unwrap_or(Timeline(1));
+        (timelines.find(|it| *it > skipped) == Some(number)).then_some(Restored { at, previous })
     }
 
     pub(super) async fn advance(

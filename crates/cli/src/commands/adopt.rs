@@ -12,6 +12,7 @@ use howdah_core::options::raft::ADOPT;
 use super::act::{Confirm, confirm, say};
 use super::agent::config_file;
 use crate::args::Global;
+use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure};
 
 #[derive(Debug, clap::Args)]
@@ -21,7 +22,7 @@ pub struct AdoptArgs {
     pub yes: bool,
 }
 
-pub(super) fn run(global: &Global, args: &AdoptArgs) -> Result<u8, Failure> {
+pub(super) async fn run(global: &Global, args: &AdoptArgs) -> Result<u8, Failure> {
     let (config, _) =
         Config::load(&config_file(global)).map_err(|why| Failure::Usage(why.to_string()))?;
     let (raft_dir, data_dir) = (&config.raft.data_dir, &config.postgresql.data_dir);
@@ -38,6 +39,12 @@ pub(super) fn run(global: &Global, args: &AdoptArgs) -> Result<u8, Failure> {
         return Err(Failure::Refused(
             "this member has no data; run the command on the one with the data".to_owned(),
         ));
+    }
+    if let Some(address) = running_member(global, &config).await {
+        return Err(Failure::Refused(format!(
+            "Howdah is running at {address}; first stop it on all members. To use this machine apart from its cluster, see \
+             docs/recovery.md"
+        )));
     }
     let question = format!(
         "At its next start, cluster {} chooses its data again, and begins a new history and a new archive. Howdah must \
@@ -61,4 +68,19 @@ pub(super) fn run(global: &Global, args: &AdoptArgs) -> Result<u8, Failure> {
     request.map_err(Failure::io(raft_dir.display()))?;
     say(global.output, "Start Howdah on this member first, and then on all others.")?;
     Ok(DONE)
+}
+
+/// The address of another member that answers. One that is out of reach now refuses the adoption later.
+async fn running_member(global: &Global, config: &Config) -> Option<String> {
+    let endpoints = client::endpoints(global).ok()?;
+    let remembered = config.members_file().map(|file| howdah_agent::remembered_addresses(&file));
+    let mut addresses = config.raft.partner_addrs.clone();
+    addresses.extend(remembered.unwrap_or_default());
+    for address in addresses.into_iter().collect::<std::collections::BTreeSet<_>>() {
+        let endpoints = Endpoints { addresses: vec![address.clone()], ..endpoints.clone() };
+        if client::reach(&endpoints).await.is_ok() {
+            return Some(address);
+        }
+    }
+    None
 }

@@ -1,10 +1,11 @@
 //! `howdah failover`: replaces a leader that has failed, or that cannot hand over.
 
 use howdah_core::operation::Precondition;
+use howdah_core::report::{ClusterReport, MemberReport, MemberState};
 use howdah_core::text::plain;
 use howdah_rpc::control::FailoverRequest;
 
-use super::act::{Confirm, confirm, follow, show_cluster};
+use super::act::{Confirm, confirm, follow, say, show_cluster};
 use crate::args::{Format, Global};
 use crate::client::{self, Reached};
 use crate::failure::{DONE, Failure};
@@ -39,6 +40,11 @@ pub(super) async fn run(global: &Global, args: &FailoverArgs) -> Result<u8, Fail
         allow_data_loss: args.allow_data_loss,
         holder_is_stopped: args.holder_is_stopped,
     };
+    if args.allow_data_loss {
+        for line in reached.status.members.iter().filter_map(|it| wal_of(it, &reached.status)) {
+            say(global.output, &line)?;
+        }
+    }
     if !args.dry_run {
         if args.allow_data_loss {
             announce_loss(global.output, &mut reached, request.clone()).await?;
@@ -51,6 +57,16 @@ pub(super) async fn run(global: &Global, args: &FailoverArgs) -> Result<u8, Fail
         show_cluster(global.output, &client::reach(&endpoints).await?)?;
     }
     Ok(code)
+}
+
+fn wal_of(member: &MemberReport, status: &ClusterReport) -> Option<String> {
+    let (timeline, lsn) = member.timeline.zip(member.receive_lsn)?;
+    let remark = match member.state {
+        MemberState::Unreachable => ", but is unreachable",
+        _ if Some(timeline) > status.timeline => ", which is not in the cluster's history",
+        _ => "",
+    };
+    Some(format!("{} has WAL up to {lsn} on timeline {timeline}{remark}.", member.name))
 }
 
 /// Prints what a dry run says about the loss, unless the output is JSON or YAML.

@@ -293,7 +293,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Unfence(args) => block_on(fence::run(&global, &args, false)),
         Command::Member(command) => block_on(member::run(&global, &command)),
         Command::Recover(args) => block_on(recover::run(&global, &args)),
-        Command::Adopt(args) => adopt::run(&global, &args),
+        Command::Adopt(args) => block_on(adopt::run(&global, &args)),
         Command::Apply(args) => block_on(apply::run(&global, &args)),
         Command::Backup(command) => block_on(backup::run(&global, command)),
         Command::Restore(args) => match &args.to_dir {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use howdah_core::report::{ClusterReport, MemberState};
 use howdah_core::text::plain;
-use howdah_rpc::control::{RecoverRequest, RecoverResponse};
+use howdah_rpc::control::{RecoverRequest, RecoverResponse, Survivor};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -18,12 +18,20 @@ use crate::output;
 /// Time limit for the first writes, in addition to the lease. PostgreSQL may have much WAL to replay.
 const LIMIT: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_millis(250);
+const AFTER_RECOVERY: &str = "A lost member rejoins automatically when it starts. If it will not return, run `howdah member \
+                              replace` or `howdah member remove`.";
+const AFTER_CHOICE: &str = "The members of the other side rejoin automatically. `howdah history --lost` then lists the \
+                            transactions that only they had.";
 
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("named").multiple(true))]
 pub struct RecoverArgs {
-    /// The members that are lost, separated by commas; required with --yes (default: all that do not answer)
-    #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
+    /// The members that are lost, separated by commas; --yes requires this or --keep (default: all that do not answer)
+    #[arg(long, value_name = "MEMBER", value_delimiter = ',', group = "named")]
     pub lost: Vec<String>,
+    /// If `howdah doctor` shows two sides: continue with that of this member, and discard the other side's writes
+    #[arg(long, value_name = "MEMBER", group = "named")]
+    pub keep: Option<String>,
     /// Show what would be kept and lost, and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -34,7 +42,7 @@ pub struct RecoverArgs {
     #[arg(long)]
     pub holder_is_stopped: bool,
     /// Do not ask for confirmation
-    #[arg(short, long, visible_alias = "force", requires = "lost")]
+    #[arg(short, long, visible_alias = "force", requires = "named")]
     pub yes: bool,
 }
 
@@ -45,6 +53,8 @@ pub struct RecoverView {
     survivors: Vec<String>,
     lost: Vec<String>,
     last_contact: Option<String>,
+    /// The time of the last commit that is kept, if it is known.
+    last_commit: Option<String>,
     /// No commit that was acknowledged until `last_contact` is lost.
     loses_nothing: bool,
     possible_loss: String,
@@ -54,37 +64,48 @@ pub struct RecoverView {
 }
 
 pub(super) async fn run(global: &Global, args: &RecoverArgs) -> Result<u8, Failure> {
-    let (endpoints, format) = (client::endpoints(global)?, global.output);
+    let (mut endpoints, format) = (client::endpoints(global)?, global.output);
+    if let Some(name) = &args.keep {
+        endpoints.addresses = vec![address_of(name, &client::reach(&endpoints).await?)?];
+    }
     let Reached { mut client, status, .. } = client::reach(&endpoints).await?;
-    let (allow_async, holder_is_stopped) = (args.allow_async, args.holder_is_stopped);
-    let request =
-        RecoverRequest { lost: args.lost.clone(), dry_run: true, allow_async, holder_is_stopped };
+    let request = RecoverRequest {
+        lost: args.lost.clone(),
+        dry_run: true,
+        allow_async: args.allow_async,
+        holder_is_stopped: args.holder_is_stopped,
+        keep: args.keep.clone().unwrap_or_default(),
+    };
     let mut plan = client.recover(request.clone()).await?.into_inner();
     if format == Format::Table {
         output::print(&for_people(&plan))?;
     }
     let mut leader = None;
     if !args.dry_run {
-        let question =
-            format!("Recovery of cluster {} without {}.", status.scope, plan.lost.join(", "));
+        let question = match &args.keep {
+            Some(name) => format!("Cluster {} continues with the side of {name}.", status.scope),
+            None => {
+                format!("Recovery of cluster {} without {}.", status.scope, plan.lost.join(", "))
+            }
+        };
         confirm(&question, &Confirm::Type(&status.scope), args.yes)?;
         plan = client
             .recover(RecoverRequest { lost: plan.lost, dry_run: false, ..request })
             .await?
             .into_inner();
-        let reached = wait_for_leader(format, &endpoints, &plan, status.ttl_ms).await?;
+        let reached = match plan.continues {
+            true => client::reach(&endpoints).await?,
+            false => wait_for_leader(format, &endpoints, &plan, status.ttl_ms).await?,
+        };
         show_cluster(format, &reached)?;
-        say(
-            format,
-            "A lost member rejoins automatically when it starts. If it will not return, run `howdah member replace` \
-                     or `howdah member remove`.",
-        )?;
+        say(format, if args.keep.is_some() { AFTER_CHOICE } else { AFTER_RECOVERY })?;
         leader = reached.status.leader.map(|name| name.0);
     }
     let view = RecoverView {
         dry_run: args.dry_run,
         survivors: plan.survivors.into_iter().map(|survivor| survivor.name).collect(),
         last_contact: (plan.last_contact_ms > 0).then(|| output::time(plan.last_contact_ms)),
+        last_commit: (plan.last_commit_ms > 0).then(|| output::time(plan.last_commit_ms)),
         lost: plan.lost,
         loses_nothing: plan.loses_nothing,
         possible_loss: plan.possible_loss,
@@ -95,32 +116,72 @@ pub(super) async fn run(global: &Global, args: &RecoverArgs) -> Result<u8, Failu
     Ok(DONE)
 }
 
-fn for_people(plan: &RecoverResponse) -> String {
-    let survivors = plan.survivors.iter().map(|it| match it.timeline {
-        0 => format!("{} (no data)", it.name),
-        timeline => {
-            format!("{} (WAL up to {} on timeline {timeline})", it.name, output::lsn(it.lsn))
-        }
-    });
+/// The two sides can have other members, and each knows only its own.
+fn address_of(name: &str, reached: &Reached) -> Result<String, Failure> {
+    match reached.status.any_member(name) {
+        _ if reached.status.answered_by.0 == name => Ok(reached.address.clone()),
+        Some(member) => Ok(member.control_address.clone()),
+        None => Err(Failure::Refused(format!(
+            "{} does not know {name}; run the command on {name}, or name its address with --endpoint",
+            reached.status.answered_by
+        ))),
+    }
+}
+
+fn wal(of: &Survivor) -> String {
+    let wal = format!("WAL up to {} on timeline {}", output::lsn(of.lsn), of.timeline);
+    match (of.timeline, of.last_commit_ms) {
+        (0, _) => "no data".to_owned(),
+        (_, 0) => wal,
+        (_, at) => format!("last commit at {}, {wal}", output::time(at)),
+    }
+}
+
+fn labeled_lines(plan: &RecoverResponse) -> Vec<(&'static str, String)> {
+    let survivors: Vec<_> =
+        plan.survivors.iter().map(|it| format!("{} ({})", it.name, wal(it))).collect();
+    let mut lines = Vec::from_iter((!plan.continues).then(|| ("Survivors", survivors.join(", "))));
+    if !plan.other_side.is_empty() {
+        lines.extend(
+            (!plan.continues).then(|| ("Not on this side, or silent", plan.lost.join(", "))),
+        );
+        lines.push((
+            "Discarded",
+            format!("all commits that only the side of {} has", plan.other_side),
+        ));
+        return lines;
+    }
+    lines.extend(
+        plan.archive
+            .as_ref()
+            .map(|it| ("Archive", format!("{}; the survivors replay it", wal(it)))),
+    );
     let contact = match plan.last_contact_ms {
         0 => "before the survivors were last started".to_owned(),
         at => output::time(at),
     };
-    let lines = [
-        ("Survivors", survivors.collect::<Vec<_>>().join(", ")),
+    let loss = match plan.last_commit_ms {
+        at if at > 0 && !plan.loses_nothing => format!("all commits after {}", output::time(at)),
+        _ => format!("{}, and whatever the lost members have accepted since", plan.possible_loss),
+    };
+    lines.extend([
         ("Lost", plan.lost.join(", ")),
         ("Last contact with a majority", contact),
-        (
-            "May be lost",
-            format!("{}, and whatever the lost members have accepted since", plan.possible_loss),
-        ),
+        ("May be lost", loss),
         ("Kept", "settings, tokens, history, backups and their key".to_owned()),
-    ];
+    ]);
+    lines
+}
+
+fn for_people(plan: &RecoverResponse) -> String {
     let warnings = plan.warnings.iter().map(|warning| ("Warning", warning.clone()));
-    lines.into_iter().chain(warnings).fold(String::new(), |mut text, (label, value)| {
-        let _ = writeln!(text, "{label}: {}", plain(&value));
-        text
-    })
+    labeled_lines(plan).into_iter().chain(warnings).fold(
+        String::new(),
+        |mut text, (label, value)| {
+            let _ = writeln!(text, "{label}: {}", plain(&value));
+            text
+        },
+    )
 }
 
 fn has_recovered(status: &ClusterReport, plan: &RecoverResponse) -> bool {

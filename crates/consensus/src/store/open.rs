@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use howdah_core::options::raft::{ADOPT, SOCKET};
+use howdah_core::succession::Rival;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -37,6 +38,18 @@ const DATABASE_DIR: &str = "db-redb";
 /// Makes the names of the files in `dir` durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
+}
+
+/// Replaces a file atomically and durably. Only this user can read it.
+pub fn replace_file(path: &Path, contents: &[u8]) -> io::Result<()> {
+    let mut incomplete = path.as_os_str().to_owned();
+    incomplete.push(".tmp");
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(&incomplete)?;
+    file.write_all(contents)?;
+    file.sync_all()?;
+    fs::rename(incomplete, path)?;
+    path.parent().map_or(Ok(()), sync_dir)
 }
 
 /// Makes the files in `dir` and its subdirectories durable. A store that was copied here may be only in the page
@@ -69,6 +82,9 @@ pub struct Identity {
     /// Set if this node has replaced another one of this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub referral: Option<Referral>,
+    /// Set if this node has stopped for another group, until an operator has chosen one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rival: Option<Rival>,
 }
 
 /// An open store. Its lock is released when the store is closed, or when all parts are dropped.
@@ -183,6 +199,7 @@ impl<F: Files> Opening<'_, F> {
             cluster_id: 0,
             founding: false,
             referral: None,
+            rival: None,
         };
         let created = match successor {
             Some(successor) => {

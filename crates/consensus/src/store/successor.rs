@@ -5,18 +5,17 @@
 //! be repeated after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io;
 use std::path::Path;
 
-use howdah_core::ClusterState;
-use howdah_core::recovery::Succession;
+use howdah_core::succession::Succession;
+use howdah_core::{ClusterState, NodeId};
 use openraft::Membership;
 use openraft::vote::leader_id_adv::LeaderId;
 use serde::{Deserialize, Serialize};
 
-use super::open::{Identity, sync_dir};
+use super::open::{Identity, replace_file, sync_dir};
 use super::snapshot;
 use crate::types::{LogId, Peer, Snapshot, SnapshotMeta, StoredMembership};
 
@@ -36,6 +35,8 @@ pub struct Successor {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Start {
     Join(Referral),
+    /// As at the first start.
+    Empty,
     /// The node is the first one of a group with this state, whose last entry has this index.
     Found {
         state: Box<ClusterState>,
@@ -50,6 +51,9 @@ pub struct Referral {
     pub succession: Succession,
     /// Where to ask, in addition to the addresses in the configuration.
     pub addresses: Vec<String>,
+    /// The last node of this machine that the cluster has recorded.
+    #[serde(default)]
+    pub previous: Option<NodeId>,
 }
 
 /// Whether this module has created the file, which then is no part of the store.
@@ -60,14 +64,7 @@ pub(super) fn owns(name: &str) -> bool {
 impl Successor {
     /// When this returns, the store in `dir` is never used again after a restart.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        // The state contains passwords.
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(dir.join(INCOMPLETE))?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        fs::rename(dir.join(INCOMPLETE), dir.join(PENDING))?;
-        sync_dir(dir)
+        replace_file(&dir.join(PENDING), &serde_json::to_vec(self)?)
     }
 
     /// If the store is to be replaced, moves its files `names` away, and returns what replaces it.
@@ -98,6 +95,7 @@ impl Successor {
     pub(super) fn identity(&self, new: Identity) -> Identity {
         match &self.start {
             Start::Join(referral) => Identity { referral: Some(referral.clone()), ..new },
+            Start::Empty => new,
             Start::Found { state, .. } => Identity { cluster_id: state.cluster_id.0, ..new },
         }
     }

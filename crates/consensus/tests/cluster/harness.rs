@@ -67,6 +67,7 @@ impl Member {
             },
             settings: Settings { ttl_ms: TTL_MS, ..Settings::default() },
             founding_refusal: None,
+            memory: None,
             is_witness: false,
         }
     }
@@ -194,5 +195,6 @@ pub fn renewal(number: u64) -> Command {
         seen: 0,
         acknowledged: None,
         support: None,
+        at: None,
     })
 }

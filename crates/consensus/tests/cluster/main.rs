@@ -336,6 +336,7 @@ fn messages_and_requests_of_foreign_or_duplicate_members_are_rejected() {
     let all = wait_for_group(&members, 1);
     let at = leader(&members);
     let duplicate = JoinRequest {
+        previous_node_id: 0,
         scope: "demo".into(),
         member: members[1 - at].name.clone(),
         node_id: 4711,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, Lsn, MemberName, Position, Timeline};
-use crate::level::levels;
+use crate::level::{V0_4_0, levels};
 use crate::record::Ballot;
 use crate::state::ClusterState;
 use crate::sync::Standby;
@@ -217,7 +217,12 @@ impl Requirement {
                 let leads = state.held().is_some_and(|record| record.holder == *member);
                 leads.then_some(Ineligible::AlreadyLeader)
             }
-            Self::TagAllowsFailover => known?.tags.nofailover.then_some(Ineligible::NoFailoverTag),
+            Self::TagAllowsFailover => {
+                // A recovery takes the best data.
+                let is_overruled =
+                    state.feature_level >= V0_4_0 && state.is_survivor_before_election(member);
+                (known?.tags.nofailover && !is_overruled).then_some(Ineligible::NoFailoverTag)
+            }
             Self::IsNotFenced => state.fenced.contains(member).then_some(Ineligible::Fenced),
             Self::IsReachable => status.is_none().then_some(Ineligible::Unreachable),
             Self::IsReady => match status? {

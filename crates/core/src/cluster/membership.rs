@@ -108,6 +108,20 @@ pub enum MembershipRefusal {
     NoSurvivorWithData,
     /// In maintenance mode, the PostgreSQL of this leader has no deadline.
     LeaderMayWrite(MemberName),
+    /// Tags or fences exclude all survivors, and the cluster has a member whose version cannot overrule them.
+    NoSurvivorMayLead,
+    /// These members answer, but the TLS handshake fails.
+    OtherCertificate(Vec<MemberName>),
+    /// This survivor has not reported its data yet.
+    NotInspected(MemberName),
+    /// The member that has received the command has no replicated log.
+    NoLog(MemberName),
+    /// The cluster has two sides, and the operator has named neither of these members.
+    TwoSides([MemberName; 2]),
+    /// The operator has chosen a side, but this member knows of no other one.
+    OneSide(MemberName),
+    /// The cluster has removed or replaced the machine of this member.
+    Dismissed(MemberName),
 }
 
 levels!(enum MembershipRefusal {
@@ -115,6 +129,7 @@ levels!(enum MembershipRefusal {
         LastServer, HostsBackups, TooFewStandbys, NoMajorityAfter, LeaderInMaintenanceMode,
         HasMajority, NotLost, Silent, NoSurvivorWithData, LeaderMayWrite,
     ],
+    V0_4_0: [NoSurvivorMayLead, OtherCertificate, NotInspected, NoLog, TwoSides, OneSide, Dismissed],
 });
 
 /// Why a node was not added to the Raft group.
@@ -129,6 +144,8 @@ pub enum JoinRefusal {
     NodeWasRemoved(NodeId),
     /// See [`Membership::removed`].
     MemberWasRemoved(MemberName),
+    /// Another machine has become this member since the one that asks was.
+    MachineWasReplaced(MemberName),
     NotRaftLeader,
     /// A running node has the same member name.
     NameInUse {

@@ -193,6 +193,9 @@ pub struct Ballot {
     /// The member has no copy of a permanent logical slot. Among equals, it comes last.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_slot: bool,
+    /// After a promotion by hand: the end of the WAL that `position` leaves out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub written_to: Option<Lsn>,
 }
 
 levels!(struct Ballot { ineligible });
@@ -207,6 +210,7 @@ impl Ballot {
             (self.unknown_origin, self.restarted, self.other_collation) = (false, false, false);
             self.lacks_slot = false;
         }
+        self.written_to.take_if(|_| level < crate::level::V0_4_0);
     }
 }
 
@@ -225,6 +229,9 @@ pub struct Election {
     pub preferred: Option<MemberName>,
     /// An operator accepts the loss of commits: neither the election quorum nor the limit for the lag applies.
     pub allow_data_loss: bool,
+    /// An operator has requested a failover while the election was open.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_requested: bool,
     pub ballots: BTreeMap<MemberName, Ballot>,
     /// The time at which the election was opened, by the clock of `opened_by`; for display only.
     pub opened_at: WallTime,

@@ -9,19 +9,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::Backups;
 use crate::event::EventDetail;
-use crate::ids::{ClusterId, DataId, Epoch, Incarnation, MemberName, Timeline, WallTime};
-use crate::level::V0_3_0;
+use crate::ids::{
+    ClusterId, DataId, Epoch, Incarnation, MemberName, NodeId, Position, Timeline, WallTime,
+};
+use crate::level::{V0_3_0, V0_4_0};
 use crate::membership::MembershipRefusal;
 use crate::protection::Protection;
 use crate::record::{FailoverRequest, LeaseState};
 use crate::safety_rules::safety_rules;
 use crate::state::ClusterState;
+use crate::succession::{Founder, LastEntry, Succession};
 use crate::sync::Standby;
 
 /// The lost members may have used this many further epochs.
 const EPOCHS_SKIPPED: u64 = 100;
 /// The same for timeline numbers, which also name files in the archive.
-const TIMELINES_SKIPPED: u32 = 16;
+pub const TIMELINES_SKIPPED: u32 = 16;
+/// The number of founders that a group remembers.
+const FOUNDERS_KEPT: usize = 16;
 
 /// How the present Raft group came about.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,22 +45,15 @@ pub struct Recovery {
     pub awaited: BTreeSet<MemberName>,
     /// The first election needs the ballots of these members, so that it loses no more than was announced.
     pub candidates: BTreeSet<MemberName>,
-}
-
-/// The place of a Raft group among those of its cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Succession {
-    pub first: ClusterId,
-    /// Zero for the first group.
-    pub at: WallTime,
-    pub group: ClusterId,
-}
-
-impl Succession {
-    /// Whether the nodes of `other` must leave their group for this one. Of two recoveries, the later one prevails.
-    pub fn supersedes(&self, other: &Self) -> bool {
-        self.first == other.first && (self.at, self.group) > (other.at, other.group)
-    }
+    /// See [`Succession::founders`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub founders: Vec<Founder>,
+    /// See [`Plan::archived`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archived: Option<Position>,
+    /// The highest timeline number that the lost members may have used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_skipped: Option<Timeline>,
 }
 
 /// A member that answers after the loss of the majority.
@@ -64,6 +62,8 @@ pub struct Survivor {
     pub name: MemberName,
     /// `None` if it has no data of this cluster.
     pub data_id: Option<DataId>,
+    /// Its node belongs to the old group. Otherwise, its Raft directory was lost.
+    pub has_log: bool,
 }
 
 /// What an operator has requested, and who has answered.
@@ -73,6 +73,12 @@ pub struct Plan {
     pub lost: BTreeSet<MemberName>,
     /// The operator guarantees that the leader's PostgreSQL is stopped.
     pub holder_is_stopped: bool,
+    /// The end of the archive, if the survivors replay it before they vote.
+    pub archived: Option<Position>,
+    /// The highest timeline in the archive.
+    pub archived_timeline: Timeline,
+    /// See [`ClusterState::overruled`].
+    pub overrules: Option<ClusterId>,
 }
 
 /// What a recovery loses of the commits that were acknowledged until the survivors lost contact with a majority.
@@ -85,8 +91,13 @@ pub enum Loss {
 }
 
 impl Plan {
+    /// Those on which the recovery relies.
+    fn survivors(&self) -> impl Iterator<Item = &Survivor> {
+        self.survivors.iter().filter(|it| it.has_log || safety_rules().survivor_without_log)
+    }
+
     fn survives(&self, name: &MemberName) -> bool {
-        self.survivors.iter().any(|survivor| survivor.name == *name)
+        self.survivors().any(|survivor| survivor.name == *name)
     }
 
     /// The members that do not answer.
@@ -94,17 +105,17 @@ impl Plan {
         state.all_members().map(|(name, _)| name).filter(|it| !self.survives(it)).cloned().collect()
     }
 
-    /// The survivors that may win the election.
-    fn candidates(&self, state: &ClusterState) -> BTreeSet<Standby> {
+    /// The survivors whose data the election considers. From feature level 4 on, no tag or fence excludes one.
+    pub fn candidates(&self, state: &ClusterState) -> BTreeSet<Standby> {
         let candidate = |survivor: &Survivor| {
             let tags = &state.members.get(&survivor.name)?.tags;
             let may_lead = !tags.nofailover
                 && !tags.has_other_collation()
                 && !state.fenced.contains(&survivor.name);
-            let data_id = survivor.data_id.filter(|_| may_lead)?;
+            let data_id = survivor.data_id.filter(|_| may_lead || state.feature_level >= V0_4_0)?;
             Some(Standby { member: survivor.name.clone(), data_id })
         };
-        self.survivors.iter().filter_map(candidate).collect()
+        self.survivors().filter_map(candidate).collect()
     }
 
     /// # Errors
@@ -117,10 +128,13 @@ impl Plan {
         if !unlisted.is_empty() {
             return Err(MembershipRefusal::Silent(unlisted));
         }
-        let has_data = self.survivors.iter().any(|survivor| survivor.data_id.is_some());
+        let has_data = self.survivors().any(|survivor| survivor.data_id.is_some());
         let Some(record) = state.leader.as_ref().filter(|_| has_data) else {
             return Err(MembershipRefusal::NoSurvivorWithData);
         };
+        if self.candidates(state).is_empty() {
+            return Err(MembershipRefusal::NoSurvivorMayLead);
+        }
         // The leader may have entered maintenance mode after the last entry that the survivors have.
         let has_no_deadline = record.paused || state.pause_wanted;
         if has_no_deadline && !self.survives(&record.holder) && !self.holder_is_stopped {
@@ -145,23 +159,26 @@ impl Plan {
     }
 }
 
-/// The identity of a new group.
-#[derive(Clone, Copy, Debug)]
+/// A new group, and the node that founds it.
+#[derive(Clone, Debug)]
 pub struct NewGroup {
     pub id: ClusterId,
-    /// Above the index of every entry in the old state.
-    pub index: u64,
+    /// When the operator has declared the end of the old group.
     pub now: WallTime,
+    pub member: MemberName,
+    pub node: NodeId,
+    /// Of the log from which the first state is derived.
+    pub last_entry: LastEntry,
+}
+
+impl NewGroup {
+    /// Above the index of every entry in the old state.
+    pub fn index(&self) -> u64 {
+        self.last_entry.2.saturating_add(1)
+    }
 }
 
 impl ClusterState {
-    pub fn succession(&self) -> Succession {
-        let group = self.cluster_id;
-        let (first, at) =
-            self.recovery.as_ref().map_or((group, WallTime(0)), |it| (it.first, it.at));
-        Succession { first, at, group }
-    }
-
     /// The group whose id is a part of the archive's name.
     pub fn archive_group(&self) -> ClusterId {
         self.recovery.as_ref().map_or(self.cluster_id, |recovery| recovery.archive)
@@ -170,6 +187,23 @@ impl ClusterState {
     /// The survivors of a recovery that have not joined this group yet.
     pub fn awaited_survivors(&self) -> Vec<MemberName> {
         self.recovery.iter().flat_map(|recovery| &recovery.awaited).cloned().collect()
+    }
+
+    /// Whether the first election of a recovery is still to come, and needs the ballot of this member.
+    pub fn is_recovery_candidate(&self, member: &MemberName) -> bool {
+        self.recovery.as_ref().is_some_and(|it| it.candidates.contains(member))
+    }
+
+    /// Like [`Self::is_recovery_candidate`], but also after an operator has ended the wait for the survivors.
+    pub fn is_survivor_before_election(&self, member: &MemberName) -> bool {
+        let is_first = self.leader.as_ref().is_some_and(|it| it.incarnation == Incarnation(0));
+        is_first && self.recovery.as_ref().is_some_and(|it| it.survivors.contains(member))
+    }
+
+    /// Whether the log knows this timeline, or the lost members may have begun it before a recovery.
+    pub fn may_have_granted(&self, timeline: Timeline) -> bool {
+        let was_skipped = self.recovery.is_some() && timeline < self.timelines.next_free();
+        self.timelines.is_known(timeline) || was_skipped
     }
 
     /// The group whose data counts as this cluster's on `member`, whose identity file names the group `recorded`.
@@ -181,23 +215,33 @@ impl ClusterState {
     /// The first state of a group that continues with the survivors' data. An election follows when all survivors have
     /// joined, and every lease of the old group has expired.
     #[must_use]
-    pub fn recovered(&self, plan: &Plan, group: NewGroup) -> Self {
-        let mut state = self.successor(group);
-        let survivors: BTreeSet<_> = plan.survivors.iter().map(|it| it.name.clone()).collect();
+    pub fn recovered(&self, plan: &Plan, group: &NewGroup) -> Self {
+        let knew_of_pause = plan.holder_is_stopped || self.paused() || self.pause_wanted;
+        // The last lease may have been renewed once more than the survivors know.
+        let last_lease = self.last_renewal.map_or(group.now, |at| at + self.settings.ttl());
+        let mut state = self.successor(group, group.now.max(last_lease), knew_of_pause);
+        let survivors: BTreeSet<_> = plan.survivors().map(|it| it.name.clone()).collect();
         let candidates = plan.candidates(self).into_iter().map(|standby| standby.member);
+        let last_used = (self.timelines.next_free().0 - 1).max(plan.archived_timeline.0);
+        // The other side has skipped numbers, too, and has used those after them.
+        let skipped = TIMELINES_SKIPPED * if plan.overrules.is_some() { 3 } else { 1 };
+        let last_skipped = Timeline(last_used.saturating_add(skipped));
         if let Some(recovery) = &mut state.recovery {
             recovery.candidates = candidates.filter(|_| safety_rules().recovery_ballots).collect();
             (recovery.awaited, recovery.survivors) = (survivors.clone(), survivors);
+            if self.feature_level >= V0_4_0 {
+                (recovery.archived, recovery.last_skipped) = (plan.archived, Some(last_skipped));
+            }
         }
+        state.overruled.extend(plan.overrules.map(|other| (other, group.now)));
         let epoch = Epoch(self.epoch().0.saturating_add(EPOCHS_SKIPPED));
         if safety_rules().recovery_skips_timelines {
-            let last = self.timelines.next_free().0.saturating_add(TIMELINES_SKIPPED - 1);
-            state.timelines.reserved.insert(Timeline(last), epoch);
+            state.timelines.reserved.insert(last_skipped, epoch);
         }
         state.end_old_epochs(epoch);
         let lost = plan.lost.iter().cloned().collect();
         let event = EventDetail::Recovered { lost };
-        state.record_event(group.index, group.now, &MemberName::default(), event);
+        state.record_event(group.index(), group.now, &MemberName::default(), event);
         state
     }
 
@@ -219,8 +263,8 @@ impl ClusterState {
 
     /// The first state of a group that chooses its data as a new cluster does. It keeps what does not depend on the data.
     #[must_use]
-    pub fn for_other_data(&self, group: NewGroup) -> Self {
-        let old = self.successor(group);
+    pub fn for_other_data(&self, group: &NewGroup) -> Self {
+        let old = self.successor(group, group.now.max(self.last_renewal.unwrap_or_default()), true);
         let Backups { key, key_exported, .. } = old.backups;
         let mut state = Self {
             cluster_id: old.cluster_id,
@@ -233,6 +277,7 @@ impl ClusterState {
             membership: old.membership,
             recovery: old.recovery.map(|recovery| Recovery { archive: group.id, ..recovery }),
             tombstones: old.tombstones,
+            overruled: old.overruled,
             backups: Backups { key, key_exported, ..Backups::default() },
             tokens: old.tokens,
             audits: old.audits,
@@ -242,19 +287,31 @@ impl ClusterState {
         // The other data has its own slots.
         state.settings_history.slots_since.clear();
         state.settings_history.slots.clear();
-        state.record_event(group.index, group.now, &MemberName::default(), EventDetail::Refounded);
+        state.record_event(
+            group.index(),
+            group.now,
+            &MemberName::default(),
+            EventDetail::Refounded,
+        );
         state
     }
 
     /// All members join the new group as new nodes.
-    fn successor(&self, group: NewGroup) -> Self {
-        let Succession { first, at, group: predecessor } = self.succession();
-        let at = group.now.max(WallTime(at.0.saturating_add(1)));
+    fn successor(&self, group: &NewGroup, at: WallTime, knew_of_pause: bool) -> Self {
+        let Succession { first, at: before, group: predecessor, mut founders, .. } =
+            self.succession();
+        let at = at.max(WallTime(before.0.saturating_add(1)));
+        if self.feature_level >= V0_4_0 {
+            let NewGroup { member, node, last_entry, .. } = group.clone();
+            founders.drain(..founders.len().saturating_sub(FOUNDERS_KEPT - 1));
+            founders.push(Founder { member, node, predecessor, last_entry, at, knew_of_pause });
+        }
         let archive = self.archive_group();
         let mut state = self.clone();
         state.cluster_id = group.id;
         state.feature_level = self.feature_level.max(V0_3_0);
-        state.recovery = Some(Recovery { first, predecessor, archive, at, ..Recovery::default() });
+        state.recovery =
+            Some(Recovery { first, predecessor, archive, at, founders, ..Recovery::default() });
         state.tombstones.extend(self.all_members().map(|(_, member)| member.node_id));
         state.membership.voters.clear();
         state

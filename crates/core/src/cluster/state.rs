@@ -118,6 +118,12 @@ pub struct ClusterState {
     /// How this Raft group has replaced an earlier one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    /// The groups against which an operator has chosen this one, and when.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub overruled: BTreeMap<ClusterId, WallTime>,
+    /// When a lease was last renewed, by the clock of its holder. `None` before feature level 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_renewal: Option<WallTime>,
     /// Raft nodes that were removed, or are being removed. Their ids are never used again.
     pub tombstones: BTreeSet<NodeId>,
     pub bootstrap: Bootstrap,

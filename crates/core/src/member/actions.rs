@@ -101,6 +101,7 @@ impl Member {
             seen,
             acknowledged: self.evidence.acknowledged_in(epoch),
             support,
+            at: None,
         });
         let mut steps = Vec::from_iter(
             new_terms.map(|terms| Step::Ask(Request::Enforce { epoch, seen, terms })),

@@ -35,6 +35,7 @@ impl Member {
             restarted: !self.evidence.has_caught_up,
             other_collation: self.state.changes_collation(&self.config.me),
             lacks_slot: self.server().is_some_and(|it| it.lacks_slot),
+            written_to: (position != found.position).then_some(found.position.lsn),
         }
     }
 

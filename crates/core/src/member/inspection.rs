@@ -136,6 +136,7 @@ mod tests {
                 control_address: String::new(),
                 timings: Settings::default().timings(),
                 members_expected: 1,
+                is_stopped_side: false,
             };
             let adopted =
                 Adopted { incarnation: Incarnation(1), identity: Default::default(), server: None };

@@ -75,6 +75,8 @@ pub struct Config {
     pub timings: Timings,
     /// Including this member.
     pub members_expected: usize,
+    /// See `Reaction::Stop`.
+    pub is_stopped_side: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -398,6 +400,7 @@ impl Member {
                 stopping: self.stopping,
                 stopping_since: self.stopping_since,
                 members_expected: self.config.members_expected,
+                is_stopped_side: self.config.is_stopped_side,
                 registered: own.is_some(),
                 has_moved: own.is_some_and(|it| it.control_address != self.config.control_address),
             },

@@ -72,6 +72,8 @@ pub enum Reason {
     AwaitsNewAddress,
     /// This member is the only voter, and this other member may have continued without it.
     AwaitsPartner(MemberName),
+    /// See `Reaction::Stop`.
+    AwaitsChoiceOfSide,
     /// This member has no PostgreSQL.
     Witness,
     /// This standby has the most WAL, and the tag `nofailover`.

@@ -18,7 +18,9 @@ impl Member {
         missing: Option<Lsn>,
     ) -> Result<(), Diagnostic> {
         let leader = self.state.followable().filter(|record| {
-            record.holder != self.config.me && record.epoch >= self.identity().promise
+            record.holder != self.config.me
+                && record.epoch >= self.identity().promise
+                && !self.config.is_stopped_side
         });
         let (leader, epoch) = match (leader, missing) {
             (Some(record), _) if missing.is_some() || self.may_profit_from_new_wal() => {

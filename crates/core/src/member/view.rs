@@ -57,8 +57,10 @@ pub struct AgentView {
     pub started: BootInstant,
     pub stopping: Stopping,
     pub stopping_since: BootInstant,
-    /// The number of members in the configuration, including this one.
+    /// The number of members with which a new cluster begins, including this one.
     pub members_expected: usize,
+    /// See `Reaction::Stop`.
+    pub is_stopped_side: bool,
     /// The replicated state names this member's present node.
     pub registered: bool,
     /// The replicated state names this node with another address.

@@ -1,8 +1,11 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::list;
+use super::units::joined;
 use crate::membership::{JoinRefusal, MembershipRefusal};
+use crate::problem::{Problem, Side};
 use crate::recovery::Loss;
+use crate::report::{Prospect, Takeover};
 
 impl Display for JoinRefusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -21,6 +24,11 @@ impl Display for JoinRefusal {
                 f,
                 "member `{member}` was removed from the cluster; to add it again, run `howdah member add {member}`, and \
                  restart Howdah here"
+            ),
+            Self::MachineWasReplaced(member) => write!(
+                f,
+                "another machine has replaced this one as member `{member}`; disable Howdah here, or see \
+                 docs/members.md to use this machine again"
             ),
             Self::NotRaftLeader => f.write_str("this node is not the Raft leader"),
             Self::NameInUse { member, address, node } => write!(
@@ -86,6 +94,36 @@ impl Display for MembershipRefusal {
                 "no member that answers has the cluster's data; create a cluster from a backup with \
                  `howdah init --from-backup`",
             ),
+            Self::NoSurvivorMayLead => f.write_str(
+                "each survivor with data is fenced, has the tag nofailover, or sorts text differently, and a recovery \
+                 can overrule this only if all members ran version 0.4.0 or later; start another member",
+            ),
+            Self::OtherCertificate(members) => write!(
+                f,
+                "Howdah is running at the address of {}, but the certificates do not match, so the cluster may still \
+                 accept writes there; see `howdah doctor`, or stop Howdah there if it belongs to another cluster",
+                list(members)
+            ),
+            Self::NotInspected(member) => {
+                write!(f, "{member} has not reported its data yet; try again in a few seconds")
+            }
+            Self::NoLog(member) => write!(
+                f,
+                "{member} has no replicated log; run the command on another member, or name one with --endpoint"
+            ),
+            Self::TwoSides([one, other]) => write!(
+                f,
+                "the cluster has two sides, which have both accepted writes; see `howdah doctor`, and choose one with \
+                 `howdah recover --keep {one}` or `howdah recover --keep {other}`"
+            ),
+            Self::Dismissed(member) => write!(
+                f,
+                "the cluster has removed or replaced this machine of {member}, and continues without it; see \
+                 docs/recovery.md to use its data apart from the cluster"
+            ),
+            Self::OneSide(member) => {
+                write!(f, "{member} is in contact with no other side of the cluster; omit --keep")
+            }
             Self::LeaderMayWrite(member) => write!(
                 f,
                 "in maintenance mode, PostgreSQL on {member} continues to accept writes; make sure that it is \
@@ -99,12 +137,89 @@ impl Display for Loss {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::Nothing => f.write_str("no commit that was acknowledged until the last contact"),
-            Self::NotReceivedBy(candidates) if candidates.is_empty() => f.write_str(
-                "commits that the next leader has not received; no survivor may lead now, so see `howdah explain` \
-                 after the recovery",
-            ),
             Self::NotReceivedBy(candidates) => {
-                write!(f, "acknowledged commits that have not reached {}", list(candidates).replace(", ", " or "))
+                write!(
+                    f,
+                    "acknowledged commits that have not reached {}",
+                    list(candidates).replace(", ", " or ")
+                )
+            }
+        }
+    }
+}
+
+/// Writes only the problems that `Problem::fmt` passes to it.
+pub(super) fn problem(problem: &Problem, f: &mut Formatter<'_>) -> Result {
+    match problem {
+        Problem::TwoSides { stopped, running } => write!(
+            f,
+            "the cluster has two sides, which have both accepted writes; {stopped} is stopped, and {running} continues: \
+             compare their data, then run `howdah recover --keep {}` or `howdah recover --keep {}`, which discards what \
+             only the other side has",
+            stopped.member, running.member
+        ),
+        Problem::ArchiveNotReplayed(cause) => write!(
+            f,
+            "the recovery waits for WAL that only the archive has: correct the cause ({cause}), or give up its \
+             commits with `howdah failover --allow-data-loss`"
+        ),
+        Problem::DismissedMachine(address) => write!(
+            f,
+            "a machine that was removed or replaced acts as this cluster at {address}, and is ignored: disable Howdah there"
+        ),
+        Problem::AwaitsRemembered { members, file } => write!(
+            f,
+            "this member has no replicated log, and gets no answer from {}: start Howdah there; if no member has a log \
+             any longer and these are lost, delete {file} on the others and restart them, to found the cluster again",
+            list(members)
+        ),
+        Problem::OtherCertificate { members, cause, is_derived } => write!(
+            f,
+            "Howdah is running on {}, but the certificates do not match: {} ({cause})",
+            list(members),
+            match is_derived {
+                true =>
+                    "give all members the same raft.password, which is HOWDAH_RAFT_PASSWORD in a container",
+                false =>
+                    "check that all members have the same tls.ca, and valid certificates of this cluster",
+            }
+        ),
+        _ => Ok(()),
+    }
+}
+
+impl Display for Side {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let since = self.recovered_at.as_ref().map(|at| format!("recovered at {at}"));
+        let until = self.last_renewal.as_ref().map(|at| format!("writable until {at}"));
+        let times: Vec<_> = since.into_iter().chain(until).collect();
+        write!(f, "the side of {}", self.member)?;
+        if times.is_empty() { Ok(()) } else { write!(f, " ({})", times.join(", ")) }
+    }
+}
+
+impl Display for Prospect {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let leader = self.leader.as_ref().map_or("the leader", |it| it.as_str());
+        write!(f, "If {leader} fails now, ")?;
+        match &self.takeover {
+            Takeover::NoStandby => f.write_str(
+                "no member can take over. Add a server with `howdah member add NAME=HOST`.",
+            ),
+            Takeover::TwoMembers => f.write_str(
+                "the standby takes over only after `howdah recover`. Add a third member, at least \
+                 a witness: `howdah member add NAME=HOST --witness`.",
+            ),
+            Takeover::By { standbys, is_synchronous } => {
+                let who = self.leader.as_ref().map(|_| joined(standbys, "or"));
+                let loss = match is_synchronous {
+                    true => "no acknowledged write is lost",
+                    false => {
+                        "the most recent writes may be lost. To lose none, and to fail over \
+                              faster, run `howdah edit-config -s synchronous_mode=quorum`"
+                    }
+                };
+                write!(f, "{} takes over; {loss}.", who.as_deref().unwrap_or("a standby"))
             }
         }
     }

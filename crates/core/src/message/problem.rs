@@ -27,6 +27,8 @@ impl Display for Problem {
             Self::Slot { slot, what } => super::slots::problem(slot, what, f),
             Self::Backup(problem) => problem.fmt(f),
             Self::OtherCollation { .. } | Self::NewHowdah | Self::NewPostgres { .. } => installed(self, f),
+            Self::TwoSides { .. } | Self::DismissedMachine(_) | Self::AwaitsRemembered { .. }
+            | Self::ArchiveNotReplayed(_) | Self::OtherCertificate { .. } => super::membership::problem(self, f),
             Self::RecordRejected(why) => write!(f, "the cluster does not accept this member: {why}"),
             Self::UnguardedServer => f.write_str(
                 "PostgreSQL was started outside Howdah, and can become a second primary: stop it with `pg_ctl stop`",
@@ -409,7 +411,7 @@ impl Display for VolumeState {
                 "is read-only: check the kernel log for errors, then remount the volume read-write",
             ),
             Self::NotPersistent => f.write_str("ends with the container: move its files to a volume, and mount that there"),
-Self::Stalled => f.write_str(
+            Self::Stalled => f.write_str(
                 "does not complete writes: check its storage, and whether it is frozen (`fsfreeze -u` ends this)",
             ),
             Self::NearlyFull { free_mb, total_mb } => write!(

@@ -45,6 +45,7 @@ impl Display for Reason {
             | Self::AwaitsOtherServer
             | Self::AwaitsNewAddress
             | Self::AwaitsPartner(_)
+            | Self::AwaitsChoiceOfSide
             | Self::Witness
             | Self::OtherSystem { .. }
             | Self::Paused
@@ -139,6 +140,9 @@ fn local(reason: &Reason, f: &mut Formatter<'_>) -> Result {
             "waiting for {partner}, which may have taken over; start Howdah there or, if `howdah recover` was not run \
              there, run `howdah failover`"
         ),
+        Reason::AwaitsChoiceOfSide => {
+            f.write_str("keeping the data unchanged until an operator has chosen a side; see `howdah doctor`")
+        }
         Reason::Witness => f.write_str("storing the replicated log as a witness"),
         Reason::AwaitsNewAddress => {
             f.write_str("waiting until the cluster has accepted this member's new address")

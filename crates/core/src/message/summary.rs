@@ -11,7 +11,7 @@ use crate::report::{
     ClusterReport, ClusterView, Finding, MemberReport, MemberState, NotWritable, Situation, Summary,
 };
 use crate::text::plain;
-use crate::{Bootstrap, MemberName, WallTime};
+use crate::{Bootstrap, MemberName, Reason, WallTime};
 
 /// The usual time from the opening of an election until the winner accepts writes.
 const EARLY_ELECTION: Duration = Duration::from_millis(300);
@@ -63,7 +63,15 @@ impl Writer<'_> {
         match situation {
             Situation::TwoPrimaries(names) => self.two_primaries(names),
             Situation::Initializing => self.initializing(),
-            Situation::NoMajority => self.no_majority(),
+            Situation::NoMajority => match self.report.why_apart() {
+                Some(problem) => {
+                    let text = problem.to_string();
+                    let what = text.split_once(": ").map_or(&*text, |(what, _)| what);
+                    let headline = format!("{NO_WRITES}, according to {}", self.report.answered_by);
+                    parts(headline, vec![self.sentence(what)], "", "howdah doctor")
+                }
+                None => self.no_majority(),
+            },
             Situation::Restoring(runner) => parts(
                 "Restoring a backup",
                 vec![format!(
@@ -271,6 +279,10 @@ impl Writer<'_> {
             details.push(format!("{} voted; {} not.", have(&voted), have(&missing)));
         }
         match crate::election::count(state, open).winner {
+            Ok(_) if matches!(self.report.reason.known(), Some(Reason::AwaitsPartner(_))) => {
+                let outlook = format!("{} is {}.", self.report.answered_by, self.report.reason);
+                parts(headline, details, outlook, "howdah failover")
+            }
             Ok(winner) => parts(
                 headline,
                 details,

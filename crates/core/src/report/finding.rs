@@ -113,9 +113,20 @@ impl ClusterReport {
         found
     }
 
+    /// Why the member that has answered has no majority, if it knows another cause than silence.
+    pub fn why_apart(&self) -> Option<&Problem> {
+        let own = self.any_member(self.answered_by.as_str()).filter(|_| !self.voters.has_quorum)?;
+        let mut problems = own.problems.iter().filter_map(Reported::known);
+        problems
+            .find(|it| matches!(it, Problem::TwoSides { .. } | Problem::OtherCertificate { .. }))
+    }
+
     fn cluster_findings(&self) -> Vec<Finding> {
         let (mut found, voters) = (Vec::new(), self.voters);
-        if voters.lacks_only_a_raft_leader() {
+        if self.why_apart().is_some() {
+            // The advice to start the others, or to recover without them, would be wrong.
+            return found;
+        } else if voters.lacks_only_a_raft_leader() {
             found.push(Finding::NoRaftLeader(self.answered_by.clone()));
         } else if !voters.has_quorum {
             found.push(Finding::NoMajority { seen_from: self.answered_by.clone(), voters });
@@ -157,7 +168,8 @@ impl ClusterReport {
 
     fn member_findings(&self, member: &MemberReport) -> Vec<MemberFinding> {
         if member.state == MemberState::Unreachable {
-            return vec![MemberFinding::Unreachable(member.reason.clone())];
+            let finding = MemberFinding::Unreachable(member.reason.clone());
+            return Vec::from_iter(self.why_apart().is_none().then_some(finding));
         }
         let leads = member.leads();
         let problems = member.problems.iter().cloned();
@@ -173,7 +185,11 @@ impl ClusterReport {
                         | Problem::ScheduleFailed { .. }
                 )
             );
-            MemberFinding::Problem { problem, is_urgent: leads && !is_harmless }
+            let is_split = matches!(
+                problem,
+                Reported::Known(Problem::TwoSides { .. } | Problem::OtherCertificate { .. })
+            );
+            MemberFinding::Problem { problem, is_urgent: leads && !is_harmless || is_split }
         };
         let mut found: Vec<_> = problems.map(finding).collect();
         if member.is_witness() {

@@ -14,6 +14,7 @@ pub mod overview;
 mod preconditions;
 pub mod problem;
 mod problem_kind;
+mod prospect;
 mod raft;
 mod readiness;
 mod removal;
@@ -32,6 +33,7 @@ pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, Sche
 pub use outage_watch::{LocalEvidence, OpenOutage, OutageWatch};
 pub use preconditions::{first_unmet, may_catch_up, uncopied_slots};
 pub use problem_kind::{ProblemKind, ProblemStore};
+pub use prospect::{Prospect, Takeover};
 pub use raft::{GroupNode, RaftStatus, Voters};
 pub use readiness::{Readiness, ReadinessHistory};
 pub use restart::{RestartConditions, RestartOrder};

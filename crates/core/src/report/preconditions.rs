@@ -288,7 +288,9 @@ impl ClusterView<'_> {
             timelines.reach(timelines.diverges_at(end, history).unwrap_or(end), history)
         };
         let positions = candidates.iter().rev().filter_map(|name| Some((name, shared(name)?)));
-        let (candidate, reached) = positions.max_by_key(|(_, position)| *position)?;
+        let (candidate, reached) = positions.max_by_key(|(name, position)| {
+            (*position, self.recent_peer(name).map(|it| it.position.lsn))
+        })?;
         let of_members = state.members.keys().filter_map(shared).map(|position| position.lsn);
         let written = of_members.chain(state.leader.as_ref().map(|record| record.wal_lsn)).max()?;
         let (candidate, bytes) = (candidate.clone(), written.bytes_since(reached.lsn));

@@ -57,6 +57,8 @@ pub enum Problem {
     /// The tag `nostream` is set, but no `restore_command`.
     NoRestoreCommand,
     Backup(BackupProblem),
+    /// A recovery waits for WAL that only the archive has.
+    ArchiveNotReplayed(Diagnostic),
     ReplayPaused,
     /// `archive_command` fails for a file that this standby has left from its time as the primary.
     NotArchived {
@@ -182,6 +184,25 @@ pub enum Problem {
     ReadOnlyDefault(String),
     NotificationsFail(Diagnostic),
     PodsNotLabeled(Diagnostic),
+    /// Two Raft groups of this cluster have accepted writes (rule S13).
+    TwoSides {
+        stopped: Side,
+        running: Side,
+    },
+    /// A machine that this cluster has dismissed runs a successor of its group at this address.
+    DismissedMachine(String),
+    /// This member has no log, and these members, which it remembers in this file, do not answer.
+    AwaitsRemembered {
+        members: Vec<MemberName>,
+        file: String,
+    },
+    /// These members answer, but the TLS handshake fails.
+    OtherCertificate {
+        members: Vec<MemberName>,
+        cause: Diagnostic,
+        /// The certificates are derived from `raft.password`.
+        is_derived: bool,
+    },
     /// The replicated state does not accept this member's record.
     RecordRejected(crate::Rejection),
     /// A background task has panicked or returned, and was started again.
@@ -190,6 +211,15 @@ pub enum Problem {
         count: u32,
         cause: Diagnostic,
     },
+}
+
+/// One of two Raft groups of a cluster. The times are formatted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Side {
+    pub member: MemberName,
+    pub recovered_at: Option<String>,
+    /// Only of the side that has stopped.
+    pub last_renewal: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

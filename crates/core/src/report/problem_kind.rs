@@ -50,6 +50,10 @@ pub enum ProblemKind {
     Permissions,
     /// A previous data directory is kept for an operator.
     OldData,
+    /// The member has no Raft group, or the cluster has two.
+    Group,
+    /// The TLS handshake with other members fails.
+    Handshake,
     /// The replicated log has refused a command for good.
     CommandRefused,
     /// Nearly all connections are in use.
@@ -99,6 +103,8 @@ pub enum ProblemKind {
     Verification,
     Drill,
     BackupKey,
+    /// A survivor cannot fetch the archive's WAL.
+    Recovery,
     Restoring,
     /// The replicated state does not accept this member's record.
     Record,

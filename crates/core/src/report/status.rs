@@ -44,6 +44,8 @@ pub struct MemberStatus {
     pub data: Option<PeerData>,
     pub data_id: DataId,
     pub position: Position,
+    /// The time of the last commit in its WAL. It is determined only while the member has no majority.
+    pub last_commit: Option<WallTime>,
     pub history: Vec<HistoryEntry>,
     pub was_writable: bool,
     pub inspected_in: Option<u64>,

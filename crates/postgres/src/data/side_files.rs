@@ -10,6 +10,8 @@ use crate::files;
 pub enum SideFile {
     /// Data id, promise, floor and the origin of the data.
     Identity,
+    /// The members of the cluster, for the case that the Raft directory is lost.
+    Members,
     /// PostgreSQL's `config_file`.
     MainConf,
     /// Passwords for libpq.
@@ -50,6 +52,7 @@ impl SideFile {
     pub fn suffix(self) -> &'static str {
         match self {
             Self::Identity => ".howdah",
+            Self::Members => ".members",
             Self::MainConf => ".howdah.conf",
             Self::Passwords => ".pgpass",
             Self::QuorumProof => ".sync",

@@ -26,6 +26,8 @@ struct Sent<'a> {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     lacks_slot: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    last_commit: Option<howdah_core::WallTime>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     unlogged: Option<&'a UnloggedTables>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     slot_positions: &'a BTreeMap<String, Lsn>,
@@ -59,6 +61,7 @@ pub(super) fn encode(status: &MemberStatus, part: Part<'_>) -> Vec<u8> {
         logical_slots: &status.logical_slots,
         copied_slots: status.copied_slots.as_ref(),
         lacks_slot: status.lacks_slot,
+        last_commit: status.last_commit,
         unlogged: status.unlogged.as_ref(),
         slot_positions: if part.lacks_lists { &no_slots } else { &status.slot_positions },
         settings_version: status.settings_version,
@@ -90,6 +93,7 @@ pub(super) struct Received {
     pub logical_slots: Vec<String>,
     pub copied_slots: Option<BTreeSet<String>>,
     pub lacks_slot: bool,
+    pub last_commit: Option<howdah_core::WallTime>,
     pub unlogged: Option<UnloggedTables>,
     pub slot_positions: BTreeMap<String, Lsn>,
     pub settings_version: u64,

@@ -160,6 +160,9 @@ fn command(
         "write-by-hand" => sim.write_by_hand(&member, bytes(args)?),
         "snapshot" => sim.take_snapshot(&member),
         "restore-snapshot" => sim.restore_snapshot(&member),
+        "meet-other-side" => {
+            sim.stop_for(howdah_core::ClusterId(9), std::time::Duration::from_secs(3))
+        }
         "change-address" => sim.change_address(&member),
         "accept-address" => sim.accept_address(&member),
         "damage" => sim.damage(&member),

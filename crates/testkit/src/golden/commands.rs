@@ -308,6 +308,7 @@ impl World {
             seen: seen.unwrap_or(renewals),
             acknowledged,
             support: None,
+            at: None,
         }))
     }
 
@@ -327,6 +328,7 @@ impl World {
             restarted: false,
             other_collation: args.text("collation") == Some("other"),
             lacks_slot: args.text("slot") == Some("missing"),
+            written_to: None,
         })
     }
 

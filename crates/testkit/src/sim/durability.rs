@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::recovery::Loss;
-use howdah_core::{ClusterState, Epoch, Lsn, MemberName, Timeline};
+use howdah_core::recovery::{Loss, Plan};
+use howdah_core::{BootInstant, ClusterState, Epoch, Lsn, MemberName, Timeline};
 
 use super::Sim;
 use super::requests::standby;
@@ -19,6 +19,8 @@ pub(super) struct DurableCommits {
     last: BTreeMap<Timeline, Lsn>,
     /// For each ended epoch: whether replication was synchronous when it ended.
     ended: BTreeMap<Epoch, bool>,
+    /// When a commit of any kind was last acknowledged.
+    pub last_acknowledgement: BootInstant,
 }
 
 impl Sim {
@@ -50,12 +52,16 @@ impl Sim {
     }
 
     /// Called before a recovery. `before` is what had been acknowledged when the survivors were cut off.
-    pub(super) fn keep_only_announced(&mut self, before: DurableCommits, loss: &Loss) {
+    pub(super) fn keep_only_announced(&mut self, before: DurableCommits, loss: &Loss, plan: &Plan) {
         self.durable.ended.insert(self.state.epoch(), false);
         self.forget_commits();
         self.durable.last = before.last;
-        let Loss::NotReceivedBy(candidates) = loss else { return };
-        let wals = candidates.iter().map(|name| &self.machines[name].disk.wal);
+        if *loss == Loss::Nothing {
+            return;
+        }
+        // The operator gives up the data of the lost members, not that of any member that runs.
+        let with_data = plan.survivors.iter().filter(|it| it.data_id.is_some());
+        let wals = with_data.map(|it| &self.machines[&it.name].disk.wal);
         self.durable.last.retain(|timeline, lsn| {
             let end = wals.clone().filter_map(|wal| wal.end_on(*timeline)).max();
             end.inspect(|end| *lsn = (*lsn).min(*end)).is_some()
@@ -119,6 +125,9 @@ impl Sim {
         let (done, left): (Vec<Lsn>, Vec<Lsn>) =
             server.waiting.iter().copied().partition(is_acknowledged);
         server.waiting = left;
+        if !done.is_empty() {
+            self.durable.last_acknowledgement = now;
+        }
         // No status can show in time what a deposed leader still sends to one standby.
         if let Some(last) = done.iter().max().filter(|_| durable || self.state.election.is_none()) {
             self.evidence.acknowledged.insert(timeline, *last);

@@ -54,6 +54,7 @@ impl Sim {
         self.change_settings();
         self.change_tags();
         self.change_membership();
+        self.make_mistakes();
         self.request_restores();
         self.let_outsiders_act();
         if self.datagrams.is_some() && self.chance.once_in(150) {
@@ -184,7 +185,7 @@ impl Sim {
     /// The operator's request with this number.
     fn operator(&mut self, name: &MemberName, request: u64) {
         let Some(record) = self.state.leader.clone() else { return };
-        if self.awaits_recovery() {
+        if self.awaits_recovery() && self.careless.is_none() {
             return;
         }
         let (epoch, from, at) = (record.epoch, record.holder, WallTime(0));
@@ -220,6 +221,7 @@ impl Sim {
             return;
         }
         self.restore_settings();
+        self.confirm_stopped_holder();
         if self.state.pause_wanted {
             self.commit(Command::from(SetPause { paused: false, at }));
         }

@@ -143,6 +143,7 @@ impl Sim {
             }
             Some(_) => {}
             None if self.state.membership.removed.contains(name) => {
+                self.leave_stray(name);
                 group.hosts.remove(name);
                 self.end_node(name);
                 if let Some(machine) = self.machines.get_mut(name) {

@@ -54,8 +54,11 @@ impl Sim {
         &mut self,
         from: &MemberName,
         task: Option<(TaskId, Duration)>,
-        command: Command,
+        mut command: Command,
     ) {
+        if let Command::Renew(renew) = &mut command {
+            renew.at = Some(self.wall_time());
+        }
         if let Command::CloseElection(close) = &command {
             self.note_witnesses(from, close.epoch);
         }

@@ -67,7 +67,8 @@ impl Sim {
         if !has_machine {
             group.witness_down_until = self.now + down;
         } else if is_dispensable && !is_only_voter {
-            group.new_node(name);
+            self.leave_stray(name);
+            self.group.iter_mut().for_each(|group| _ = group.new_node(name));
             self.end_node(name);
             self.replace_machine(name, down);
             self.note_situation(name, "it is replaced");

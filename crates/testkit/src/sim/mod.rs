@@ -7,6 +7,7 @@
 //!
 //! `check`, `durability` and `evidence` contain what must be true after each step.
 
+mod careless;
 mod chance;
 mod check;
 mod durability;
@@ -107,6 +108,8 @@ pub struct Sim {
     group: Option<group::Group>,
     recovery: recovery::Recovery,
     recovers_during_rewinds: bool,
+    /// `None` unless an operator makes mistakes.
+    careless: Option<careless::Careless>,
     /// The beats and answers that are under way; `None` if the guards exchange none.
     datagrams: Option<Vec<support::Datagram>>,
 }
@@ -141,6 +144,7 @@ impl Sim {
             group: None,
             recovery: recovery::Recovery::None,
             recovers_during_rewinds: false,
+            careless: None,
             datagrams: None,
         };
         sim.commit(Command::from(FoundGroup {
@@ -224,6 +228,10 @@ impl Sim {
         self.states.get(self.machines[name].applied.wrapping_sub(self.first_state))
     }
 
+    fn wall_time(&self) -> WallTime {
+        WallTime(howdah_core::millis(self.now.since(BootInstant(0))))
+    }
+
     fn fail(&mut self, what: String) {
         self.failure.get_or_insert(what);
     }
@@ -239,6 +247,7 @@ impl Sim {
             self.fault();
         }
         self.continue_recovery();
+        self.run_strays();
         self.run_group();
         self.start_agents();
         self.deliver();
@@ -424,6 +433,7 @@ impl Sim {
             control_address: self.machines[name].address.clone(),
             timings: Timings { switchover: self.timings.switchover, ..timings },
             members_expected: self.script.expected.max(self.machines.len()),
+            is_stopped_side: self.is_stopped_side(),
         }
     }
 }

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use howdah_core::recovery::{Loss, NewGroup, Plan, Survivor};
+use howdah_core::succession::LastEntry;
 use howdah_core::view::Job;
-use howdah_core::{
-    BootInstant, ClusterId, ClusterState, Incarnation, LeaderRecord, MemberName, WallTime,
-};
+use howdah_core::{BootInstant, ClusterId, ClusterState, Incarnation, LeaderRecord, MemberName};
 
 use super::Sim;
 use super::durability::DurableCommits;
@@ -34,6 +34,10 @@ pub(super) struct Split {
     state: Arc<ClusterState>,
     durable: DurableCommits,
     ends_at: BootInstant,
+    /// The survivors whose Raft directory was moved away.
+    without_log: BTreeSet<MemberName>,
+    /// The other side, for which all members have stopped.
+    rival: Option<ClusterId>,
 }
 
 /// Whether this is the lease with which a new group begins, and which no member can use.
@@ -59,6 +63,13 @@ impl Sim {
         self.state.leader.as_ref().is_some_and(is_first_of_recovery)
     }
 
+    /// Whether the simulation can tell which commits a recovery must keep.
+    pub(super) fn may_recover(&self) -> bool {
+        let may_lack_commits = self.outsiders.has_rolled_back || self.outsiders.has_lost_leader;
+        let is_settled = self.has_settled_group() || self.careless.is_some();
+        !may_lack_commits && is_settled && !self.is_recovering()
+    }
+
     /// Cuts off some members, who are no majority.
     pub(super) fn split(&mut self) {
         let (now, bits, lasts) = (self.now, self.chance.next(), self.steps(0, 300));
@@ -70,20 +81,35 @@ impl Sim {
         let is_minority = survivors.iter().filter(votes).count() * 2 < group.voters.len();
         let is_current =
             |name| self.applied_by(name).is_some_and(|it| Arc::ptr_eq(it, &self.state));
-        let may_lack_commits = self.outsiders.has_rolled_back || self.outsiders.has_lost_leader;
-        if !is_minority
-            || may_lack_commits
-            || !self.has_settled_group()
-            || !survivors.iter().any(is_current)
-        {
+        if !is_minority || !self.may_recover() || !survivors.iter().any(is_current) {
             return;
         }
         self.set_apart(|name| survivors.contains(name));
         self.record(format!("the majority is lost for {survivors:?}"));
         let (state, durable) = (self.state.clone(), self.durable.clone());
         let ends_at = if self.recovers_during_rewinds { now } else { now + lasts };
-        let split = Split { survivors, state, durable, ends_at };
+        let loses_logs = self.careless.is_some() && self.chance.once_in(2);
+        let without_log = survivors.iter().skip(1).filter(|_| loses_logs).cloned().collect();
+        let split = Split { survivors, state, durable, ends_at, without_log, rival: None };
         self.recovery = Recovery::Split(Box::new(split));
+    }
+
+    /// All members stop for another side, until the operator chooses theirs.
+    pub(crate) fn stop_for(&mut self, rival: ClusterId, lasts: Duration) {
+        self.simulate_group();
+        let survivors: BTreeSet<_> = self.state.members.keys().cloned().collect();
+        let (state, durable) = (self.state.clone(), self.durable.clone());
+        let (ends_at, without_log) = (self.now + lasts, BTreeSet::new());
+        self.set_apart(|_| true);
+        self.lose_proposals();
+        let back = self.now + super::STEP * 4;
+        self.machines.values_mut().for_each(|machine| machine.crash(back));
+        let split = Split { survivors, state, durable, ends_at, without_log, rival: Some(rival) };
+        self.recovery = Recovery::Split(Box::new(split));
+    }
+
+    pub(super) fn is_stopped_side(&self) -> bool {
+        matches!(&self.recovery, Recovery::Split(split) if split.rival.is_some())
     }
 
     fn set_apart(&mut self, is_apart: impl Fn(&MemberName) -> bool) {
@@ -135,20 +161,32 @@ impl Sim {
             let has_data = disk.system.is_some() && !disk.incomplete && !self.is_rewinding(name);
             let is_known = disk.identity.descends_from(split.state.cluster_id);
             let data_id = (has_data && is_known).then_some(disk.identity.data_id);
-            Survivor { name: name.clone(), data_id }
+            Survivor { name: name.clone(), data_id, has_log: !split.without_log.contains(name) }
         };
         let survivors = split.survivors.iter().map(survivor).collect();
-        let plan = Plan { survivors, lost: BTreeSet::new(), holder_is_stopped: true };
+        let plan =
+            Plan { survivors, holder_is_stopped: true, overrules: split.rival, ..Plan::default() };
         Plan { lost: plan.silent(&split.state), ..plan }
+    }
+
+    pub(super) fn new_group(&self, founder: &MemberName, id: ClusterId) -> NewGroup {
+        let (node, last_entry) = (self.node_of(founder).unwrap_or_default(), self.last_entry());
+        NewGroup { id, now: self.wall_time(), member: founder.clone(), node, last_entry }
+    }
+
+    pub(super) fn last_entry(&self) -> LastEntry {
+        (0, 0, self.next_index() as u64 - 1)
     }
 
     fn recover_group(&mut self, split: &Split) {
         let (now, plan) = (self.now, self.plan(split));
         let loss = plan.loss(&split.state);
-        let has_candidate = loss != Loss::NotReceivedBy(BTreeSet::new());
-        let is_possible = plan.check(&split.state).is_ok() && has_candidate;
+        let is_possible = plan.check(&split.state).is_ok();
         let Some(founder) = split.survivors.first().filter(|_| is_possible) else {
             self.recovery = Recovery::None;
+            if split.rival.is_some() {
+                self.names.clone().iter().for_each(|name| self.end_agent(name));
+            }
             return self.set_apart(|_| false);
         };
         if split.survivors.iter().any(|name| self.is_rewinding(name)) {
@@ -162,15 +200,17 @@ impl Sim {
         }
         self.set_apart(|name| !split.survivors.contains(name));
         self.machines.values_mut().for_each(|machine| machine.is_outside = true);
+        let group = self.new_group(founder, ClusterId(self.state.cluster_id.0 + 1));
         self.lose_proposals();
         if let Some(group) = &mut self.group {
             group.found(founder, now);
         }
         self.end_node(founder);
-        let (id, index) = (ClusterId(self.state.cluster_id.0 + 1), self.next_index() as u64);
-        self.keep_only_announced(split.durable.clone(), &loss);
-        self.state =
-            Arc::new(split.state.recovered(&plan, NewGroup { id, index, now: WallTime(0) }));
+        if !split.without_log.is_empty() {
+            self.note_situation(founder, "it recovers with a survivor that has no log");
+        }
+        self.keep_only_announced(split.durable.clone(), &loss, &plan);
+        self.state = Arc::new(split.state.recovered(&plan, &group));
         self.states.push_back(self.state.clone());
         self.recovery = Recovery::Founded { returns_at: now + self.steps(0, 600) };
         self.note_situation(

@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, change_of, grant, mark_complete};
-use crate::election::{Count, before_promotion_by_hand, count};
+use crate::election::{Count, before_promotion_by_hand, count, written_outside};
 use crate::eligibility::{Evidence, Ineligible, why_ineligible};
 use crate::event::{ChangeReason, Choice, ChosenBy, EventDetail};
 use crate::ids::{Epoch, MemberName, WallTime};
-use crate::level::{V0_1_0, V0_3_0, Versioned};
+use crate::level::{V0_1_0, V0_3_0, V0_4_0, Versioned};
 use crate::record::{
     Ballot, ChangeKind, Election, FailoverRequest, LeaseState, OpenReason, Verdict,
 };
@@ -65,6 +65,7 @@ impl Apply for OpenElection {
             wal_lsn,
             preferred: request.as_ref().and_then(|request| request.candidate.clone()),
             allow_data_loss: request.is_some_and(|request| request.allow_data_loss),
+            is_requested: false,
             ballots: std::collections::BTreeMap::new(),
             opened_at: at,
         });
@@ -180,7 +181,7 @@ impl Apply for CloseElection {
         if expected.is_some_and(|expected| expected != winner) {
             return Err(Rejection::OtherWinner(winner));
         }
-        let (opened, choice) = (election.reason, choice(&election, &count, &winner));
+        let (opened, choice) = (election.reason, choice(state, &election, &count, &winner));
         let reason = ChangeReason::Election { opened, choice };
         let mut change = change_of(state, ChangeKind::Election, &winner, at, reason);
         change.required_position = count.required_position;
@@ -259,11 +260,13 @@ fn missing_votes(state: &ClusterState, election: &Election) -> Option<Vec<Member
     Some(missing.map(|one| one.member.clone()).collect())
 }
 
-fn choice(election: &Election, count: &Count, winner: &MemberName) -> Choice {
+fn choice(state: &ClusterState, election: &Election, count: &Count, winner: &MemberName) -> Choice {
     let eligible: Vec<&Verdict> =
         count.verdicts.iter().filter(|verdict| verdict.ineligible.is_none()).collect();
     let position = eligible.iter().find(|verdict| verdict.chosen).and_then(|verdict| verdict.reach);
-    let equals = eligible.iter().filter(|verdict| verdict.reach == position).count();
+    let outside = |member: &MemberName| written_outside(state, election.ballots.get(member)?);
+    let is_equal = |it: &Verdict| it.reach == position && outside(&it.member) == outside(winner);
+    let equals = eligible.iter().filter(|it| is_equal(it)).count();
     let by = if eligible.len() == 1 {
         ChosenBy::OnlyEligible
     } else if equals == 1 {
@@ -302,6 +305,16 @@ impl Apply for Failover {
         }
         if let Some(candidate) = &request.candidate {
             eligible_by_state(state, candidate)?;
+            // A recovery allows data loss, but only this request could allow the data of a lost member.
+            let is_recovering =
+                state.members.keys().any(|it| state.is_survivor_before_election(it));
+            let is_lost = is_recovering && !state.is_survivor_before_election(candidate);
+            if is_lost && !allow_data_loss && state.feature_level >= V0_4_0 {
+                return Err(Rejection::NotEligible {
+                    member: candidate.clone(),
+                    why: Ineligible::UnknownOrigin,
+                });
+            }
         }
         let event = EventDetail::FailoverRequested {
             candidate: request.candidate.clone(),
@@ -316,13 +329,25 @@ impl Apply for Failover {
             Some(election) => {
                 election.preferred = request.candidate.or(election.preferred.take());
                 election.allow_data_loss |= request.allow_data_loss;
+                election.is_requested = state.feature_level >= V0_4_0;
             }
             None => {
                 if let Some(record) = state.leader.as_mut() {
                     record.evicted = true;
                 }
                 state.switchover = None;
-                state.failover = Some(request);
+                // A further request takes back nothing that was accepted, for example in a recovery.
+                let earlier = state
+                    .failover
+                    .take()
+                    .filter(|it| it.epoch == request.epoch && state.feature_level >= V0_4_0);
+                state.failover = Some(FailoverRequest {
+                    allow_data_loss: request.allow_data_loss
+                        || earlier.as_ref().is_some_and(|it| it.allow_data_loss),
+                    holder_is_stopped: request.holder_is_stopped
+                        || earlier.is_some_and(|it| it.holder_is_stopped),
+                    ..request
+                });
             }
         }
         entry.record(state, at, &candidate, event);

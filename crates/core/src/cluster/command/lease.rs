@@ -7,7 +7,7 @@ use crate::cluster::apply::{Entry, held_record};
 use crate::event::{EventDetail, ReleaseReason};
 use crate::format1::HasTextForm;
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Nonce, Timeline, WallTime};
-use crate::level::{V0_1_0, V0_2_0, V0_3_0, Versioned};
+use crate::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
 use crate::lineage::LogPosition;
 use crate::record::LeaseState;
 use crate::safety_rules::safety_rules;
@@ -36,6 +36,9 @@ pub struct Renew {
     /// The guard enforces these terms already. New ones require the right `seen`, too (rule F5).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub support: Option<Terms>,
+    /// No lease depends on this time; see `ClusterState::last_renewal`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<WallTime>,
 }
 
 impl Apply for Renew {
@@ -53,6 +56,7 @@ impl Apply for Renew {
             seen,
             acknowledged,
             support,
+            at,
         } = self;
         let names_supporters = support.is_some()
             && support.as_ref() != state.support_terms()
@@ -78,6 +82,7 @@ impl Apply for Renew {
             support.filter(|_| !paused).map(|terms| Support { terms, ..Support::default() });
         // The target of a switchover leads now: the source can no longer reclaim the lease.
         state.transfer = None;
+        state.last_renewal = at.or(state.last_renewal);
         if state.sync.record().is_some_and(|sync| sync.epoch == epoch) {
             let reported = acknowledged.map(|lsn| LogPosition { epoch, lsn });
             state.acknowledged = state.acknowledged.max(reported);
@@ -90,9 +95,12 @@ impl Apply for Renew {
     fn convert_for(&mut self, level: u32) {
         self.acknowledged.take_if(|_| level < V0_3_0);
         self.support.take_if(|_| level < V0_3_0);
+        self.at.take_if(|_| level < V0_4_0);
     }
 
-    fn stamp(&mut self, _: WallTime) {}
+    fn stamp(&mut self, now: WallTime) {
+        self.at = Some(now);
+    }
 
     fn brief(&self) -> String {
         format!("renew epoch={}", self.epoch)

@@ -6,7 +6,7 @@ use super::{Apply, DuringRestore, Rejection};
 use crate::cluster::apply::Entry;
 use crate::event::EventDetail;
 use crate::ids::{ClusterId, MemberName, NodeId, WallTime};
-use crate::level::{V0_1_0, V0_2_0, V0_3_0, Versioned};
+use crate::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
 use crate::record::Member;
 use crate::settings::Settings;
 use crate::state::ClusterState;
@@ -65,6 +65,33 @@ impl Apply for RetireNode {
 
     fn brief(&self) -> String {
         format!("retire-node {}", self.node_id)
+    }
+}
+
+/// An operator has chosen this group, and gives up the writes that only the other one has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overrule {
+    pub group: ClusterId,
+    pub at: WallTime,
+}
+
+impl Apply for Overrule {
+    const LEVEL: u32 = V0_4_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        state.overruled.insert(self.group, self.at);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("overrule {}", self.group)
     }
 }
 

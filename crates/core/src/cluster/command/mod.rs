@@ -93,4 +93,5 @@ commands! {
     RecordPresence(RecordPresence),
     RecordSlot(RecordSlot),
     Withdraw(Withdraw),
+    Overrule(Overrule),
 }

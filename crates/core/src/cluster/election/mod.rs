@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use crate::command::{Candidates, Rejection};
 use crate::eligibility::{Evidence, Ineligible, why_ineligible};
 use crate::ids::{Lsn, MemberName, Position, Timeline};
-use crate::level::{V0_2_0, V0_3_0};
+use crate::level::{V0_2_0, V0_3_0, V0_4_0};
 use crate::lineage::LogPosition;
 use crate::protection::Protection;
 use crate::record::{Ballot, Election, OpenReason, Verdict};
@@ -154,6 +154,16 @@ impl Tally<'_> {
         fork.map_or(verdict.reach, |fork| timelines.reach(fork, &[]))
     }
 
+    /// In a recovery: the position of a survivor that has followed a later leader than the log knows. It has all commits
+    /// that the lost majority has kept.
+    fn beyond_log(&self, verdict: &Verdict) -> Option<Position> {
+        let (state, ballot) = (self.state, &self.election.ballots[&verdict.member]);
+        let is_later = state.timelines.recorded.keys().all(|it| *it < ballot.position.timeline);
+        let is_by_hand = matches!(ballot.ineligible, Some(Ineligible::UnknownTimeline(_)));
+        let applies = state.feature_level >= V0_4_0 && state.is_recovery_candidate(&verdict.member);
+        (applies && is_later && !is_by_hand && !ballot.unknown_origin).then_some(ballot.position)
+    }
+
     /// The eligible member with the most WAL. Among equals, the operator's choice wins, then a member other than a
     /// leader that has failed or that the operator has deposed, then the highest priority, then one that has the
     /// permanent slots, then the first name.
@@ -164,17 +174,30 @@ impl Tally<'_> {
             let has_failed = self.election.ballots[&verdict.member].non_electable;
             let comes_last = is(former) && (has_failed || *reason == OpenReason::Operator);
             let choice = (is(preferred), !comes_last || self.state.feature_level < V0_3_0);
+            let has_tag =
+                self.state.members.get(&verdict.member).is_some_and(|it| it.tags.nofailover);
             (
+                self.beyond_log(verdict),
                 self.shared(verdict),
                 verdict.reach,
+                written_outside(self.state, &self.election.ballots[&verdict.member]),
                 choice,
+                !has_tag,
                 verdict.priority,
                 !self.election.ballots[&verdict.member].lacks_slot,
                 Reverse(&verdict.member),
             )
         });
         let Some(best) = best else { return Err(none_eligible(&self.verdicts)) };
-        if best.reach >= required {
+        let latest = self.verdicts.iter().filter(|it| self.beyond_log(it) > self.beyond_log(best));
+        if let Some(Verdict { member, ineligible, reach, .. }) =
+            latest.max_by_key(|it| self.beyond_log(it))
+        {
+            let (member, required, why) =
+                (member.clone(), reach.unwrap_or_default(), ineligible.clone());
+            return Err(Rejection::PositionNotReached { member, required, why });
+        }
+        if best.reach >= required || self.beyond_log(best).is_some() {
             return Ok(best.member.clone());
         }
         let has_it = |one: &&Verdict| {
@@ -208,19 +231,41 @@ fn accepted_by_operator(
     ballot: &Ballot,
 ) -> Option<Ballot> {
     let is_named = election.preferred.as_ref() == Some(member);
-    // A member that was not promoted by hand may be eligible, or become so. Therefore, the operator must name the
-    // candidate, unless all members that have voted were promoted by hand.
-    let by_hand = |ballot: &Ballot| before_promotion_by_hand(state, ballot).map(|(it, _)| it);
-    let all_by_hand = || election.ballots.values().all(|ballot| by_hand(ballot).is_some());
-    // A survivor can have followed a lost leader to a timeline of which the survivors' log knows nothing.
-    let has_survived = state.recovery.as_ref().is_some_and(|it| it.candidates.contains(member));
-    let before_promotion = by_hand(ballot).filter(|_| is_named || has_survived || all_by_hand());
+    let by_hand = before_promotion_by_hand(state, ballot);
+    let before_promotion = by_hand
+        .filter(|(_, timeline)| is_named || accepts_timeline(state, election, member, *timeline));
+    let before_promotion = before_promotion.map(|(ballot, _)| ballot);
     if state.feature_level < V0_3_0 {
         return before_promotion;
     }
     let ballot = before_promotion.unwrap_or_else(|| ballot.clone());
     let unknown_origin = ballot.unknown_origin && !is_named;
     Some(Ballot { non_electable: false, other_collation: false, unknown_origin, ..ballot })
+}
+
+/// The end of the WAL on a timeline that was begun outside Howdah.
+pub(crate) fn written_outside(state: &ClusterState, ballot: &Ballot) -> Option<Lsn> {
+    let Ballot { position, written_to, .. } = *ballot;
+    let followed = (!state.timelines.is_known(position.timeline)).then_some(position.lsn);
+    written_to.or(followed).filter(|_| state.feature_level >= V0_4_0)
+}
+
+/// Whether the data of a member that the operator has not named may win, although it is on a timeline that was not granted.
+fn accepts_timeline(
+    state: &ClusterState,
+    election: &Election,
+    member: &MemberName,
+    timeline: Timeline,
+) -> bool {
+    let by_hand = |ballot: &Ballot| before_promotion_by_hand(state, ballot).map(|(_, it)| it);
+    // A survivor can have followed a lost leader to a timeline of which the survivors' log knows nothing.
+    let has_survived = state.is_recovery_candidate(member);
+    if state.feature_level < V0_4_0 {
+        return has_survived || election.ballots.values().all(|it| by_hand(it).is_some());
+    }
+    // A candidate that has only followed this timeline has a part of the same WAL.
+    let named = election.preferred.as_ref().and_then(|name| election.ballots.get(name));
+    has_survived || named.is_none_or(|it| it.ineligible.is_none() && by_hand(it) == Some(timeline))
 }
 
 /// If PostgreSQL was promoted by hand: the ballot for the WAL before this promotion, and the timeline of the data. An

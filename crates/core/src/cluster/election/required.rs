@@ -7,7 +7,6 @@ use crate::level::V0_3_0;
 use crate::lineage::LogPosition;
 use crate::protection::Protection;
 use crate::record::Verdict;
-use crate::recovery::Recovery;
 use crate::safety_rules::safety_rules;
 use crate::state::SyncRecord;
 use crate::sync::Standby;
@@ -36,8 +35,7 @@ impl Tally<'_> {
                 && self.state.feature_level >= V0_3_0
         };
         let has_survived = |verdict: &&Verdict| {
-            let is_candidate = |it: &Recovery| it.candidates.contains(&verdict.member);
-            self.state.recovery.as_ref().is_some_and(is_candidate)
+            self.state.is_recovery_candidate(&verdict.member)
                 && !self.election.ballots[&verdict.member].unknown_origin
         };
         let named = self.verdicts.iter().filter(|it| is_named(it) || has_survived(it));

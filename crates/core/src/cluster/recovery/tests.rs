@@ -1,9 +1,12 @@
 use super::*;
-use crate::command::{Command, OpenElection, Outcome, Rejection, UpsertMember};
-use crate::ids::NodeId;
+use crate::command::{
+    CastBallot, CloseElection, Command, OpenElection, Outcome, Rejection, UpsertMember,
+};
+use crate::lineage::TimelineRecord;
 use crate::record::{Bootstrap, LeaderRecord, Member, OpenReason};
 use crate::state::{SyncRecord, SyncState};
 use crate::sync::ElectionQuorum;
+use crate::{Ballot, HistoryEntry, Ineligible, Lsn};
 
 fn standby(name: &str) -> Standby {
     Standby { member: name.into(), data_id: DataId(7) }
@@ -30,12 +33,14 @@ fn cluster() -> ClusterState {
 }
 
 fn plan(survivor: &str, lost: &[&str]) -> Plan {
-    let survivors = vec![Survivor { name: survivor.into(), data_id: Some(DataId(7)) }];
-    Plan { survivors, lost: lost.iter().map(|it| (*it).into()).collect(), holder_is_stopped: false }
+    let survivors =
+        vec![Survivor { name: survivor.into(), data_id: Some(DataId(7)), has_log: true }];
+    Plan { survivors, lost: lost.iter().map(|it| (*it).into()).collect(), ..Plan::default() }
 }
 
 fn group(id: u64, now: u64) -> NewGroup {
-    NewGroup { id: ClusterId(id), index: 9, now: WallTime(now) }
+    let (member, node) = ("n2".into(), NodeId(2));
+    NewGroup { id: ClusterId(id), now: WallTime(now), member, node, last_entry: (1, 1, 8) }
 }
 
 #[test]
@@ -62,7 +67,7 @@ fn nothing_is_lost_only_if_the_candidates_meet_the_election_quorum() {
 
 #[test]
 fn the_election_waits_until_the_survivors_have_joined() {
-    let mut state = cluster().recovered(&plan("n2", &["n1", "n3"]), group(2, 5));
+    let mut state = cluster().recovered(&plan("n2", &["n1", "n3"]), &group(2, 5));
     let open = |state: &ClusterState| {
         let record = state.leader.clone().unwrap();
         Command::from(OpenElection {
@@ -84,37 +89,42 @@ fn the_election_waits_until_the_survivors_have_joined() {
 #[test]
 fn the_latest_group_prevails_even_if_a_clock_is_wrong() {
     let (first, plan) = (cluster(), plan("n2", &["n1", "n3"]));
-    let second = first.recovered(&plan, group(9, 500));
-    let third = second.recovered(&plan, group(3, 100));
+    let second = first.recovered(&plan, &group(9, 500));
+    let third = second.recovered(&plan, &group(3, 100));
     let [first, second, third] = [&first, &second, &third].map(ClusterState::succession);
     assert!(second.supersedes(&first) && third.supersedes(&second) && third.supersedes(&first));
     assert!(!first.supersedes(&second) && !second.supersedes(&second));
-    assert!(!third.supersedes(&Succession { first: ClusterId(77), ..first }));
+    assert!(!third.supersedes(&Succession { first: ClusterId(77), ..first.clone() }));
 }
 
 #[test]
 fn a_recovery_keeps_the_archive_and_other_data_gets_a_new_one() {
-    let recovered = cluster().recovered(&plan("n2", &["n1", "n3"]), group(2, 5));
+    let recovered = cluster().recovered(&plan("n2", &["n1", "n3"]), &group(2, 5));
     assert_eq!(recovered.archive_group(), ClusterId(1));
     assert_eq!(recovered.group_of_data(&"n2".into(), ClusterId(1)), ClusterId(1));
     assert_eq!(recovered.group_of_data(&"n1".into(), ClusterId(1)), ClusterId(2));
-    let refounded = recovered.for_other_data(group(3, 6));
+    let refounded = recovered.for_other_data(&group(3, 6));
     assert_eq!((refounded.archive_group(), refounded.system_identifier()), (ClusterId(3), None));
 }
 
-#[test]
-fn a_survivor_on_a_timeline_that_its_log_lacks_wins_without_an_operator() {
-    use crate::command::{CastBallot, CloseElection};
-    use crate::lineage::TimelineRecord;
-    use crate::{Ballot, HistoryEntry, Ineligible, Lsn, Position};
-    let mut old = cluster();
+fn position(timeline: u32, lsn: u64) -> Position {
+    Position { timeline: Timeline(timeline), lsn: Lsn(lsn) }
+}
+
+fn ballot(lsn: u64) -> Ballot {
+    Ballot { position: position(1, lsn), ..Ballot::default() }
+}
+
+/// The state after the first election of a recovery with n2 and n3.
+fn elected(mut old: ClusterState, ballots: [Ballot; 2]) -> ClusterState {
     old.timelines.recorded.insert(Timeline(1), TimelineRecord { epoch: Epoch(1), parent: None });
     let mut both = plan("n2", &["n1"]);
-    both.survivors.push(Survivor { name: "n3".into(), data_id: Some(DataId(8)) });
-    let mut state = old.recovered(&both, group(2, 5));
-    let at = WallTime(0);
+    both.survivors.push(Survivor { name: "n3".into(), data_id: Some(DataId(8)), has_log: false });
+    let (mut state, at) = (old.recovered(&both, &group(2, 5)), WallTime(0));
     for (node, name) in [(4, "n2"), (5, "n3")] {
-        state.apply(10, UpsertMember { name: name.into(), member: member(node), at }.into());
+        let (node_id, feature_level) = (NodeId(node), old.feature_level);
+        let member = Member { node_id, feature_level, ..old.members[&name.into()].clone() };
+        state.apply(10, UpsertMember { name: name.into(), member, at }.into());
     }
     let LeaderRecord { epoch, renewals, .. } = state.leader.clone().unwrap();
     let (reason, by) = (OpenReason::Operator, "n2".into());
@@ -122,24 +132,52 @@ fn a_survivor_on_a_timeline_that_its_log_lacks_wins_without_an_operator() {
         11,
         OpenElection { observed_epoch: epoch, observed_renewals: renewals, reason, by, at }.into(),
     );
-    let fork = |timeline, lsn| HistoryEntry { timeline: Timeline(timeline), end: Lsn(lsn) };
-    let position = |timeline, lsn| Position { timeline: Timeline(timeline), lsn: Lsn(lsn) };
-    let ahead = Ballot {
-        position: position(3, 900),
-        history: vec![fork(1, 700), fork(2, 800)],
-        ineligible: Some(Ineligible::UnknownTimeline(Timeline(3))),
-        ..Ballot::default()
-    };
     let epoch = epoch.next();
-    for (name, ballot) in
-        [("n2", Ballot { position: position(1, 600), ..Ballot::default() }), ("n3", ahead)]
-    {
+    for (name, ballot) in ["n2", "n3"].into_iter().zip(ballots) {
         state.apply(12, CastBallot { epoch, member: name.into(), ballot, at }.into());
     }
-    let close =
-        CloseElection { epoch, waited_ms: 0, missing: Vec::new(), expected: Some("n3".into()), at };
+    let close = CloseElection { epoch, waited_ms: 0, missing: Vec::new(), expected: None, at };
     assert_eq!(state.apply(13, close.into()), Outcome::Applied);
+    state
+}
+
+fn leader(state: &ClusterState) -> &str {
+    state.held().unwrap().holder.as_str()
+}
+
+#[test]
+fn a_survivor_on_a_timeline_that_its_log_lacks_wins_without_an_operator() {
+    let fork = |timeline, lsn| HistoryEntry { timeline: Timeline(timeline), end: Lsn(lsn) };
+    let history = vec![fork(1, 700), fork(2, 800)];
+    let later = Ballot { position: position(3, 900), history, ..Ballot::default() };
+    let by_hand =
+        Ballot { ineligible: Some(Ineligible::UnknownTimeline(Timeline(3))), ..later.clone() };
+    let state = elected(cluster(), [ballot(600), by_hand.clone()]);
+    assert_eq!(leader(&state), "n3");
     assert!(state.timelines.is_known(Timeline(2)) && state.timelines.is_known(Timeline(3)));
+    // The lost majority has abandoned what n2 has beyond the fork point. A promotion by hand has not.
+    let new = ClusterState { feature_level: V0_4_0, ..cluster() };
+    assert_eq!(leader(&elected(new.clone(), [ballot(5000), later])), "n3");
+    assert_eq!(leader(&elected(new, [ballot(5000), by_hand])), "n2");
+}
+
+#[test]
+fn the_tag_nofailover_decides_only_among_equal_survivors() {
+    let mut old = cluster();
+    old.members.get_mut(&"n2".into()).unwrap().tags.nofailover = true;
+    assert_eq!(plan("n2", &["n1", "n3"]).check(&old), Err(MembershipRefusal::NoSurvivorMayLead));
+    old.feature_level = V0_4_0;
+    assert_eq!(plan("n2", &["n1", "n3"]).check(&old), Ok(()));
+    assert_eq!(leader(&elected(old.clone(), [ballot(601), ballot(600)])), "n2");
+    assert_eq!(leader(&elected(old, [ballot(600), ballot(600)])), "n3");
+}
+
+#[test]
+fn the_next_timeline_is_above_those_in_the_archive() {
+    let plan = Plan { archived_timeline: Timeline(18), ..plan("n2", &["n1", "n3"]) };
+    let state = cluster().recovered(&plan, &group(2, 5));
+    assert_eq!(state.timelines.next_free(), Timeline(35));
+    assert!(state.may_have_granted(Timeline(18)) && !state.may_have_granted(Timeline(35)));
 }
 
 #[test]
@@ -147,6 +185,6 @@ fn logical_slots_are_created_again_only_for_other_data() {
     let mut old = cluster();
     old.settings_history.slots.insert("cdc".into(), crate::settings_history::SlotState::Created);
     let states =
-        [old.recovered(&plan("n2", &["n1", "n3"]), group(2, 5)), old.for_other_data(group(2, 5))];
+        [old.recovered(&plan("n2", &["n1", "n3"]), &group(2, 5)), old.for_other_data(&group(2, 5))];
     assert_eq!(states.map(|it| it.settings_history.slot_is_new("cdc", Epoch(1))), [false, true]);
 }

@@ -93,7 +93,8 @@ fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
     let members = &view.state.members;
     let (known, expected) = (view.state.all_members().count(), view.agent.members_expected);
     let too_few = Reason::BootstrapAwaitsMembers { known, expected };
-    if known < expected {
+    // After `howdah adopt`, the state names all members.
+    if known < expected && view.state.recovery.is_none() {
         return Err(too_few);
     }
     let mut clusters: Vec<(&MemberName, Existing<'_>)> = Vec::new();

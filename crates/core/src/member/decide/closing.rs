@@ -67,8 +67,10 @@ pub(super) fn without_promotion<'a>(view: &View<'a>) -> impl Iterator<Item = Epo
 /// member. It therefore needs a sign of life from one, or an operator's request (rule S12).
 fn silent_partner<'a>(view: &View<'a>, open: &Election) -> Option<&'a MemberName> {
     let state = view.state;
-    let is_requested =
-        open.preferred.is_some() || open.allow_data_loss || open.reason == OpenReason::Operator;
+    let is_requested = open.is_requested
+        || open.preferred.is_some()
+        || open.allow_data_loss
+        || open.reason == OpenReason::Operator;
     if state.membership.voters.len() != 1 || is_requested || !safety_rules().single_voter_waits {
         return None;
     }
@@ -154,11 +156,20 @@ fn awaited_for_its_wal<'a>(
     let (state, window) = (view.state, view.timings.window);
     let best = count.verdicts.iter().find(|verdict| verdict.chosen)?.reach;
     let patience = |peer: &PeerView, is_former: bool| {
+        let start_limit = Duration::from_millis(state.settings.primary_start_timeout_ms);
+        // It was promoted by hand, or has followed a server that was.
+        let is_elsewhere = peer.position.timeline >= state.timelines.next_free();
+        if is_elsewhere
+            && open.allow_data_loss
+            && !peer.stopping
+            && matches!(peer.data, Some(PeerData::Cluster(_)))
+        {
+            return Some(start_limit.max(window));
+        }
         if peer.candidacy? < open.epoch || peer.data.is_none() {
             return Some(window + peer.age);
         }
         let has_more = state.timelines.reach(peer.position, &[]).is_none_or(|it| Some(it) > best);
-        let start_limit = Duration::from_millis(state.settings.primary_start_timeout_ms);
         // Until its promise is proven, a standby can receive WAL that its status does not show.
         let may_get_more =
             (peer.running && peer.in_recovery && !is_former).then_some(view.timings.long_window);

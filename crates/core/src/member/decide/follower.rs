@@ -95,7 +95,7 @@ fn stopped(view: &View<'_>, data: &ClusterData, leader: Option<&LeaderRecord>) -
     let Some(end) = data.disk_end else {
         return clone_because(view, CloneCause::UnreadableWal);
     };
-    if view.local.promoted_by_hand.is_some() || !view.state.timelines.is_known(end.timeline) {
+    if view.local.promoted_by_hand.is_some() || !view.state.may_have_granted(end.timeline) {
         return clone(view, |_| Reason::ClonesUnknownTimeline(end.timeline));
     }
     if let Some(damage) = data.damage.clone() {
@@ -178,7 +178,7 @@ fn running(
     let end = data.disk_end.unwrap_or(Position { timeline: pg.timeline, lsn: pg.received });
     let fork = diverged_at(view, data, end);
     let foreign =
-        view.local.promoted_by_hand.is_some() || !view.state.timelines.is_known(end.timeline);
+        view.local.promoted_by_hand.is_some() || !view.state.may_have_granted(end.timeline);
     if foreign {
         return Decision::act(Action::Stop, Reason::ClonesUnknownTimeline(end.timeline));
     }

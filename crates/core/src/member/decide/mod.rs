@@ -44,7 +44,7 @@ pub fn decide(view: &View<'_>) -> Decision {
         Action::Propose(command) => matches!(**command, Command::Release(_)),
         other => *other == Action::End,
     });
-    if releases {
+    if releases || view.agent.is_stopped_side {
         return decision;
     }
     let renewal = authority::renewal(view);
@@ -75,6 +75,9 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
     }
     if view.local.data == DataView::InUse {
         return Decision::wait(Reason::AwaitsOtherServer).until(view.now + IN_USE_PAUSE);
+    }
+    if view.agent.is_stopped_side {
+        return stopped_side(view);
     }
     // A clone of a machine would release the lease of the original, or vote in its name.
     if view.agent.has_moved && view.own_lease().is_none() && safety_rules().known_address {
@@ -109,6 +112,19 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
         election::Lapse::At(instant) => without_lease(view).until(instant),
         election::Lapse::Never => without_lease(view),
     }
+}
+
+/// The server runs as a standby without a source, so that an operator can read its data. It admits no client.
+fn stopped_side(view: &View<'_>) -> Decision {
+    let may_start =
+        matches!(view.local.data, DataView::Cluster(_)) && !view.state.fenced.contains(&view.me);
+    if view.local.pg == PgView::Stopped && may_start {
+        return view.unless_failed(
+            Job::Start,
+            Decision::act(Action::StartIsolated, Reason::StartsStandby),
+        );
+    }
+    Decision::wait(Reason::AwaitsChoiceOfSide)
 }
 
 /// The decision of a member that does not lead.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use howdah_core::member::Identity;
 use howdah_core::reason::Diagnostic;
 use howdah_core::view::{ClusterData, DataView};
-use howdah_core::{HistoryEntry, Lsn, Position};
+use howdah_core::{HistoryEntry, Lsn, Position, WallTime};
 
 use super::{LocalPostgres, RequestError, lock};
 use crate::data::control::{ClusterControlState, ControlData, ControlError};
@@ -276,6 +276,19 @@ impl LocalPostgres {
         Err(RequestError::Failed(format!(
             "the WAL on disk ends at {end}, but PostgreSQL has replayed WAL up to {replayed}"
         )))
+    }
+
+    /// The time of the last commit in the WAL before `end`; `None` if there is none in the last segments.
+    pub async fn last_commit(&self, end: Position) -> Result<Option<WallTime>, RequestError> {
+        const SEGMENTS: usize = 16;
+        let (data_dir, major) = (self.data_dir(), self.install.major);
+        let control = ControlData::read(&self.install, &data_dir).await?;
+        let search = move || {
+            let history = history::read_history(&data_dir, end.timeline).unwrap_or_default();
+            WalScan::of(&data_dir, &control, &history, end.timeline)
+                .last_commit(end.lsn, SEGMENTS, major)
+        };
+        Ok(tokio::task::spawn_blocking(search).await?.map(|micros| WallTime(micros / 1000)))
     }
 
     /// Whether a server runs in the data directory, also if the guard does not answer.

@@ -88,6 +88,25 @@ impl WalScan<'_> {
         None
     }
 
+    /// The time of the last commit before `end`, in microseconds since 1970. At most this many segments are read.
+    pub fn last_commit(&self, end: Lsn, segments: usize, major: u32) -> Option<u64> {
+        let last = end.0.checked_sub(1)?.checked_div(self.segment_size)?;
+        (0..=last).rev().take(segments).find_map(|number| {
+            let (start, mut found) = (number * self.segment_size, None);
+            let until = end.min(Lsn(start.saturating_add(self.segment_size)));
+            let visited =
+                self.records(&mut self.first_record(Lsn(start))?, (until, major), |record| {
+                    if let Meaning::TransactionEnd { at_micros, is_commit: true, .. } =
+                        record.meaning
+                    {
+                        found = Some(at_micros);
+                    }
+                    ControlFlow::Continue(())
+                });
+            visited.ok().and(found)
+        })
+    }
+
     /// Visits the records that begin before `until`. `major` is the version of the server that wrote them.
     pub fn records(
         &self,

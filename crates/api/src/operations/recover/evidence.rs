@@ -1,0 +1,135 @@
+//! What the survivors and the archive have.
+
+use std::time::Duration;
+
+use howdah_backup::worker::survivor::Archived;
+use howdah_consensus::Survey;
+use howdah_core::membership::MembershipRefusal;
+use howdah_core::recovery::Survivor;
+use howdah_core::report::{ClusterView, MemberState, MemberStatus};
+use howdah_core::view::PeerData;
+use howdah_core::{ClusterState, MemberName, NodeId, Position, Timeline, WallTime, level};
+use howdah_node::{NodeHandle, clock};
+use tokio::time::timeout;
+
+/// A store that is slower counts as unreachable.
+const STORE_LIMIT: Duration = Duration::from_secs(30);
+
+/// A member that answers.
+pub(super) struct Answering {
+    pub survivor: Survivor,
+    /// `None` for a witness.
+    pub status: Option<MemberStatus>,
+}
+
+impl Answering {
+    /// Its status, if it has data of the cluster.
+    pub fn with_data(&self) -> Option<&MemberStatus> {
+        self.status.as_ref().filter(|_| self.survivor.data_id.is_some())
+    }
+
+    pub fn has_unusable_data(&self) -> bool {
+        self.status.as_ref().is_some_and(|it| it.data == Some(PeerData::Unusable))
+    }
+}
+
+pub(super) fn answering(
+    view: &ClusterView<'_>,
+    survey: &Survey,
+) -> Result<Vec<Answering>, MembershipRefusal> {
+    let state = &survey.newest.state;
+    let with_log = survey.copies.iter().map(|(name, copy)| (name, copy.node_id, true));
+    let without = survey.without_log.iter().map(|(name, node)| (name, *node, false));
+    let one = |(name, node, has_log): (&MemberName, NodeId, bool)| {
+        let status = match state.is_witness(name) {
+            true => None,
+            false => Some(
+                status_of(view, name, node).ok_or(MembershipRefusal::NotInspected(name.clone()))?,
+            ),
+        };
+        let has_data = |it: &&MemberStatus| {
+            it.system_identifier() == state.system_identifier()
+                && it.state != MemberState::Rewinding
+        };
+        let data_id = status.filter(has_data).map(|it| it.data_id);
+        Ok(Answering {
+            survivor: Survivor { name: name.clone(), data_id, has_log },
+            status: status.cloned(),
+        })
+    };
+    with_log.chain(without).filter(|(name, ..)| state.any_member(name).is_some()).map(one).collect()
+}
+
+/// Unlike `ClusterView::recent_status`, this accepts a node that the state does not name. `None` if the member has not
+/// inspected its data.
+fn status_of<'a>(
+    view: &ClusterView<'a>,
+    name: &MemberName,
+    node: NodeId,
+) -> Option<&'a MemberStatus> {
+    let valid = view.state.settings.timings().status_valid;
+    let received = view.peers.get(name).filter(|it| view.now.since(it.at) <= valid);
+    let status = if name == view.me { view.own } else { &*received?.status };
+    (status.node_id == node && status.data.is_some()).then_some(status)
+}
+
+/// What the archive adds to the survivors' data.
+#[derive(Default)]
+pub(super) struct FromArchive {
+    pub timeline: Timeline,
+    /// The end of the WAL that a survivor replays from it, and the time of the last commit.
+    pub replayed: Option<(Position, Option<WallTime>)>,
+    pub warning: Option<String>,
+}
+
+pub(super) async fn archive(
+    node: &NodeHandle,
+    state: &ClusterState,
+    members: &[Answering],
+) -> FromArchive {
+    if state.backups.archive.is_none() {
+        return FromArchive::default();
+    }
+    let read = timeout(STORE_LIMIT, Archived::read(node)).await;
+    match read.map_err(|_| "no answer".to_owned()).and_then(|it| it.map_err(|why| why.0)) {
+        Ok(archived) => compare(node, state, members, &archived).await,
+        Err(why) => {
+            let text = format!(
+                "cannot read the archive ({why}), which may have later commits than the survivors, and the timeline of an \
+                 earlier recovery"
+            );
+            FromArchive { warning: Some(text), ..FromArchive::default() }
+        }
+    }
+}
+
+async fn compare(
+    node: &NodeHandle,
+    state: &ClusterState,
+    members: &[Answering],
+    archived: &Archived,
+) -> FromArchive {
+    let statuses = || members.iter().filter_map(Answering::with_data);
+    let replayable = |status: &MemberStatus| {
+        let end =
+            archived.continues(status.position).filter(|_| state.feature_level >= level::V0_4_0)?;
+        (end.lsn.bytes_since(status.position.lsn) < status.backups.as_ref()?.free_bytes)
+            .then_some(end)
+    };
+    let best = statuses().map(|it| it.position).max();
+    let replayed = statuses().filter_map(replayable).max().filter(|end| Some(*end) > best);
+    let last_commit =
+        async |end| timeout(STORE_LIMIT, archived.last_commit(node, end)).await.ok()?.ok()?;
+    let mut found = FromArchive { timeline: archived.timeline(), ..FromArchive::default() };
+    if let Some(end) = replayed {
+        found.replayed = Some((end, last_commit(end).await));
+    }
+    if let Some(end) = archived.end().filter(|end| Some(*end) > best.max(replayed)) {
+        let until = last_commit(end).await.map_or(end.to_string(), clock::rfc3339);
+        found.warning = Some(format!(
+            "the archive has commits up to {until} that no survivor can replay; to keep them, create a cluster with \
+             `howdah init --from-backup` instead"
+        ));
+    }
+    found
+}

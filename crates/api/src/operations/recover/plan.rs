@@ -1,0 +1,139 @@
+//! The plan of a recovery, and its description for the operator.
+
+use howdah_consensus::Survey;
+use howdah_core::message::list;
+use howdah_core::operation::OperationError;
+use howdah_core::recovery::{Loss, Plan};
+use howdah_core::{ClusterState, MemberName, Position, WallTime, level};
+use howdah_node::clock;
+use howdah_rpc::control::{self, RecoverRequest, RecoverResponse};
+
+use super::evidence::{Answering, FromArchive};
+
+pub(super) fn checked(
+    survey: &Survey,
+    members: &[Answering],
+    request: &RecoverRequest,
+) -> Result<Plan, OperationError> {
+    let state = &survey.newest.state;
+    if let Some(name) =
+        request.lost.iter().find(|it| state.any_member(&it.as_str().into()).is_none())
+    {
+        return Err(OperationError::NoSuchMember { member: name.clone() });
+    }
+    let mut plan = Plan {
+        survivors: members.iter().map(|it| it.survivor.clone()).collect(),
+        lost: request.lost.iter().map(|name| name.as_str().into()).collect(),
+        holder_is_stopped: request.holder_is_stopped,
+        ..Plan::default()
+    };
+    if request.dry_run && plan.lost.is_empty() {
+        plan.lost = plan.silent(state);
+        // The leader of the side that is kept has all of its commits, so only the operator can give it up.
+        let holder =
+            state.leader.as_ref().filter(|_| !request.keep.is_empty()).map(|it| &it.holder);
+        plan.lost.retain(|name| Some(name) != holder);
+    }
+    plan.check(state).map_err(OperationError::Membership)?;
+    Ok(plan)
+}
+
+pub(super) fn describe(
+    survey: &Survey,
+    members: &[Answering],
+    (plan, archive): (&Plan, &FromArchive),
+    request: &RecoverRequest,
+) -> RecoverResponse {
+    let state = &survey.newest.state;
+    let of_member =
+        |it: &Answering| it.with_data().map(|status| (status.position, status.last_commit));
+    let best = members.iter().filter_map(of_member).chain(archive.replayed).max();
+    let contact_age = survey.copies.values().filter_map(|copy| copy.contact_age).min();
+    let last_contact = contact_age.map(|age| clock::wall() - age).or(state.last_renewal);
+    // Without a time, the promise would say nothing.
+    let loss = match last_contact {
+        Some(_) => plan.loss(state),
+        None => {
+            Loss::NotReceivedBy(plan.candidates(state).into_iter().map(|it| it.member).collect())
+        }
+    };
+    let commits_wait = commits_wait(state, plan) && !request.allow_async;
+    let mut warnings =
+        if plan.overrules.is_none() { of_lost_members(state, plan) } else { Vec::new() };
+    warnings.extend(
+        members.iter().filter_map(|it| of_survivor(state, it)).chain(archive.warning.clone()),
+    );
+    if commits_wait {
+        let text = "with synchronous_mode_strict, commits wait until a standby has joined; --allow-async turns that setting off";
+        warnings.push(text.to_owned());
+    }
+    RecoverResponse {
+        survivors: members
+            .iter()
+            .map(|it| shown(it.survivor.name.0.clone(), of_member(it).unwrap_or_default()))
+            .collect(),
+        archive: archive.replayed.map(|end| shown(String::new(), end)),
+        lost: plan.lost.iter().map(ToString::to_string).collect(),
+        last_contact_ms: last_contact.unwrap_or_default().0,
+        last_commit_ms: best.and_then(|(_, at)| at).unwrap_or_default().0,
+        loses_nothing: loss == Loss::Nothing,
+        possible_loss: loss.to_string()
+            + if archive.replayed.is_some() && loss != Loss::Nothing {
+                " or the archive"
+            } else {
+                ""
+            },
+        warnings,
+        commits_wait,
+        epoch: state.epoch().0,
+        ..RecoverResponse::default()
+    }
+}
+
+fn shown(name: String, (end, last_commit): (Position, Option<WallTime>)) -> control::Survivor {
+    let last_commit_ms = last_commit.unwrap_or_default().0;
+    control::Survivor { name, timeline: end.timeline.0, lsn: end.lsn.0, last_commit_ms }
+}
+
+fn commits_wait(state: &ClusterState, plan: &Plan) -> bool {
+    let servers = plan.survivors.iter().filter(|it| state.members.contains_key(&it.name));
+    state.settings.is_strict() && servers.count() < 2
+}
+
+fn of_lost_members(state: &ClusterState, plan: &Plan) -> Vec<String> {
+    let then = match state.feature_level >= level::V0_4_0 {
+        true => "it then stops at the first contact, and you must choose one side",
+        false => "they are discarded at the first contact",
+    };
+    let second_primary = format!(
+        "if {} can run without contact to a survivor, the old cluster can still accept writes; {then}",
+        list(&plan.lost)
+    );
+    let is_old = |name: &&MemberName| {
+        state.any_member(name).is_some_and(|it| it.feature_level < level::V0_3_0)
+    };
+    let old = plan.lost.iter().filter(is_old).map(|name| {
+        format!("{name} runs an older version, which does not notice a recovery; upgrade it before it starts again")
+    });
+    (!plan.lost.is_empty()).then_some(second_primary).into_iter().chain(old).collect()
+}
+
+fn of_survivor(state: &ClusterState, member: &Answering) -> Option<String> {
+    let name = &member.survivor.name;
+    let is_candidate = member.with_data().is_some() && state.feature_level >= level::V0_4_0;
+    if member.has_unusable_data() {
+        Some(format!(
+            "{name} cannot use its data now, so commits that only it has are lost; see `howdah doctor`"
+        ))
+    } else if is_candidate && state.fenced.contains(name) {
+        Some(format!(
+            "{name} is fenced; if it has the most WAL, the election waits for `howdah unfence {name}`"
+        ))
+    } else if is_candidate && state.members.get(name)?.tags.nofailover {
+        Some(format!(
+            "{name} has the tag nofailover, but leads if no other survivor has as much WAL"
+        ))
+    } else {
+        None
+    }
+}

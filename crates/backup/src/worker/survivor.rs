@@ -1,0 +1,120 @@
+//! The archive in a recovery: it can have WAL that has reached no survivor (rule S12).
+
+use std::path::Path;
+use std::time::Duration;
+
+use howdah_core::backup::catalog::Catalog;
+use howdah_core::backup::wal::WalPath;
+use howdah_core::reason::Diagnostic;
+use howdah_core::report::ProblemKind;
+use howdah_core::{Lsn, Position, Problem, Timeline, WallTime};
+use howdah_node::NodeHandle;
+use howdah_postgres::control::ControlData;
+use howdah_postgres::local::LocalPostgres;
+use howdah_postgres::{files, history};
+
+use super::store;
+use crate::branches::Branch;
+use crate::{Engine, Result, file_name, wal, work_dir};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// The history on which the lost members have archived last.
+#[derive(Debug)]
+pub struct Archived {
+    path: WalPath,
+    catalog: Catalog,
+}
+
+impl Archived {
+    pub async fn read(node: &NodeHandle) -> Result<Self> {
+        let engine = store::engine(node, 0)?;
+        let contents = engine.contents().await?;
+        Ok(Self { path: Branch::newest(&engine, &contents).await?.path, catalog: contents.catalog })
+    }
+
+    /// The highest number.
+    pub fn timeline(&self) -> Timeline {
+        self.path.timeline
+    }
+
+    /// Where the WAL ends that data at this position could replay from the archive; `None` if there is none.
+    pub fn continues(&self, from: Position) -> Option<Position> {
+        let end = self.path.contains(from).then(|| self.catalog.reach(&self.path, from.lsn).end)?;
+        (end > from.lsn).then(|| Position { lsn: end, ..self.path.segment(Lsn(end.0 - 1)) })
+    }
+
+    /// The end of the WAL that a restore of the newest backup would replay.
+    pub fn end(&self) -> Option<Position> {
+        let start = self.catalog.usable(&self.path).next()?.start;
+        self.continues(Position { lsn: start, ..self.path.segment(start) })
+    }
+
+    /// The time of the last commit in the segment before `end`.
+    pub async fn last_commit(&self, node: &NodeHandle, end: Position) -> Result<Option<WallTime>> {
+        let dir =
+            work_dir(node.data_dir()).join(format!("last-{:016x}", howdah_node::clock::boot().0));
+        let name = file_name(self.path.segment(Lsn(end.lsn.0 - 1)), self.path.segment_size);
+        crate::create_dir(&dir)?;
+        let fetched =
+            wal::fetch(&store::engine(node, 0)?, node.data_dir(), &name, &dir.join(&name)).await;
+        let (path, in_dir) = (self.path.clone(), dir.clone());
+        let major = node.state().members.get(&node.me).map_or(0, |it| it.postgres_major);
+        let search = move || wal::scan(in_dir, &path).last_commit(end.lsn, 1, major);
+        let found = tokio::task::spawn_blocking(search).await?;
+        crate::remove_dir(&dir).await?;
+        fetched.map(|()| found.map(|micros| WallTime(micros / 1000)))
+    }
+}
+
+/// Called before a standby is started. If a recovery has promised the archive's WAL, puts it into `pg_wal`. The election
+/// waits for this member, until it has succeeded or an operator has given up that WAL.
+pub async fn fetch_archived_wal(node: &NodeHandle, postgres: &LocalPostgres) {
+    let promised = || {
+        let state = node.state();
+        let is_due = state.is_recovery_candidate(&node.me) && node.config.backup.is_some();
+        state.recovery.as_ref()?.archived.filter(|_| is_due)
+    };
+    while let Some(end) = promised() {
+        let Err(why) = fetch(node, postgres, end).await else { break };
+        let problem = Problem::ArchiveNotReplayed(Diagnostic(why.0));
+        node.problems.set(ProblemKind::Recovery, Some(problem));
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    node.problems.set(ProblemKind::Recovery, None);
+}
+
+async fn fetch(node: &NodeHandle, postgres: &LocalPostgres, end: Position) -> Result<()> {
+    let (engine, data_dir) = (store::engine(node, postgres.install.major)?, node.data_dir());
+    let contents = engine.contents().await?;
+    let path = Branch::of(&engine, &contents, end.timeline).await?.path;
+    let (own, _) =
+        postgres.disk_end(&ControlData::read(&postgres.install, data_dir).await?).await?;
+    let archived = Archived { path, catalog: contents.catalog };
+    // Another survivor can replay it.
+    if own.lsn >= end.lsn || archived.continues(own).is_none_or(|reached| reached.lsn < end.lsn) {
+        return Ok(());
+    }
+    tracing::info!(from = %own, to = %end, "fetching the WAL that only the archive has");
+    write_histories(data_dir, &archived.path, own.timeline)?;
+    for segment in archived.path.segments_from(own.lsn).take_while(|it| it.lsn < end.lsn) {
+        wal::fetch_into_pg_wal(&engine, data_dir, &file_name(segment, archived.path.segment_size))
+            .await?;
+    }
+    Ok(files::sync_dir(&data_dir.join("pg_wal"))?)
+}
+
+/// Lets PostgreSQL find the timelines of the path after `own`.
+fn write_histories(data_dir: &Path, path: &WalPath, own: Timeline) -> Result<()> {
+    let children = path.ancestors.iter().skip(1).map(|it| it.timeline).chain([path.timeline]);
+    for (nth, (parent, child)) in path.ancestors.iter().zip(children).enumerate() {
+        if child > own && history::read_history(data_dir, child).unwrap_or_default().is_empty() {
+            let file = data_dir.join("pg_wal").join(history::file_name(child));
+            files::remove_if_there(&file)?;
+            history::put_comment_history(data_dir, parent.timeline, child)?;
+            let text = history::render(&path.ancestors[..=nth], "no recovery target specified");
+            files::write_atomic(&file, text.as_bytes(), 0o600)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! What a machine remembers of its cluster, in a file outside the Raft directory.
+//!
+//! The configuration names the members of the first day. If the Raft directory is lost, only this file tells which
+//! members may still form the cluster, and whether another machine has replaced this one.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_core::succession::Addresses;
+use howdah_core::{ClusterState, MemberName, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::node::NodeCore;
+use crate::store::replace_file;
+use crate::{Options, address};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Memory {
+    scope: String,
+    member: MemberName,
+    /// The last node of this machine that the cluster has recorded.
+    pub node: NodeId,
+    /// Including this member.
+    pub members: Addresses,
+}
+
+impl Memory {
+    /// `None` if the file is missing or damaged, or belongs to another member or to the original of a copy.
+    pub fn load(options: &Options) -> Option<Self> {
+        let memory = Self::read(options.memory.as_ref()?)?;
+        let is_copy = address::is_in_other_namespace(memory.members.get(&options.member)?, options);
+        (memory.scope == options.scope && memory.member == options.member && !is_copy)
+            .then_some(memory)
+    }
+
+    pub fn read(file: &Path) -> Option<Self> {
+        let read = std::fs::read(file).and_then(|json| Ok(serde_json::from_slice(&json)?));
+        if let Some(why) = read.as_ref().err().filter(|it| it.kind() != io::ErrorKind::NotFound) {
+            tracing::warn!(%why, "cannot read {}, so the configuration names the members", file.display());
+        }
+        read.ok()
+    }
+
+    /// `None` until the cluster has data, because it may not have all its members before.
+    fn of(state: &ClusterState, member: &MemberName, node: NodeId) -> Option<Self> {
+        if state.system_identifier().is_none() && state.recovery.is_none() {
+            return None;
+        }
+        state.any_member(member).filter(|it| it.node_id == node)?;
+        let (scope, member) = (state.scope.clone(), member.clone());
+        Some(Self { scope, member, node, members: state.addresses() })
+    }
+}
+
+/// Keeps the file up to date.
+pub(crate) async fn keep(core: Arc<NodeCore>) {
+    let (context, mut applied) = (&core.context, core.applied.clone());
+    let Some(file) = &context.options.memory else { return };
+    let mut written = context.memory.clone();
+    loop {
+        let state = applied.borrow_and_update().state.clone();
+        let wanted = Memory::of(&state, &context.options.member, NodeId(context.me));
+        if wanted.is_some() && wanted != written {
+            let (path, memory) = (file.clone(), wanted.clone());
+            let write = move || replace_file(&path, &serde_json::to_vec_pretty(&memory)?);
+            if let Err(why) =
+                tokio::task::spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into()))
+            {
+                tracing::debug!(%why, "cannot write {}; trying again", file.display());
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            written = wanted;
+        }
+        if applied.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! What a node does when it meets a node of another Raft group of its cluster (rule S13).
+//!
+//! `howdah recover` and `howdah adopt` found a successor, on the operator's word that the old group has ended. A node
+//! joins the successor only if nothing contradicts that word, because its data may then be rewound.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{ClusterId, MemberName, NodeId, WallTime};
+use crate::safety_rules::safety_rules;
+use crate::state::ClusterState;
+
+/// A group learns within this time that an operator has decided against it, unless it is out of reach.
+const NOTICE: Duration = Duration::from_secs(60);
+
+/// The control address of each member.
+pub type Addresses = BTreeMap<MemberName, String>;
+
+/// Term, Raft leader and index of the last entry of a log. Within one group, the highest value is the newest.
+pub type LastEntry = (u64, u64, u64);
+
+/// The place of a Raft group among those of its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Succession {
+    pub first: ClusterId,
+    /// When an operator declared the end of the predecessor; zero for the first group.
+    pub at: WallTime,
+    pub group: ClusterId,
+    /// Those of this group and its ancestors, oldest first. Version 0.3.0 records none.
+    pub founders: Vec<Founder>,
+    /// See [`ClusterState::overruled`].
+    pub overruled: BTreeMap<ClusterId, WallTime>,
+    /// The group has no data yet, so it has accepted no write.
+    pub awaits_data: bool,
+}
+
+/// The machine on which a successor was founded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Founder {
+    pub member: MemberName,
+    /// Its node in the predecessor.
+    pub node: NodeId,
+    pub predecessor: ClusterId,
+    /// The end of the log from which the successor's first state was derived.
+    pub last_entry: LastEntry,
+    /// See [`Succession::at`].
+    pub at: WallTime,
+    /// The operator knew of maintenance mode, in which a leader can write without renewing its lease.
+    pub knew_of_pause: bool,
+}
+
+impl Succession {
+    /// Whether this group replaces `other`: because an operator has chosen it, or else because it is the later one.
+    pub fn supersedes(&self, other: &Self) -> bool {
+        let order = |it: &Self| (it.at, it.founders.last().map(|it| it.last_entry), it.group);
+        match (self.overruled.get(&other.group), other.overruled.get(&self.group)) {
+            (None, None) => self.first == other.first && order(self) > order(other),
+            (own, theirs) => own > theirs,
+        }
+    }
+}
+
+/// What a node says about its own group in each greeting. Version 0.3.0 says nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Standing {
+    /// `None` if the node has applied no state.
+    pub group: Option<Succession>,
+    /// Those of its state. Without a state, those that the machine remembers.
+    pub members: Addresses,
+    pub last_renewal: Option<WallTime>,
+    /// See [`Reaction::Reject`].
+    pub rejects: Option<ClusterId>,
+    /// See [`Reaction::Stop`].
+    pub is_stopped: bool,
+}
+
+/// The contents of a greeting, or of its answer.
+#[derive(Clone, Debug, Default)]
+pub struct Greeting {
+    pub member: MemberName,
+    /// The newest group of the cluster that the other node knows.
+    pub newest: Option<Succession>,
+    pub standing: Standing,
+}
+
+/// Another group of this cluster with writes that this group lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rival {
+    pub group: Succession,
+    /// One of its members.
+    pub member: MemberName,
+    /// `None` if it is not known.
+    pub last_renewal: Option<WallTime>,
+    /// It has removed or replaced the machine on which this group was founded, so there is no choice.
+    pub has_dismissed_us: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reaction {
+    /// The node ends, and a new one joins this group.
+    Join(Succession),
+    /// The node founds a group for other data, as `howdah adopt` has requested at this time, because its log is newer
+    /// than the one that was used.
+    AdoptAgain(WallTime),
+    /// The node stays in its group. With `must_stop`, it tells the nodes of the other group to stop.
+    Reject { group: ClusterId, must_stop: bool },
+    /// The node kills PostgreSQL and takes no further part in its group, until an operator has chosen one of the two.
+    Stop(Rival),
+    /// The other group has stopped, and waits for that choice.
+    Report(Rival),
+}
+
+/// What a node knows of itself, apart from its state.
+#[derive(Clone, Copy, Debug)]
+pub struct Own<'a> {
+    pub member: &'a MemberName,
+    pub last_entry: LastEntry,
+}
+
+impl ClusterState {
+    pub fn succession(&self) -> Succession {
+        let (group, recovery) = (self.cluster_id, self.recovery.as_ref());
+        Succession {
+            first: recovery.map_or(group, |it| it.first),
+            at: recovery.map_or(WallTime(0), |it| it.at),
+            group,
+            founders: recovery.map(|it| it.founders.clone()).unwrap_or_default(),
+            overruled: self.overruled.clone(),
+            awaits_data: self.system_identifier().is_none(),
+        }
+    }
+
+    pub fn addresses(&self) -> Addresses {
+        self.all_members().map(|(name, it)| (name.clone(), it.control_address.clone())).collect()
+    }
+
+    /// Whether another machine has taken the place of the one that was this node of `member`.
+    pub fn has_replaced(&self, member: &MemberName, node: NodeId) -> bool {
+        self.any_member(member).is_some() && self.has_dismissed(member, node)
+    }
+
+    /// Whether this node of `member` was replaced or removed. A recovery retires all nodes, but dismisses none.
+    fn has_dismissed(&self, member: &MemberName, node: NodeId) -> bool {
+        let is_recorded = self.any_member(member).is_some_and(|it| it.node_id == node);
+        self.tombstones.contains(&node) && !is_recorded && safety_rules().dismissed
+    }
+
+    /// What a node with this state does after a greeting; `None` if nothing follows from it.
+    pub fn react(&self, own: Own<'_>, greeting: &Greeting) -> Option<Reaction> {
+        let ours = self.succession();
+        let theirs = greeting.standing.group.as_ref().filter(|it| it.group != ours.group);
+        let successor = greeting.newest.iter().chain(theirs).find(|it| it.supersedes(&ours));
+        if let Some(successor) = successor {
+            return Some(self.meet_successor(own, successor, greeting));
+        }
+        let (theirs, standing) = (theirs?, &greeting.standing);
+        let has_dismissed_us = standing.rejects == Some(ours.group);
+        let rival = Rival { has_dismissed_us, ..rival(theirs, &greeting.member, greeting) };
+        let is_usurper =
+            self.is_usurper(own, greeting) && !ours.overruled.contains_key(&theirs.group);
+        match (has_dismissed_us || is_usurper, ours.awaits_data) {
+            (true, true) => Some(Reaction::Join(theirs.clone())),
+            (true, false) => Some(Reaction::Stop(rival)),
+            (false, _) => standing.is_stopped.then_some(Reaction::Report(rival)),
+        }
+    }
+
+    fn meet_successor(&self, own: Own<'_>, theirs: &Succession, greeting: &Greeting) -> Reaction {
+        let has_outlived = self.has_outlived(own, theirs) && safety_rules().outlived;
+        let is_dismissed =
+            self.has_dismissed_founder(theirs, greeting, has_outlived) && safety_rules().dismissed;
+        let founder = theirs.founders.last();
+        let has_newer_log = founder
+            .is_some_and(|it| it.predecessor == self.cluster_id && it.last_entry < own.last_entry);
+        if is_dismissed || has_outlived && theirs.awaits_data {
+            Reaction::Reject { group: theirs.group, must_stop: has_outlived || theirs.awaits_data }
+        } else if has_outlived {
+            let is_theirs = greeting.standing.group.as_ref() == Some(theirs);
+            let member = founder.filter(|_| !is_theirs).map_or(&greeting.member, |it| &it.member);
+            Reaction::Stop(rival(theirs, member, greeting))
+        } else if theirs.awaits_data && has_newer_log && !self.is_witness(own.member) {
+            Reaction::AdoptAgain(theirs.at)
+        } else {
+            Reaction::Join(theirs.clone())
+        }
+    }
+
+    /// Those since the last group that both have in common.
+    fn other_founders<'a>(&'a self, theirs: &'a Succession) -> impl Iterator<Item = &'a Founder> {
+        let ours = self.recovery.as_ref().map_or(&[][..], |it| &it.founders);
+        theirs.founders.iter().filter(|it| !ours.contains(it))
+    }
+
+    /// Whether this group may have accepted writes after an operator had declared its end. Later recoveries of the other
+    /// side say nothing about this one.
+    fn has_outlived(&self, own: Own<'_>, theirs: &Succession) -> bool {
+        if let Some(chosen_at) = theirs.overruled.get(&self.cluster_id) {
+            return self.last_renewal > Some(*chosen_at + NOTICE);
+        }
+        let first = self.other_founders(theirs).next();
+        let has_no_deadline = self.held().is_some_and(|it| it.paused && it.holder == *own.member);
+        let was_overlooked = first.is_some_and(|it| !it.knew_of_pause);
+        self.last_renewal > Some(first.map_or(theirs.at, |it| it.at))
+            || has_no_deadline && was_overlooked
+    }
+
+    fn has_dismissed_founder(
+        &self,
+        theirs: &Succession,
+        greeting: &Greeting,
+        has_outlived: bool,
+    ) -> bool {
+        if theirs.founders.is_empty() {
+            // That machine has missed the upgrade of all members.
+            let is_outdated = has_outlived && self.feature_level >= crate::level::V0_4_0;
+            return is_outdated || self.membership.removed.contains(&greeting.member);
+        }
+        self.other_founders(theirs).any(|it| self.has_dismissed(&it.member, it.node))
+    }
+
+    /// Whether this member has founded a new cluster in the place of one that still runs, and still counts on it. That
+    /// happens if its machine has lost all files, and was out of reach at its next start.
+    fn is_usurper(&self, own: Own<'_>, Greeting { member, standing, .. }: &Greeting) -> bool {
+        let address = self.any_member(own.member).map(|it| &it.control_address);
+        let is_claimed = address.is_some() && standing.members.get(own.member) == address;
+        let is_unrelated =
+            standing.group.as_ref().is_some_and(|it| it.first != self.succession().first);
+        let runs = standing.last_renewal.is_some_and(|at| Some(at + NOTICE) > self.last_renewal);
+        is_claimed
+            && is_unrelated
+            && runs
+            && !standing.is_stopped
+            && self.any_member(member).is_none()
+    }
+}
+
+fn rival(group: &Succession, member: &MemberName, greeting: &Greeting) -> Rival {
+    let is_theirs = greeting.standing.group.as_ref().is_some_and(|it| it.group == group.group);
+    let last_renewal = greeting.standing.last_renewal.filter(|_| is_theirs);
+    Rival { group: group.clone(), member: member.clone(), last_renewal, has_dismissed_us: false }
+}
+
+/// The members that must answer, and have no group, before a node without a log may found one. Until then, the cluster
+/// that its machine remembers may still exist.
+pub fn awaited_before_founding(
+    remembered: &Addresses,
+    has_answered: impl Fn(&MemberName) -> bool,
+) -> Addresses {
+    let mut awaited = remembered.clone();
+    awaited.retain(|name, _| !has_answered(name) && safety_rules().remembered_members);
+    awaited
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,69 @@
+//! What the failure of the leader will mean after a change of the members, once all of them are healthy.
+
+use super::ClusterReport;
+use crate::MemberName;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Prospect {
+    /// `None` if it is not known who will lead.
+    pub leader: Option<MemberName>,
+    pub takeover: Takeover,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Takeover {
+    /// No other server may lead.
+    NoStandby,
+    /// A standby alone is no majority.
+    TwoMembers,
+    By {
+        standbys: Vec<MemberName>,
+        is_synchronous: bool,
+    },
+}
+
+impl ClusterReport {
+    /// `added` has the name of each new member, and whether it is a witness.
+    pub fn prospect(&self, added: &[(MemberName, bool)], removed: &[String]) -> Prospect {
+        let stays = |name: &MemberName| !removed.contains(&name.0);
+        let new = added.iter().filter(|(name, _)| self.any_member(name.as_str()).is_none());
+        let count = self.all_members().filter(|it| stays(&it.name)).count() + new.clone().count();
+        let may_lead =
+            self.members.iter().filter(|it| stays(&it.name) && !it.has_tag("nofailover"));
+        let new_servers = new.filter(|(_, is_witness)| !is_witness).map(|(name, _)| name);
+        let mut standbys: Vec<_> =
+            may_lead.map(|it| &it.name).chain(new_servers).cloned().collect();
+        let leader = self.leader.clone().filter(stays);
+        standbys.retain(|name| Some(name) != leader.as_ref());
+        let takeover = match standbys.len().saturating_sub(usize::from(leader.is_none())) {
+            0 => Takeover::NoStandby,
+            _ if count < 3 => Takeover::TwoMembers,
+            _ => Takeover::By { standbys, is_synchronous: self.synchrony.is_some() },
+        };
+        Prospect { leader, takeover }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::MemberReport;
+
+    #[test]
+    fn each_step_of_a_growing_cluster_names_the_next_one() {
+        let member = |name: &str| MemberReport { name: name.into(), ..MemberReport::default() };
+        let members = vec![member("n1"), member("n2")];
+        let report = ClusterReport { leader: Some("n1".into()), members, ..Default::default() };
+        let text = |added: &[(MemberName, bool)], removed: &[String]| {
+            report.prospect(added, removed).to_string()
+        };
+        assert!(text(&[], &["n2".into()]).ends_with("`howdah member add NAME=HOST`."));
+        assert!(text(&[], &[]).ends_with("`howdah member add NAME=HOST --witness`."));
+        let three = text(&[("w".into(), true)], &[]);
+        assert!(
+            three
+                .starts_with("If n1 fails now, n2 takes over; the most recent writes may be lost.")
+        );
+        assert!(three.ends_with("`howdah edit-config -s synchronous_mode=quorum`."));
+    }
+}
