@@ -84,6 +84,9 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
             return Ok(code);
         }
         say(global.output, "The cluster is now as the file describes it.")?;
+        if let Ok(reached) = apply.reach().await {
+            say(global.output, &reached.status.prospect(&[], &view.removed_members).to_string())?;
+        }
     }
     output::print(&output::render_one_of_several(global.output, &view, String::new)?)?;
     Ok(DONE)

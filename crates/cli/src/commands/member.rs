@@ -6,7 +6,7 @@ pub(crate) mod list;
 use std::path::PathBuf;
 
 use howdah_core::report::{ClusterReport, MemberState};
-use howdah_rpc::control::{BackupsRequest, MemberRequest, Progress};
+use howdah_rpc::control::{BackupSectionRequest, BackupsRequest, MemberRequest, Progress};
 use serde::Serialize;
 use tonic::Streaming;
 
@@ -103,6 +103,8 @@ pub struct FilesView {
     /// The shell command that installs and starts the member.
     pub install: Option<String>,
     pub warnings: Vec<String>,
+    /// What the failure of the leader will mean when the member has joined.
+    pub outlook: Option<String>,
 }
 
 pub(super) async fn run(global: &Global, command: &MemberCommand) -> Result<u8, Failure> {
@@ -110,11 +112,13 @@ pub(super) async fn run(global: &Global, command: &MemberCommand) -> Result<u8, 
     let mut reached = client::reach(&endpoints).await?;
     let view = match command {
         MemberCommand::Add(args) => add(global, args, &mut reached).await?,
-        MemberCommand::Replace(args) => replace(global, args, &reached.status)?,
+        MemberCommand::Replace(args) => replace(global, args, &mut reached).await?,
         MemberCommand::Remove(args) => return remove(global, args, &endpoints, &reached).await,
         MemberCommand::List => return list::print(global.output, &reached.status),
     };
-    output::print(&output::render(global.output, &view, || for_people(&view))?)?;
+    let outlook =
+        view.outlook.as_ref().map(|it| format!("\nWith {}: {it}\n", view.name)).unwrap_or_default();
+    output::print(&output::render(global.output, &view, || for_people(&view) + &outlook)?)?;
     Ok(DONE)
 }
 
@@ -126,13 +130,20 @@ fn require_majority(status: &ClusterReport) -> Result<(), Failure> {
 }
 
 async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<FilesView, Failure> {
-    let (status, dry_run) = (&reached.status, args.files.dry_run);
+    let (status, dry_run) = (&reached.status.clone(), args.files.dry_run);
     require_majority(status)?;
     if !args.member.contains('=') {
         if !dry_run {
             admit(reached, &args.member).await?;
         }
-        return Ok(FilesView { dry_run, name: args.member.clone(), ..FilesView::default() });
+        let outlook =
+            Some(status.prospect(&[(args.member.as_str().into(), args.witness)], &[]).to_string());
+        return Ok(FilesView {
+            dry_run,
+            name: args.member.clone(),
+            outlook,
+            ..FilesView::default()
+        });
     }
     let member = MemberArg::parse(&status.scope, &args.member, args.witness)?;
     if status.any_member(&member.name).is_some() {
@@ -143,8 +154,27 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
         );
         return Err(Failure::Refused(text));
     }
-    let mut new = NewMember::plan(global, &args.files, status, member)?;
-    // The call fails if that member has no section `backup`.
+    let prospect = status.prospect(&[(member.name.as_str().into(), member.is_witness)], &[]);
+    let mut new = plan(global, &args.files, reached, member).await?;
+    new.view.outlook = Some(prospect.to_string());
+    if !dry_run {
+        admit(reached, &new.view.name).await?;
+    }
+    new.write()
+}
+
+/// The files of `howdah init` lack a section `backup` that was added on the members later.
+async fn plan(
+    global: &Global,
+    args: &FileArgs,
+    reached: &mut Reached,
+    member: MemberArg,
+) -> Result<NewMember, Failure> {
+    let section = reached.client.backup_section(BackupSectionRequest {}).await.ok();
+    let section = section.and_then(|it| serde_json::from_str(&it.into_inner().json).ok());
+    let section = section.filter(serde_json::Value::is_object);
+    let mut new = NewMember::plan(global, args, &reached.status, member, section)?;
+    // The call fails if that member has no backups.
     if new.lacks_backup()
         && reached.client.backups(BackupsRequest { tasks_only: true }).await.is_ok()
     {
@@ -152,10 +182,7 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
                     archiving; copy that section from a running member before you install it";
         new.view.warnings.push(text.to_owned());
     }
-    if !dry_run {
-        admit(reached, &new.view.name).await?;
-    }
-    new.write()
+    Ok(new)
 }
 
 pub(super) async fn admit(reached: &mut Reached, name: &str) -> Result<(), Failure> {
@@ -173,11 +200,12 @@ async fn finish(mut stream: Streaming<Progress>) -> Result<(), Failure> {
     Err(Failure::Error("lost the connection to the member; see `howdah member list`".to_owned()))
 }
 
-fn replace(
+async fn replace(
     global: &Global,
     args: &ReplaceArgs,
-    status: &ClusterReport,
+    reached: &mut Reached,
 ) -> Result<FilesView, Failure> {
+    let status = &reached.status;
     let name = args.member.split('=').next().unwrap_or_default();
     let old = status.any_member(name).ok_or_else(|| unknown_member(name))?;
     require_majority(status)?;
@@ -190,7 +218,7 @@ fn replace(
     let same_host = || format!("{name}={}", files::host_of(&old.control_address));
     let text = if args.member.contains('=') { args.member.clone() } else { same_host() };
     let member = MemberArg::parse(&status.scope, &text, old.is_witness())?;
-    NewMember::plan(global, &args.files, status, member)?.write()
+    plan(global, &args.files, reached, member).await?.write()
 }
 
 fn for_people(view: &FilesView) -> String {
@@ -222,6 +250,10 @@ async fn remove(
         return Err(unknown_member(name));
     }
     show_cluster(global.output, reached)?;
+    say(
+        global.output,
+        &format!("Without {}: {}", args.members.join(", "), status.prospect(&[], &args.members)),
+    )?;
     if !args.dry_run {
         let question = format!(
             "PostgreSQL stops on a removed member, and its data stays on its disk. Are you sure you want to remove {}?",

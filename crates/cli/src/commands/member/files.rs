@@ -50,12 +50,13 @@ fn refused(text: String) -> Failure {
 }
 
 impl NewMember {
-    /// Checks everything that can be checked here, and writes nothing.
+    /// Checks everything that can be checked here, and writes nothing. `backup` is the section of a running member.
     pub fn plan(
         global: &Global,
         args: &FileArgs,
         status: &ClusterReport,
         member: MemberArg,
+        backup: Option<Value>,
     ) -> Result<Self, Failure> {
         let dir = cluster_dir(global, args, &status.scope)?;
         let like = template(args, status, &dir, &member)?;
@@ -67,6 +68,10 @@ impl NewMember {
                 status.scope
             );
             return Err(refused(text));
+        }
+        let copied = backup.filter(|_| document["backup"].is_null() && !member.is_witness);
+        if let Some(section) = &copied {
+            document["backup"] = section.clone();
         }
         adapt(&mut document, &member, status, args.zone.as_deref());
         let address = document["raft"]["self_addr"].as_str().unwrap_or_default();
@@ -84,6 +89,12 @@ impl NewMember {
         let text = format!("{HEAD}{yaml}");
         let mut warnings =
             init::check_files(std::slice::from_ref(&member), std::slice::from_ref(&text))?;
+        let keys = copied.iter().filter_map(Value::as_object).flatten();
+        warnings.extend(keys.filter(|(key, _)| key.ends_with("_file")).map(|(key, file)| {
+            format!(
+                "backup.{key} names {file}; copy this file from a running member to the new one"
+            )
+        }));
         if member.is_witness && document["tls"]["cert"].is_string() {
             warnings.push(init::renewal_by_hand(&dir, &member.name));
         }
@@ -96,6 +107,7 @@ impl NewMember {
             like: Some(like),
             install: Some(install::command(&dir, &member.name, &member.host, &dirs)),
             warnings,
+            outlook: None,
         };
         Ok(Self { member, scope: status.scope.clone(), dir, document, text, view })
     }
