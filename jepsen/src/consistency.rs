@@ -30,7 +30,7 @@ const OUTDATED_LOG: &[Nemesis] = &[Nemesis::LogOlder, Nemesis::SnapshotRestored]
 
 const REMOVALS: &[Nemesis] = &[Nemesis::Removed, Nemesis::RemovalInterrupted];
 
-const EXPECTED_ERRORS: [ExpectedError; 10] = [
+const EXPECTED_ERRORS: [ExpectedError; 11] = [
     // The leader did not renew its lease in time, for example because it was cut off.
     ExpectedError { text: "the lease has expired: the guard killed PostgreSQL", after: &[] },
     // openraft reports these errors when it is stopped, for example because the guard was killed.
@@ -48,6 +48,7 @@ const EXPECTED_ERRORS: [ExpectedError; 10] = [
     // A member that lacks entries which it had acknowledged is removed from the group.
     ExpectedError { text: "a node lacks entries that it had acknowledged", after: OUTDATED_LOG },
     ExpectedError { text: "reports that this node was removed from cluster", after: REMOVALS },
+    ExpectedError { text: "this side stops", after: &[Nemesis::StrayRecovered] },
 ];
 
 /// A checksum of all rows.

@@ -359,7 +359,11 @@ fn kinds([net, volumes, disks]: [bool; 3], plan: &Plan) -> (Vec<Nemesis>, Vec<St
     // In strict mode, two servers accept writes only while both run.
     let applies = |one: &Nemesis| match one {
         Nemesis::WitnessKilled => plan.witness,
-        other => plan.members > 2 || !other.removes_member() && *other != Nemesis::NewLeaderFails,
+        other => {
+            plan.members > 2
+                || !other.removes_member()
+                    && !matches!(other, Nemesis::NewLeaderFails | Nemesis::AdoptedAlone)
+        }
     };
     for one in Nemesis::all().into_iter().filter(applies) {
         match one.missing_requirement(net, volumes, disks) {

@@ -94,3 +94,105 @@ async fn two_servers_and_a_witness_fail_over_and_are_recovered() -> Result<()> {
     ensure!(cluster.settle().await? == survivor, "the lost leader leads again");
     check_writes(&cluster, &writer.finish().await).await
 }
+
+/// The rows that the member has in the table `t`.
+fn rows(cluster: &Cluster, index: usize) -> Result<String> {
+    cluster.members[index].psql("SELECT string_agg(id::text, ',' ORDER BY id) FROM t")
+}
+
+/// Waits until `howdah doctor` on this member prints the text, and returns its output.
+async fn wait_for_finding(cluster: &Cluster, index: usize, text: &str) -> Result<String> {
+    wait_for(text, || async {
+        let mut doctor = cluster.command();
+        doctor.args(["--endpoint", &cluster.members[index].control(), "doctor"]);
+        let printed = String::from_utf8(doctor.output()?.stdout)?;
+        ensure!(printed.contains(text), "{printed}");
+        Ok(printed)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn mistakes_of_an_operator_cost_no_commit() -> Result<()> {
+    let mut cluster = Cluster::healthy("mistakes", Options::synchronous("quorum", false)).await?;
+    cluster.wait_for_voters().await?;
+    lose_raft_directory_and_tablespace(&mut cluster).await?;
+    choose_one_of_two_sides(&mut cluster).await?;
+    follow_the_hints_for_two_members(&mut cluster).await
+}
+
+/// The member's file names no partner, like that of a cluster's first member.
+async fn lose_raft_directory_and_tablespace(cluster: &mut Cluster) -> Result<()> {
+    let standby = (cluster.leader().await? + 1) % 3;
+    let member = &mut cluster.members[standby];
+    let link = member.data.join("pg_tblspc/99999");
+    member.kill_processes();
+    member.configure(&[], &cluster.options)?;
+    std::fs::remove_dir_all(&member.raft)?;
+    std::os::unix::fs::symlink("/nonexistent/disk", &link)?;
+    cluster.start(standby)?;
+    cluster.wait_for_problem(standby, "the tablespace in /nonexistent/disk").await?;
+    ensure!(cluster.members[standby].postmaster().is_err(), "PostgreSQL runs");
+    std::fs::remove_file(link)?;
+    cluster.wait_for_voters().await?;
+    cluster.settle().await.map(drop)
+}
+
+async fn choose_one_of_two_sides(cluster: &mut Cluster) -> Result<()> {
+    (0..2).for_each(|index| cluster.members[index].kill_processes());
+    wait_for("the recovery", || async { cluster.howdah(&["recover", "--yes", "--lost", "n1,n2"]) })
+        .await?;
+    cluster.members[2].psql("INSERT INTO t VALUES (3)")?;
+    cluster.members[2].kill_processes();
+    (0..2).try_for_each(|index| cluster.start(index))?;
+    cluster.members[cluster.leader().await?].psql("INSERT INTO t VALUES (1)")?;
+    cluster.start(2)?;
+    for index in 0..2 {
+        wait_for_finding(cluster, index, &format!("`howdah recover --keep n{}`", index + 1))
+            .await?;
+    }
+    wait_for("each side has its row, and only one is writable", || async {
+        ensure!(rows(cluster, 0)? == "1" && rows(cluster, 2)? == "3");
+        for member in &cluster.members[..2] {
+            ensure!(member.psql("SELECT pg_is_in_recovery()")? == "t");
+        }
+        Ok(())
+    })
+    .await?;
+    is_refused(cluster, &["recover", "--dry-run"], "two sides")?;
+    wait_for("the choice", || async { cluster.howdah(&["recover", "--yes", "--keep", "n1"]) })
+        .await?;
+    cluster.wait_for_voters().await?;
+    cluster.settle().await?;
+    wait_for("all members have the row of the chosen side", || async {
+        for index in 0..3 {
+            ensure!(rows(cluster, index)? == "1");
+        }
+        Ok(())
+    })
+    .await
+}
+
+async fn follow_the_hints_for_two_members(cluster: &mut Cluster) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let (standby, removed) = ((leader + 1) % 3, cluster.members[(leader + 2) % 3].name.clone());
+    let printed = wait_for("the removal", || async {
+        cluster.howdah(&["member", "remove", &removed, "--yes"])
+    })
+    .await?;
+    ensure!(printed.contains("takes over only after `howdah recover`"), "{printed}");
+    let printed = cluster.howdah(&["member", "add", "w", "--witness", "--dry-run"])?;
+    ensure!(printed.contains("takes over; no acknowledged write is lost"), "{printed}");
+    wait_for_finding(
+        cluster,
+        leader,
+        &format!("{} is the only voter", cluster.members[leader].name),
+    )
+    .await?;
+    [standby, leader].into_iter().for_each(|index| cluster.members[index].kill_processes());
+    cluster.start(leader)?;
+    wait_for_finding(cluster, leader, "howdah failover").await?;
+    cluster.howdah(&["failover", "--yes"])?;
+    ensure!(rows(cluster, leader)? == "1");
+    Ok(())
+}

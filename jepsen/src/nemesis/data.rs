@@ -106,6 +106,7 @@ pub(super) fn erase(member: &Member, what: Wipe) -> Result<()> {
     if what == Wipe::Everything {
         remove(&member.data)?;
         remove(&member.data.with_extension("howdah"))?;
+        remove(&member.data.with_extension("members"))?;
     }
     Ok(())
 }

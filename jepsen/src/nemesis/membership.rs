@@ -40,7 +40,7 @@ pub(super) async fn change(
 }
 
 /// Repeats a command until it succeeds, as an operator would.
-async fn howdah(cluster: &Cluster, args: &[&str]) -> Result<()> {
+pub(super) async fn howdah(cluster: &Cluster, args: &[&str]) -> Result<()> {
     wait_up_to(&args.join(" "), RECOVERY_LIMIT, || run(cluster, args)).await
 }
 
@@ -49,7 +49,7 @@ async fn run(cluster: &Cluster, args: &[&str]) -> Result<()> {
     tokio::task::spawn_blocking(move || printed(&mut command)).await?.map(drop)
 }
 
-async fn remove(
+pub(super) async fn remove(
     fault: Nemesis,
     cluster: &mut Cluster,
     index: usize,

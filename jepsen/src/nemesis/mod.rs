@@ -5,6 +5,7 @@ mod administrator;
 mod cut;
 mod data;
 mod membership;
+mod mistakes;
 mod operator_actions;
 mod phase;
 mod second_fault;
@@ -148,6 +149,12 @@ pub enum Nemesis {
     AgentsRestarted,
     /// The witness's machine crashes.
     WitnessKilled,
+    /// The member is removed while it is down. An operator recovers it out of reach, and connects it again.
+    StrayRecovered,
+    /// An operator runs `howdah adopt` on this member alone, while it cannot reach the others.
+    AdoptedAlone,
+    /// The machine restarts without the disk of a tablespace.
+    TablespaceMissing,
 }
 
 /// The member that a fault affects.
@@ -176,8 +183,8 @@ pub struct Environment<'a> {
     pub has_consumer: bool,
 }
 
-impl Environment<'_> {
-    fn network(&self) -> Result<&Net> {
+impl<'a> Environment<'a> {
+    fn network(&self) -> Result<&'a Net> {
         self.net.context("the members have no network namespaces")
     }
 
@@ -305,7 +312,9 @@ impl Nemesis {
             Self::FsyncSlow | Self::FsyncFails | Self::WritesTorn if !disks => {
                 Some("library that replaces fsync; run `cargo build -p howdah-test-shim`")
             }
-            _ if self.is_network_fault() && !net => Some("network namespaces, which need root"),
+            _ if (self.is_network_fault() || self.isolates_for_command()) && !net => {
+                Some("network namespaces, which need root")
+            }
             Self::DiskFull
             | Self::LogFull
             | Self::DiskHung
@@ -341,9 +350,19 @@ impl Nemesis {
         matches!(self, Self::PromotedByHand | Self::AgentAndGuardStopped)
     }
 
+    fn isolates_for_command(self) -> bool {
+        matches!(self, Self::StrayRecovered | Self::AdoptedAlone)
+    }
+
     /// Whether a member is missing from the cluster for a while.
     pub fn removes_member(self) -> bool {
-        matches!(self, Self::Removed | Self::RemovedWhileDown | Self::RemovalInterrupted)
+        matches!(
+            self,
+            Self::Removed
+                | Self::RemovedWhileDown
+                | Self::RemovalInterrupted
+                | Self::StrayRecovered
+        )
     }
 
     /// Whether this fault destroys data or requests a copy.
@@ -357,6 +376,7 @@ impl Nemesis {
                     | Self::Reinit
                     | Self::CopyInterrupted
                     | Self::PromotedByHand
+                    | Self::AdoptedAlone
             )
     }
 
@@ -420,6 +440,11 @@ impl Nemesis {
                 phase::interrupt_switchover(environment.cluster, index, rng).await
             }
             Self::CopyInterrupted => phase::interrupt_copy(environment.cluster, index, rng).await,
+            Self::StrayRecovered => mistakes::recover_stray(environment, index.max(1), rng).await,
+            Self::AdoptedAlone => mistakes::adopt_alone(environment, index, length).await,
+            Self::TablespaceMissing => {
+                mistakes::lose_tablespace(environment.cluster, index, length).await
+            }
             Self::RunnerKilled => backups::kill_runner(environment.cluster, index, length).await,
             Self::StoreKilled => backups::kill_store(environment.cluster, length).await,
             Self::Removed
