@@ -108,7 +108,7 @@ pub enum Reaction {
     AdoptAgain(WallTime),
     /// The node stays in its group. With `must_stop`, it tells the nodes of the other group to stop.
     Reject { group: ClusterId, must_stop: bool },
-    /// The node kills PostgreSQL and takes no further part in its group, until an operator has chosen one of the two.
+    /// The member stops serving clients and takes no further part in its group, until an operator has chosen one of the two.
     Stop(Rival),
     /// The other group has stopped, and waits for that choice.
     Report(Rival),
