@@ -223,6 +223,16 @@ fn none_eligible(verdicts: &[Verdict]) -> Rejection {
     Rejection::NoneEligible(Candidates::Ineligible(members))
 }
 
+/// The candidate for which an operator has allowed the loss of data.
+///
+/// The election after a recovery allows a loss, too, but only of what no survivor has. `howdah failover --allow-data-loss`
+/// ends the conditions of the recovery, so while they apply, no operator has accepted the loss of the survivors' data.
+fn named_with_loss<'a>(state: &ClusterState, election: &'a Election) -> Option<&'a MemberName> {
+    let is_recovering = state.feature_level >= V0_4_0
+        && state.recovery.as_ref().is_some_and(|recovery| !recovery.candidates.is_empty());
+    election.preferred.as_ref().filter(|_| election.allow_data_loss && !is_recovering)
+}
+
 /// The ballot without the objections that an operator overrules by allowing data loss; `None` if it stays as it is.
 fn accepted_by_operator(
     state: &ClusterState,
@@ -230,7 +240,7 @@ fn accepted_by_operator(
     member: &MemberName,
     ballot: &Ballot,
 ) -> Option<Ballot> {
-    let is_named = election.preferred.as_ref() == Some(member);
+    let is_named = named_with_loss(state, election) == Some(member);
     let by_hand = before_promotion_by_hand(state, ballot);
     let before_promotion = by_hand
         .filter(|(_, timeline)| is_named || accepts_timeline(state, election, member, *timeline));
@@ -264,7 +274,7 @@ fn accepts_timeline(
         return has_survived || election.ballots.values().all(|it| by_hand(it).is_some());
     }
     // A candidate that has only followed this timeline has a part of the same WAL.
-    let named = election.preferred.as_ref().and_then(|name| election.ballots.get(name));
+    let named = named_with_loss(state, election).and_then(|name| election.ballots.get(name));
     has_survived || named.is_none_or(|it| it.ineligible.is_none() && by_hand(it) == Some(timeline))
 }
 

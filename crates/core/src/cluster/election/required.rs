@@ -1,6 +1,6 @@
 //! The ballots that an election needs, and the position that its winner must have reached (rule S7).
 
-use super::Tally;
+use super::{Tally, named_with_loss};
 use crate::command::Rejection;
 use crate::ids::Position;
 use crate::level::V0_3_0;
@@ -30,8 +30,7 @@ impl Tally<'_> {
     /// of a recovery.
     fn without_protection(&self) -> Option<LogPosition> {
         let is_named = |verdict: &&Verdict| {
-            self.election.preferred.as_ref() == Some(&verdict.member)
-                && self.election.allow_data_loss
+            named_with_loss(self.state, self.election) == Some(&verdict.member)
                 && self.state.feature_level >= V0_3_0
         };
         let has_survived = |verdict: &&Verdict| {

@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::{
-    CastBallot, CloseElection, Command, OpenElection, Outcome, Rejection, UpsertMember,
+    CastBallot, CloseElection, Command, Failover, OpenElection, Outcome, Rejection, UpsertMember,
 };
 use crate::lineage::TimelineRecord;
 use crate::record::{Bootstrap, LeaderRecord, Member, OpenReason};
@@ -116,7 +116,11 @@ fn ballot(lsn: u64) -> Ballot {
 }
 
 /// The state after the first election of a recovery with n2 and n3.
-fn elected(mut old: ClusterState, ballots: [Ballot; 2]) -> ClusterState {
+fn elected(old: ClusterState, ballots: [Ballot; 2]) -> ClusterState {
+    closed(with_ballots(old, ballots))
+}
+
+fn with_ballots(mut old: ClusterState, ballots: [Ballot; 2]) -> ClusterState {
     old.timelines.recorded.insert(Timeline(1), TimelineRecord { epoch: Epoch(1), parent: None });
     let mut both = plan("n2", &["n1"]);
     both.survivors.push(Survivor { name: "n3".into(), data_id: Some(DataId(8)), has_log: false });
@@ -136,8 +140,13 @@ fn elected(mut old: ClusterState, ballots: [Ballot; 2]) -> ClusterState {
     for (name, ballot) in ["n2", "n3"].into_iter().zip(ballots) {
         state.apply(12, CastBallot { epoch, member: name.into(), ballot, at }.into());
     }
+    state
+}
+
+fn closed(mut state: ClusterState) -> ClusterState {
+    let (epoch, at) = (state.epoch().next(), WallTime(0));
     let close = CloseElection { epoch, waited_ms: 0, missing: Vec::new(), expected: None, at };
-    assert_eq!(state.apply(13, close.into()), Outcome::Applied);
+    assert_eq!(state.apply(14, close.into()), Outcome::Applied);
     state
 }
 
@@ -159,6 +168,23 @@ fn a_survivor_on_a_timeline_that_its_log_lacks_wins_without_an_operator() {
     let new = ClusterState { feature_level: V0_4_0, ..cluster() };
     assert_eq!(leader(&elected(new.clone(), [ballot(5000), later])), "n3");
     assert_eq!(leader(&elected(new, [ballot(5000), by_hand])), "n2");
+}
+
+#[test]
+fn a_survivor_with_other_data_wins_only_if_an_operator_allows_this_loss() {
+    let unknown = Ballot { unknown_origin: true, ..ballot(900) };
+    let written_outside =
+        Ballot { ineligible: Some(Ineligible::UnknownTimeline(Timeline(1))), ..unknown.clone() };
+    for (other_data, allow_data_loss, expected) in
+        [(unknown.clone(), false, "n2"), (written_outside, false, "n2"), (unknown, true, "n3")]
+    {
+        let old = ClusterState { feature_level: V0_4_0, ..cluster() };
+        let mut state = with_ballots(old, [ballot(600), other_data]);
+        let (epoch, candidate, at) = (state.epoch(), Some("n3".into()), WallTime(0));
+        let request = Failover { epoch, candidate, allow_data_loss, holder_is_stopped: false, at };
+        assert_eq!(state.apply(13, request.into()), Outcome::Applied);
+        assert_eq!(leader(&closed(state)), expected);
+    }
 }
 
 #[test]
