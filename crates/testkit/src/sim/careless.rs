@@ -96,16 +96,27 @@ impl Sim {
             true => state.for_other_data(&group),
             false => state.recovered(&plan, &group),
         };
-        let is_recorded =
-            self.state.any_member(&group.member).is_some_and(|it| it.node_id == group.node);
         let founded = Founded {
-            was_dismissed: !is_recorded && self.state.cluster_id == state.succession().first,
+            was_dismissed: !is_recorded(&self.state, &group)
+                && self.state.cluster_id == state.succession().first,
             ended_by: self.now + self.state.settings.ttl() * 3,
             in_reach_at: self.now + self.steps(0, 600),
         };
         self.note_situation(&group.member, "an operator founds a group on a stray copy of it");
         let stray = Stray { state: Arc::new(state), data_id, group, founded: Some(founded) };
         self.careless.iter_mut().for_each(|it| it.strays.push(stray.clone()));
+    }
+
+    /// A recovery continues from the survivors' state. If the lost members have dismissed a machine after that, the
+    /// operator gives up this entry of the log together with their commits, and no member can know of it.
+    pub(super) fn forget_later_dismissals(&mut self, kept: &ClusterState) {
+        for Stray { group, founded, .. } in
+            self.careless.iter_mut().flat_map(|careless| &mut careless.strays)
+        {
+            if let Some(founded) = founded {
+                founded.was_dismissed &= !is_recorded(kept, group);
+            }
+        }
     }
 
     /// The machine keeps its data. If too few logs remained, the operator would need `recover`; see `split`.
@@ -219,6 +230,11 @@ impl Sim {
             ));
         }
     }
+}
+
+/// Whether the founder of this group is still the machine of its member.
+fn is_recorded(state: &ClusterState, group: &NewGroup) -> bool {
+    state.any_member(&group.member).is_some_and(|member| member.node_id == group.node)
 }
 
 /// The stray group has been renewing its lease until now.

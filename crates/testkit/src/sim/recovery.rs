@@ -209,6 +209,7 @@ impl Sim {
         if !split.without_log.is_empty() {
             self.note_situation(founder, "it recovers with a survivor that has no log");
         }
+        self.forget_later_dismissals(&split.state);
         self.keep_only_announced(split.durable.clone(), &loss, &plan);
         self.state = Arc::new(split.state.recovered(&plan, &group));
         self.states.push_back(self.state.clone());
