@@ -1,7 +1,9 @@
 //! Which members are known to have all acknowledged commits, so that an election can rely on their ballots.
 
-use crate::ids::MemberName;
-use crate::level::V0_3_0;
+use crate::ids::{MemberName, Position};
+use crate::level::{V0_3_0, V0_4_0};
+use crate::lineage::LogPosition;
+use crate::record::Change;
 use crate::safety_rules::safety_rules;
 use crate::state::{ClusterState, SyncRecord};
 use crate::sync::choose::Mode;
@@ -36,14 +38,36 @@ impl ClusterState {
     /// Leaders from before an accepted loss are omitted.
     pub fn last_leaders(&self) -> Vec<MemberName> {
         let mut leaders = Vec::new();
-        for change in self.changes.iter().rev() {
+        for change in self.since_last_writer() {
             if !leaders.contains(&change.to) {
                 leaders.push(change.to.clone());
             }
-            if change.timeline.is_some() || change.allow_data_loss {
-                break;
-            }
         }
         leaders
+    }
+
+    /// The WAL that one of the last leaders is known to have had: that with which it won, and the start of its timeline.
+    /// A member with this name and less WAL has other data, for example on a machine that had been replaced.
+    pub(crate) fn held_by_last_leader(&self, leader: &MemberName) -> Option<LogPosition> {
+        let held = |change: &Change| {
+            let won_with = change
+                .verdicts
+                .iter()
+                .find(|verdict| verdict.chosen)
+                .and_then(|verdict| verdict.reach);
+            let start = change.timeline.map(|(timeline, lsn)| Position { timeline, lsn });
+            start.and_then(|start| self.timelines.reach(start, &[])).or(won_with)
+        };
+        let changes = self.since_last_writer().filter(|change| change.to == *leader);
+        changes.filter_map(held).max().filter(|_| self.feature_level >= V0_4_0)
+    }
+
+    /// The changes of leader, newest first, back to the last one that began a timeline or accepted a loss.
+    fn since_last_writer(&self) -> impl Iterator<Item = &Change> {
+        let last = self
+            .changes
+            .iter()
+            .rposition(|change| change.timeline.is_some() || change.allow_data_loss);
+        self.changes.iter().skip(last.unwrap_or(0)).rev()
     }
 }

@@ -53,6 +53,7 @@ impl Tally<'_> {
         let leaders = self.state.last_leaders();
         let complete = self.verdicts.iter().filter(|verdict| {
             leaders.contains(&verdict.member)
+                && verdict.reach >= self.state.held_by_last_leader(&verdict.member)
                 && !self.election.ballots[&verdict.member].unknown_origin
         });
         let required = complete.filter_map(|verdict| verdict.reach).max();
