@@ -40,6 +40,18 @@ fn a_candidate_needs_a_majority_and_the_ballots_of_the_synchronous_standbys() {
 }
 
 #[test]
+fn a_forced_failover_announces_the_loss_of_writes_after_a_promotion_by_hand() {
+    let mut it = Situation::healthy();
+    let loss = |it: &Situation| {
+        let checks = it.view().failover_checks(None, true);
+        checks.iter().map(|check| check.found.to_string()).collect::<String>()
+    };
+    assert!(!loss(&it).contains("outside Howdah"), "{}", loss(&it));
+    it.status("n3", |status| status.position.timeline.0 += 1);
+    assert!(loss(&it).contains("written on n3 after a promotion outside Howdah"), "{}", loss(&it));
+}
+
+#[test]
 fn lag_is_unknown_without_a_recent_status_of_both_members() {
     for (silent, expected) in [("", [true, true]), ("n3", [true, false]), ("n1", [false, false])] {
         let mut it = Situation::healthy();

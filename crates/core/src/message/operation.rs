@@ -426,11 +426,22 @@ impl Display for PossibleLoss {
             Self::AcknowledgedCommits => f.write_str(
                 "acknowledged commits, because the election may close without the synchronous standbys",
             ),
-            Self::Known { candidate, bytes } => write!(
-                f,
-                "{bytes} bytes of WAL that {candidate} lacks, and WAL written after the last lease renewal, including \
-                 acknowledged commits"
-            ),
+            Self::Known { candidate, bytes, promoted } => {
+                write!(
+                    f,
+                    "{bytes} bytes of WAL that {candidate} lacks, and WAL written after the last lease renewal, \
+                     including acknowledged commits"
+                )?;
+                if promoted.is_empty() {
+                    return Ok(());
+                }
+                write!(
+                    f,
+                    "; if {candidate} wins, because it has more of the cluster's WAL, also all that was written on {} \
+                     after a promotion outside Howdah",
+                    list(promoted)
+                )
+            }
             Self::NothingWithLeader => f.write_str(
                 "none, because no standby is synchronous, and the election waits for the leader's ballot",
             ),

@@ -73,8 +73,8 @@ pub enum PossibleLoss {
     /// Asynchronous replication, and the operator allows any loss.
     AllMissingWal,
     /// The operator allows a loss, and `candidate` has the most WAL of the reachable candidates. It lacks this much of
-    /// the WAL that is known to exist.
-    Known { candidate: MemberName, bytes: u64 },
+    /// the WAL that is known to exist. The members in `promoted` are on another timeline, which was begun outside Howdah.
+    Known { candidate: MemberName, bytes: u64, promoted: Vec<MemberName> },
     /// No standby is synchronous, so the election waits for the leader's ballot.
     NothingWithLeader,
     /// Asynchronous replication.

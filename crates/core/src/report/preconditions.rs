@@ -293,8 +293,16 @@ impl ClusterView<'_> {
         })?;
         let of_members = state.members.keys().filter_map(shared).map(|position| position.lsn);
         let written = of_members.chain(state.leader.as_ref().map(|record| record.wal_lsn)).max()?;
+        let timeline_of =
+            |name: &MemberName| self.recent_status(name).map(|status| status.position.timeline);
+        let is_promoted = |name: &&MemberName| {
+            timeline_of(name)
+                .is_some_and(|timeline| timeline.0 > 0 && !state.may_have_granted(timeline))
+                && timeline_of(name) != timeline_of(candidate)
+        };
+        let promoted = state.members.keys().filter(is_promoted).cloned().collect();
         let (candidate, bytes) = (candidate.clone(), written.bytes_since(reached.lsn));
-        Some(PossibleLoss::Known { candidate, bytes })
+        Some(PossibleLoss::Known { candidate, bytes, promoted })
     }
 }
 
