@@ -18,7 +18,7 @@ use howdah_config::Config;
 use howdah_core::Problem;
 use howdah_core::problem::Validity;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::{Authorities, ProblemKind};
+use howdah_core::report::{Authorities, Detector};
 use howdah_node::NodeHandle;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::tls_store::{Loaded, TlsStoreError};
@@ -79,7 +79,7 @@ pub async fn run(
             }
             Err(why) => Some(Problem::CertificatesNotLoaded(Diagnostic(why))),
         };
-        keeper.node.problems.set(ProblemKind::Certificates, problem);
+        keeper.node.problems.set(Detector::Certificates, problem);
         tokio::time::sleep_until(howdah_node::clock::next_tick(CHECK_INTERVAL)).await;
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::command::{SetSecrets, UpsertMember, UpsertWitness};
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_core::{ClusterId, ClusterState, Command, Member, Problem, Rejection, Tags};
 use howdah_node::{NodeHandle, NotApplied, Proposer, clock, secrets};
 use howdah_postgres::local::LocalPostgres;
@@ -31,7 +31,7 @@ pub async fn run(node: Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
             Err(NotApplied::Rejected(why @ Rejection::OtherKind(_))) => Some(why.clone()),
             _ => None,
         };
-        node.problems.set(ProblemKind::Record, rejection.map(Problem::RecordRejected));
+        node.problems.set(Detector::Record, rejection.map(Problem::RecordRejected));
         if let Err(why) = result {
             tracing::debug!(%why, "cannot update the member record yet");
             tokio::time::sleep(RETRY_PAUSE).await;

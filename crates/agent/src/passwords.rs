@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_postgres::local::RequestError;
 
 use crate::context::Context;
@@ -50,7 +50,7 @@ async fn update(context: &Context) -> Result<(), RequestError> {
     let held = state.held().filter(|record| record.holder == context.node.me);
     let Some(record) = held.filter(|_| own.is_primary()) else {
         // Only the leader reports problems with the role for monitoring.
-        context.node.problems.set(ProblemKind::Monitoring, None);
+        context.node.problems.set(Detector::Monitoring, None);
         return Ok(());
     };
     postgres.set_roles(&state, record.epoch).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use howdah_core::Problem;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::{AgentFacts, ProblemKind};
+use howdah_core::report::{AgentFacts, Detector};
 use howdah_node::{NodeHandle, clock};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ pub(crate) async fn watch(node: Arc<NodeHandle>) {
         let running = std::fs::read_link("/proc/self/exe").unwrap_or_default();
         let replaced = running.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
         let has_successor = replaced.is_some_and(|path| std::path::Path::new(path).exists());
-        node.problems.set(ProblemKind::NewHowdah, has_successor.then_some(Problem::NewHowdah));
+        node.problems.set(Detector::NewHowdah, has_successor.then_some(Problem::NewHowdah));
         tokio::time::sleep_until(howdah_node::clock::next_tick(CHECK_INTERVAL)).await;
     }
 }

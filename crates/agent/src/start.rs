@@ -8,7 +8,7 @@ use howdah_backup::worker::LocalBackups;
 use howdah_config::Config;
 use howdah_consensus::{Node, OpenError, Options};
 use howdah_core::Timings;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_core::text::plain;
 use howdah_guard::client::GuardClient;
 use howdah_guard::wire::Event;
@@ -280,7 +280,7 @@ async fn open_node(
     let log = open_log(&config, config.timings(), &access).await.map_err(StartError::Store)?;
     let (local_commands, commands) = LocalCommands::channel();
     let node = Arc::new(NodeHandle::new(config, access, log, local_commands));
-    node.problems.set(ProblemKind::Password, node.config.weak_password());
+    node.problems.set(Detector::Password, node.config.weak_password());
     Ok((node, commands))
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use howdah_core::command::Withdraw;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_core::support::SupportReport;
 use howdah_core::{ClusterState, Epoch, MemberName, NodeId, Problem, WallTime};
 use howdah_guard::client::GuardClient;
@@ -127,8 +127,7 @@ async fn configure((node, guard, reports): (Arc<NodeHandle>, GuardClient, Report
             }
         }
         let silent = if leads && is_wanted { not_answering(&node, &reports) } else { Vec::new() };
-        node.problems
-            .set(ProblemKind::Support, problem.or(overdue(&node, &mut unanswered, silent)));
+        node.problems.set(Detector::Support, problem.or(overdue(&node, &mut unanswered, silent)));
         let inputs = |it: &ClusterState| {
             (it.epoch(), it.settings_history.version(), it.secrets.as_ref().map(|it| it.version))
         };

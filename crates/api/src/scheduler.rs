@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use howdah_core::command::Unschedule;
 use howdah_core::operation::{Operation, OperationError, Success};
-use howdah_core::report::{ClusterView, ProblemKind, ProblemStore as _, uncopied_slots};
+use howdah_core::report::{ClusterView, Detector, ProblemStore as _, uncopied_slots};
 use howdah_core::schedule::{MAX_DELAY_MS, Plan, Scheduled};
 use howdah_core::{MemberName, Problem, level};
 use howdah_node::{NodeHandle, Proposer, clock};
@@ -89,7 +89,7 @@ fn scheduled_caller(node: &NodeHandle) -> Caller {
 }
 
 async fn carry_out(node: &Arc<NodeHandle>, entries: Vec<Scheduled>) {
-    node.problems.set(ProblemKind::Schedule, None);
+    node.problems.set(Detector::Schedule, None);
     let is_late = entries.iter().any(|it| clock::wall().0.saturating_sub(it.at.0) > MAX_DELAY_MS);
     let obstacle = is_late
         .then_some(OperationError::TimeHasPassed)
@@ -129,10 +129,10 @@ async fn perform(
     let ending = runner::ending(runner::start(node, &scheduled_caller(node), request)).await;
     let Err(cause) = ending.result else { return true };
     if !matches!(cause, OperationError::RestartCondition(_))
-        && !node.problems.has(ProblemKind::Schedule)
+        && !node.problems.has(Detector::Schedule)
     {
         let problem = operation.map(|operation| Problem::ScheduleFailed { operation, cause });
-        node.problems.set(ProblemKind::Schedule, problem);
+        node.problems.set(Detector::Schedule, problem);
     }
     false
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use howdah_consensus::Apart;
 use howdah_core::problem::Side;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_core::succession::Succession;
 use howdah_core::{MemberName, Problem, WallTime};
 
@@ -19,8 +19,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub async fn report_problems(node: Arc<NodeHandle>) {
     loop {
         tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
-        node.problems.set(ProblemKind::Group, node.log.apart().map(|it| of_group(&node, it)));
-        node.problems.set(ProblemKind::Handshake, of_handshakes(&node));
+        node.problems.set(Detector::Group, node.log.apart().map(|it| of_group(&node, it)));
+        node.problems.set(Detector::Handshake, of_handshakes(&node));
     }
 }
 

@@ -9,7 +9,7 @@ use howdah_core::event::EventDetail;
 use howdah_core::incident::Incident;
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::ClusterView;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_core::{BootInstant, ClusterState, Command, Problem, WallTime, level};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -58,7 +58,7 @@ impl NodeHandle {
         let (script, cause) = (script.to_owned(), result.err().map(Diagnostic));
         let problem =
             cause.clone().map(|cause| Problem::ScriptFailed { script: script.clone(), cause });
-        self.problems.set(ProblemKind::Script(script.clone()), problem);
+        self.problems.set(Detector::Script(script.clone()), problem);
         if let Some(cause) = cause {
             self.record_incident(Incident::ScriptFailed { script, cause }, clock::wall());
         }

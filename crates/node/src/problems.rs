@@ -8,40 +8,40 @@ use std::collections::BTreeMap;
 use howdah_consensus::ProposeError;
 use howdah_core::Problem;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::{ProblemKind, ProblemStore};
+use howdah_core::report::{Detector, ProblemStore};
 use howdah_core::text::plain;
 use parking_lot::Mutex;
 
 #[derive(Debug, Default)]
 pub struct Problems {
-    known: Mutex<BTreeMap<ProblemKind, Problem>>,
+    known: Mutex<BTreeMap<Detector, Problem>>,
     /// The name of the last command that the replicated log has refused.
     refused: Mutex<Option<&'static str>>,
 }
 
 impl ProblemStore for Problems {
-    fn set(&self, kind: ProblemKind, problem: Option<Problem>) {
-        Self::set(self, kind, problem);
+    fn set(&self, detector: Detector, problem: Option<Problem>) {
+        Self::set(self, detector, problem);
     }
 
-    fn get(&self, kind: ProblemKind) -> Option<Problem> {
-        self.known.lock().get(&kind).cloned()
+    fn get(&self, detector: Detector) -> Option<Problem> {
+        self.known.lock().get(&detector).cloned()
     }
 }
 
 impl Problems {
-    /// Sets or removes the problem of this kind.
-    pub fn set(&self, kind: ProblemKind, problem: Option<Problem>) {
+    /// Sets or removes the problem that this detector reports.
+    pub fn set(&self, detector: Detector, problem: Option<Problem>) {
         let mut known = self.known.lock();
         match problem {
             None => {
-                if let Some(old) = known.remove(&kind) {
+                if let Some(old) = known.remove(&detector) {
                     tracing::info!("resolved: {}", plain(&old.to_string()));
                 }
             }
             Some(problem) => {
                 // Logged only when the problem begins, because the numbers in its text often change.
-                if known.insert(kind, problem.clone()).is_none() {
+                if known.insert(detector, problem.clone()).is_none() {
                     tracing::warn!("{}", plain(&problem.to_string()));
                 }
             }
@@ -52,7 +52,7 @@ impl Problems {
     pub fn forget_failures(&self) {
         self.known
             .lock()
-            .retain(|kind, _| !matches!(kind, ProblemKind::Script(_) | ProblemKind::Schedule));
+            .retain(|detector, _| !matches!(detector, Detector::Script(_) | Detector::Schedule));
     }
 
     pub fn all(&self) -> Vec<Problem> {
@@ -70,7 +70,7 @@ impl Problems {
             None | Some(ProposeError::Unknown(_) | ProposeError::NotReady(_)) => return,
         };
         *refused = cause.is_some().then_some(name);
-        self.set(ProblemKind::CommandRefused, cause.map(Diagnostic).map(Problem::CommandRefused));
+        self.set(Detector::CommandRefused, cause.map(Diagnostic).map(Problem::CommandRefused));
     }
 }
 
@@ -92,10 +92,10 @@ mod tests {
     fn problem_is_replaced_by_a_newer_one_and_removed() {
         let problems = Problems::default();
         let blocked = |after_ms| Some(Problem::SessionsBlocked { after_ms });
-        problems.set(ProblemKind::SessionsBlocked, blocked(1));
-        problems.set(ProblemKind::SessionsBlocked, blocked(2));
+        problems.set(Detector::SessionsBlocked, blocked(1));
+        problems.set(Detector::SessionsBlocked, blocked(2));
         assert_eq!(problems.all(), [Problem::SessionsBlocked { after_ms: 2 }]);
-        problems.set(ProblemKind::SessionsBlocked, None);
+        problems.set(Detector::SessionsBlocked, None);
         assert!(problems.all().is_empty());
     }
 }

@@ -11,7 +11,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use howdah_core::Problem;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_core::text::clip;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -54,7 +54,7 @@ impl Supervisor {
 }
 
 async fn supervise(name: String, mut start: Start, problems: Arc<Problems>) {
-    let kind = || ProblemKind::Task(name.clone());
+    let detector = || Detector::Task(name.clone());
     let (mut pause, mut count) = (FIRST_PAUSE, 0_u32);
     loop {
         let mut task = pin!(AssertUnwindSafe(async { start().await }).catch_unwind());
@@ -62,7 +62,7 @@ async fn supervise(name: String, mut start: Start, problems: Arc<Problems>) {
             Ok(ended) => ended,
             Err(_) => {
                 (pause, count) = (FIRST_PAUSE, 0);
-                problems.set(kind(), None);
+                problems.set(detector(), None);
                 task.await
             }
         };
@@ -70,7 +70,7 @@ async fn supervise(name: String, mut start: Start, problems: Arc<Problems>) {
         let mut cause = ended.map_or_else(panic_message, |()| "it has returned".to_owned());
         clip(&mut cause);
         let problem = Problem::TaskEnded { task: name.clone(), count, cause: Diagnostic(cause) };
-        problems.set(kind(), Some(problem));
+        problems.set(detector(), Some(problem));
         sleep(pause).await;
         pause = (pause * 2).min(MAX_PAUSE);
     }

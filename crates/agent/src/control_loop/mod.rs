@@ -24,7 +24,7 @@ use howdah_core::incident::Incident;
 use howdah_core::member::host::{self, Effect, Event, PeerReport, TaskId};
 use howdah_core::member::{Config, Member};
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::{OutageWatch, ProblemKind};
+use howdah_core::report::{Detector, OutageWatch};
 use howdah_core::view::Job;
 use howdah_core::{BootInstant, ClusterState, Problem, Reason};
 use howdah_guard::wire;
@@ -244,7 +244,7 @@ impl ControlLoop {
                     (job, Ok(())) => tracing::debug!(%job, "job completed"),
                     (job, Err(why)) => tracing::warn!(%job, why = why.0, "job failed"),
                 }
-                self.context.node.problems.set(ProblemKind::Promotion, None);
+                self.context.node.problems.set(Detector::Promotion, None);
                 self.context.postgres.probe_soon();
             }
             Effect::End(host::End::Orderly) => self.end = Some(End::Orderly),
@@ -304,7 +304,7 @@ impl ControlLoop {
             wire::Event::Vip { held, trouble } => {
                 self.context.metrics.vip_held(held);
                 let problem = trouble.map(|why| Problem::VirtualAddress(Diagnostic(why)));
-                self.context.node.problems.set(ProblemKind::Vip, problem);
+                self.context.node.problems.set(Detector::Vip, problem);
                 return None;
             }
             wire::Event::Reexec => {
@@ -366,11 +366,11 @@ impl ControlLoop {
             count: failed.count,
             cause: failed.why.clone(),
         });
-        problems.set(ProblemKind::Failing, failing);
+        problems.set(Detector::Failing, failing);
         let alone = matches!(self.member.decision().reason, Reason::LeadsWithoutStandbys(_))
             .then_some(Problem::NoSynchronousStandby);
         let waits = self.member.waiting_commits().filter(|_| self.member.status().admits_clients);
-        problems.set(ProblemKind::Sync, waits.map(|(w, _)| Problem::CommitsWait(w)).or(alone));
+        problems.set(Detector::Sync, waits.map(|(w, _)| Problem::CommitsWait(w)).or(alone));
     }
 
     fn update_metrics(&self, state: &ClusterState) {

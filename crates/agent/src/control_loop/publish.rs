@@ -7,7 +7,7 @@ use howdah_api::metrics::LocalFacts;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::operation::CopyProgress;
 use howdah_core::report::{
-    ClusterView, MemberState, MemberStatus, PendingChange, ProblemKind, ProblemStore as _,
+    ClusterView, Detector, MemberState, MemberStatus, PendingChange, ProblemStore as _,
     ReplicationState, Reported, WalSender,
 };
 use howdah_core::view::{Job, PgView};
@@ -30,7 +30,7 @@ impl ControlLoop {
         let mut status = MemberStatus {
             member: node.me.clone(),
             node_id: raft.node_id,
-            state: match own.running && node.problems.has(ProblemKind::Stalled) {
+            state: match own.running && node.problems.has(Detector::Stalled) {
                 true => MemberState::Stalled,
                 false => MemberState::of(&local.pg, local.job, own.streaming_epoch.is_some()),
             },

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::{ClusterView, ProblemKind};
+use howdah_core::report::{ClusterView, Detector};
 use howdah_core::{Incarnation, MemberName, Problem};
 use howdah_node::NodeHandle;
 use serde_json::json;
@@ -62,7 +62,7 @@ pub(crate) async fn run(node: Arc<NodeHandle>) {
         let lasting =
             result.err().filter(|_| failing_since.is_some_and(|it| it.elapsed() > TOLERATED));
         let problem = lasting.map(|why| Problem::PodsNotLabeled(Diagnostic(why.to_string())));
-        node.problems.set(ProblemKind::PodLabels, problem);
+        node.problems.set(Detector::PodLabels, problem);
         node.wait_until(pause, |view| (wanted(view) != pods).then_some(())).await;
     }
 }

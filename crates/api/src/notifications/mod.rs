@@ -10,7 +10,7 @@ use std::time::Duration;
 use howdah_config::Webhook;
 use howdah_core::Problem;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_node::{NodeHandle, clock};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -77,12 +77,12 @@ async fn deliver(node: &NodeHandle, webhook: &Webhook, body: &str, since: Instan
     let mut pause = CHECK_INTERVAL;
     for attempt in 1.. {
         let Err(why) = webhook::post(webhook, body).await else {
-            return node.problems.set(ProblemKind::Notifications, None);
+            return node.problems.set(Detector::Notifications, None);
         };
         let gives_up = why.is_permanent() || since.elapsed() > GIVE_UP_AFTER;
         if gives_up || attempt >= TOLERATED_FAILURES {
             let problem = Problem::NotificationsFail(Diagnostic(why.to_string()));
-            node.problems.set(ProblemKind::Notifications, Some(problem));
+            node.problems.set(Detector::Notifications, Some(problem));
         }
         if gives_up {
             return tracing::warn!(%why, "a notification was not delivered");

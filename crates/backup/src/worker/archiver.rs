@@ -8,7 +8,7 @@ use howdah_core::backup::{Archive, BackupCommand, BackupProblem, Key, Progress};
 use howdah_core::level::V0_3_0;
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::ClusterView;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_core::{Epoch, Lsn, Position};
 use howdah_node::{clock, secrets};
 use tokio::time::{Instant, sleep};
@@ -83,14 +83,14 @@ impl Worker {
     }
 
     fn report_success(&self) {
-        self.report(ProblemKind::NotArchiving, None);
+        self.report(Detector::NotArchiving, None);
         self.publish(|facts| facts.archive_error = None);
     }
 
     fn report_failure(&self, cause: String) {
         let waiting = self.node.with_view(|view| view.waiting_segments());
         self.report(
-            ProblemKind::NotArchiving,
+            Detector::NotArchiving,
             Some(BackupProblem::NotArchiving { waiting, cause: Diagnostic(cause) }),
         );
     }

@@ -6,7 +6,7 @@ use howdah_core::backup::BackupProblem;
 use howdah_core::backup::catalog::{Backup, Catalog, Flaw};
 use howdah_core::backup::wal::WalPath;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::{ClusterView, ProblemKind};
+use howdah_core::report::{ClusterView, Detector};
 use tokio::time::{Instant, timeout};
 
 use super::{Worker, own_epoch, store};
@@ -43,14 +43,14 @@ impl Worker {
             let backups = async { self.engine()?.backups().await }.await;
             self.publish(|facts| facts.can_use_store = backups.is_ok());
             if let Ok(backups) = &backups {
-                self.report(ProblemKind::DamagedPages, self.damaged_pages(backups));
+                self.report(Detector::DamagedPages, self.damaged_pages(backups));
             }
             // The leader reports that it cannot archive.
             let is_reported = has_failed && self.node.with_view(own_epoch).is_none();
             has_failed = backups.is_err();
             let failure = backups.err().filter(|_| is_reported);
             let problem = failure.map(|why| BackupProblem::StoreUnusable(Diagnostic(why.0)));
-            self.report(ProblemKind::BackupStore, problem);
+            self.report(Detector::BackupStore, problem);
             self.pause(if has_failed { RETRY } else { INTERVAL }, ended).await;
         }
     }
@@ -70,7 +70,7 @@ impl Worker {
             let is_due = |view: &ClusterView<'_>| {
                 let (archive, path) = self.archive_of(view.state)?;
                 if archive.needs_backup {
-                    self.report(ProblemKind::Recoverability, None);
+                    self.report(Detector::Recoverability, None);
                 }
                 let is_idle = !archive.needs_backup && view.state.backups.running.is_none();
                 is_idle.then_some((path, view.state.backups.begun))
@@ -87,7 +87,7 @@ impl Worker {
                 _ => RETRY.max(began.elapsed() * LISTING_PAUSE / 10),
             };
             if let Ok(problem) = problem {
-                self.report(ProblemKind::Recoverability, problem);
+                self.report(Detector::Recoverability, problem);
             }
             self.pause(pause, begun).await;
         }

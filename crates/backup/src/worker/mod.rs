@@ -26,7 +26,7 @@ use howdah_core::backup::wal::WalPath;
 use howdah_core::backup::{Archive, BackupCommand, BackupProblem};
 use howdah_core::level::V0_2_0;
 use howdah_core::member::host::Event;
-use howdah_core::report::{BackupFacts, ClusterView, ProblemKind};
+use howdah_core::report::{BackupFacts, ClusterView, Detector};
 use howdah_core::{ClusterState, Epoch, Problem};
 use howdah_node::{NodeHandle, Proposer};
 use howdah_postgres::local::LocalPostgres;
@@ -138,8 +138,8 @@ impl Worker {
                 () = self.schedule(epoch) => {}
                 () = self.check_recoverability() => {}
             }
-            self.report(ProblemKind::Recoverability, None);
-            self.report(ProblemKind::NotArchiving, None);
+            self.report(Detector::Recoverability, None);
+            self.report(Detector::NotArchiving, None);
             self.publish(|facts| (facts.delegated, facts.archive_error) = (None, None));
         }
     }
@@ -177,7 +177,7 @@ impl Worker {
         }
     }
 
-    fn report(&self, kind: ProblemKind, problem: Option<BackupProblem>) {
-        self.node.problems.set(kind, problem.map(Problem::Backup));
+    fn report(&self, detector: Detector, problem: Option<BackupProblem>) {
+        self.node.problems.set(detector, problem.map(Problem::Backup));
     }
 }

@@ -3,7 +3,7 @@
 use howdah_core::backup::schedule::ATTEMPTS;
 use howdah_core::backup::{BACKUP, BackupProblem, Backups, Done, Task};
 use howdah_core::report::ClusterView;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_core::{ClusterState, MemberName};
 use howdah_node::clock;
 
@@ -17,25 +17,25 @@ impl Worker {
     pub(super) fn report_results(&self) {
         self.node.with_view(|view| {
             let backups = &view.state.backups;
-            let of_leader = |kind, find: &dyn Fn() -> Option<BackupProblem>| {
-                self.report(kind, own_epoch(view).and_then(|_| find()))
+            let of_leader = |detector, find: &dyn Fn() -> Option<BackupProblem>| {
+                self.report(detector, own_epoch(view).and_then(|_| find()))
             };
-            of_leader(ProblemKind::Backup, &|| {
+            of_leader(Detector::Backup, &|| {
                 let gap = backups.archive.as_ref()?.gap.map(BackupProblem::Gap);
                 failed(backups, &BACKUP).or(gap).or_else(|| self.overdue(view.state))
             });
-            of_leader(ProblemKind::Verification, &|| failed(backups, &Task::Verify));
-            of_leader(ProblemKind::Drill, &|| {
+            of_leader(Detector::Verification, &|| failed(backups, &Task::Verify));
+            of_leader(Detector::Drill, &|| {
                 failed(backups, &Task::Drill).or_else(|| slow_drill(backups))
             });
             let is_generated =
                 self.config.is_encrypted && self.config.key.is_none() && backups.key.is_some();
-            of_leader(ProblemKind::BackupKey, &|| {
+            of_leader(Detector::BackupKey, &|| {
                 (is_generated && !backups.key_exported).then_some(BackupProblem::KeyNotExported)
             });
             let restore = backups.restore();
             self.report(
-                ProblemKind::Restoring,
+                Detector::Restoring,
                 restore.map(|run| BackupProblem::Restoring(run.runner.clone())),
             );
             // The standbys report a leader without the section.
@@ -45,7 +45,7 @@ impl Worker {
                 .keys()
                 .filter(|name| view.leader().is_some_and(|it| it == view.me || it == *name));
             let other = compared.find(|name| self.differs(view, name)).cloned();
-            self.report(ProblemKind::BackupDestination, other.map(BackupProblem::OtherDestination));
+            self.report(Detector::BackupDestination, other.map(BackupProblem::OtherDestination));
         });
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use howdah_core::backup::catalog::Catalog;
 use howdah_core::backup::wal::WalPath;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::ProblemKind;
+use howdah_core::report::Detector;
 use howdah_core::{Lsn, Position, Problem, Timeline, WallTime};
 use howdah_node::NodeHandle;
 use howdah_postgres::control::ControlData;
@@ -78,10 +78,10 @@ pub async fn fetch_archived_wal(node: &NodeHandle, postgres: &LocalPostgres) {
     while let Some(end) = promised() {
         let Err(why) = fetch(node, postgres, end).await else { break };
         let problem = Problem::ArchiveNotReplayed(Diagnostic(why.0));
-        node.problems.set(ProblemKind::Recovery, Some(problem));
+        node.problems.set(Detector::Recovery, Some(problem));
         tokio::time::sleep(RETRY_PAUSE).await;
     }
-    node.problems.set(ProblemKind::Recovery, None);
+    node.problems.set(Detector::Recovery, None);
 }
 
 async fn fetch(node: &NodeHandle, postgres: &LocalPostgres, end: Position) -> Result<()> {

@@ -6,14 +6,13 @@
 
 mod authorities;
 mod cluster;
-mod finding;
+mod diagnosis;
 mod left_behind;
 mod names;
 mod outage_watch;
 pub mod overview;
 mod preconditions;
 pub mod problem;
-mod problem_kind;
 mod prospect;
 mod raft;
 mod readiness;
@@ -27,12 +26,12 @@ pub use authorities::Authorities;
 pub use cluster::{
     ClusterReport, Lag, MemberReport, NotWritable, PendingChange, ScheduledOperation, Synchrony,
 };
-pub use finding::{AppliedLog, Finding, MemberFinding, Severity, different_states};
+pub use diagnosis::{AppliedLog, Finding, MemberFinding, Severity, different_states};
 pub use left_behind::{LeftBehind, UnloggedTables};
 pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
 pub use outage_watch::{LocalEvidence, OpenOutage, OutageWatch};
 pub use preconditions::{first_unmet, may_catch_up, uncopied_slots};
-pub use problem_kind::{ProblemKind, ProblemStore};
+pub use problem::{Detector, ProblemStore};
 pub use prospect::{Prospect, Takeover};
 pub use raft::{GroupNode, RaftStatus, Voters};
 pub use readiness::{Readiness, ReadinessHistory};

@@ -13,7 +13,7 @@ use super::block_clients;
 use crate::data::control::ControlData;
 use crate::failpoint;
 use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::problems::ProblemKind;
+use crate::server::problems::Detector;
 use crate::server::session::{Probe, Session};
 
 /// Time limit for opening a session.
@@ -91,7 +91,7 @@ async fn until_promoted(
         if since.elapsed() >= postgres.timings().promotion_stuck {
             let problem =
                 Problem::PromotionStuck { replayed: replayed.clone(), limit_s: limit.as_secs() };
-            postgres.problems.set(ProblemKind::Promotion, Some(problem));
+            postgres.problems.set(Detector::Promotion, Some(problem));
         }
         if since.elapsed() >= limit {
             let text = format!("the replay has been stuck at {replayed} for {limit:?}");

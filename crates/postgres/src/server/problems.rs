@@ -13,5 +13,5 @@ mod volumes;
 mod watch;
 mod writes;
 
-pub(crate) use howdah_core::report::ProblemKind;
+pub(crate) use howdah_core::report::Detector;
 pub use watch::watch;

@@ -17,7 +17,7 @@ use crate::conf::settings::{PgSettings, RoleNames, replaces_tls, tls};
 use crate::conf::sockets;
 use crate::data::SideFile;
 use crate::data::clone::Source;
-use crate::server::problems::ProblemKind;
+use crate::server::problems::Detector;
 use crate::server::roles::{self, Login};
 use crate::server::session::{Session, SessionError};
 
@@ -228,7 +228,7 @@ impl LocalPostgres {
                 }
             });
         }
-        self.problems.set(ProblemKind::Monitoring, failed);
+        self.problems.set(Detector::Monitoring, failed);
         *roles_set = Some((wanted, self.fingerprint_of_roles(&session).await?));
         Ok(())
     }

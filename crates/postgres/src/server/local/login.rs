@@ -8,7 +8,7 @@ use howdah_core::Problem;
 use howdah_core::reason::Diagnostic;
 
 use super::LocalPostgres;
-use crate::server::problems::ProblemKind;
+use crate::server::problems::Detector;
 use crate::server::session::{self, Account, DATABASES, Session, SessionError};
 
 impl LocalPostgres {
@@ -39,7 +39,7 @@ impl LocalPostgres {
                         let problem = cause.map(|why: SessionError| {
                             Problem::SuperuserLoginFails(Diagnostic(why.to_string()))
                         });
-                        self.problems.set(ProblemKind::Superuser, problem);
+                        self.problems.set(Detector::Superuser, problem);
                     }
                     return Ok(session);
                 }

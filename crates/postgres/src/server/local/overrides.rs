@@ -6,7 +6,7 @@ use howdah_core::Problem;
 use super::{LocalPostgres, RequestError};
 use crate::conf::prepare;
 use crate::conf::settings::{Dynamic, boolean, render_conf};
-use crate::server::problems::ProblemKind;
+use crate::server::problems::Detector;
 use crate::server::session::Session;
 
 const SYNC_NAMES: &str = "synchronous_standby_names";
@@ -68,14 +68,14 @@ impl LocalPostgres {
         let rows = session.query(sql, &[&controlled]).await?;
         let names: Vec<String> = rows.iter().filter_map(|row| row.try_get(0).ok()).collect();
         if names.is_empty() {
-            self.problems.set(ProblemKind::ParametersOverridden, None);
+            self.problems.set(Detector::ParametersOverridden, None);
             return Ok(());
         }
         if names.iter().any(|name| name == SYNC_NAMES) {
             self.set_sync_check_proven(0);
         }
         let problem = Problem::ParametersOverridden(names);
-        self.problems.set(ProblemKind::ParametersOverridden, Some(problem));
+        self.problems.set(Detector::ParametersOverridden, Some(problem));
         prepare::remove_overrides(&self.data_dir(), &controlled)?;
         self.reload().await
     }

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::logical_slots::{Definition, LIMIT, find};
 use super::{LocalPostgres, RequestError};
 use crate::conf::settings::conninfo_value;
-use crate::server::problems::ProblemKind;
+use crate::server::problems::Detector;
 use crate::server::session::{self, Probe, Session, Slot};
 use crate::tool::Tool;
 use crate::versions;
@@ -66,7 +66,7 @@ impl LocalPostgres {
         } else if versions::has_slot_sync(self.install.major) {
             self.make_way_for_copies(session, probe).await?;
         }
-        self.problems.set(ProblemKind::SlotDefinition, problem);
+        self.problems.set(Detector::SlotDefinition, problem);
         Ok(())
     }
 
@@ -196,7 +196,7 @@ impl LocalPostgres {
                 problem = problem.or(self.provide(&state, slot, &probe).await?);
             }
         }
-        self.problems.set(ProblemKind::PermanentSlot, problem);
+        self.problems.set(Detector::PermanentSlot, problem);
         if !leads && !versions::has_slot_sync(self.install.major) {
             self.follow_logical_slots().await?;
         }
@@ -257,7 +257,7 @@ impl LocalPostgres {
             if let Some(text) = rows.ok().and_then(|rows| rows.first()?.try_get(0).ok()) {
                 let what = SlotProblem::AwaitsTransaction(diagnostic(text));
                 let problem = Problem::Slot { slot: slot.name.clone(), what };
-                self.problems.set(ProblemKind::PermanentSlot, Some(problem));
+                self.problems.set(Detector::PermanentSlot, Some(problem));
             }
         }
     }

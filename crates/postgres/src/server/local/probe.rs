@@ -13,7 +13,7 @@ use super::{LocalPostgres, ServerDetails, lock};
 use crate::conf::settings::{parse_application_name, parse_sync_names};
 use crate::conf::{limits, sockets};
 use crate::data::control::ControlData;
-use crate::server::problems::ProblemKind;
+use crate::server::problems::Detector;
 use crate::server::session::{self, Probe, Replication, Session, SessionError, WalReceiver};
 use crate::wal::history;
 
@@ -45,7 +45,7 @@ impl LocalPostgres {
         };
         let why = match probed.await {
             Ok((session, seen)) => {
-                self.problems.set(ProblemKind::SessionsBlocked, None);
+                self.problems.set(Detector::SessionsBlocked, None);
                 return (Some(session), Ok(seen));
             }
             Err(why) => why,
@@ -53,7 +53,7 @@ impl LocalPostgres {
         let result = match why {
             SessionError::TooManyClients(why) => {
                 let problem = Problem::NoConnectionLeft(Diagnostic(why));
-                self.problems.set(ProblemKind::Connections, Some(problem));
+                self.problems.set(Detector::Connections, Some(problem));
                 NoStatus::Alive
             }
             // A lock on a catalog or a hanging disk can prevent new sessions. If the postmaster
@@ -61,13 +61,13 @@ impl LocalPostgres {
             SessionError::TimedOut(after) if self.accepts(limit).await.is_ok() => {
                 let after_ms = after.as_millis().try_into().unwrap_or(u64::MAX);
                 let problem = Problem::SessionsBlocked { after_ms };
-                self.problems.set(ProblemKind::SessionsBlocked, Some(problem));
+                self.problems.set(Detector::SessionsBlocked, Some(problem));
                 NoStatus::Alive
             }
             SessionError::TimedOut(_) => NoStatus::NoResponse,
             error if error.depends_on_account() && !opened => {
                 let problem = Problem::LoginFails(Diagnostic(error.to_string()));
-                self.problems.set(ProblemKind::SessionsBlocked, Some(problem));
+                self.problems.set(Detector::SessionsBlocked, Some(problem));
                 NoStatus::LoginRefused(error.to_string())
             }
             error if error.proves_server_alive() => NoStatus::Alive,
@@ -118,7 +118,7 @@ impl LocalPostgres {
             |why| matches!(why, SessionError::Statement { code, .. } if code == NO_FREE_SLOT),
         );
         let problem = refused.map(|why| Problem::SlotsMissing(Diagnostic(why.to_string())));
-        self.problems.set(ProblemKind::Slots, problem);
+        self.problems.set(Detector::Slots, problem);
     }
 
     /// Without a WAL receiver, a standby reports the newest timeline in its control file. If pg_wal
@@ -182,10 +182,10 @@ impl LocalPostgres {
         let timeline = timeline(probe);
         let history = history::read_history(&self.data_dir(), timeline);
         let streams = probe.wal_receiver.as_ref().is_some_and(WalReceiver::streams);
-        let reported = self.problems.get(ProblemKind::NotStreaming);
+        let reported = self.problems.get(Detector::NotStreaming);
         let was_promoted = !probe.in_recovery && matches!(reported, Some(Problem::NotStreaming(_)));
         if streams || was_promoted {
-            self.problems.set(ProblemKind::NotStreaming, None);
+            self.problems.set(Detector::NotStreaming, None);
         }
         let does_not_fit = lock(&self.diagnosis).wal_does_not_fit.clone().filter(|_| !streams);
         let is_held = probe.replay_paused || probe.replay_delayed;
@@ -203,8 +203,8 @@ impl LocalPostgres {
             } else {
                 BTreeMap::new()
             },
-            stalled: self.problems.has(ProblemKind::Stalled),
-            lacks_tablespace: self.problems.has(ProblemKind::MissingTablespace),
+            stalled: self.problems.has(Detector::Stalled),
+            lacks_tablespace: self.problems.has(Detector::MissingTablespace),
             has_unloaded_slot: probe.in_recovery && !self.unloaded_slots(probe).is_empty(),
             lacks_slot: self.lacks_logical_slot(probe),
             in_recovery: probe.in_recovery,

@@ -11,7 +11,7 @@ use super::{LocalPostgres, RequestError, lock};
 use crate::conf::hba::{HBA_FILE, IDENT_FILE};
 use crate::conf::judge::{Judge, LeftOut};
 use crate::conf::settings::{PgSettings, tls};
-use crate::server::problems::ProblemKind;
+use crate::server::problems::Detector;
 use crate::server::session::{Session, SessionError};
 use crate::{files, versions};
 
@@ -94,7 +94,7 @@ impl LocalPostgres {
     }
 
     fn report_refusals(&self) {
-        self.problems.set(ProblemKind::LeftOut, self.refusals().map(Problem::LeftOut));
+        self.problems.set(Detector::LeftOut, self.refusals().map(Problem::LeftOut));
     }
 
     /// The member's own `pg_hba` lines that apply.

@@ -8,7 +8,7 @@ use howdah_core::{Lsn, Problem, cascade};
 
 use super::permanent_slots::difference;
 use super::{LocalPostgres, RequestError};
-use crate::server::problems::ProblemKind;
+use crate::server::problems::Detector;
 use crate::server::session::{Probe, Session, SessionError, Slot};
 use crate::server::slots::{self, SlotChange};
 
@@ -33,7 +33,7 @@ impl LocalPostgres {
         let wanted = slots::wanted(&state, &self.config.name);
         if let Some(slot) = probe.slots.iter().find(|it| wanted.contains(&it.name) && it.is_lost())
         {
-            self.problems.set(ProblemKind::SlotLost, Some(Problem::SlotLost(slot.name.clone())));
+            self.problems.set(Detector::SlotLost, Some(Problem::SlotLost(slot.name.clone())));
         }
         slots::change(session, &slots::on_primary(&wanted, &probe.slots)).await
     }

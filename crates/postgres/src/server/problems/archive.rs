@@ -6,7 +6,7 @@ use std::time::Duration;
 use howdah_core::Problem;
 use howdah_core::reason::Diagnostic;
 
-use super::ProblemKind;
+use super::Detector;
 use crate::data::layout::entries;
 use crate::files::IoContext as _;
 use crate::server::local::{LocalPostgres, RequestError};
@@ -47,11 +47,11 @@ pub(super) async fn archive_remaining(postgres: &LocalPostgres) -> Result<(), Re
         if let Err(why) = archive(&data_dir, row.text(0, "archive_command")?, &file, &status).await
         {
             let problem = Problem::NotArchived { file, cause: Diagnostic(why.to_string()) };
-            postgres.problems.set(ProblemKind::NotArchived, Some(problem));
+            postgres.problems.set(Detector::NotArchived, Some(problem));
             return Ok(());
         }
     }
-    postgres.problems.set(ProblemKind::NotArchived, None);
+    postgres.problems.set(Detector::NotArchived, None);
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use howdah_core::operation::postgres_version_number;
 use howdah_core::text::clip;
 use tokio::time::Instant;
 
-use super::ProblemKind;
+use super::Detector;
 use crate::install::Install;
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::session::{Session, get};
@@ -46,13 +46,13 @@ impl Libraries {
             (self.installed(postgres).await, postgres.details().server_version);
         let newer = installed.filter(|installed| running != 0 && *installed > running);
         let problem = newer.map(|installed| Problem::NewPostgres { installed, running });
-        postgres.problems.set(ProblemKind::NewPostgres, problem);
+        postgres.problems.set(Detector::NewPostgres, problem);
         if self.collations.is_none_or(|(pid, due)| pid != postmaster || due <= Instant::now()) {
             let problem = other_collation(postgres).await?;
             let pause = if problem.is_some() { REPAIR_INTERVAL } else { COLLATIONS_INTERVAL };
             self.collations = Some((postmaster, Instant::now() + pause));
             postgres.has_other_collation.send_replace(Some(problem.is_some()));
-            postgres.problems.set(ProblemKind::Collation, problem);
+            postgres.problems.set(Detector::Collation, problem);
         }
         // When the indexes are rebuilt for another member's libraries, this member is the one that differs.
         let differs = postgres.state().members.values().any(|it| it.tags.has_other_collation());

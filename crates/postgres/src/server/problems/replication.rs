@@ -8,7 +8,7 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::{Lsn, Problem};
 use nix::sys::statvfs::statvfs;
 
-use super::ProblemKind;
+use super::Detector;
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::server_log::LogEnd;
 use crate::server::session::{Probe, Session, Slot, WalReceiver};
@@ -27,14 +27,14 @@ pub(super) async fn check_stream(
 ) {
     postgres
         .problems
-        .set(ProblemKind::ReplayPaused, probe.replay_paused.then_some(Problem::ReplayPaused));
+        .set(Detector::ReplayPaused, probe.replay_paused.then_some(Problem::ReplayPaused));
     let streams = probe.wal_receiver.as_ref().is_some_and(WalReceiver::streams);
     if streams || !probe.in_recovery || probe.upstream.is_empty() {
         *since = None;
         postgres.set_wal_does_not_fit(None);
         let gets_none = postgres.uses_only_archive() && postgres.restore_command().is_none();
         let problem = gets_none.then_some(Problem::NoRestoreCommand);
-        return postgres.problems.set(ProblemKind::NotStreaming, problem);
+        return postgres.problems.set(Detector::NotStreaming, problem);
     }
     let (data_dir, before) = (postgres.data_dir(), since.take());
     let read = move || {
@@ -48,7 +48,7 @@ pub(super) async fn check_stream(
         cause.clone().filter(|(is_in_data, _)| *is_in_data).map(|(_, text)| text),
     );
     if let Some((_, text)) = cause {
-        postgres.problems.set(ProblemKind::NotStreaming, Some(Problem::NotStreaming(text)));
+        postgres.problems.set(Detector::NotStreaming, Some(Problem::NotStreaming(text)));
     }
 }
 
@@ -60,10 +60,10 @@ pub(super) async fn check_retained_wal(
     probe: &Probe,
 ) -> Result<Option<Problem>, RequestError> {
     let inactive = probe.slots.iter().filter(|slot| !slot.active);
-    if let Some(Problem::SlotLost(name)) = postgres.problems.get(ProblemKind::SlotLost)
+    if let Some(Problem::SlotLost(name)) = postgres.problems.get(Detector::SlotLost)
         && !inactive.clone().any(|slot| slot.name == name)
     {
-        postgres.problems.set(ProblemKind::SlotLost, None);
+        postgres.problems.set(Detector::SlotLost, None);
     }
     let retained = inactive.filter_map(|slot| {
         Some((probe.flush_lsn.or(probe.replay_lsn)?.bytes_since(slot.restart?), slot))
@@ -80,7 +80,7 @@ pub(super) async fn check_retained_wal(
         .map_or((u64::MAX, 0), |volume| (size(volume.blocks_available()), size(volume.blocks())));
     if free < bytes && free < total / 5 && slots::is_of_member(slot) {
         let lost = (!probe.in_recovery).then(|| Problem::SlotLost(slot.name.clone()));
-        postgres.problems.set(ProblemKind::SlotLost, lost);
+        postgres.problems.set(Detector::SlotLost, lost);
         // The next probe creates it again, at the present position.
         slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
         // Only a checkpoint removes WAL. It continues after the time limit.

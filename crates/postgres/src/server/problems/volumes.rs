@@ -13,7 +13,7 @@ use nix::sys::stat::{futimens, major, minor};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::sys::time::TimeSpec;
 
-use super::ProblemKind;
+use super::Detector;
 use crate::data::layout::{missing_tablespace, tablespace_links};
 use crate::data::mounts::{self, Storage};
 use crate::data::swap::any_kept_data;
@@ -37,14 +37,14 @@ pub(super) async fn check(postgres: &LocalPostgres) {
     if let Ok((found, missing)) = tokio::task::spawn_blocking(find).await {
         if let Ok(location) = missing {
             let problem = location.map(|it| Problem::MissingTablespace(it.display().to_string()));
-            postgres.problems.set(ProblemKind::MissingTablespace, problem);
+            postgres.problems.set(Detector::MissingTablespace, problem);
         }
-        postgres.problems.set(ProblemKind::TablespaceVolume, found.tablespace);
-        postgres.problems.set(ProblemKind::DataVolume, found.data);
-        postgres.problems.set(ProblemKind::WalVolume, found.wal);
-        postgres.problems.set(ProblemKind::RaftVolume, found.raft);
-        postgres.problems.set(ProblemKind::Permissions, found.permissions);
-        postgres.problems.set(ProblemKind::OldData, found.old_data);
+        postgres.problems.set(Detector::TablespaceVolume, found.tablespace);
+        postgres.problems.set(Detector::DataVolume, found.data);
+        postgres.problems.set(Detector::WalVolume, found.wal);
+        postgres.problems.set(Detector::RaftVolume, found.raft);
+        postgres.problems.set(Detector::Permissions, found.permissions);
+        postgres.problems.set(Detector::OldData, found.old_data);
         postgres.statistics.send_modify(|it| it.volumes = found.usage);
     }
 }
@@ -65,9 +65,9 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
         let mut write = tokio::task::spawn_blocking(move || touch(&dir));
         if tokio::time::timeout(WRITE_LIMIT, &mut write).await.is_err() {
             let problem = Problem::Volume { volume, path, state: VolumeState::Stalled };
-            postgres.problems.set(ProblemKind::Stalled, Some(problem));
+            postgres.problems.set(Detector::Stalled, Some(problem));
             let _ = write.await;
-            postgres.problems.set(ProblemKind::Stalled, None);
+            postgres.problems.set(Detector::Stalled, None);
         }
     }
 }

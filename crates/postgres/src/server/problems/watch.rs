@@ -8,7 +8,7 @@ use howdah_guard::clock::next_tick;
 use tokio::time::{sleep_until, timeout_at};
 
 use super::libraries::Libraries;
-use super::{ProblemKind, archive, replication, server, unlogged, volumes, writes};
+use super::{Detector, archive, replication, server, unlogged, volumes, writes};
 use crate::data::datadir::Marker;
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::server_log::LogEnd;
@@ -20,25 +20,25 @@ const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
-const OF_RUNNING_SERVER: [ProblemKind; 18] = [
-    ProblemKind::SettingsOverridden,
-    ProblemKind::SlotDefinition,
-    ProblemKind::Wraparound,
-    ProblemKind::ReadOnlyDefault,
-    ProblemKind::NewPostgres,
-    ProblemKind::Connections,
-    ProblemKind::Archive,
-    ProblemKind::SessionsBlocked,
-    ProblemKind::SyncCommitBypassed,
-    ProblemKind::ParametersOverridden,
-    ProblemKind::FileErrors,
-    ProblemKind::NotStreaming,
-    ProblemKind::ReplayPaused,
-    ProblemKind::Slots,
-    ProblemKind::SlotRetainsWal,
-    ProblemKind::SlotLost,
-    ProblemKind::LogicalSlot,
-    ProblemKind::PermanentSlot,
+const OF_RUNNING_SERVER: [Detector; 18] = [
+    Detector::SettingsOverridden,
+    Detector::SlotDefinition,
+    Detector::Wraparound,
+    Detector::ReadOnlyDefault,
+    Detector::NewPostgres,
+    Detector::Connections,
+    Detector::Archive,
+    Detector::SessionsBlocked,
+    Detector::SyncCommitBypassed,
+    Detector::ParametersOverridden,
+    Detector::FileErrors,
+    Detector::NotStreaming,
+    Detector::ReplayPaused,
+    Detector::Slots,
+    Detector::SlotRetainsWal,
+    Detector::SlotLost,
+    Detector::LogicalSlot,
+    Detector::PermanentSlot,
 ];
 
 /// Runs until the process ends. The parts that can hang for long do not delay the others.
@@ -95,15 +95,15 @@ async fn check(postgres: &LocalPostgres, not_streaming_since: &mut Option<LogEnd
             primary = log_failure(check_server(postgres, not_streaming_since).await) == Some(true)
         }
         Err(RequestError::NotRunning) => {
-            OF_RUNNING_SERVER.into_iter().for_each(|kind| postgres.problems.set(kind, None));
+            OF_RUNNING_SERVER
+                .into_iter()
+                .for_each(|detector| postgres.problems.set(detector, None));
             *not_streaming_since = None;
             unguarded = has_unguarded_server(postgres).await;
         }
         Err(_) => {}
     }
-    postgres
-        .problems
-        .set(ProblemKind::UnguardedServer, unguarded.then_some(Problem::UnguardedServer));
+    postgres.problems.set(Detector::UnguardedServer, unguarded.then_some(Problem::UnguardedServer));
     let oldest = if primary { replication::oldest_wal(postgres).await } else { None };
     postgres.set_oldest_wal(oldest);
 }
@@ -131,22 +131,21 @@ async fn check_server(
     let session = &postgres.session(QUERY_TIMEOUT).await?;
     let probe = &session.probe().await?;
     let primary = !probe.in_recovery;
-    let set = |kind, found| log_failure(found).map(|problem| postgres.problems.set(kind, problem));
-    set(ProblemKind::Connections, server::connections(session).await);
-    set(ProblemKind::Archive, archive::failure(session).await);
+    let set = |detector, found| {
+        log_failure(found).map(|problem| postgres.problems.set(detector, problem))
+    };
+    set(Detector::Connections, server::connections(session).await);
+    set(Detector::Archive, archive::failure(session).await);
     let overrides = if primary { server::sync_commit_overrides(session).await } else { Ok(None) };
-    set(ProblemKind::SyncCommitBypassed, overrides);
-    set(
-        ProblemKind::Wraparound,
-        if primary { writes::wraparound(session).await } else { Ok(None) },
-    );
+    set(Detector::SyncCommitBypassed, overrides);
+    set(Detector::Wraparound, if primary { writes::wraparound(session).await } else { Ok(None) });
     let read_only =
         if primary { writes::read_only_default(postgres, session).await } else { Ok(None) };
-    set(ProblemKind::ReadOnlyDefault, read_only);
+    set(Detector::ReadOnlyDefault, read_only);
     log_failure(postgres.update_derived().await);
     log_failure(postgres.restore_parameters(session, primary).await);
-    set(ProblemKind::SettingsOverridden, postgres.overridden_settings(session).await);
-    set(ProblemKind::FileErrors, server::file_errors(session).await);
+    set(Detector::SettingsOverridden, postgres.overridden_settings(session).await);
+    set(Detector::FileErrors, server::file_errors(session).await);
     log_failure(postgres.update_pending_restart(session).await.map_err(Into::into));
     log_failure(postgres.check_access_rules(session).await);
     replication::check_stream(postgres, probe, not_streaming_since).await;
@@ -157,13 +156,10 @@ async fn check_server(
     }
     log_failure(postgres.keep_way_in(session).await);
     log_failure(postgres.check_permanent_slots(session, probe).await);
-    postgres.problems.set(ProblemKind::LogicalSlot, replication::logical_slot(postgres, probe));
+    postgres.problems.set(Detector::LogicalSlot, replication::logical_slot(postgres, probe));
     if primary {
         log_failure(postgres.restore_roles(session).await);
     }
-    set(
-        ProblemKind::SlotRetainsWal,
-        replication::check_retained_wal(postgres, session, probe).await,
-    );
+    set(Detector::SlotRetainsWal, replication::check_retained_wal(postgres, session, probe).await);
     Ok(primary)
 }

@@ -4,7 +4,7 @@ use howdah_core::Problem;
 use howdah_core::problem::VacuumObstacle;
 use howdah_core::text::clip;
 
-use super::ProblemKind;
+use super::Detector;
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::session::{Session, TextRow};
 
@@ -79,7 +79,7 @@ pub(super) async fn read_only_default(
                WHERE lower(name) = 'default_transaction_read_only' AND error IS NULL ORDER BY seqno DESC LIMIT 1";
     let Some(row) = session.rows(sql).await?.into_iter().flatten().next() else { return Ok(None) };
     if !row.flag(2, "a setting")? {
-        return Ok(postgres.problems.get(ProblemKind::ReadOnlyDefault));
+        return Ok(postgres.problems.get(Detector::ReadOnlyDefault));
     }
     Ok(row.flag(1, "a setting")?.then_some(Problem::ReadOnlyDefault(name(&row, 0)?)))
 }

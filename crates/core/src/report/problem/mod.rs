@@ -1,12 +1,18 @@
 //! Problems of a member that need an operator. `message` turns them into text.
 
+mod details;
+
 use serde::{Deserialize, Serialize};
+
+pub use details::{
+    Refusal, Refusals, Side, SlotProblem, SyncCommitOverride, VacuumObstacle, Validity, Volume,
+    VolumeState, WaitingCommits,
+};
 
 use crate::backup::BackupProblem;
 use crate::ids::MemberName;
 use crate::journal::WriteRefusal;
 use crate::reason::Diagnostic;
-use crate::text::clip;
 use crate::view::Job;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -213,38 +219,6 @@ pub enum Problem {
     },
 }
 
-/// One of two Raft groups of a cluster. The times are formatted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Side {
-    pub member: MemberName,
-    pub recovered_at: Option<String>,
-    /// Only of the side that has stopped.
-    pub last_renewal: Option<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SlotProblem {
-    /// This standby could not continue the leader's slot.
-    NoCopy,
-    /// This standby does not retain all WAL that the consumer of the leader's physical slot needs.
-    CopyBeginsLate,
-    /// The slot with the name of a permanent one has this other type, database or plugin.
-    Differs(Diagnostic),
-    /// Why the option cannot be set with which PostgreSQL copies the slot.
-    NoFailover(Diagnostic),
-    AwaitsTransaction(Diagnostic),
-    /// It is no longer permanent, but a consumer is connected.
-    NotDropped,
-}
-
-/// What keeps vacuum from freezing rows.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum VacuumObstacle {
-    Slot(String),
-    PreparedTransaction(String),
-    Session { pid: i32 },
-}
-
 impl Problem {
     /// Whether a primary with this problem refuses the writes of its clients.
     pub fn refuses_writes(&self) -> Option<WriteRefusal> {
@@ -272,81 +246,126 @@ impl Problem {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Volume {
-    Data,
-    Wal,
-    RaftLog,
-    Tablespace,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum VolumeState {
-    Inaccessible(Diagnostic),
-    ReadOnly,
-    /// It is the container's own file system.
-    NotPersistent,
-    /// A write has not ended for some seconds.
+/// A part of a member that looks for problems. Each reports at most one at a time, which replaces its previous one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Detector {
+    /// The volume of the data directory is nearly full, read-only or inaccessible.
+    DataVolume,
+    /// The same for the volume of the WAL, if it is a separate one.
+    WalVolume,
+    /// The same for the volume of the replicated log, if it is a separate one.
+    RaftVolume,
+    /// The same for the volume of a tablespace.
+    TablespaceVolume,
+    MissingTablespace,
+    /// A volume does not complete writes.
     Stalled,
-    NearlyFull {
-        free_mb: u64,
-        total_mb: u64,
-    },
+    /// PostgreSQL refuses a part of Howdah's configuration.
+    LeftOut,
+    /// PostgreSQL's own configuration files have errors.
+    FileErrors,
+    /// The superuser cannot log in.
+    Superuser,
+    NotStreaming,
+    ReplayPaused,
+    /// An inactive slot retains much WAL.
+    SlotRetainsWal,
+    /// The slot of a member has lost its WAL.
+    SlotLost,
+    LogicalSlot,
+    PermanentSlot,
+    /// A permanent slot differs from its definition, or a removed one is in use.
+    SlotDefinition,
+    /// WAL from this standby's time as the primary cannot be archived.
+    NotArchived,
+    /// The data directory has the wrong owner or mode.
+    Permissions,
+    /// A previous data directory is kept for an operator.
+    OldData,
+    /// The member has no Raft group, or the cluster has two.
+    Group,
+    /// The TLS handshake with other members fails.
+    Handshake,
+    /// The replicated log has refused a command for good.
+    CommandRefused,
+    /// Nearly all connections are in use.
+    Connections,
+    /// PostgreSQL accepts connections, but opens no session.
+    SessionsBlocked,
+    /// A server runs in the data directory, but the guard has not started it.
+    UnguardedServer,
+    /// PostgreSQL cannot archive WAL.
+    Archive,
+    /// A promotion takes unusually long.
+    Promotion,
+    /// A job has failed repeatedly.
+    Failing,
+    /// Commits wait for standbys that are not streaming, or for none although synchronous
+    /// replication is configured.
+    Sync,
+    /// Beats are not sent, or not answered.
+    Support,
+    /// The guard cannot manage the virtual address.
+    Vip,
+    /// The certificates cannot be loaded, or one of them must be replaced.
+    Certificates,
+    /// `raft.password` can be guessed.
+    Password,
+    /// A role, a database or a subscription overrides `synchronous_commit`.
+    SyncCommitBypassed,
+    /// PostgreSQL does not use Howdah's value for a parameter that Howdah controls.
+    ParametersOverridden,
+    SettingsOverridden,
+    Script(String),
+    Schedule,
+    /// Replication slots for other members are missing.
+    Slots,
+    /// The role for monitoring could not be set up.
+    Monitoring,
+    /// Howdah cannot archive WAL.
+    NotArchiving,
+    /// This member cannot use the store.
+    BackupStore,
+    BackupDestination,
+    /// The last backup has failed or is overdue, or the archive has a gap.
+    Backup,
+    /// The present state could not be restored from the store.
+    Recoverability,
+    DamagedPages,
+    Verification,
+    Drill,
+    BackupKey,
+    /// A survivor cannot fetch the archive's WAL.
+    Recovery,
+    Restoring,
+    /// The replicated state does not accept this member's record.
+    Record,
+    /// The libraries sort text differently than the indexes assume.
+    Collation,
+    /// The file of Howdah's program was replaced since the agent started.
+    NewHowdah,
+    /// The same for PostgreSQL.
+    NewPostgres,
+    Wraparound,
+    ReadOnlyDefault,
+    /// The webhook does not accept notifications.
+    Notifications,
+    /// The leader cannot set the labels of the pods in Kubernetes.
+    PodLabels,
+    /// The background task with this name has ended.
+    Task(String),
 }
 
-/// Something in a configuration that PostgreSQL refuses.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
-    /// For example `postgresql.pg_hba, line 2`.
-    pub place: String,
-    pub cause: Diagnostic,
-}
+/// The present problems of this member.
+pub trait ProblemStore: Send + Sync {
+    /// Sets or removes the problem that this detector reports.
+    fn set(&self, detector: Detector, problem: Option<Problem>);
 
-/// The first refusals. There can be any number of them, and each status of a member contains its problems.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusals {
-    pub first: Vec<Refusal>,
-    /// The number of those that are not listed.
-    pub others: usize,
-}
+    fn get(&self, detector: Detector) -> Option<Problem>;
 
-impl Refusals {
-    /// `None` if PostgreSQL refuses nothing.
-    pub fn of(refusals: impl IntoIterator<Item = Refusal>) -> Option<Self> {
-        let mut refusals = refusals.into_iter();
-        let mut first: Vec<_> = refusals.by_ref().take(3).collect();
-        for refusal in &mut first {
-            clip(&mut refusal.place);
-            clip(&mut refusal.cause.0);
-        }
-        (!first.is_empty()).then(|| Self { first, others: refusals.count() })
+    fn has(&self, detector: Detector) -> bool {
+        self.get(detector).is_some()
     }
-}
-
-/// Why commits are waiting: these synchronous standbys are not streaming.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WaitingCommits {
-    /// Empty if there is no synchronous standby.
-    pub missing: Vec<MemberName>,
-}
-
-/// The date on which a certificate becomes or ceases to be valid, as YYYY-MM-DD.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Validity {
-    Begins(String),
-    Ends(String),
-}
-
-/// A value of `synchronous_commit` set with ALTER ROLE or ALTER DATABASE, or for a subscription.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SyncCommitOverride {
-    /// All roles if missing, unless `subscription` is set.
-    pub role: Option<String>,
-    /// All databases if missing.
-    pub database: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub subscription: Option<String>,
-    pub value: String,
 }
 
 #[cfg(test)]
