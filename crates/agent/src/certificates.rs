@@ -350,7 +350,7 @@ mod tests {
                 61,
                 true,
                 Some(soon),
-                "its renewal failed: correct the cause (the disk is full); Howdah tries again",
+                "its renewal failed (the disk is full): make sure that Howdah can",
             ),
             (61, true, Some(RETRY_INTERVAL - Duration::from_secs(1)), "the disk is full"),
             (61, true, Some(RETRY_INTERVAL), "renew"),

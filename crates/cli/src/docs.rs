@@ -25,7 +25,7 @@ use crate::commands::version::{MemberVersion, VersionView};
 use crate::commands::{apply, member, recover};
 use crate::output::backups::{BackupsView, PlanView};
 use crate::output::changes::{EventView, ExplainView};
-use crate::output::doctor::Finding;
+use crate::output::doctor::ProblemView;
 use crate::output::history;
 use crate::output::progress::OperationView;
 use crate::output::render;
@@ -199,7 +199,8 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
         "howdah apply" => (one, json(&apply::ApplyView::default())),
         "howdah dsn" => (one, json(&DsnView { dsn: "host=10.0.0.1,10.0.0.2 ...".into() })),
         "howdah doctor" => {
-            let finding = Finding {
+            let problem = ProblemView {
+                code: "fenced".into(),
                 severity: Severity::Warning,
                 member: "n3".into(),
                 local: false,
@@ -211,7 +212,7 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
                 json(&DoctorView {
                     left_behind: Vec::new(),
                     healthy: false,
-                    findings: vec![finding],
+                    findings: vec![problem],
                     summary: Some(Summary::default()),
                 }),
             )

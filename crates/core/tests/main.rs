@@ -5,6 +5,7 @@ mod closed_loop;
 mod fault_injection;
 mod golden;
 mod monitoring;
+mod problems;
 mod properties;
 mod pure;
 mod released;

@@ -204,9 +204,10 @@ fn commits_that_bypass_the_standbys_are_at_risk() {
 }
 
 #[test]
-fn refused_writes_hide_no_other_finding() {
+fn refused_writes_hide_no_other_problem() {
     let (mut it, problem) = (Situation::healthy(), Problem::ReadOnlyDefault(String::new()));
     it.status("n1", |status| status.problems.push(Reported::Known(problem)));
     it.state.fenced.insert("n3".into());
-    assert!(it.view().report().findings().contains(&howdah_core::report::Finding::NoCandidate));
+    let problems = it.view().report().problems;
+    assert!(problems.iter().any(|problem| problem.code.name() == "no_candidate"), "{problems:?}");
 }

@@ -226,7 +226,7 @@ fn hostile_texts(it: &mut Situation) {
         (member.postgres_address, member.api_url) =
             (HOSTILE.into(), format!("javascript:{HOSTILE}"));
     }
-    it.problem("n1", Problem::NotStreaming(Diagnostic(HOSTILE.into())));
+    it.problem("n1", Problem::LoginFails(Diagnostic(HOSTILE.into())));
     it.status("n3", |status| {
         (status.reason, status.state) = (Reported::Text(HOSTILE.into()), HOSTILE.into())
     });

@@ -56,7 +56,7 @@ pub(crate) async fn run((node, webhook): (Arc<NodeHandle>, Webhook)) {
 }
 
 fn body(node: &NodeHandle, notification: &Notification) -> String {
-    let Notification { event, level, member, text, remedy, at } = notification;
+    let Notification { event, level, member, text, code, remedy, at } = notification;
     let scope = &node.config.scope;
     json!({
         "id": format!("{:032x}", rand::random::<u128>()),
@@ -68,6 +68,7 @@ fn body(node: &NodeHandle, notification: &Notification) -> String {
         "at": clock::rfc3339(*at),
         // Chat services show this field, and would interpret angle brackets as links and mentions.
         "text": format!("{scope}: {text}").replace('<', "‹").replace('>', "›"),
+        "code": code.as_ref().map(ToString::to_string),
         "remedy": remedy,
     })
     .to_string()

@@ -3,11 +3,9 @@
 //! A member reports the events and problems that concern itself. The first reachable member reports what concerns the
 //! cluster, or a member that cannot speak for itself.
 
-use std::mem::discriminant;
-
-use howdah_core::report::{ClusterView, Finding, Level, MemberFinding, MemberState, Severity};
+use howdah_core::report::{ClusterView, Level, MemberState, ProblemCode, ProblemReport};
 use howdah_core::text::plain;
-use howdah_core::{BootInstant, Event, EventDetail, Operation, Problem, WallTime};
+use howdah_core::{BootInstant, Event, EventDetail, Operation, WallTime};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Notification {
@@ -16,12 +14,14 @@ pub(super) struct Notification {
     pub level: Level,
     pub member: Option<String>,
     pub text: String,
+    /// Only for a problem and its end.
+    pub code: Option<ProblemCode>,
     pub remedy: Option<String>,
     pub at: WallTime,
 }
 
 struct Tracked {
-    finding: Finding,
+    problem: ProblemReport,
     first_seen: BootInstant,
     last_seen: BootInstant,
     is_reported: bool,
@@ -31,49 +31,22 @@ pub(super) struct Sources {
     /// The index of the last event that was examined.
     index: u64,
     started: WallTime,
-    findings: Vec<Tracked>,
+    problems: Vec<Tracked>,
 }
 
-/// Whether two findings are the same, apart from their figures.
-fn is_same(one: &Finding, other: &Finding) -> bool {
-    use MemberFinding::Problem as P;
-    match (one, other) {
-        (
-            Finding::Member(a, P { problem: one, .. }),
-            Finding::Member(b, P { problem: other, .. }),
-        ) => {
-            a == b
-                && match (one.known(), other.known()) {
-                    (Some(Problem::Backup(one)), Some(Problem::Backup(other))) => {
-                        discriminant(one) == discriminant(other)
-                    }
-                    (
-                        Some(Problem::Volume { volume: a, state: one, .. }),
-                        Some(Problem::Volume { volume: b, state: other, .. }),
-                    ) => a == b && discriminant(one) == discriminant(other),
-                    (one, other) => one.map(discriminant) == other.map(discriminant),
-                }
-        }
-        (Finding::Member(a, one), Finding::Member(b, other)) => {
-            a == b && discriminant(one) == discriminant(other)
-        }
-        _ => discriminant(one) == discriminant(other),
-    }
-}
-
-/// Other findings say the same more precisely, or an operator has asked for the state.
-fn is_news(finding: &Finding) -> bool {
-    match finding {
-        Finding::VotersMissing(_)
-        | Finding::NoMajority { .. }
-        | Finding::NoRaftLeader(_)
-        | Finding::PauseRequested => false,
-        Finding::Member(_, MemberFinding::Copying { .. }) => false,
-        Finding::Member(_, MemberFinding::Problem { problem, .. }) => {
-            !matches!(problem.known(), Some(Problem::NotificationsFail(_)))
-        }
-        _ => true,
-    }
+/// Some problems are not sent: another one says the same more precisely, an operator has asked for the state, or the
+/// notification could not be delivered anyway.
+fn is_news(problem: &ProblemReport) -> bool {
+    use ProblemCode as Code;
+    !matches!(
+        problem.code,
+        Code::VotersMissing
+            | Code::NoMajority
+            | Code::NoRaftLeader
+            | Code::MaintenanceRequested
+            | Code::Copying
+            | Code::NotificationsFail
+    )
 }
 
 fn of_event(view: &ClusterView<'_>, event: &Event) -> Option<Notification> {
@@ -104,6 +77,7 @@ fn of_event(view: &ClusterView<'_>, event: &Event) -> Option<Notification> {
         level,
         member,
         text: plain(&event.text()),
+        code: None,
         remedy: None,
         at: event.at,
     })
@@ -123,7 +97,7 @@ fn has_run(view: &ClusterView<'_>, end: &Event) -> bool {
 impl Sources {
     /// Events up to `index` are old. A new member has no log, and knows old events by their time.
     pub fn new(index: u64, now: WallTime) -> Self {
-        Self { index, started: if index == 0 { now } else { WallTime(0) }, findings: Vec::new() }
+        Self { index, started: if index == 0 { now } else { WallTime(0) }, problems: Vec::new() }
     }
 
     pub fn find(&mut self, view: &ClusterView<'_>, now: WallTime) -> Vec<Notification> {
@@ -133,11 +107,11 @@ impl Sources {
         self.index = view.state.events.back().map_or(0, |event| event.index).max(self.index);
         self.track(view);
         let limit = view.state.settings.timings().notify_after;
-        self.findings.retain_mut(|it| {
+        self.problems.retain_mut(|it| {
             let is_gone = view.now.since(it.last_seen) >= limit;
             let is_new = !it.is_reported && it.last_seen.since(it.first_seen) >= limit;
             if is_new || is_gone && it.is_reported {
-                found.push(of_finding(&it.finding, is_gone, now));
+                found.push(of_problem(&it.problem, is_gone, now));
             }
             it.is_reported |= is_new;
             !is_gone
@@ -155,31 +129,32 @@ impl Sources {
         };
         let first =
             report.all_members().map(|it| &it.name).find(|name| is_reachable(name.as_str()));
-        // What cannot be observed now is not resolved.
-        let is_unknown = |finding: &Finding| match finding {
-            Finding::Member(name, _)
+        // A problem that cannot be observed at the moment must not count as resolved.
+        let is_unknown = |problem: &ProblemReport| match (&problem.code, &problem.member) {
+            (_, Some(name))
                 if report.any_member(name.as_str()).is_some() && !is_reachable(name.as_str()) =>
             {
                 true
             }
-            Finding::NoCandidate | Finding::Member(_, MemberFinding::NotReplicating { .. }) => {
+            (ProblemCode::NoCandidate | ProblemCode::NotReplicating | ProblemCode::Stopped, _) => {
                 report.not_serving().is_some()
             }
             _ => false,
         };
         for tracked in
-            self.findings.iter_mut().filter(|it| it.is_reported && is_unknown(&it.finding))
+            self.problems.iter_mut().filter(|it| it.is_reported && is_unknown(&it.problem))
         {
             tracked.last_seen = view.now;
         }
-        for finding in report.findings().into_iter().filter(is_news) {
-            let reporter = finding.member().filter(|name| is_reachable(name.as_str())).or(first);
-            match self.findings.iter_mut().find(|it| is_same(&it.finding, &finding)) {
-                // The member that has reported a finding also reports its end.
-                Some(known) => (known.finding, known.last_seen) = (finding, view.now),
+        for problem in report.problems.iter().filter(|problem| is_news(problem)).cloned() {
+            let reporter =
+                problem.member.as_ref().filter(|name| is_reachable(name.as_str())).or(first);
+            match self.problems.iter_mut().find(|known| known.problem.is_same_as(&problem)) {
+                // The member that has reported a problem also reports its end.
+                Some(known) => (known.problem, known.last_seen) = (problem, view.now),
                 None if reporter == Some(view.me) => {
-                    self.findings.push(Tracked {
-                        finding,
+                    self.problems.push(Tracked {
+                        problem,
                         first_seen: view.now,
                         last_seen: view.now,
                         is_reported: false,
@@ -191,27 +166,13 @@ impl Sources {
     }
 }
 
-fn of_finding(finding: &Finding, is_gone: bool, at: WallTime) -> Notification {
-    let (text, member) = (finding.text(), finding.member().map(ToString::to_string));
-    let what =
-        plain(&member.as_ref().map_or(text.what.clone(), |name| format!("{name}: {}", text.what)));
-    if is_gone {
-        return Notification {
-            event: "resolved",
-            level: Level::Ok,
-            member,
-            text: format!("resolved: {what}"),
-            remedy: None,
-            at,
-        };
-    }
-    let level = if finding.severity() == Severity::Error { Level::Error } else { Level::Warning };
-    Notification {
-        event: "problem",
-        level,
-        member,
-        text: what,
-        remedy: Some(plain(&text.remedy)),
-        at,
-    }
+fn of_problem(problem: &ProblemReport, is_gone: bool, at: WallTime) -> Notification {
+    let member = problem.member.as_ref().map(ToString::to_string);
+    let prefix = member.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
+    let what = plain(&(prefix + &problem.what));
+    let (event, level, text, remedy) = match is_gone {
+        true => ("resolved", Level::Ok, format!("resolved: {what}"), None),
+        false => ("problem", problem.severity.into(), what, Some(plain(&problem.remedy))),
+    };
+    Notification { event, level, member, text, code: Some(problem.code.clone()), remedy, at }
 }

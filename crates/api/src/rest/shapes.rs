@@ -155,7 +155,7 @@ fn listed_member(state: &ClusterState, member: &MemberReport) -> Value {
         body["fenced"] = json!(true);
     }
     if !member.problems.is_empty() {
-        body["troubles"] = member.problems.iter().map(ToString::to_string).collect();
+        body["troubles"] = member.problem_texts().into();
     }
     if !member.leads() {
         let lag = |bytes: Option<u64>| bytes.map_or(json!("unknown"), Value::from);

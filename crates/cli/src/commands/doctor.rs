@@ -1,6 +1,7 @@
 //! `howdah doctor`: lists the problems of the cluster and, on a member, of its configuration.
 
 use howdah_config::{Config, ConfigError, default_path};
+use howdah_core::Problem;
 use howdah_core::report::{AppliedLog, ClusterReport, Severity, Summary, different_states};
 use howdah_rpc::control::{ConfigHistoryRequest, LogRequest};
 use serde::Serialize;
@@ -10,15 +11,15 @@ use crate::args::Global;
 use crate::client::{self, Client, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output;
-use crate::output::doctor::{self, Finding};
+use crate::output::doctor::{self, ProblemView};
 
 /// The output for programs.
 #[derive(Debug, Serialize)]
 pub struct DoctorView {
-    /// There are no findings.
+    /// There are no problems.
     pub healthy: bool,
-    pub findings: Vec<Finding>,
-    /// What a change of leader would lose, apart from WAL. This may be intended, so it is not a finding.
+    pub findings: Vec<ProblemView>,
+    /// What a change of leader would lose, apart from WAL. This may be intended, so it is not a problem.
     pub left_behind: Vec<String>,
     /// `None` if no member has answered, and before version 0.3.0.
     pub summary: Option<Summary>,
@@ -43,14 +44,14 @@ pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
 }
 
 pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
-    let ((config, mut findings), mut summary) = (local_findings(global), None);
+    let ((config, mut findings), mut summary) = (local_problems(global), None);
     let mut left_behind = Vec::new();
     match client::endpoints(global) {
         Ok(endpoints) => match client::reach(&endpoints).await {
             Ok(mut reached) => {
                 summary = reached.status.summary.clone();
                 left_behind.extend(reached.status.left_behind.iter().map(ToString::to_string));
-                findings.extend(reached.status.findings().iter().map(Finding::from));
+                findings.extend(reached.status.problems.iter().cloned().map(ProblemView::from));
                 let is_older = |config: &&Config| {
                     reached
                         .status
@@ -61,32 +62,23 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
                     findings.extend(replaced_program(config).await);
                 }
                 let logs = logs(&reached.status, &endpoints).await;
-                findings.extend(different_states(&logs).iter().map(Finding::from));
+                findings.extend(different_states(&logs).iter().map(ProblemView::of_cluster));
                 if let Some(config) = config.filter(|_| !reached.status.members.is_empty()) {
                     findings.extend(ignored_settings(&config, &mut reached.client).await);
                 }
             }
-            Err(why) => findings.push(Finding {
-                severity: Severity::Error,
-                member: String::new(),
-                local: false,
-                what: why.to_string(),
-                remedy:
-                    "start howdah (`systemctl status howdah` shows its state), or use --endpoint \
-                         to connect to another member"
-                        .to_owned(),
-            }),
+            Err(why) => findings.push(ProblemView::of_cluster(&Problem::NoAnswer(why.to_string()))),
         },
-        // `local_findings` has reported the error, with its position in the file.
-        Err(_) if findings.iter().any(|finding| finding.severity == Severity::Error) => {}
+        // `local_problems` has reported the error, with its position in the file.
+        Err(_) if findings.iter().any(|problem| problem.severity == Severity::Error) => {}
         Err(why) => return Err(why),
     }
-    findings.sort_by_key(|finding| finding.severity);
+    findings.sort_by_key(|problem| problem.severity);
     Ok(DoctorView { healthy: findings.is_empty(), findings, left_behind, summary })
 }
 
 /// An upgrade of the package does not restart the member. Members of version 0.3.0 or later report this themselves.
-async fn replaced_program(config: &Config) -> Option<Finding> {
+async fn replaced_program(config: &Config) -> Option<ProblemView> {
     let agent = tokio::net::UnixStream::connect(config.control_socket())
         .await
         .ok()?
@@ -94,23 +86,13 @@ async fn replaced_program(config: &Config) -> Option<Finding> {
         .ok()?
         .pid()?;
     let program = std::fs::read_link(format!("/proc/{agent}/exe")).ok()?;
-    Some(Finding {
-        severity: Severity::Warning,
-        member: String::new(),
-        local: true,
-        what: format!(
-            "{} was replaced, but this member still runs the previous program",
-            program.to_str()?.strip_suffix(" (deleted)")?
-        ),
-        remedy:
-            "on one member at a time, run `systemctl restart howdah && howdah ready --wait 120`"
-                .to_owned(),
-    })
+    let path = program.to_str()?.strip_suffix(" (deleted)")?;
+    Some(ProblemView::of_this_machine(&Problem::ProgramReplaced(path.to_owned())))
 }
 
 /// The cluster-wide values in the file that the cluster has never had. Someone has probably edited the file, and expects
 /// them to be in force.
-async fn ignored_settings(config: &Config, client: &mut Client) -> Vec<Finding> {
+async fn ignored_settings(config: &Config, client: &mut Client) -> Vec<ProblemView> {
     let Ok(history) = client.config_history(ConfigHistoryRequest {}).await else {
         return Vec::new();
     };
@@ -120,10 +102,10 @@ async fn ignored_settings(config: &Config, client: &mut Client) -> Vec<Finding> 
     let in_all =
         ignored.reduce(|all, more| all.into_iter().filter(|it| more.contains(it)).collect());
     let views = in_all.iter().flatten().map(FindingView::from_finding);
-    views.map(|view| local_finding(Severity::Warning, view)).collect()
+    views.map(|view| local_problem(Severity::Warning, view)).collect()
 }
 
-/// Asks each member for the state of its replicated log. Errors are ignored: the findings include members that
+/// Asks each member for the state of its replicated log. Errors are ignored: the problems include members that
 /// do not answer, and callers without the role admin are not permitted to read this state.
 async fn logs(status: &ClusterReport, endpoints: &Endpoints) -> Vec<AppliedLog> {
     let mut logs = Vec::new();
@@ -137,7 +119,7 @@ async fn logs(status: &ClusterReport, endpoints: &Endpoints) -> Vec<AppliedLog> 
 }
 
 /// Checks the configuration on this machine, if there is one. With `--endpoint`, only the file that `--config` names.
-pub(super) fn local_findings(global: &Global) -> (Option<Config>, Vec<Finding>) {
+pub(super) fn local_problems(global: &Global) -> (Option<Config>, Vec<ProblemView>) {
     let default = default_path().filter(|_| global.endpoint.is_none());
     let Some(file) = global.config.as_deref().or(default) else { return (None, Vec::new()) };
     let (config, severity, local): (_, _, Vec<FindingView>) = match Config::load(file) {
@@ -156,12 +138,13 @@ pub(super) fn local_findings(global: &Global) -> (Option<Config>, Vec<Finding>) 
         local
             .into_iter()
             .filter(|view| !view.not_needed)
-            .map(|view| local_finding(severity, view))
+            .map(|view| local_problem(severity, view))
             .collect(),
     )
 }
 
-fn local_finding(severity: Severity, view: FindingView) -> Finding {
+fn local_problem(severity: Severity, view: FindingView) -> ProblemView {
     let what = view.problem().to_owned();
-    Finding { severity, member: String::new(), local: true, what, remedy: view.remedy }
+    let is_error = severity == Severity::Error;
+    ProblemView::of_this_machine(&Problem::Configuration { is_error, what, remedy: view.remedy })
 }

@@ -235,7 +235,7 @@ fn write_archive(
 
 pub(super) async fn run(global: &Global, args: &ReportArgs) -> Result<u8, Failure> {
     let (mut collected, now) = (Collected::default(), jiff::Timestamp::now());
-    let (config, _) = doctor::local_findings(global);
+    let (config, _) = doctor::local_problems(global);
     collected.add("doctor.txt", doctor::examine(global).await.map(|view| view.text()));
     let reached = async {
         let endpoints = client::endpoints(global)?;

@@ -1,14 +1,15 @@
 //! Output of `doctor`.
 
-use howdah_core::message::FindingText;
-use howdah_core::report::{self, Severity};
+use howdah_core::Problem;
+use howdah_core::report::{ProblemReport, Severity};
 use serde::Serialize;
 
 use super::push_line;
 
 /// A problem and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub struct ProblemView {
+    pub code: String,
     pub severity: Severity,
     /// The member's name; empty for the whole cluster and for this machine.
     pub member: String,
@@ -18,11 +19,20 @@ pub struct Finding {
     pub remedy: String,
 }
 
-impl From<&report::Finding> for Finding {
-    fn from(finding: &report::Finding) -> Self {
-        let FindingText { what, remedy } = finding.text();
-        let member = finding.member().cloned().unwrap_or_default().0;
-        Self { severity: finding.severity(), member, local: false, what, remedy }
+impl From<ProblemReport> for ProblemView {
+    fn from(ProblemReport { code, severity, member, what, remedy, .. }: ProblemReport) -> Self {
+        let member = member.unwrap_or_default().0;
+        Self { code: code.to_string(), severity, member, local: false, what, remedy }
+    }
+}
+
+impl ProblemView {
+    pub fn of_cluster(problem: &Problem) -> Self {
+        ProblemReport::new(problem, None).into()
+    }
+
+    pub fn of_this_machine(problem: &Problem) -> Self {
+        Self { local: true, ..Self::of_cluster(problem) }
     }
 }
 
@@ -35,24 +45,24 @@ pub fn left_behind(all: &[impl std::fmt::Display]) -> String {
     text
 }
 
-/// The findings as text.
-pub fn for_people(found: &[Finding]) -> String {
+/// The problems as text.
+pub fn for_people(found: &[ProblemView]) -> String {
     if found.is_empty() {
         return "No problems found.\n".to_owned();
     }
     let mut text = String::new();
-    for finding in found {
-        let severity = match finding.severity {
+    for problem in found {
+        let severity = match problem.severity {
             Severity::Error => "ERROR",
             Severity::Warning => "warning",
         };
-        let subject = match finding.member.as_str() {
-            _ if finding.local => "this machine",
+        let subject = match problem.member.as_str() {
+            _ if problem.local => "this machine",
             "" => "cluster",
             name => name,
         };
-        push_line(&mut text, format_args!("{severity:>7}  {subject}: {}", finding.what));
-        push_line(&mut text, format_args!("         -> {}", finding.remedy));
+        push_line(&mut text, format_args!("{severity:>7}  {subject}: {}", problem.what));
+        push_line(&mut text, format_args!("         -> {}", problem.remedy));
     }
     text
 }
@@ -62,8 +72,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_names_what_a_finding_is_about() {
-        let finding = |member: &str, local, what: &str| Finding {
+    fn text_names_what_a_problem_is_about() {
+        let problem = |member: &str, local, what: &str| ProblemView {
+            code: String::new(),
             severity: Severity::Warning,
             member: member.into(),
             local,
@@ -71,9 +82,9 @@ mod tests {
             remedy: "wait".into(),
         };
         let text = for_people(&[
-            finding("", true, "a"),
-            finding("n1", false, "b"),
-            finding("", false, "c"),
+            problem("", true, "a"),
+            problem("n1", false, "b"),
+            problem("", false, "c"),
         ]);
         for expected in ["this machine: a", "n1: b", "cluster: c", "-> wait"] {
             assert!(text.contains(expected), "{expected}: {text}");

@@ -164,7 +164,7 @@ impl From<&MemberReport> for MemberView {
             pending_restart: pending.map(|(name, it)| (name.clone(), it.to_string())).collect(),
             replication_state: text(member.replication_state.as_ref()),
             upstream: text(member.upstream.as_ref()),
-            troubles: member.problems.iter().map(ToString::to_string).collect(),
+            troubles: member.problem_texts(),
         }
     }
 }
@@ -207,8 +207,8 @@ fn format_cluster(
     let mut text = title(status) + "\n" + &table(HEADER, &rows, RIGHT);
     text += &footer(status);
     for (member, _) in members {
-        for trouble in &member.problems {
-            push_line(&mut text, format_args!(" Problem of {}: {trouble}", member.name));
+        for problem in member.problem_texts() {
+            push_line(&mut text, format_args!(" Problem of {}: {problem}", member.name));
         }
         if extended {
             details(&mut text, member);

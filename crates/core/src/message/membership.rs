@@ -3,7 +3,7 @@ use std::fmt::{Display, Formatter, Result};
 use super::list;
 use super::units::joined;
 use crate::membership::{JoinRefusal, MembershipRefusal};
-use crate::problem::{Problem, Side};
+use crate::problem::Side;
 use crate::recovery::Loss;
 use crate::report::{Prospect, Takeover};
 
@@ -145,46 +145,6 @@ impl Display for Loss {
                 )
             }
         }
-    }
-}
-
-/// Writes only the problems that `Problem::fmt` passes to it.
-pub(super) fn problem(problem: &Problem, f: &mut Formatter<'_>) -> Result {
-    match problem {
-        Problem::TwoSides { stopped, running } => write!(
-            f,
-            "the cluster has two sides, which have both accepted writes; {stopped} is stopped, and {running} continues: \
-             compare their data, then run `howdah recover --keep {}` or `howdah recover --keep {}`, which discards what \
-             only the other side has",
-            stopped.member, running.member
-        ),
-        Problem::ArchiveNotReplayed(cause) => write!(
-            f,
-            "the recovery waits for WAL that only the archive has: correct the cause ({cause}), or give up its \
-             commits with `howdah failover --allow-data-loss`"
-        ),
-        Problem::DismissedMachine(address) => write!(
-            f,
-            "a machine that was removed or replaced acts as this cluster at {address}, and is ignored: disable Howdah there"
-        ),
-        Problem::AwaitsRemembered { members, file } => write!(
-            f,
-            "this member has no replicated log, and gets no answer from {}: start Howdah there; if no member has a log \
-             any longer and these are lost, delete {file} on the others and restart them, to found the cluster again",
-            list(members)
-        ),
-        Problem::OtherCertificate { members, cause, is_derived } => write!(
-            f,
-            "Howdah is running on {}, but the certificates do not match: {} ({cause})",
-            list(members),
-            match is_derived {
-                true =>
-                    "give all members the same raft.password, which is HOWDAH_RAFT_PASSWORD in a container",
-                false =>
-                    "check that all members have the same tls.ca, and valid certificates of this cluster",
-            }
-        ),
-        _ => Ok(()),
     }
 }
 

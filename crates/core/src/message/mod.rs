@@ -16,10 +16,11 @@ mod rejection;
 mod report;
 mod slots;
 mod summary;
-mod support;
 mod units;
 
-pub use report::{FindingText, postgres_version};
+pub use problem::{DEFINITIONS, Definition, ProblemCode, SeverityRule};
+pub(crate) use problem::{Description, describe};
+pub use report::postgres_version;
 pub(crate) use report::{answers_as_other_node, no_status_for};
 pub(crate) use summary::summary;
 pub use units::{duration, precise_duration, size};

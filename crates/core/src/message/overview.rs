@@ -10,8 +10,8 @@ use crate::report::overview::{
     Advice, Fact, Leadership, MemberRow, OutageSpan, Overview, TermSpan,
 };
 use crate::report::{
-    ClusterReport, ClusterView, Finding, Level, MemberFinding, MemberReport, MemberState, Reported,
-    Severity,
+    ClusterReport, ClusterView, Level, MemberReport, MemberState, ProblemCode, ProblemReport,
+    Reported,
 };
 use crate::text::{clip, plain};
 use crate::{Change, ChangeKind, ClusterState, Epoch, WallTime};
@@ -25,31 +25,26 @@ fn fact(name: &str, value: impl AsRef<str>, level: Level) -> Fact {
     Fact { name: name.to_owned(), value: plain(value.as_ref()), level }
 }
 
-fn advice_for(member: &MemberReport, findings: &[Finding]) -> Vec<Advice> {
-    // The state shows the other findings.
-    let problems = findings.iter().filter(|finding| match finding {
-        Finding::Member(name, finding) if *name == member.name => matches!(
-            finding,
-            MemberFinding::Problem { .. }
-                | MemberFinding::PendingRestart(_)
-                | MemberFinding::ReplayBehind { .. }
-        ),
-        _ => false,
-    });
-    let advice = |finding: &Finding| {
-        let text = finding.text();
-        let level =
-            if finding.severity() == Severity::Error { Level::Error } else { Level::Warning };
-        Advice { level, what: plain(&text.what), remedy: plain(&text.remedy) }
+/// The problems of a member, except those that its state already shows.
+fn advice_for(member: &MemberReport, problems: &[ProblemReport]) -> Vec<Advice> {
+    use ProblemCode::{Copying, Fenced, NotReplicating, Stopped, Unreachable};
+    let is_shown = |problem: &&ProblemReport| {
+        problem.member.as_ref() == Some(&member.name)
+            && !matches!(problem.code, Copying | Fenced | NotReplicating | Stopped | Unreachable)
     };
-    problems.map(advice).collect()
+    let advice = |problem: &ProblemReport| Advice {
+        level: problem.severity.into(),
+        what: plain(&problem.what),
+        remedy: plain(&problem.remedy),
+    };
+    problems.iter().filter(is_shown).map(advice).collect()
 }
 
 impl ClusterView<'_> {
     /// It explains the leader of `epoch`; for epoch 0, the present one.
     pub fn overview(&self, now: WallTime, epoch: Epoch) -> Overview {
         let (state, report) = (self.state, self.report_at(now));
-        let (findings, terms) = (report.findings(), terms(state, now));
+        let terms = terms(state, now);
         let since = terms.first().map_or(now, |term| term.from);
         let outages = state.journal.outages.iter().rev().take_while(|it| it.ended() >= since);
         let change = state.changes.iter().rfind(|it| epoch == Epoch(0) || it.epoch == epoch);
@@ -58,7 +53,10 @@ impl ClusterView<'_> {
             seen_from: plain(report.answered_by.as_str()),
             now,
             facts: facts(&report),
-            members: report.all_members().map(|it| self.member_row(it, &findings)).collect(),
+            members: report
+                .all_members()
+                .map(|member| self.member_row(member, &report.problems))
+                .collect(),
             outages: outages
                 .map(|it| OutageSpan { began: it.began, duration_ms: it.duration_ms })
                 .collect(),
@@ -72,8 +70,8 @@ impl ClusterView<'_> {
         }
     }
 
-    fn member_row(&self, member: &MemberReport, findings: &[Finding]) -> MemberRow {
-        let problems = advice_for(member, findings);
+    fn member_row(&self, member: &MemberReport, all: &[ProblemReport]) -> MemberRow {
+        let problems = advice_for(member, all);
         let is_late = member.age > self.state.settings.timings().leader_late;
         let is_second_primary = self.leader().is_some_and(|leader| *leader != member.name)
             && self.recent_status(&member.name).is_some_and(|status| status.is_primary());

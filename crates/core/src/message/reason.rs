@@ -237,7 +237,7 @@ fn standby(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::CloneAwaits(from) => write!(f, "waiting until data can be copied from {from}"),
         Reason::CopiesDoNotHelp(copies) => write!(
             f,
-            "{copies} copies of the data have not helped, so the next one waits for an hour: correct the cause, \
+            "{copies} copies of the data have not helped, so the next one waits for an hour: repair what `howdah logs` names, \
              then run `howdah reinit`"
         ),
         Reason::ClonesUnknownTimeline(timeline) => write!(

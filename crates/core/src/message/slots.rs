@@ -1,6 +1,5 @@
 use std::fmt::{Display, Formatter, Result};
 
-use crate::problem::SlotProblem;
 use crate::report::{LeftBehind, UnloggedTables};
 
 impl Display for LeftBehind {
@@ -35,39 +34,5 @@ impl Display for LeftBehind {
                 write!(f, "{count} unlogged tables, such as {example}, are empty on the new leader")
             }
         }
-    }
-}
-
-pub(super) fn problem(slot: &str, what: &SlotProblem, f: &mut Formatter<'_>) -> Result {
-    match what {
-        SlotProblem::NoCopy => write!(
-            f,
-            "this standby has no copy of the slot {slot}, which is lost if this member takes over: wait a minute while \
-             the slot's consumer runs; docs/slots.md lists what else a copy needs"
-        ),
-        SlotProblem::CopyBeginsLate => write!(
-            f,
-            "this standby has no copy of the slot {slot} that begins early enough, so its consumer can miss WAL if this \
-             member takes over: let the consumer catch up, or remove the slot if nothing uses it"
-        ),
-        SlotProblem::Differs(found) => write!(
-            f,
-            "the slot {slot} differs from its definition, because it is {found}: correct the definition with `howdah \
-             edit-config`, or drop the slot"
-        ),
-        SlotProblem::NoFailover(cause) => write!(
-            f,
-            "cannot set the option failover of the slot {slot}, so a change of leader loses it: correct the cause ({cause})"
-        ),
-        SlotProblem::AwaitsTransaction(transaction) => write!(
-            f,
-            "the creation of the slot {slot} waits for {transaction}: wait, end that transaction, or remove the slot \
-             from the settings"
-        ),
-        SlotProblem::NotDropped => write!(
-            f,
-            "the slot {slot} was removed from the settings, but is still in use: stop its consumer, or define the slot \
-             again; Howdah drops it as soon as no consumer is connected"
-        ),
     }
 }

@@ -8,7 +8,8 @@ use crate::event::{Event, EventDetail};
 use crate::operation::Operation;
 use crate::protection::Protection;
 use crate::report::{
-    ClusterReport, ClusterView, Finding, MemberReport, MemberState, NotWritable, Situation, Summary,
+    ClusterReport, ClusterView, MemberReport, MemberState, NotWritable, ProblemReport, Situation,
+    Summary,
 };
 use crate::text::plain;
 use crate::{Bootstrap, MemberName, Reason, WallTime};
@@ -65,8 +66,7 @@ impl Writer<'_> {
             Situation::Initializing => self.initializing(),
             Situation::NoMajority => match self.report.why_apart() {
                 Some(problem) => {
-                    let text = problem.to_string();
-                    let what = text.split_once(": ").map_or(&*text, |(what, _)| what);
+                    let what = ProblemReport::new(problem, None).what;
                     let headline = format!("{NO_WRITES}, according to {}", self.report.answered_by);
                     parts(headline, vec![self.sentence(what)], "", "howdah doctor")
                 }
@@ -103,8 +103,7 @@ impl Writer<'_> {
                 )
             }
             Situation::BackupOverdue => {
-                let details =
-                    self.report.findings().iter().take(1).map(|it| self.finding(it)).collect();
+                let details = self.worst_problems(1);
                 parts(
                     "Accepting writes; the last backup is too old",
                     details,
@@ -112,12 +111,12 @@ impl Writer<'_> {
                     "howdah backup run",
                 )
             }
-            Situation::Problems(findings) => {
-                let count = match findings.len() {
+            Situation::Problems => {
+                let count = match self.report.problems.len() {
                     1 => "1 problem needs".to_owned(),
                     count => format!("{count} problems need"),
                 };
-                let details = findings.iter().take(2).map(|it| self.finding(it)).collect();
+                let details = self.worst_problems(2);
                 parts(
                     format!("Accepting writes; {count} attention"),
                     details,
@@ -135,9 +134,12 @@ impl Writer<'_> {
         sentence(&text.to_string(), self.report.all_members().map(|member| &member.name))
     }
 
-    fn finding(&self, finding: &Finding) -> String {
-        let what = finding.text().what;
-        finding.member().map_or_else(|| self.sentence(&what), |name| format!("{name}: {what}."))
+    fn worst_problems(&self, count: usize) -> Vec<String> {
+        let as_sentence = |problem: &ProblemReport| match &problem.member {
+            Some(name) => format!("{name}: {}.", problem.what),
+            None => self.sentence(&problem.what),
+        };
+        self.report.problems.iter().take(count).map(as_sentence).collect()
     }
 
     fn leader(&self) -> MemberName {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::problem::{Problem, WaitingCommits};
 use super::{
-    ClusterView, Lease, MemberRole, MemberState, RaftRole, Readiness, ReplicationState, Reported,
-    ScheduledKind, Summary, Voters,
+    ClusterView, Lease, MemberRole, MemberState, ProblemReport, RaftRole, Readiness,
+    ReplicationState, Reported, ScheduledKind, Summary, Voters,
 };
 use crate::journal::WriteRefusal;
 use crate::operation::CopyProgress;
@@ -57,6 +57,8 @@ pub struct ClusterReport {
     pub candidates: Option<Vec<MemberName>>,
     /// What a change of leader would lose, apart from WAL.
     pub left_behind: Vec<Reported<super::LeftBehind>>,
+    /// The problems of the cluster and of its members, errors first.
+    pub problems: Vec<ProblemReport>,
     /// `None` before version 0.3.0, and in the result of [`ClusterView::report`], which does not know the time.
     pub summary: Option<Summary>,
 }
@@ -76,6 +78,7 @@ pub struct MemberReport {
     /// The age of its status; zero if there is none.
     pub age: Duration,
     pub reason: Reported<Reason>,
+    /// The problems that the member has detected itself.
     pub problems: Vec<Reported<Problem>>,
     /// The tags that differ from their defaults, and those that are published as they are written.
     pub tags: BTreeMap<String, String>,
@@ -212,7 +215,7 @@ impl ClusterView<'_> {
     pub fn report(&self) -> ClusterReport {
         let (state, record) = (self.state, self.state.leader.as_ref());
         let witnesses = state.membership.witnesses.keys();
-        ClusterReport {
+        let report = ClusterReport {
             scope: state.scope.clone(),
             system_identifier: state.system_identifier(),
             epoch: state.epoch(),
@@ -241,8 +244,10 @@ impl ClusterView<'_> {
             witnesses: witnesses.filter_map(|name| self.member_report(name)).collect(),
             candidates: Some(self.failover_candidates()),
             left_behind: self.left_behind([]).into_iter().map(Reported::Known).collect(),
+            problems: Vec::new(),
             summary: None,
-        }
+        };
+        ClusterReport { problems: report.diagnose(), ..report }
     }
 
     fn synchrony(&self) -> Option<Synchrony> {

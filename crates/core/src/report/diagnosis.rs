@@ -1,14 +1,10 @@
-//! The rules of `howdah doctor`: what needs attention in a cluster. `message` has the texts and the remedies.
-
-use std::collections::BTreeMap;
+//! Finds the problems of a cluster: those that its members report, and those that follow from its state.
 
 use serde::Serialize;
 
 use super::problem::Problem;
-use super::{
-    ClusterReport, MemberReport, MemberState, NotWritable, PendingChange, RaftRole, Reported,
-    Voters,
-};
+use super::{ClusterReport, Level, MemberReport, MemberState, ProblemCode, RaftRole, Reported};
+use crate::message::{Description, describe};
 use crate::{MemberName, Reason};
 
 /// A standby whose replay is further behind is reported.
@@ -17,209 +13,179 @@ const MAX_REPLAY_LAG_BYTES: u64 = 256 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// A failure, or any problem of the leader.
     Error,
-    /// A condition that can lead to an error, or that needs attention.
     Warning,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
-    /// This member cannot write to the log, although it can reach a majority of the voters.
-    NoRaftLeader(MemberName),
-    NoMajority {
-        seen_from: MemberName,
-        voters: Voters,
-    },
-    VotersMissing(Voters),
-    NotWritable(Reported<NotWritable>),
-    /// The cluster has no data yet, and this is what the member that has answered is doing.
-    NotCreated(Reported<Reason>),
-    Paused,
-    PauseRequested,
-    NoCandidate,
-    TwoVoters,
-    /// There are several members with PostgreSQL, but only this one votes.
-    OneVoter(MemberName),
-    /// The oldest and the newest version of PostgreSQL, each with a member that runs it.
-    DifferentVersions([(u32, MemberName); 2]),
-    /// The members have applied the same entries, but have different states. The cause is a bug or defective memory.
-    DifferentStates {
-        members: [MemberName; 2],
-        index: u64,
-    },
-    Member(MemberName, MemberFinding),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MemberFinding {
-    Unreachable(Reported<Reason>),
-    Problem { problem: Reported<Problem>, is_urgent: bool },
-    Fenced,
-    Copying { percent: u32 },
-    NotReplicating { state: MemberState, reason: Reported<Reason> },
-    PendingRestart(BTreeMap<String, PendingChange>),
-    ReplayBehind { bytes: u64 },
-}
-
-impl Finding {
-    pub fn severity(&self) -> Severity {
-        match self {
-            Self::NoRaftLeader(_)
-            | Self::NoMajority { .. }
-            | Self::NotWritable(_)
-            | Self::NotCreated(_)
-            | Self::DifferentStates { .. } => Severity::Error,
-            Self::VotersMissing(_)
-            | Self::Paused
-            | Self::PauseRequested
-            | Self::NoCandidate
-            | Self::TwoVoters
-            | Self::OneVoter(_)
-            | Self::DifferentVersions(_) => Severity::Warning,
-            Self::Member(_, finding) => match finding {
-                MemberFinding::Unreachable(_) | MemberFinding::Problem { is_urgent: true, .. } => {
-                    Severity::Error
-                }
-                MemberFinding::Problem { is_urgent: false, .. }
-                | MemberFinding::Fenced
-                | MemberFinding::Copying { .. }
-                | MemberFinding::NotReplicating { .. }
-                | MemberFinding::PendingRestart(_)
-                | MemberFinding::ReplayBehind { .. } => Severity::Warning,
-            },
+impl From<Severity> for Level {
+    fn from(severity: Severity) -> Self {
+        match severity {
+            Severity::Error => Self::Error,
+            Severity::Warning => Self::Warning,
         }
     }
+}
 
-    /// `None` if the finding concerns the whole cluster.
-    pub fn member(&self) -> Option<&MemberName> {
-        match self {
-            Self::Member(name, _) => Some(name),
-            _ => None,
-        }
+/// A problem as users see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProblemReport {
+    pub code: ProblemCode,
+    pub severity: Severity,
+    /// `None` if the problem concerns the whole cluster.
+    pub member: Option<MemberName>,
+    /// A member can have several problems with one code, for example one for each volume. This tells them apart.
+    pub subject: String,
+    pub what: String,
+    pub remedy: String,
+}
+
+impl ProblemReport {
+    /// `member` is `None` for a problem of the whole cluster.
+    pub fn new(problem: &Problem, member: Option<&MemberReport>) -> Self {
+        let name = member.map(|member| member.name.clone());
+        let Description { code, severity, what, remedy } =
+            describe(problem, name.as_ref().map_or("MEMBER", MemberName::as_str));
+        let severity = severity.severity(member.is_some_and(MemberReport::leads));
+        Self { code, severity, member: name, subject: problem.subject(), what, remedy }
+    }
+
+    /// Whether both describe the same problem. The figures in its text can change while it lasts.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        (&self.code, &self.member, &self.subject) == (&other.code, &other.member, &other.subject)
+    }
+}
+
+impl MemberReport {
+    /// The problems that the member has detected itself, each as one line with its remedy.
+    pub fn problem_texts(&self) -> Vec<String> {
+        let text = |problem: &Reported<Problem>| match problem {
+            Reported::Known(problem) => problem.text(self.name.as_str()),
+            Reported::Text(text) => text.clone(),
+        };
+        self.problems.iter().map(text).collect()
     }
 }
 
 impl ClusterReport {
-    /// What needs attention, errors first.
-    pub fn findings(&self) -> Vec<Finding> {
-        let mut found = self.cluster_findings();
+    /// The problems that follow from the other fields, errors first.
+    pub fn diagnose(&self) -> Vec<ProblemReport> {
+        let of_cluster = |problem: &Problem| ProblemReport::new(problem, None);
+        let mut found: Vec<_> = self.cluster_problems().iter().map(of_cluster).collect();
         for member in self.all_members() {
-            let of_member = self.member_findings(member).into_iter();
-            found.extend(of_member.map(|finding| Finding::Member(member.name.clone(), finding)));
+            let problems = self.member_problems(member);
+            found.extend(problems.iter().map(|problem| ProblemReport::new(problem, Some(member))));
         }
-        found.extend(self.different_versions());
-        found.sort_by_key(Finding::severity);
+        found.extend(self.different_versions().as_ref().map(of_cluster));
+        found.sort_by_key(|problem| problem.severity);
         found
     }
 
-    /// Why the member that has answered has no majority, if it knows another cause than silence.
+    /// The problem that separates the answering member from a majority, although the other members are running.
     pub fn why_apart(&self) -> Option<&Problem> {
         let own = self.any_member(self.answered_by.as_str()).filter(|_| !self.voters.has_quorum)?;
-        let mut problems = own.problems.iter().filter_map(Reported::known);
-        problems
-            .find(|it| matches!(it, Problem::TwoSides { .. } | Problem::OtherCertificate { .. }))
+        own.problems.iter().filter_map(Reported::known).find(|problem| {
+            matches!(problem, Problem::TwoSides { .. } | Problem::OtherCertificate { .. })
+        })
     }
 
-    fn cluster_findings(&self) -> Vec<Finding> {
+    fn cluster_problems(&self) -> Vec<Problem> {
         let (mut found, voters) = (Vec::new(), self.voters);
+        let (reachable, total) = (voters.reachable, voters.total);
         if self.why_apart().is_some() {
-            // The advice to start the others, or to recover without them, would be wrong.
+            // The other members are running, so the advice to start them, or to recover without them, would be wrong.
             return found;
         } else if voters.lacks_only_a_raft_leader() {
-            found.push(Finding::NoRaftLeader(self.answered_by.clone()));
+            found.push(Problem::NoRaftLeader(self.answered_by.clone()));
         } else if !voters.has_quorum {
-            found.push(Finding::NoMajority { seen_from: self.answered_by.clone(), voters });
-        } else if voters.reachable < voters.total {
-            found.push(Finding::VotersMissing(voters));
+            found.push(Problem::NoMajority {
+                seen_from: self.answered_by.clone(),
+                reachable,
+                total,
+            });
+        } else if reachable < total {
+            found.push(Problem::VotersMissing { reachable, total });
         }
-        found.extend(self.not_writable.clone().map(|why| match self.system_identifier {
+        found.extend(self.not_writable.as_ref().map(|why| match self.system_identifier {
             None if self.leader.is_none() && !self.members.is_empty() => {
-                Finding::NotCreated(self.reason.clone())
+                Problem::NotCreated(self.reason.to_string())
             }
-            _ => Finding::NotWritable(why),
+            _ => Problem::NotWritable(why.to_string()),
         }));
         if self.paused {
-            found.push(Finding::Paused);
+            found.push(Problem::Paused);
         } else if self.pause_wanted {
-            found.push(Finding::PauseRequested);
+            found.push(Problem::PauseRequested);
         }
-        let may_take_over = |member: &MemberReport| {
-            !member.leads()
-                && member.state == MemberState::Streaming
-                && !member.has_tag("nofailover")
-        };
-        // The findings about too few voters have a remedy that fits.
-        let has_candidate = match self.candidates.as_ref().filter(|_| voters.total > 2) {
-            Some(candidates) => !candidates.is_empty(),
-            None => self.members.iter().any(may_take_over),
-        };
-        if self.members.len() > 1 && self.not_serving().is_none() && !has_candidate {
-            found.push(Finding::NoCandidate);
+        if self.members.len() > 1 && self.not_serving().is_none() && !self.has_candidate() {
+            found.push(Problem::NoCandidate);
         }
-        if voters.total == 2 {
-            found.push(Finding::TwoVoters);
-        } else if voters.total == 1 && self.members.len() > 1 {
+        if total == 2 {
+            found.push(Problem::TwoVoters);
+        } else if total == 1 && self.members.len() > 1 {
             let voter = self.members.iter().find(|member| member.raft_role == RaftRole::Voter);
-            found.extend(voter.map(|voter| Finding::OneVoter(voter.name.clone())));
+            found.extend(voter.map(|voter| Problem::OneVoter(voter.name.clone())));
         }
         found
     }
 
-    fn member_findings(&self, member: &MemberReport) -> Vec<MemberFinding> {
-        if member.state == MemberState::Unreachable {
-            let finding = MemberFinding::Unreachable(member.reason.clone());
-            return Vec::from_iter(self.why_apart().is_none().then_some(finding));
+    /// With fewer than three voters, the loss of the majority is a problem of its own, with a better remedy. Only the
+    /// standbys themselves count then, as they do if a member before version 0.3.0 has answered.
+    fn has_candidate(&self) -> bool {
+        match self.candidates.as_ref().filter(|_| self.voters.total > 2) {
+            Some(candidates) => !candidates.is_empty(),
+            None => self.members.iter().any(|member| {
+                !member.leads()
+                    && member.state == MemberState::Streaming
+                    && !member.has_tag("nofailover")
+            }),
         }
-        let leads = member.leads();
-        let problems = member.problems.iter().cloned();
-        let finding = |problem| {
-            // These endanger no writes.
-            let is_harmless = matches!(
-                problem,
-                Reported::Known(
-                    Problem::NewHowdah
-                        | Problem::NewPostgres { .. }
-                        | Problem::NotificationsFail(_)
-                        | Problem::SettingsOverridden(_)
-                        | Problem::ScheduleFailed { .. }
-                )
-            );
-            let is_split = matches!(
-                problem,
-                Reported::Known(Problem::TwoSides { .. } | Problem::OtherCertificate { .. })
-            );
-            MemberFinding::Problem { problem, is_urgent: leads && !is_harmless || is_split }
+    }
+
+    fn member_problems(&self, member: &MemberReport) -> Vec<Problem> {
+        if member.state == MemberState::Unreachable {
+            let problem = Problem::Unreachable(member.reason.to_string());
+            return Vec::from_iter(self.why_apart().is_none().then_some(problem));
+        }
+        let typed = |problem: &Reported<Problem>| match problem.clone() {
+            Reported::Known(problem) => problem,
+            Reported::Text(text) => Problem::Unknown(text),
         };
-        let mut found: Vec<_> = problems.map(finding).collect();
+        let mut found: Vec<_> = member.problems.iter().map(typed).collect();
         if member.is_witness() {
             return found;
         }
         if member.fenced {
-            found.push(MemberFinding::Fenced);
-        } else if !leads && !member.gets_wal() && self.not_serving().is_none() {
-            // Only while a primary serves clients: otherwise, the leader is usually the cause.
-            found.push(match member.state.clone() {
-                MemberState::Copying => {
-                    MemberFinding::Copying { percent: member.progress.map_or(0, |it| it.percent) }
+            found.push(Problem::Fenced);
+        } else if !member.leads() && !member.gets_wal() && self.not_serving().is_none() {
+            // While no primary serves clients, the standbys cannot stream, and the cluster has a problem that says why.
+            found.push(match (&member.state, &member.reason) {
+                (MemberState::Copying, _) => {
+                    Problem::Copying { percent: member.progress.map_or(0, |copy| copy.percent) }
                 }
-                state => MemberFinding::NotReplicating { state, reason: member.reason.clone() },
+                (_, Reported::Known(Reason::Stopped)) => Problem::Stopped,
+                (state, reason) => {
+                    Problem::NotReplicating { state: state.to_string(), reason: reason.to_string() }
+                }
             });
         }
         if !member.pending_restart.is_empty() {
-            found.push(MemberFinding::PendingRestart(member.pending_restart.clone()));
+            let changes =
+                member.pending_restart.iter().map(|(name, change)| format!("{name} {change}"));
+            found.push(Problem::PendingRestart(changes.collect()));
         }
         if let Some(lag) = member.lag.filter(|lag| lag.replay_bytes > MAX_REPLAY_LAG_BYTES) {
-            found.push(MemberFinding::ReplayBehind { bytes: lag.replay_bytes });
+            found.push(Problem::ReplayBehind { bytes: lag.replay_bytes });
         }
         found
     }
 
-    fn different_versions(&self) -> Option<Finding> {
-        let versions =
-            self.members.iter().filter_map(|it| Some((it.server_version?, it.name.clone())));
+    fn different_versions(&self) -> Option<Problem> {
+        let versions = self
+            .members
+            .iter()
+            .filter_map(|member| Some((member.server_version?, member.name.clone())));
         let (oldest, newest) = (versions.clone().min()?, versions.max()?);
-        (oldest.0 != newest.0).then_some(Finding::DifferentVersions([oldest, newest]))
+        (oldest.0 != newest.0).then_some(Problem::DifferentVersions([oldest, newest]))
     }
 }
 
@@ -232,14 +198,14 @@ pub struct AppliedLog {
 }
 
 /// The members answer at different moments, so only states with the same index can be compared.
-pub fn different_states(logs: &[AppliedLog]) -> Vec<Finding> {
+pub fn different_states(logs: &[AppliedLog]) -> Vec<Problem> {
     let mut found = Vec::new();
     for (nth, one) in logs.iter().enumerate() {
         let differs =
             |other: &&AppliedLog| other.index == one.index && other.checksum != one.checksum;
         found.extend(logs[nth + 1..].iter().filter(differs).map(|other| {
             let members = [one.member.clone(), other.member.clone()];
-            Finding::DifferentStates { members, index: one.index }
+            Problem::DifferentStates { members, index: one.index }
         }));
     }
     found
@@ -248,7 +214,7 @@ pub fn different_states(logs: &[AppliedLog]) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::MemberRole;
+    use crate::report::{MemberRole, PendingChange, Voters};
 
     fn healthy() -> ClusterReport {
         let member = |name: &str, role, state| MemberReport {
@@ -271,8 +237,8 @@ mod tests {
     }
 
     #[test]
-    fn healthy_cluster_has_no_findings() {
-        assert_eq!(healthy().findings(), []);
+    fn healthy_cluster_has_no_problems() {
+        assert_eq!(healthy().diagnose(), []);
     }
 
     #[test]
@@ -284,8 +250,8 @@ mod tests {
             (2, 4, "only 2 of 4 voters, which is not a majority"),
         ] {
             let voters = Voters { reachable, total, has_quorum: false };
-            let found = ClusterReport { voters, ..healthy() }.findings();
-            assert!(found[0].text().what.contains(expected), "{found:?}");
+            let found = ClusterReport { voters, ..healthy() }.diagnose();
+            assert!(found[0].what.contains(expected), "{found:?}");
         }
     }
 
@@ -296,7 +262,7 @@ mod tests {
         assert_eq!(different_states(&[log("n1", 7, 1), log("n2", 7, 1), log("n3", 8, 2)]), []);
         assert_eq!(
             different_states(&[log("n1", 7, 1), log("n2", 8, 3), log("n3", 7, 2)]),
-            [Finding::DifferentStates { members: ["n1".into(), "n3".into()], index: 7 }]
+            [Problem::DifferentStates { members: ["n1".into(), "n3".into()], index: 7 }]
         );
     }
 
@@ -312,8 +278,7 @@ mod tests {
         first.pending_restart.insert("max_connections".into(), PendingChange::parse("40->50"));
         second.state = MemberState::Unreachable;
         (third.fenced, third.server_version) = (true, Some(150_017));
-        let found = report.findings();
-        let texts: Vec<_> = found.iter().map(Finding::text).collect();
+        let found = report.diagnose();
         for expected in [
             "volume",
             "unreachable",
@@ -323,9 +288,34 @@ mod tests {
             "maintenance",
             "15.17 on n3, 15.18 on n2",
         ] {
-            assert!(texts.iter().any(|it| it.what.contains(expected)), "{expected}: {texts:#?}");
+            assert!(
+                found.iter().any(|problem| problem.what.contains(expected)),
+                "{expected}: {found:#?}"
+            );
         }
-        assert!(texts.iter().all(|it| !it.remedy.is_empty()));
-        assert_eq!((found[0].severity(), &*texts[0].remedy), (Severity::Error, "free some space"));
+        assert!(found.iter().all(|problem| !problem.remedy.is_empty()));
+        assert_eq!((found[0].severity, &*found[0].remedy), (Severity::Error, "free some space"));
+    }
+
+    #[test]
+    fn the_table_gives_code_severity_and_remedy() {
+        let report = healthy();
+        let (leader, standby) = (report.member("n1"), report.member("n2"));
+        let missing = Problem::MissingTablespace("/disk".into());
+        for (problem, member, code, severity, remedy) in [
+            (&missing, leader, "tablespace_missing", Severity::Error, "`howdah reinit n1`"),
+            (&missing, standby, "tablespace_missing", Severity::Warning, "`howdah reinit n2`"),
+            (
+                &Problem::NewHowdah,
+                leader,
+                "new_howdah",
+                Severity::Warning,
+                "`howdah restart --agents`",
+            ),
+        ] {
+            let found = ProblemReport::new(problem, member);
+            assert_eq!((found.code.name(), found.severity), (code, severity));
+            assert!(found.remedy.ends_with(remedy), "{found:?}");
+        }
     }
 }

@@ -26,8 +26,9 @@ pub use authorities::Authorities;
 pub use cluster::{
     ClusterReport, Lag, MemberReport, NotWritable, PendingChange, ScheduledOperation, Synchrony,
 };
-pub use diagnosis::{AppliedLog, Finding, MemberFinding, Severity, different_states};
+pub use diagnosis::{AppliedLog, ProblemReport, Severity, different_states};
 pub use left_behind::{LeftBehind, UnloggedTables};
+pub(crate) use names::named;
 pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
 pub use outage_watch::{LocalEvidence, OpenOutage, OutageWatch};
 pub use preconditions::{first_unmet, may_catch_up, uncopied_slots};
@@ -41,6 +42,8 @@ pub use status::{
 };
 pub use summary::{Level, Situation, Summary};
 pub use view::ClusterView;
+
+pub use crate::message::ProblemCode;
 
 /// A fact that another process has reported.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 macro_rules! named {
     ($(#[$doc:meta])* $enum:ident { $($(#[$attribute:meta])* $variant:ident = $name:literal,)* }) => {
         $(#[$doc])*
-        #[derive(Clone, Debug, Default, PartialEq, Eq)]
+        #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum $enum {
             $($(#[$attribute])* $variant,)*
             Other(String),
@@ -35,9 +35,11 @@ macro_rules! named {
         }
     };
 }
+pub(crate) use named;
 
 named!(
     /// The state of a member's PostgreSQL. The names are Patroni's, except `rewinding`, `stalled` and `unreachable`.
+    #[derive(Default)]
     MemberState {
         /// The agent has not made its first decision yet.
         #[default]
@@ -69,6 +71,7 @@ impl MemberState {
 
 named!(
     /// The names are those of `patronictl list`, except `Witness`.
+    #[derive(Default)]
     MemberRole {
         Leader = "Leader",
         SyncStandby = "Sync Standby",
@@ -81,6 +84,7 @@ named!(
 
 named!(
     /// How a standby gets WAL.
+    #[derive(Default)]
     ReplicationState {
         #[default]
         Streaming = "streaming",
@@ -90,6 +94,7 @@ named!(
 
 named!(
     /// The state of the leader record.
+    #[derive(Default)]
     Lease {
         /// The cluster has had no leader yet.
         #[default]
@@ -101,6 +106,7 @@ named!(
 );
 
 named!(
+    #[derive(Default)]
     RaftRole {
         #[default]
         None = "none",
@@ -110,6 +116,7 @@ named!(
 );
 
 named!(
+    #[derive(Default)]
     ScheduledKind {
         #[default]
         Switchover = "switchover",

@@ -5,11 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::problem::Problem;
-use super::{
-    ClusterReport, ClusterView, Finding, MemberFinding, MemberState, NotWritable, Reported,
-};
-use crate::backup::BackupProblem;
+use super::{ClusterReport, ClusterView, MemberState, NotWritable, ProblemCode, Reported};
 use crate::{MemberName, WallTime};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -73,8 +69,8 @@ pub enum Situation {
     NoCandidate,
     MembersDown(Vec<MemberName>),
     BackupOverdue,
-    /// The findings of `howdah doctor`, errors first.
-    Problems(Vec<Finding>),
+    /// The cluster has another problem.
+    Problems,
     Healthy,
 }
 
@@ -95,7 +91,7 @@ impl Situation {
             Self::NoCandidate => "no_candidate",
             Self::MembersDown(_) => "member_down",
             Self::BackupOverdue => "backup_overdue",
-            Self::Problems(_) => "problem",
+            Self::Problems => "problem",
             Self::Healthy => "healthy",
         }
     }
@@ -111,7 +107,7 @@ impl Situation {
             | Self::NoCandidate
             | Self::MembersDown(_)
             | Self::BackupOverdue
-            | Self::Problems(_) => Level::Warning,
+            | Self::Problems => Level::Warning,
             Self::Initializing | Self::Restoring(_) | Self::Switchover { .. } | Self::Paused => {
                 Level::Info
             }
@@ -181,23 +177,17 @@ fn while_writable(report: &ClusterReport) -> Situation {
     };
     let down = report.all_members().filter(|it| is_down(&it.state) && !it.fenced);
     let down: Vec<_> = down.map(|member| member.name.clone()).collect();
-    let findings = report.findings();
-    let is_overdue = |finding: &Finding| {
-        let Finding::Member(_, MemberFinding::Problem { problem, .. }) = finding else {
-            return false;
-        };
-        matches!(problem.known(), Some(Problem::Backup(BackupProblem::Overdue { .. })))
-    };
+    let worst = report.problems.first();
     if report.paused {
         Situation::Paused
     } else if report.members.len() > 1 && report.candidates.as_ref().is_some_and(Vec::is_empty) {
         Situation::NoCandidate
     } else if !down.is_empty() {
         Situation::MembersDown(down)
-    } else if findings.first().is_some_and(is_overdue) {
+    } else if worst.is_some_and(|problem| problem.code == ProblemCode::BackupOverdue) {
         Situation::BackupOverdue
-    } else if !findings.is_empty() {
-        Situation::Problems(findings)
+    } else if worst.is_some() {
+        Situation::Problems
     } else {
         Situation::Healthy
     }

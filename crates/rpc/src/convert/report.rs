@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use howdah_core::operation::CopyProgress;
 use howdah_core::report::{
-    AppliedLog, ClusterReport, Lag, Level, MemberReport, ReplicationState, Reported,
-    ScheduledOperation, Summary, Voters,
+    AppliedLog, ClusterReport, Lag, Level, MemberReport, ProblemReport, ReplicationState, Reported,
+    ScheduledOperation, Severity, Summary, Voters,
 };
 use howdah_core::{Epoch, Lsn, MemberName, Timeline, WallTime};
 
@@ -26,6 +26,7 @@ impl From<ClusterReport> for ClusterStatus {
                 control::Summary { state, level, headline, details, outlook, command, candidates }
             }),
             left_behind: report.left_behind.iter().map(ToString::to_string).collect(),
+            problems: report.problems.into_iter().map(Into::into).collect(),
             scope: report.scope,
             system_identifier: report.system_identifier.unwrap_or(0),
             epoch: report.epoch.0,
@@ -59,7 +60,8 @@ impl From<ClusterStatus> for ClusterReport {
     fn from(status: ClusterStatus) -> Self {
         let synchrony = present(status.synchronous_mode).filter(|mode| mode != ASYNCHRONOUS);
         let names = |it: &control::Summary| it.candidates.iter().cloned().map(MemberName).collect();
-        Self {
+        let mut report = Self {
+            problems: status.problems.into_iter().map(Into::into).collect(),
             candidates: status.summary.as_ref().map(names),
             left_behind: status.left_behind.into_iter().map(Reported::Text).collect(),
             summary: status.summary.map(|it| {
@@ -93,13 +95,38 @@ impl From<ClusterStatus> for ClusterReport {
             pause_wanted: status.pause_wanted,
             members: status.members.into_iter().map(MemberReport::from).collect(),
             witnesses: status.witnesses.into_iter().map(MemberReport::from).collect(),
+        };
+        // Members before version 0.4.0 send no list of problems.
+        if report.problems.is_empty() {
+            report.problems = report.diagnose();
         }
+        report
+    }
+}
+
+impl From<ProblemReport> for control::Problem {
+    fn from(
+        ProblemReport { code, severity, member, subject, what, remedy }: ProblemReport,
+    ) -> Self {
+        let (severity, member) =
+            (Level::from(severity).name().to_owned(), member.unwrap_or_default().0);
+        Self { code: code.to_string(), severity, member, subject, what, remedy }
+    }
+}
+
+impl From<control::Problem> for ProblemReport {
+    fn from(problem: control::Problem) -> Self {
+        let control::Problem { code, severity, member, subject, what, remedy } = problem;
+        let severity =
+            if severity == Level::Error.name() { Severity::Error } else { Severity::Warning };
+        Self { code: code.as_str().into(), severity, member: named(&member), subject, what, remedy }
     }
 }
 
 impl From<MemberReport> for Member {
     fn from(member: MemberReport) -> Self {
         Self {
+            troubles: member.problem_texts(),
             name: member.name.0,
             host: member.host,
             control_address: member.control_address,
@@ -130,7 +157,6 @@ impl From<MemberReport> for Member {
             howdah_version: member.howdah_version.unwrap_or_default(),
             pending_restart: encode_pending(&member.pending_restart),
             fenced: member.fenced,
-            troubles: member.problems.iter().map(ToString::to_string).collect(),
             replication_state: text_or_empty(member.replication_state),
             upstream: member.upstream.unwrap_or_default().0,
         }
@@ -269,6 +295,14 @@ mod tests {
                 candidates: vec!["n2".into()],
             }),
             left_behind: vec!["e".into()],
+            problems: vec![control::Problem {
+                code: "a code of a newer version".into(),
+                severity: "error".into(),
+                member: "n1".into(),
+                subject: "f".into(),
+                what: "g".into(),
+                remedy: "h".into(),
+            }],
             scope: "demo".into(),
             system_identifier: 1,
             epoch: 2,
