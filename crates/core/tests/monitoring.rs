@@ -52,6 +52,18 @@ fn a_forced_failover_announces_the_loss_of_writes_after_a_promotion_by_hand() {
 }
 
 #[test]
+fn the_summary_gives_the_reason_for_which_an_election_would_refuse_a_standby() {
+    let mut it = Situation::healthy();
+    it.state.members.entry("n2".into()).and_modify(|member| member.tags.nofailover = true);
+    it.state.members.entry("n3".into()).and_modify(|member| {
+        member.tags = member.tags.clone().with_other_collation();
+    });
+    let details = it.overview().summary.details;
+    assert_eq!(details[0], "n2 has the tag nofailover.");
+    assert!(details[1].starts_with("n3 cannot lead: it sorts text differently"), "{details:?}");
+}
+
+#[test]
 fn lag_is_unknown_without_a_recent_status_of_both_members() {
     for (silent, expected) in [("", [true, true]), ("n3", [true, false]), ("n1", [false, false])] {
         let mut it = Situation::healthy();

@@ -1,5 +1,5 @@
-//! Whether a member may lead. `apply`, `decide` and the checks of `--dry-run` all ask this module, so
-//! that each condition has only one definition.
+//! Whether a member may lead. Elections, switchovers, recoveries, the choice of synchronous standbys, the summary and
+//! `howdah doctor` all ask this module, so that each condition has only one definition.
 
 use std::cmp::Reverse;
 
@@ -60,6 +60,20 @@ levels!(enum Ineligible {
     ],
     V0_3_0: [UnknownOrigin, OtherCollation],
 });
+
+/// The decisions of an operator that keep a member from leading, whatever the state of its server and its data. A client
+/// finds them in a member's report, and a member in the replicated state.
+#[derive(Clone, Copy, Debug)]
+pub struct Restrictions {
+    pub has_nofailover: bool,
+    pub is_fenced: bool,
+}
+
+impl Restrictions {
+    pub fn permit_leading(self) -> bool {
+        !self.has_nofailover && !self.is_fenced
+    }
+}
 
 /// One condition that a candidate must meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,16 +201,28 @@ pub fn preferred_candidate(
     is_ready: impl Fn(&MemberName) -> bool,
     lacks_slot: impl Fn(&MemberName) -> bool,
 ) -> Option<&MemberName> {
-    let ready = state.members.iter().filter(|(it, _)| !state.changes_collation(it) && is_ready(it));
-    let best =
-        ready.min_by_key(|(name, it)| (Reverse(it.tags.failover_priority), lacks_slot(name)));
+    let ready =
+        state.members.iter().filter(|(name, _)| !state.changes_collation(name) && is_ready(name));
+    let best = ready
+        .min_by_key(|(name, member)| (Reverse(member.tags.failover_priority), lacks_slot(name)));
     best.map(|(name, _)| name)
 }
 
 impl ClusterState {
+    pub fn restrictions(&self, member: &MemberName) -> Restrictions {
+        let has_tag = self.members.get(member).is_some_and(|record| record.tags.nofailover);
+        // The first election after a recovery must find the most complete data, even on a member with the tag.
+        let is_overruled = self.feature_level >= V0_4_0 && self.is_survivor_before_election(member);
+        Restrictions {
+            has_nofailover: has_tag && !is_overruled,
+            is_fenced: self.fenced.contains(member),
+        }
+    }
+
     /// Whether this member sorts text differently than the indexes assume, although the last leader does not.
     pub fn changes_collation(&self, member: &MemberName) -> bool {
-        let differs = |name| self.members.get(name).is_some_and(|it| it.tags.has_other_collation());
+        let differs =
+            |name| self.members.get(name).is_some_and(|record| record.tags.has_other_collation());
         differs(member) && !self.leader.as_ref().is_some_and(|record| differs(&record.holder))
     }
 }
@@ -209,21 +235,19 @@ impl Requirement {
         member: &MemberName,
         evidence: &Evidence<'_>,
     ) -> Option<Ineligible> {
-        let known = state.members.get(member);
         let status = evidence.status();
         match self {
-            Self::IsMember => known.is_none().then_some(Ineligible::NotAMember),
+            Self::IsMember => {
+                (!state.members.contains_key(member)).then_some(Ineligible::NotAMember)
+            }
             Self::IsNotLeader => {
                 let leads = state.held().is_some_and(|record| record.holder == *member);
                 leads.then_some(Ineligible::AlreadyLeader)
             }
             Self::TagAllowsFailover => {
-                // A recovery takes the best data.
-                let is_overruled =
-                    state.feature_level >= V0_4_0 && state.is_survivor_before_election(member);
-                (known?.tags.nofailover && !is_overruled).then_some(Ineligible::NoFailoverTag)
+                state.restrictions(member).has_nofailover.then_some(Ineligible::NoFailoverTag)
             }
-            Self::IsNotFenced => state.fenced.contains(member).then_some(Ineligible::Fenced),
+            Self::IsNotFenced => state.restrictions(member).is_fenced.then_some(Ineligible::Fenced),
             Self::IsReachable => status.is_none().then_some(Ineligible::Unreachable),
             Self::IsReady => match status? {
                 status if status.stopping => Some(Ineligible::Stopping),

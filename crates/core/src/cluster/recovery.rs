@@ -108,10 +108,9 @@ impl Plan {
     /// The survivors whose data the election considers. From feature level 4 on, no tag or fence excludes one.
     pub fn candidates(&self, state: &ClusterState) -> BTreeSet<Standby> {
         let candidate = |survivor: &Survivor| {
-            let tags = &state.members.get(&survivor.name)?.tags;
-            let may_lead = !tags.nofailover
-                && !tags.has_other_collation()
-                && !state.fenced.contains(&survivor.name);
+            let name = state.members.get_key_value(&survivor.name)?.0;
+            let may_lead =
+                state.restrictions(name).permit_leading() && !state.changes_collation(name);
             let data_id = survivor.data_id.filter(|_| may_lead || state.feature_level >= V0_4_0)?;
             Some(Standby { member: survivor.name.clone(), data_id })
         };

@@ -84,7 +84,6 @@ impl Member {
         let server = self.postgres.status();
         let running = matches!(local.pg, PgView::Running(_));
         let end = self.postgres.cluster().and_then(|data| data.disk_end).unwrap_or_default();
-        let nofailover = self.state.members.get(me).is_some_and(|member| member.tags.nofailover);
         let stopping = self.stopping != Stopping::No;
         let is_new = self.state.system_identifier().is_none();
         PeerView {
@@ -107,7 +106,7 @@ impl Member {
                 lsn: server.map_or(end.lsn, |server| server.received.max(end.lsn)),
             },
             data_id: local.data_id,
-            eligible: running && !stopping && !self.state.fenced.contains(me) && !nofailover,
+            eligible: running && !stopping && self.state.restrictions(me).permit_leading(),
             admits_clients: running && self.postgres.admits_clients() && !self.support.is_suspended,
             checkpointed: local.checkpointed,
             stopping,

@@ -8,11 +8,11 @@ use crate::event::{Event, EventDetail};
 use crate::operation::Operation;
 use crate::protection::Protection;
 use crate::report::{
-    ClusterReport, ClusterView, MemberReport, MemberState, NotWritable, ProblemReport, Situation,
-    Summary,
+    ClusterReport, ClusterView, MemberReport, MemberState, NotWritable, Obstacle, ProblemReport,
+    Situation, Summary,
 };
 use crate::text::plain;
-use crate::{Bootstrap, MemberName, Reason, WallTime};
+use crate::{Bootstrap, Ineligible, MemberName, Reason, WallTime};
 
 /// The usual time from the opening of an election until the winner accepts writes.
 const EARLY_ELECTION: Duration = Duration::from_millis(300);
@@ -337,15 +337,9 @@ impl Writer<'_> {
 
     fn leader_late(&self, leader: &MemberName, age: Duration) -> Parts {
         let left = self.takeover_time().saturating_sub(age);
-        let may_lead = |it: &MemberReport| {
-            !it.leads()
-                && !it.fenced
-                && !it.has_tag("nofailover")
-                && it.state != MemberState::Unreachable
-        };
         let outlook = match self.report.paused {
             true => "Maintenance mode prevents a failover.".to_owned(),
-            false if !self.report.members.iter().any(may_lead) => {
+            false if self.report.candidates.as_ref().is_some_and(Vec::is_empty) => {
                 "If it does not recover, no member can take over.".to_owned()
             }
             false => format!(
@@ -393,10 +387,8 @@ impl Writer<'_> {
 
     /// Why this member is down, or could not take over.
     fn obstacle(&self, member: &MemberReport) -> String {
-        let (name, voters) = (&member.name, self.report.voters);
-        let limit = self.view.state.settings.maximum_lag_on_failover_bytes;
-        let is_async = self.view.state.protection() == Protection::None;
-        match member.lag.map(|lag| lag.receive_bytes) {
+        let name = &member.name;
+        match self.view.obstacle(name) {
             _ if member.fenced => format!("{name} is fenced."),
             _ if member.state == MemberState::Unreachable && member.age.is_zero() => {
                 format!("{name} is unreachable.")
@@ -407,15 +399,18 @@ impl Writer<'_> {
             _ if member.state != MemberState::Streaming => {
                 format!("{name} is not streaming ({}).", member.state)
             }
-            _ if member.has_tag("nofailover") => format!("{name} has the tag nofailover."),
-            _ if voters.reachable.saturating_sub(1) * 2 <= voters.total => {
-                format!("{name} would have no majority without the leader.")
+            Some(Obstacle::Ineligible(Ineligible::NoFailoverTag)) => {
+                format!("{name} has the tag nofailover.")
             }
-            Some(bytes) if is_async && bytes > limit => {
+            Some(Obstacle::Ineligible(Ineligible::Behind { bytes, .. })) => {
                 format!("{name} is {} behind.", size(bytes))
             }
-            _ if !is_async => format!("{name} may lack acknowledged commits."),
-            _ => format!("{name} is not ready to lead."),
+            Some(Obstacle::Ineligible(why)) => format!("{name} cannot lead: {why}."),
+            Some(Obstacle::NoMajority) => {
+                format!("{name} would have no majority without the leader.")
+            }
+            Some(Obstacle::MayLackCommits) => format!("{name} may lack acknowledged commits."),
+            None => format!("{name} is not ready to lead."),
         }
     }
 }

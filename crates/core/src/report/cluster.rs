@@ -8,6 +8,7 @@ use super::{
     ClusterView, Lease, MemberRole, MemberState, ProblemReport, RaftRole, Readiness,
     ReplicationState, Reported, ScheduledKind, Summary, Voters,
 };
+use crate::eligibility::Restrictions;
 use crate::journal::WriteRefusal;
 use crate::operation::CopyProgress;
 use crate::schedule::{Plan, Scheduled};
@@ -203,6 +204,10 @@ impl MemberReport {
     /// Whether a boolean tag is set.
     pub fn has_tag(&self, name: &str) -> bool {
         self.tags.get(name).is_some_and(|value| value == "true")
+    }
+
+    pub fn restrictions(&self) -> Restrictions {
+        Restrictions { has_nofailover: self.has_tag("nofailover"), is_fenced: self.fenced }
     }
 
     /// Whether a standby gets WAL in the way that its tags call for.

@@ -136,7 +136,7 @@ impl ClusterReport {
             None => self.members.iter().any(|member| {
                 !member.leads()
                     && member.state == MemberState::Streaming
-                    && !member.has_tag("nofailover")
+                    && member.restrictions().permit_leading()
             }),
         }
     }

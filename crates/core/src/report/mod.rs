@@ -20,6 +20,7 @@ mod removal;
 mod restart;
 mod status;
 mod summary;
+mod takeover;
 mod view;
 
 pub use authorities::Authorities;
@@ -41,6 +42,7 @@ pub use status::{
     AgentFacts, BackupFacts, Load, MemberStatus, ProxyReport, ReceivedStatus, Usage, WalSender,
 };
 pub use summary::{Level, Situation, Summary};
+pub use takeover::Obstacle;
 pub use view::ClusterView;
 
 pub use crate::message::ProblemCode;

@@ -28,8 +28,10 @@ impl ClusterReport {
         let stays = |name: &MemberName| !removed.contains(&name.0);
         let new = added.iter().filter(|(name, _)| self.any_member(name.as_str()).is_none());
         let count = self.all_members().filter(|it| stays(&it.name)).count() + new.clone().count();
-        let may_lead =
-            self.members.iter().filter(|it| stays(&it.name) && !it.has_tag("nofailover"));
+        let may_lead = self
+            .members
+            .iter()
+            .filter(|member| stays(&member.name) && member.restrictions().permit_leading());
         let new_servers = new.filter(|(_, is_witness)| !is_witness).map(|(name, _)| name);
         let mut standbys: Vec<_> =
             may_lead.map(|it| &it.name).chain(new_servers).cloned().collect();

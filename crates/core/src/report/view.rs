@@ -7,9 +7,7 @@ use super::{
     BackupFacts, GroupNode, MemberState, MemberStatus, NotWritable, RaftStatus, ReceivedStatus,
     Voters,
 };
-use crate::eligibility::{Evidence, why_ineligible};
 use crate::journal::{OutageCause, WriteRefusal};
-use crate::protection::Protection;
 use crate::sync::Standby;
 use crate::view::PeerView;
 use crate::{BootInstant, ClusterState, Incarnation, Lsn, MemberName};
@@ -155,38 +153,6 @@ impl<'a> ClusterView<'a> {
         }
         let (why, waited) = status.waiting_commits.clone()?;
         Some(NotWritable::CommitsWait { why, waited })
-    }
-
-    /// The members that could become the leader without an operator, if the leader's machine failed now.
-    pub fn failover_candidates(&self) -> Vec<MemberName> {
-        let state = self.state;
-        let Some(record) = state.held() else { return Vec::new() };
-        let remains =
-            |name: &MemberName| *name != record.holder && self.recent_status(name).is_some();
-        let voters = self.raft.voters.iter().filter(|it| remains(&it.member.as_str().into()));
-        let (has_ballots, written) = match state.protection() {
-            Protection::None => (true, Some(record.wal_lsn)),
-            Protection::LeaderOnly => (false, None),
-            Protection::Quorum(sync) => {
-                let votes = |it: &&Standby| {
-                    remains(&it.member)
-                        && !state.fenced.contains(&it.member)
-                        && self
-                            .recent_status(&it.member)
-                            .is_some_and(|now| now.data_id == it.data_id)
-                };
-                (sync.elections.voters.iter().filter(votes).count() >= sync.elections.votes, None)
-            }
-        };
-        if !has_ballots || voters.count() * 2 <= self.raft.voters.len() {
-            return Vec::new();
-        }
-        let is_eligible = |name: &&MemberName| {
-            let status = self.recent_peer(name);
-            let evidence = Evidence::Replacement { status: status.as_ref(), written };
-            remains(name) && why_ineligible(state, name, &evidence).is_none()
-        };
-        state.members.keys().filter(is_eligible).cloned().collect()
     }
 
     pub fn voters(&self) -> Voters {

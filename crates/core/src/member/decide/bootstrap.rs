@@ -107,7 +107,7 @@ fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
             }
         }
     }
-    let may_lead = |name: &MemberName| !members[name].tags.nofailover;
+    let may_lead = |name: &MemberName| !view.state.restrictions(name).has_nofailover;
     let best = clusters
         .iter()
         .max_by_key(|(name, data)| (data.end, data.was_writable, may_lead(name), Reverse(*name)));

@@ -378,7 +378,7 @@ fn choose_preferring_direct(
 fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Candidate {
     Candidate {
         streaming: true,
-        may_lead: !tags.nofailover && !view.state.fenced.contains(&standby.member),
+        may_lead: view.state.restrictions(&standby.member).permit_leading(),
         nosync: tags.nosync || tags.nostream(),
         priority: tags.sync_priority,
         lacks_slot: view.recent_peer(&standby.member).is_some_and(|it| it.lacks_slot),
