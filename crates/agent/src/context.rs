@@ -18,6 +18,6 @@ pub struct Context {
     pub reloading: tokio::sync::Mutex<()>,
     /// The version of the cluster-wide settings that is in force on the local PostgreSQL.
     pub settings_version: AtomicU64,
-    /// See `MemberStatus::last_commit`.
+    /// See `MemberFacts::last_commit`.
     pub last_commit: tokio::sync::watch::Sender<Option<howdah_core::WallTime>>,
 }

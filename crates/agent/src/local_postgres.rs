@@ -69,7 +69,7 @@ impl Cluster for KnownCluster {
     }
 
     fn copied_slots(&self, member: &MemberName) -> Option<BTreeSet<String>> {
-        self.0.statuses.peer(member).filter(|it| it.is_primary())?.copied_slots.clone()
+        self.0.statuses.peer(member).filter(|it| it.is_primary())?.facts.copied_slots.clone()
     }
 
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn> {

@@ -7,7 +7,9 @@ use howdah_api::metrics::Metrics;
 use howdah_config::Config;
 use howdah_core::Reason;
 use howdah_core::operation::{LocalRefusal, ReloadError, Reloaded};
-use howdah_core::report::{ClusterView, MemberState, MemberStatus, ReadinessHistory, Reported};
+use howdah_core::report::{
+    ClusterView, MemberFacts, MemberState, MemberStatus, ReadinessHistory, Reported,
+};
 use howdah_guard::client::GuardClient;
 use howdah_guard::wire::{Event, Request};
 use howdah_node::{LocalCommand, NodeHandle, PendingCommand, clock};
@@ -127,8 +129,11 @@ impl Witness {
                 problems: node.problems.all().into_iter().map(Reported::Known).collect(),
                 has_quorum: view.raft.quorum,
                 receives: Some(view.received_members()),
-                settings_version: view.state.settings_history.version(),
-                agent: Some(self.program.facts.clone()),
+                facts: MemberFacts {
+                    settings_version: view.state.settings_history.version(),
+                    agent: Some(self.program.facts.clone()),
+                    ..MemberFacts::default()
+                },
                 ..MemberStatus::default()
             };
             self.metrics.applied(view.state, view.now);

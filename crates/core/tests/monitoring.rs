@@ -130,7 +130,7 @@ fn a_new_agent_estimates_an_outage_only_if_the_server_was_down_too() {
         let mut it = Situation { me: "n1".into(), ..Situation::healthy() };
         let agent = Some(AgentFacts { started_at: WallTime(2), ..AgentFacts::default() });
         it.status("n1", |status| {
-            (status.agent, status.started_at) = (agent, Some(WallTime(server_started)))
+            (status.facts.agent, status.started_at) = (agent, Some(WallTime(server_started)))
         });
         let outage =
             observe(&mut OutageWatch::new(Some(it.ago(60_000))), &it, &LocalEvidence::default());
@@ -142,7 +142,7 @@ fn a_new_agent_estimates_an_outage_only_if_the_server_was_down_too() {
 fn an_outage_outlasts_the_restart_of_the_agent() {
     let mut it = Situation { me: "n1".into(), ..Situation::healthy() };
     let agent = Some(AgentFacts { started_at: WallTime(2), ..AgentFacts::default() });
-    it.status("n1", |status| (status.agent, status.started_at) = (agent, Some(WallTime(1))));
+    it.status("n1", |status| (status.facts.agent, status.started_at) = (agent, Some(WallTime(1))));
     let (mut watch, cause) =
         (OutageWatch::new(Some(it.ago(60_000))), OutageCause::StandbysMissing(Vec::new()));
     let stopped = Some((it.now, cause.clone()));

@@ -118,9 +118,13 @@ impl StatusStore {
         let received = ReceivedStatus { status: status.clone(), at };
         let previous = self.peers.lock().insert(status.member.clone(), received);
         let is_news = |old: Arc<MemberStatus>| {
-            let MemberStatus { position, replay_lsn, replay_lag_ms, load, .. } = *status;
-            let moved =
-                || MemberStatus { position, replay_lsn, replay_lag_ms, load, ..(*old).clone() };
+            let moved = || {
+                let MemberStatus { position, replay_lsn, replay_lag_ms, .. } = *status;
+                let mut moved =
+                    MemberStatus { position, replay_lsn, replay_lag_ms, ..(*old).clone() };
+                moved.facts.load = status.facts.load;
+                moved
+            };
             old != status && (awaits_positions || moved() != *status)
         };
         if previous.is_none_or(|previous| is_news(previous.status)) {

@@ -149,7 +149,8 @@ fn no_candidate(it: &mut Situation) {
         it.stop_streaming(name);
         it.status(name, |status| {
             (status.state, status.running, status.replay_lsn) = (MemberState::Stopped, false, None);
-            (status.reason, status.load.connections) = (Reported::Known(Reason::Fenced), None);
+            (status.reason, status.facts.load.connections) =
+                (Reported::Known(Reason::Fenced), None);
         });
     }
 }
@@ -197,7 +198,7 @@ fn full_volume(it: &mut Situation) {
         Problem::Volume { volume: Volume::Data, path: "/var/lib/howdah/data".into(), state },
     );
     it.status("n3", |status| {
-        status.load.volume = Some(Usage { used: 199 << 30, limit: 200 << 30 })
+        status.facts.load.volume = Some(Usage { used: 199 << 30, limit: 200 << 30 })
     });
 }
 

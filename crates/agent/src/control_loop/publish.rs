@@ -7,12 +7,13 @@ use howdah_api::metrics::LocalFacts;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::operation::CopyProgress;
 use howdah_core::report::{
-    ClusterView, Detector, MemberState, MemberStatus, PendingChange, ProblemStore as _,
-    ReplicationState, Reported, WalSender,
+    ClusterView, Detector, MemberFacts, MemberState, MemberStatus, PendingChange,
+    ProblemStore as _, ReplicationState, Reported, WalSender,
 };
 use howdah_core::view::{Job, PgView};
 use howdah_core::{ClusterState, Epoch, Lsn, Position, WallTime, cascade, level};
 use howdah_node::{OwnLease, clock};
+use howdah_postgres::local::ServerDetails;
 use howdah_postgres::session::Replication;
 use howdah_postgres::statistics::Statistics;
 
@@ -36,8 +37,8 @@ impl ControlLoop {
             },
             reason: Reported::Known(member.decision().reason.clone()),
             problems: problems.map(Reported::Known).collect(),
+            facts: self.facts(&details, own.is_primary()),
             has_quorum: raft.quorum,
-            last_commit: *self.context.last_commit.borrow(),
             promise: local.promise,
             progress: matches!(local.job, Some(Job::Clone | Job::Rewind))
                 .then_some(CopyProgress { percent: progress.percent, bytes: progress.bytes }),
@@ -46,11 +47,7 @@ impl ControlLoop {
             pending_restart: pending_restart
                 .map(|(name, it)| (name, PendingChange::parse(&it)))
                 .collect(),
-            settings_version: self.context.settings_version.load(Ordering::Relaxed),
             wal_senders: details.replication.into_iter().map(wal_sender).collect(),
-            logical_slots: details.logical_slots,
-            copied_slots: details.copied_slots,
-            unlogged: postgres.unlogged_tables().filter(|_| own.is_primary()),
             replication_state: seen.and_then(replication_state),
             replay_lsn: seen.map(|seen| seen.replayed).filter(|lsn| *lsn != Lsn(0)),
             replay_lag_ms: details.replay_lag_ms,
@@ -62,10 +59,7 @@ impl ControlLoop {
                 .map(|(why, waited)| (Reported::Known(why), Duration::from_secs(waited.as_secs()))),
             slot_positions: details.slot_positions,
             secrets_version: postgres.secrets_version(),
-            agent: Some(self.context.program.facts.clone()),
             backups: self.context.backups.facts(),
-            uses_member_certificate: postgres.uses_member_certificate(),
-            load: postgres.with_statistics(Statistics::load),
             ..own
         };
         // The agent can end before it has inspected the stopped server's data, and the others keep its last status.
@@ -81,6 +75,20 @@ impl ControlLoop {
         let (node, lease) = (&self.context.node, self.member.lease());
         node.statuses.publish_lease(OwnLease { armed: lease.armed, deadline: lease.deadline });
         node.statuses.publish(status);
+    }
+
+    fn facts(&self, details: &ServerDetails, is_primary: bool) -> MemberFacts {
+        let (context, postgres) = (&self.context, &self.context.postgres);
+        MemberFacts {
+            agent: Some(context.program.facts.clone()),
+            settings_version: context.settings_version.load(Ordering::Relaxed),
+            uses_member_certificate: postgres.uses_member_certificate(),
+            load: postgres.with_statistics(Statistics::load),
+            last_commit: *context.last_commit.borrow(),
+            logical_slots: details.logical_slots.clone(),
+            copied_slots: details.copied_slots.clone(),
+            unlogged: postgres.unlogged_tables().filter(|_| is_primary),
+        }
     }
 
     /// Adds what follows from the status of all members, and records an outage that has just ended.

@@ -26,7 +26,7 @@ impl Perform for RestartAgent {
     async fn perform(self, run: &Run) -> Outcome {
         let member = self.0;
         let before =
-            run.node.with_view(|view| view.recent_status(&member).map(|it| it.agent.clone()));
+            run.node.with_view(|view| view.recent_status(&member).map(|it| it.facts.agent.clone()));
         match run.node.request_new_agent(&member).await {
             // The agent can end before its answer is sent. Its status shows whether it was replaced.
             Err(OperationError::MemberUnreachable { .. }) if before.is_some() => {}
@@ -34,9 +34,9 @@ impl Perform for RestartAgent {
         }
         let look = |view: &ClusterView<'_>| {
             let is_new = |status: &&MemberStatus| {
-                Some(&status.agent) != before.as_ref() && status.has_quorum
+                Some(&status.facts.agent) != before.as_ref() && status.has_quorum
             };
-            match view.recent_status(&member).filter(is_new).and_then(|it| it.agent.clone()) {
+            match view.recent_status(&member).filter(is_new).and_then(|it| it.facts.agent.clone()) {
                 Some(agent) => Seen::Result(Ok(Success::AgentRestarted {
                     member: member.clone(),
                     version: agent.version,

@@ -184,7 +184,7 @@ fn requested(state: &ClusterState, request: &EditConfigRequest) -> Result<Edit, 
 /// Waits for the reachable members. Returns the members that have not put this version in force.
 async fn until_in_force(node: &NodeHandle, version: u64) -> Vec<String> {
     let has_version = |view: &ClusterView<'_>, name: &MemberName| {
-        view.recent_status(name).map(|status| status.settings_version >= version)
+        view.recent_status(name).map(|status| status.facts.settings_version >= version)
     };
     let none_is_awaited = |view: &ClusterView<'_>| {
         view.state.members.keys().all(|name| has_version(view, name) != Some(false)).then_some(())

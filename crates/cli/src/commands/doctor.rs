@@ -56,7 +56,7 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
                     reached
                         .status
                         .member(config.name.as_str())
-                        .is_some_and(|it| it.howdah_version.is_none())
+                        .is_some_and(|member| member.howdah_version().is_none())
                 };
                 if let Some(config) = config.as_ref().filter(is_older) {
                     findings.extend(replaced_program(config).await);

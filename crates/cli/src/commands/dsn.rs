@@ -71,7 +71,8 @@ fn verification(
     // Nothing is known of a member that has never reported a running server.
     let known: Vec<&MemberReport> =
         status.members.iter().filter(|it| it.server_version.is_some()).collect();
-    let has_own_ca = !known.is_empty() && known.iter().all(|it| it.uses_member_certificate);
+    let has_own_ca =
+        !known.is_empty() && known.iter().all(|member| member.facts.uses_member_certificate);
     let of_cluster = || {
         Some(
             std::path::absolute(ca_file(global).filter(|_| has_own_ca)?)

@@ -67,7 +67,7 @@ impl Member {
         Some(())
     }
 
-    /// See `PeerView::candidacy`. Fences and tags are omitted, because the receiver may know newer ones.
+    /// See `PeerFacts::candidacy`. Fences and tags are omitted, because the receiver may know newer ones.
     pub(super) fn candidacy(&self, local: &LocalView) -> Option<Epoch> {
         let has_given_up = local.gives_up.as_ref().is_some_and(|(it, _)| *it == self.state.epoch());
         let cannot_vote = self.stopping != Stopping::No

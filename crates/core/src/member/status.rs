@@ -11,7 +11,8 @@ use crate::operation::LocalRefusal;
 use crate::problem::WaitingCommits;
 use crate::reason::Reason;
 use crate::view::{
-    DataView, Failure, Job, LeaseView, LocalView, PeerData, PeerView, PgView, Restart, Stopping,
+    DataView, Failure, Job, LeaseView, LocalView, PeerData, PeerFacts, PeerView, PgView, Restart,
+    Stopping,
 };
 
 impl Member {
@@ -117,13 +118,15 @@ impl Member {
                 None => Vec::new(),
             },
             was_writable: is_new && self.postgres.cluster().is_some_and(|data| data.was_writable),
-            inspected_in: local.inspected_in.filter(|_| is_new),
-            candidacy: self.candidacy(&local),
-            restart: match local.job {
-                Some(Job::Stop | Job::Restart | Job::Start) => Some(Restart::Begun),
-                _ => local.restart_due.map(|_| Restart::Due),
+            facts: PeerFacts {
+                inspected_in: local.inspected_in.filter(|_| is_new),
+                candidacy: self.candidacy(&local),
+                restart: match local.job {
+                    Some(Job::Stop | Job::Restart | Job::Start) => Some(Restart::Begun),
+                    _ => local.restart_due.map(|_| Restart::Due),
+                },
+                lacks_slot: server.is_some_and(|server| server.lacks_slot),
             },
-            lacks_slot: server.is_some_and(|it| it.lacks_slot),
         }
     }
 

@@ -97,7 +97,7 @@ pub struct LocalView {
     pub data_id: DataId,
     /// The opposite of `Ballot::unknown_origin`.
     pub has_known_origin: bool,
-    /// See `PeerView::inspected_in`.
+    /// See `PeerFacts::inspected_in`.
     pub inspected_in: Option<u64>,
     /// The disk has lost WAL that other members may have.
     pub lost_wal: bool,
@@ -374,13 +374,25 @@ pub struct PeerView {
     pub history: Vec<HistoryEntry>,
     /// Until the cluster has its first data: the last server that used the data was not in recovery.
     pub was_writable: bool,
+    pub facts: PeerFacts,
+}
+
+/// The part of a member's status that decisions use, and that reaches the other members as JSON without further code. A
+/// fact that the sender's version does not know has its default value, so that must lead to the cautious decision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PeerFacts {
     /// Until the cluster has its first data: the inspection of the data began after this attempt was granted.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub inspected_in: Option<u64>,
     /// Set if the member expects to cast a ballot with which it can win: the newest epoch that it knows, including that
     /// of an open election.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub candidacy: Option<Epoch>,
     /// See `Ballot::lacks_slot`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_slot: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub restart: Option<Restart>,
 }
 

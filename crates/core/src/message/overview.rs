@@ -123,7 +123,10 @@ impl ClusterView<'_> {
                 false => plain(&member.reason.to_string()),
             },
             lag: if has_lag { lag } else { String::new() },
-            load: self.recent_status(&member.name).map(|status| status.load).unwrap_or_default(),
+            load: self
+                .recent_status(&member.name)
+                .map(|status| status.facts.load)
+                .unwrap_or_default(),
             tags: member.tags.iter().take(MAX_TAGS).map(tag).collect(),
             problems,
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::problem::{Problem, WaitingCommits};
 use super::{
-    ClusterView, Lease, MemberRole, MemberState, ProblemReport, RaftRole, Readiness,
+    ClusterView, Lease, MemberFacts, MemberRole, MemberState, ProblemReport, RaftRole, Readiness,
     ReplicationState, Reported, ScheduledKind, Summary, Voters,
 };
 use crate::eligibility::Restrictions;
@@ -99,13 +99,10 @@ pub struct MemberReport {
     pub is_ready: bool,
     /// `None` if it is ready, or if this is unknown.
     pub not_ready: Option<Reported<Readiness>>,
-    /// PostgreSQL presents the member's certificate, which the cluster's CA has issued.
-    pub uses_member_certificate: bool,
+    pub facts: MemberFacts,
     pub server_version: Option<u32>,
     pub started_at: Option<WallTime>,
     pub promise: Epoch,
-    /// `None` if it has not reported its version of Howdah.
-    pub howdah_version: Option<String>,
     pub pending_restart: BTreeMap<String, PendingChange>,
 }
 
@@ -206,6 +203,11 @@ impl MemberReport {
         self.tags.get(name).is_some_and(|value| value == "true")
     }
 
+    /// `None` if it has not reported its version.
+    pub fn howdah_version(&self) -> Option<&str> {
+        self.facts.agent.as_ref().map(|agent| agent.version.as_str())
+    }
+
     pub fn restrictions(&self) -> Restrictions {
         Restrictions { has_nofailover: self.has_tag("nofailover"), is_fenced: self.fenced }
     }
@@ -296,11 +298,10 @@ impl ClusterView<'_> {
             timeline: Some(status.position.timeline).filter(|it| *it != Timeline(0)),
             receive_lsn,
             replay_lsn: status.replay_lsn,
-            uses_member_certificate: status.uses_member_certificate,
+            facts: status.facts.clone(),
             server_version: status.server_version,
             started_at: status.started_at,
             promise: status.promise,
-            howdah_version: status.agent.as_ref().map(|agent| agent.version.clone()),
             ..unreachable
         };
         if self.recent_status(name).is_none() {

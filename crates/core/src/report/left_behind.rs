@@ -34,12 +34,12 @@ impl ClusterView<'_> {
         candidates: impl IntoIterator<Item = &'n MemberName>,
     ) -> Vec<LeftBehind> {
         let Some(leader) = self.last_status_of_leader() else { return Vec::new() };
-        let not_copied = Some(leader.logical_slots.clone()).filter(|slots| !slots.is_empty());
+        let not_copied = Some(leader.facts.logical_slots.clone()).filter(|slots| !slots.is_empty());
         let of_candidates = candidates
             .into_iter()
             .filter_map(|name| Some(self.missing_on(name, self.recent_status(name)?)))
             .flatten();
-        let unlogged = leader.unlogged.clone().map(LeftBehind::Unlogged);
+        let unlogged = leader.facts.unlogged.clone().map(LeftBehind::Unlogged);
         not_copied.map(LeftBehind::Slots).into_iter().chain(of_candidates).chain(unlogged).collect()
     }
 
@@ -60,11 +60,11 @@ impl ClusterView<'_> {
     fn missing_on(&self, name: &MemberName, standby: &MemberStatus) -> Vec<LeftBehind> {
         let leader = self.last_status_of_leader().filter(|it| it.is_primary());
         let Some(wanted) =
-            leader.and_then(|it| it.copied_slots.as_ref()).filter(|it| !it.is_empty())
+            leader.and_then(|it| it.facts.copied_slots.as_ref()).filter(|it| !it.is_empty())
         else {
             return Vec::new();
         };
-        let Some(copies) = &standby.copied_slots else {
+        let Some(copies) = &standby.facts.copied_slots else {
             return vec![LeftBehind::UnknownWith(name.clone())];
         };
         let is_physical =
@@ -94,7 +94,10 @@ mod tests {
         state.settings.slots.insert("backup".into(), PermanentSlot::Physical);
         let with = |slots: Option<&[&str]>| MemberStatus {
             running: true,
-            copied_slots: slots.map(|it| it.iter().map(ToString::to_string).collect()),
+            facts: crate::report::MemberFacts {
+                copied_slots: slots.map(|names| names.iter().map(ToString::to_string).collect()),
+                ..Default::default()
+            },
             ..MemberStatus::default()
         };
         let (own, peers, raft) =

@@ -7,6 +7,7 @@
 mod authorities;
 mod cluster;
 mod diagnosis;
+mod facts;
 mod left_behind;
 mod names;
 mod outage_watch;
@@ -28,6 +29,7 @@ pub use cluster::{
     ClusterReport, Lag, MemberReport, NotWritable, PendingChange, ScheduledOperation, Synchrony,
 };
 pub use diagnosis::{AppliedLog, ProblemReport, Severity, different_states};
+pub use facts::{AgentFacts, Load, MemberFacts, Usage};
 pub use left_behind::{LeftBehind, UnloggedTables};
 pub(crate) use names::named;
 pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
@@ -38,9 +40,7 @@ pub use prospect::{Prospect, Takeover};
 pub use raft::{GroupNode, RaftStatus, Voters};
 pub use readiness::{Readiness, ReadinessHistory};
 pub use restart::{RestartConditions, RestartOrder};
-pub use status::{
-    AgentFacts, BackupFacts, Load, MemberStatus, ProxyReport, ReceivedStatus, Usage, WalSender,
-};
+pub use status::{BackupFacts, MemberStatus, ProxyReport, ReceivedStatus, WalSender};
 pub use summary::{Level, Situation, Summary};
 pub use takeover::Obstacle;
 pub use view::ClusterView;

@@ -101,7 +101,7 @@ impl OutageWatch {
     /// Whether only the agent has started, and its server has been the primary all the time.
     fn has_adopted_primary(&self, view: &ClusterView<'_>) -> bool {
         !self.has_been_standby
-            && view.own.started_at < view.own.agent.as_ref().map(|agent| agent.started_at)
+            && view.own.started_at < view.own.facts.agent.as_ref().map(|agent| agent.started_at)
     }
 
     /// A new agent can find a primary that makes commits wait, or refuses them.
@@ -161,7 +161,7 @@ fn writable(view: &ClusterView<'_>, local: &LocalEvidence) -> Option<Writable> {
     works.then(|| Writable {
         at: view.now - age,
         term: Term { leader: record.holder.clone(), epoch: record.epoch },
-        agent: status.agent.as_ref().map(|agent| agent.started_at),
+        agent: status.facts.agent.as_ref().map(|agent| agent.started_at),
     })
 }
 
@@ -181,7 +181,7 @@ fn beginning(
     }
     let reported = view.status_of(&last.term.leader).and_then(|(status, age)| {
         let (received, open) = (view.now - age, status.outage.as_ref()?);
-        let is_timely = status.agent.as_ref().map(|agent| agent.started_at) == last.agent
+        let is_timely = status.facts.agent.as_ref().map(|agent| agent.started_at) == last.agent
             && received.since(last.at) <= timings.status_recent;
         let began = received - Duration::from_millis(open.noticed_after_ms);
         is_timely.then(|| (began, open.cause.clone(), open.is_estimate))

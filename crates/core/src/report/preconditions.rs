@@ -62,8 +62,9 @@ impl ClusterView<'_> {
         checks.push(check(Precondition::NoSwitchoverPending, Found::Nothing, pending));
         let is_ready =
             |name: &MemberName| Some(name) != leader && all_met(&self.switchover_candidate(name));
-        let lacks_slot =
-            |name: &MemberName| self.recent_status(name).is_some_and(|it| it.lacks_slot);
+        let lacks_slot = |name: &MemberName| {
+            self.recent_status(name).is_some_and(|status| status.peer_facts.lacks_slot)
+        };
         let candidate =
             named_candidate.or_else(|| preferred_candidate(self.state, is_ready, lacks_slot));
         match candidate {

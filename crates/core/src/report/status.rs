@@ -1,6 +1,6 @@
 //! The status that each member sends to the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,18 +9,19 @@ use serde::{Deserialize, Serialize};
 
 use super::problem::{Problem, WaitingCommits};
 use super::{
-    MemberState, OpenOutage, PendingChange, Readiness, ReplicationState, Reported, UnloggedTables,
+    MemberFacts, MemberState, OpenOutage, PendingChange, Readiness, ReplicationState, Reported,
 };
 use crate::operation::CopyProgress;
 use crate::reason::{Diagnostic, Reason};
 use crate::sync::Standby;
-use crate::view::{Job, PeerData, PeerView, PgView, Restart};
+use crate::view::{Job, PeerData, PeerFacts, PeerView, PgView};
 use crate::{
     BootInstant, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position,
     WallTime,
 };
 
-/// The status of one member. [`PeerView`] describes the fields that decisions use.
+/// The status of one member. [`PeerView`] describes the fields that decisions use. Add a new fact to [`MemberFacts`] or
+/// [`PeerFacts`]: each of the other fields needs its own conversion.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberStatus {
     pub member: MemberName,
@@ -30,6 +31,8 @@ pub struct MemberStatus {
     /// What the member is doing, or why it does nothing.
     pub reason: Reported<Reason>,
     pub problems: Vec<Reported<Problem>>,
+    pub facts: MemberFacts,
+    pub peer_facts: PeerFacts,
     /// The member is in contact with a majority of the Raft group.
     pub has_quorum: bool,
     /// The members whose status it receives. `None` before version 0.3.0.
@@ -44,38 +47,21 @@ pub struct MemberStatus {
     pub data: Option<PeerData>,
     pub data_id: DataId,
     pub position: Position,
-    /// The time of the last commit in its WAL. It is determined only while the member has no majority.
-    pub last_commit: Option<WallTime>,
     pub history: Vec<HistoryEntry>,
     pub was_writable: bool,
-    pub inspected_in: Option<u64>,
-    pub candidacy: Option<Epoch>,
-    pub restart: Option<Restart>,
     /// Set while a copy or a rewind is running.
     pub progress: Option<CopyProgress>,
 
     pub running: bool,
     pub in_recovery: bool,
     pub admits_clients: bool,
-    /// PostgreSQL presents the member's certificate, which the cluster's CA has issued.
-    pub uses_member_certificate: bool,
     /// For example 150018.
     pub server_version: Option<u32>,
     /// When the postmaster started.
     pub started_at: Option<WallTime>,
     /// Parameters that take effect after a restart.
     pub pending_restart: BTreeMap<String, PendingChange>,
-    /// The version of the cluster-wide settings that is in force.
-    pub settings_version: u64,
     pub wal_senders: Vec<WalSender>,
-    /// The first logical slots that would stay on this member in a change of leader.
-    pub logical_slots: Vec<String>,
-    /// On a primary, the slots of other programs that standbys can copy; on a standby, its usable copies. `None` if this is
-    /// unknown.
-    pub copied_slots: Option<BTreeSet<String>>,
-    pub lacks_slot: bool,
-    /// Only on a primary.
-    pub unlogged: Option<UnloggedTables>,
 
     /// On a standby: the epoch of the leader from which it streams, directly or through other standbys.
     pub streaming_epoch: Option<Epoch>,
@@ -95,8 +81,6 @@ pub struct MemberStatus {
     /// The version of the cluster's passwords that the roles have.
     pub secrets_version: u64,
 
-    /// `None` before version 0.3.0.
-    pub agent: Option<AgentFacts>,
     pub proxy: ProxyReport,
     /// `None` without TLS, and before version 0.3.0.
     pub authorities: Option<super::Authorities>,
@@ -104,38 +88,6 @@ pub struct MemberStatus {
     pub backups: Option<BackupFacts>,
     /// The outage that this member is observing.
     pub outage: Option<OpenOutage>,
-    pub load: Load,
-}
-
-/// How much of its connections and of its fullest volume a member uses. `None` means unknown.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Load {
-    pub connections: Option<Usage>,
-    /// In bytes, rounded to a thousandth of the volume.
-    pub volume: Option<Usage>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Usage {
-    pub used: u64,
-    pub limit: u64,
-}
-
-impl Usage {
-    pub fn percent(self) -> u64 {
-        let percent = (u128::from(self.used) * 100).checked_div(u128::from(self.limit));
-        percent.map_or(100, |percent| percent.min(100) as u64)
-    }
-}
-
-/// The process that sends a status.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct AgentFacts {
-    /// The version of Howdah.
-    pub version: String,
-    pub started_at: WallTime,
 }
 
 /// The latest status of another member.
@@ -168,7 +120,7 @@ impl WalSender {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProxyReport {
     /// The proxy has no sessions left with primaries of epochs before this one. `None` if the member has just started,
-    /// or does not lead clients to the primary.
+    /// or does not route clients to the primary.
     pub epoch: Option<Epoch>,
     /// The proxy holds new connections, because the leader of this epoch hands over.
     pub hold_epoch: Option<Epoch>,
@@ -218,10 +170,7 @@ impl MemberStatus {
             oldest_wal: view.oldest_wal,
             history: view.history,
             was_writable: view.was_writable,
-            inspected_in: view.inspected_in,
-            candidacy: view.candidacy,
-            restart: view.restart,
-            lacks_slot: view.lacks_slot,
+            peer_facts: view.facts,
             ..Self::default()
         }
     }
@@ -245,10 +194,7 @@ impl MemberStatus {
             commits_waited: self.waiting_commits.as_ref().map(|it| it.1).unwrap_or_default(),
             history: self.history.clone(),
             was_writable: self.was_writable,
-            inspected_in: self.inspected_in,
-            candidacy: self.candidacy,
-            restart: self.restart,
-            lacks_slot: self.lacks_slot,
+            facts: self.peer_facts,
         }
     }
 

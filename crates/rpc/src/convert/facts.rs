@@ -1,113 +1,85 @@
 //! The field `facts` of a member's status, which contains typed values as JSON.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use howdah_core::report::problem::WaitingCommits;
 use howdah_core::report::{
-    AgentFacts, Authorities, BackupFacts, Load, MemberStatus, OpenOutage, Readiness, Reported,
-    UnloggedTables,
+    Authorities, BackupFacts, MemberFacts, MemberStatus, OpenOutage, Readiness, Reported,
 };
-use howdah_core::view::Restart;
-use howdah_core::{Epoch, Incarnation, Lsn, MemberName, Problem, Reason};
+use howdah_core::view::PeerFacts;
+use howdah_core::{Incarnation, Lsn, MemberName, Problem, Reason};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::status::Part;
 
 #[derive(Serialize)]
 struct Sent<'a> {
+    #[serde(flatten)]
+    facts: &'a MemberFacts,
+    #[serde(flatten)]
+    peer_facts: PeerFacts,
     reason: Option<&'a Reason>,
     problems: Vec<&'a Problem>,
     waiting_commits: Option<&'a WaitingCommits>,
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    logical_slots: &'a [String],
-    copied_slots: Option<&'a BTreeSet<String>>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    lacks_slot: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_commit: Option<howdah_core::WallTime>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unlogged: Option<&'a UnloggedTables>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     slot_positions: &'a BTreeMap<String, Lsn>,
-    settings_version: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     backups: Option<&'a BackupFacts>,
     receives: Option<BTreeMap<&'a MemberName, &'a Incarnation>>,
     readiness: Option<Readiness>,
-    uses_member_certificate: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    inspected_in: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    candidacy: Option<Epoch>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    restart: Option<Restart>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    agent: Option<&'a AgentFacts>,
     #[serde(skip_serializing_if = "Option::is_none")]
     outage: Option<&'a OpenOutage>,
     #[serde(skip_serializing_if = "Option::is_none")]
     authorities: Option<&'a Authorities>,
-    load: Load,
 }
 
 pub(super) fn encode(status: &MemberStatus, part: Part<'_>) -> Vec<u8> {
     let no_slots = BTreeMap::new();
     let facts = Sent {
+        facts: &status.facts,
+        peer_facts: status.peer_facts,
         reason: status.reason.known(),
         problems: status.problems.iter().filter_map(Reported::known).collect(),
         waiting_commits: status.waiting_commits.as_ref().and_then(|(why, _)| why.known()),
-        logical_slots: &status.logical_slots,
-        copied_slots: status.copied_slots.as_ref(),
-        lacks_slot: status.lacks_slot,
-        last_commit: status.last_commit,
-        unlogged: status.unlogged.as_ref(),
         slot_positions: if part.lacks_lists { &no_slots } else { &status.slot_positions },
-        settings_version: status.settings_version,
         backups: status.backups.as_ref(),
         receives: status.receives.as_ref().map(|all| match part.receiver {
             Some(receiver) => all.get_key_value(receiver).into_iter().collect(),
             None => all.iter().collect(),
         }),
         readiness: status.readiness,
-        uses_member_certificate: status.uses_member_certificate,
-        inspected_in: status.inspected_in,
-        candidacy: status.candidacy,
-        restart: status.restart,
-        agent: status.agent.as_ref(),
         outage: status.outage.as_ref(),
         authorities: status.authorities.as_ref(),
-        load: status.load,
     };
     serde_json::to_vec(&facts).unwrap_or_default()
 }
 
-/// Each fact is decoded separately, because a newer version can send facts that this version does not know.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Received {
-    pub reason: Value,
-    pub problems: Vec<Value>,
-    pub waiting_commits: Value,
-    pub logical_slots: Vec<String>,
-    pub copied_slots: Option<BTreeSet<String>>,
-    pub lacks_slot: bool,
-    pub last_commit: Option<howdah_core::WallTime>,
-    pub unlogged: Option<UnloggedTables>,
-    pub slot_positions: BTreeMap<String, Lsn>,
-    pub settings_version: u64,
-    pub backups: Value,
-    pub receives: Option<BTreeMap<MemberName, Incarnation>>,
-    pub readiness: Value,
-    pub uses_member_certificate: bool,
-    pub inspected_in: Option<u64>,
-    pub candidacy: Option<Epoch>,
-    pub restart: Option<Restart>,
-    pub agent: Option<AgentFacts>,
-    pub outage: Value,
-    pub authorities: Option<Authorities>,
-    pub load: Load,
+/// A newer version can send a value that this version cannot read. Only that fact then gets its default value.
+#[derive(Default)]
+pub(super) struct Received(Map<String, Value>);
+
+impl Received {
+    /// `None` if the sender's version is too old to send facts.
+    pub fn parse(json: &[u8]) -> Option<Self> {
+        serde_json::from_slice(json).ok().map(Self)
+    }
+
+    /// The fact with this name.
+    pub fn get<Fact: DeserializeOwned + Default>(&self, name: &str) -> Fact {
+        self.0.get(name).and_then(|value| Fact::deserialize(value).ok()).unwrap_or_default()
+    }
+
+    /// The facts that are fields of the struct `Facts`.
+    pub fn fields<Facts: DeserializeOwned + Default>(&self) -> Facts {
+        Facts::deserialize(&self.0).unwrap_or_else(|_| {
+            let is_readable =
+                |fact: &(String, Value)| Facts::deserialize(Map::from_iter([fact.clone()])).is_ok();
+            let readable: Map<_, _> = self.0.clone().into_iter().filter(is_readable).collect();
+            Facts::deserialize(readable).unwrap_or_default()
+        })
+    }
 }
 
 /// `None` for `null`. If this version does not know the fact, the text contains only its name.

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use howdah_core::operation::CopyProgress;
 use howdah_core::report::{
-    AppliedLog, ClusterReport, Lag, Level, MemberReport, ProblemReport, ReplicationState, Reported,
-    ScheduledOperation, Severity, Summary, Voters,
+    AgentFacts, AppliedLog, ClusterReport, Lag, Level, MemberFacts, MemberReport, ProblemReport,
+    ReplicationState, Reported, ScheduledOperation, Severity, Summary, Voters,
 };
 use howdah_core::{Epoch, Lsn, MemberName, Timeline, WallTime};
 
+use super::facts::Received;
 use super::{decode_pending, encode_pending, named, present, text_or_empty};
 use crate::control::{self, ClusterStatus, LogResponse, Member, PendingSwitchover};
 
@@ -127,6 +128,7 @@ impl From<MemberReport> for Member {
     fn from(member: MemberReport) -> Self {
         Self {
             troubles: member.problem_texts(),
+            howdah_version: text_or_empty(member.howdah_version()),
             name: member.name.0,
             host: member.host,
             control_address: member.control_address,
@@ -150,11 +152,11 @@ impl From<MemberReport> for Member {
             open_for_clients: member.admits_clients,
             ready: member.is_ready,
             not_ready_because: text_or_empty(member.not_ready.as_ref()),
-            uses_member_certificate: member.uses_member_certificate,
+            uses_member_certificate: member.facts.uses_member_certificate,
+            facts: serde_json::to_vec(&member.facts).unwrap_or_default(),
             server_version: member.server_version.unwrap_or(0),
             postmaster_start_ms: member.started_at.unwrap_or_default().0,
             promise: member.promise.0,
-            howdah_version: member.howdah_version.unwrap_or_default(),
             pending_restart: encode_pending(&member.pending_restart),
             fenced: member.fenced,
             replication_state: text_or_empty(member.replication_state),
@@ -170,6 +172,7 @@ impl From<Member> for MemberReport {
         let progress =
             CopyProgress { percent: member.progress_percent, bytes: member.progress_bytes };
         Self {
+            facts: decode_facts(&member),
             name: MemberName(member.name),
             host: member.host,
             control_address: member.control_address,
@@ -193,13 +196,24 @@ impl From<Member> for MemberReport {
             progress: member.in_progress.then_some(progress),
             is_ready: member.ready,
             not_ready: present(member.not_ready_because).map(Reported::Text),
-            uses_member_certificate: member.uses_member_certificate,
             server_version: present(member.server_version),
             started_at: present(WallTime(member.postmaster_start_ms)),
             promise: Epoch(member.promise),
-            howdah_version: present(member.howdah_version),
             pending_restart: decode_pending(member.pending_restart),
         }
+    }
+}
+
+/// Members before version 0.4.0 send only two of the facts, in fields of their own.
+fn decode_facts(member: &Member) -> MemberFacts {
+    if let Some(received) = Received::parse(&member.facts) {
+        return received.fields();
+    }
+    let agent = |version| AgentFacts { version, ..AgentFacts::default() };
+    MemberFacts {
+        agent: present(member.howdah_version.clone()).map(agent),
+        uses_member_certificate: member.uses_member_certificate,
+        ..MemberFacts::default()
     }
 }
 
@@ -240,7 +254,15 @@ mod tests {
     use super::*;
 
     fn full_member() -> Member {
+        let agent = Some(AgentFacts { version: "0.3.0".into(), started_at: WallTime(12) });
+        let facts = MemberFacts {
+            agent,
+            uses_member_certificate: true,
+            settings_version: 13,
+            ..MemberFacts::default()
+        };
         Member {
+            facts: serde_json::to_vec(&facts).unwrap(),
             name: "n1".into(),
             host: "a:1".into(),
             control_address: "a:2".into(),
@@ -275,6 +297,15 @@ mod tests {
             replication_state: "streaming".into(),
             upstream: "n2".into(),
         }
+    }
+
+    #[test]
+    fn version_0_3_0_sends_two_facts_in_fields_of_their_own() {
+        let member = MemberReport::from(Member { facts: Vec::new(), ..full_member() });
+        assert_eq!(
+            (member.howdah_version(), member.facts.uses_member_certificate),
+            (Some("0.3.0"), true)
+        );
     }
 
     /// No field has its default value, so that a field that a conversion forgets is noticed.

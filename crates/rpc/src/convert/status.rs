@@ -4,16 +4,12 @@ use std::time::Duration;
 
 use howdah_core::operation::CopyProgress;
 use howdah_core::problem::WaitingCommits;
-use howdah_core::report::{
-    BackupFacts, MemberStatus, OpenOutage, ProxyReport, Readiness, ReplicationState, Reported,
-    WalSender,
-};
+use howdah_core::report::{MemberStatus, ProxyReport, ReplicationState, Reported, WalSender};
 use howdah_core::view::PeerData;
 use howdah_core::{
     DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Problem, Reason,
     Timeline, WallTime,
 };
-use serde::Deserialize as _;
 
 use super::{decode_pending, encode_pending, facts, present, text_or_empty};
 use crate::peer::{Ancestor, Standby, Status};
@@ -82,7 +78,7 @@ pub(crate) fn encode_status(status: &MemberStatus, with_texts: bool, part: Part<
 impl From<Status> for MemberStatus {
     fn from(status: Status) -> Self {
         let proxy = decode_proxy(&status);
-        let typed = serde_json::from_slice::<facts::Received>(&status.facts).ok();
+        let typed = facts::Received::parse(&status.facts);
         let (reason, problems, waiting_commits) = decode_reported(&status, typed.as_ref());
         let (facts, waited) =
             (typed.unwrap_or_default(), Duration::from_millis(status.writes_wait_ms));
@@ -107,13 +103,10 @@ impl From<Status> for MemberStatus {
             },
             history: status.ancestors.iter().map(decode_ancestor).collect(),
             was_writable: status.was_writable,
-            inspected_in: facts.inspected_in,
-            candidacy: facts.candidacy,
-            restart: facts.restart,
-            agent: facts.agent,
-            outage: OpenOutage::deserialize(facts.outage).ok(),
-            load: facts.load,
-            authorities: facts.authorities,
+            facts: facts.fields(),
+            peer_facts: facts.fields(),
+            outage: facts.get("outage"),
+            authorities: facts.get("authorities"),
             progress: status.in_progress.then_some(progress),
             running: status.running,
             in_recovery: status.in_recovery,
@@ -121,13 +114,7 @@ impl From<Status> for MemberStatus {
             server_version: present(status.server_version),
             started_at: present(WallTime(status.postmaster_start_ms)),
             pending_restart: decode_pending(status.pending_restart),
-            settings_version: facts.settings_version,
             wal_senders: status.replication.into_iter().map(WalSender::from).collect(),
-            logical_slots: facts.logical_slots,
-            copied_slots: facts.copied_slots,
-            lacks_slot: facts.lacks_slot,
-            last_commit: facts.last_commit,
-            unlogged: facts.unlogged,
             streaming_epoch: present(Epoch(status.streaming_epoch)),
             replication_state: present(&*status.replication_state).map(ReplicationState::from),
             replay_lsn: present(Lsn(status.replay_lsn)),
@@ -136,13 +123,12 @@ impl From<Status> for MemberStatus {
             checkpointed: status.checkpointed_since_promotion,
             oldest_wal: present(Lsn(status.oldest_wal_lsn)),
             waiting_commits: waiting_commits.map(|why| (why, waited)),
-            slot_positions: facts.slot_positions,
+            slot_positions: facts.get("slot_positions"),
             secrets_version: status.secrets_version,
             proxy,
-            backups: BackupFacts::deserialize(facts.backups).ok(),
-            receives: facts.receives,
-            readiness: Readiness::deserialize(facts.readiness).ok(),
-            uses_member_certificate: facts.uses_member_certificate,
+            backups: facts.get("backups"),
+            receives: facts.get("receives"),
+            readiness: facts.get("readiness"),
         }
     }
 }
@@ -154,9 +140,9 @@ fn decode_reported(
 ) -> (Reported<Reason>, Vec<Reported<Problem>>, Option<Reported<WaitingCommits>>) {
     match typed {
         Some(facts) => (
-            facts::decode(&facts.reason).unwrap_or_default(),
-            facts.problems.iter().filter_map(facts::decode).collect(),
-            facts::decode(&facts.waiting_commits),
+            facts::decode(&facts.get("reason")).unwrap_or_default(),
+            facts.get::<Vec<_>>("problems").iter().filter_map(facts::decode).collect(),
+            facts::decode(&facts.get("waiting_commits")),
         ),
         None => (
             Reported::Text(status.reason.clone()),
@@ -216,7 +202,10 @@ impl From<Standby> for WalSender {
 #[cfg(test)]
 mod tests {
     use howdah_core::report::problem::WaitingCommits;
-    use howdah_core::report::{MemberState, PendingChange};
+    use howdah_core::report::{
+        BackupFacts, MemberFacts, MemberState, OpenOutage, PendingChange, Readiness,
+    };
+    use howdah_core::view::{PeerFacts, Restart};
     use howdah_core::{Problem, Reason};
 
     use super::*;
@@ -224,12 +213,7 @@ mod tests {
     /// No field has its default value, so that a field that the conversion forgets is noticed.
     fn full_status() -> MemberStatus {
         let waiting = Reported::Known(WaitingCommits { missing: vec!["n2".into()] });
-        let agent = howdah_core::report::AgentFacts {
-            version: "0.3.0".into(),
-            started_at: howdah_core::WallTime(7),
-        };
         let (began, cause) = (WallTime(32), howdah_core::journal::OutageCause::ServerHung);
-        let volume = Some(howdah_core::report::Usage { used: 34, limit: 35 });
         MemberStatus {
             outage: Some(OpenOutage {
                 began,
@@ -238,8 +222,16 @@ mod tests {
                 cause,
                 from: None,
             }),
-            load: howdah_core::report::Load { connections: None, volume },
-            agent: Some(agent),
+            facts: MemberFacts {
+                settings_version: 14,
+                copied_slots: Some(["copy".into()].into()),
+                ..MemberFacts::default()
+            },
+            peer_facts: PeerFacts {
+                restart: Some(Restart::Due),
+                lacks_slot: true,
+                ..PeerFacts::default()
+            },
             authorities: Some(Default::default()),
             member: "n1".into(),
             node_id: NodeId(1),
@@ -256,9 +248,6 @@ mod tests {
             position: Position { timeline: Timeline(6), lsn: Lsn(7) },
             history: vec![HistoryEntry { timeline: Timeline(8), end: Lsn(9) }],
             was_writable: true,
-            inspected_in: Some(30),
-            candidacy: Some(Epoch(31)),
-            restart: Some(howdah_core::view::Restart::Due),
             progress: Some(CopyProgress { percent: 10, bytes: 11 }),
             running: true,
             in_recovery: true,
@@ -266,13 +255,7 @@ mod tests {
             server_version: Some(12),
             started_at: Some(WallTime(13)),
             pending_restart: [("port".to_owned(), PendingChange::parse("1->2"))].into(),
-            settings_version: 14,
             wal_senders: vec![WalSender { flushed: Some(Lsn(15)), ..WalSender::default() }],
-            logical_slots: vec!["slot".into()],
-            copied_slots: Some(["copy".into()].into()),
-            lacks_slot: true,
-            last_commit: Some(howdah_core::WallTime(40)),
-            unlogged: Some(howdah_core::report::UnloggedTables { count: 2, example: "t".into() }),
             streaming_epoch: Some(Epoch(16)),
             replication_state: Some(ReplicationState::ArchiveRecovery),
             replay_lsn: Some(Lsn(17)),
@@ -291,7 +274,6 @@ mod tests {
             backups: Some(BackupFacts { port: 26, ..BackupFacts::default() }),
             receives: Some([("n2".into(), Incarnation(27))].into()),
             readiness: Some(Readiness::Joining),
-            uses_member_certificate: true,
         }
     }
 
@@ -321,10 +303,13 @@ mod tests {
     #[test]
     fn unknown_fact_of_a_newer_version_hides_no_other_fact() {
         let facts =
-            br#"{"reason": "Leads2", "problems": [{"New": 1}, "NoSynchronousStandby"], "x": 1}"#;
+            br#"{"reason": "Leads2", "problems": [{"New": 1}, "NoSynchronousStandby"], "x": 1,
+                 "restart": "Soon", "lacks_slot": true, "load": 1, "settings_version": 2}"#;
         let status = MemberStatus::from(Status { facts: facts.to_vec(), ..Status::default() });
         assert!(status.reason.to_string().contains("Leads2"), "{status:?}");
         assert!(status.problems[0].to_string().contains("New"), "{status:?}");
         assert_eq!(status.problems[1], Reported::Known(Problem::NoSynchronousStandby));
+        assert_eq!(status.peer_facts, PeerFacts { lacks_slot: true, ..PeerFacts::default() });
+        assert_eq!(status.facts, MemberFacts { settings_version: 2, ..MemberFacts::default() });
     }
 }

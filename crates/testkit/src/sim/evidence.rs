@@ -37,7 +37,8 @@ impl Sim {
         for (name, machine) in &self.machines {
             let is_connected = machine.can_send(now) && now >= machine.receives_nothing_until;
             let status = machine.agent.as_ref().map(|agent| agent.member.status());
-            let is_able = status.is_some_and(|it| it.candidacy.is_some() && it.data.is_some())
+            let is_able = status
+                .is_some_and(|it| it.facts.candidacy.is_some() && it.data.is_some())
                 && !machine.server.as_ref().is_some_and(|server| server.hung);
             note(&mut self.evidence.connected_since, name, is_connected);
             note(&mut self.evidence.able_since, name, is_connected && is_able);

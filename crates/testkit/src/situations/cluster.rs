@@ -280,9 +280,12 @@ fn healthy_status(name: &str, number: u64) -> MemberStatus {
         server_version: Some(170_006),
         streaming_epoch: Some(epoch).filter(|_| !leads),
         replay_lsn: Some(lsn),
-        load: Load {
-            connections,
-            volume: Some(Usage { used: (81 + number) << 30, limit: 200 << 30 }),
+        facts: howdah_core::report::MemberFacts {
+            load: Load {
+                connections,
+                volume: Some(Usage { used: (81 + number) << 30, limit: 200 << 30 }),
+            },
+            ..Default::default()
         },
         ..MemberStatus::default()
     }

@@ -46,7 +46,7 @@ pub(super) fn describe(
 ) -> RecoverResponse {
     let state = &survey.newest.state;
     let of_member =
-        |it: &Answering| it.with_data().map(|status| (status.position, status.last_commit));
+        |it: &Answering| it.with_data().map(|status| (status.position, status.facts.last_commit));
     let best = members.iter().filter_map(of_member).chain(archive.replayed).max();
     let contact_age = survey.copies.values().filter_map(|copy| copy.contact_age).min();
     let last_contact = contact_age.map(|age| clock::wall() - age).or(state.last_renewal);

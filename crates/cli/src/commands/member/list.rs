@@ -38,7 +38,7 @@ impl From<&MemberReport> for MemberView {
             },
             zone: member.tags.get(ZONE).cloned(),
             leaving: member.has_tag("leaving"),
-            howdah_version: member.howdah_version.clone(),
+            howdah_version: member.howdah_version().map(str::to_owned),
             reachable,
             last_contact_ms: u64::try_from(member.age.as_millis())
                 .ok()

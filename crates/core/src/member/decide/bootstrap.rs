@@ -76,7 +76,7 @@ fn request(view: &View<'_>, last: u64) -> Decision {
 fn confirmed_choice(view: &View<'_>) -> Result<MemberName, Reason> {
     let inspected_in = |name: &MemberName| match view.peers.get(name) {
         _ if *name == view.me => view.local.inspected_in,
-        peer => peer?.inspected_in,
+        peer => peer?.facts.inspected_in,
     };
     let outdated = view.state.members.iter().find(|(name, member)| {
         member.feature_level >= V0_3_0 && inspected_in(name) != view.state.bootstrap.attempt()

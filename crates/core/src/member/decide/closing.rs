@@ -88,8 +88,9 @@ fn why_open(view: &View<'_>, open: &Election, why: &Rejection) -> Reason {
         Rejection::LeaderMissing(leaders) => leaders.contains(name),
         other => matches!(other, Rejection::AcknowledgedMissing(_)),
     };
-    let will_vote =
-        |name: &&MemberName| view.recent_peer(name).is_some_and(|it| it.candidacy.is_some());
+    let will_vote = |name: &&MemberName| {
+        view.recent_peer(name).is_some_and(|peer| peer.facts.candidacy.is_some())
+    };
     match without_ballot(view, open).filter(may_help).find(will_vote) {
         Some(name) => Reason::ElectionAwaits(name.clone()),
         None => Reason::ElectionBlocked(why.clone()),
@@ -166,7 +167,7 @@ fn awaited_for_its_wal<'a>(
         {
             return Some(start_limit.max(window));
         }
-        if peer.candidacy? < open.epoch || peer.data.is_none() {
+        if peer.facts.candidacy? < open.epoch || peer.data.is_none() {
             return Some(window + peer.age);
         }
         let has_more = state.timelines.reach(peer.position, &[]).is_none_or(|it| Some(it) > best);

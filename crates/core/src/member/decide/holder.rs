@@ -308,7 +308,8 @@ pub(super) fn best_candidate(
 ) -> Option<MemberName> {
     let is_ready =
         |name: &MemberName| *name != view.me && why_not_ready(view, record, pg, name).is_none();
-    let lacks_slot = |name: &MemberName| view.recent_peer(name).is_some_and(|it| it.lacks_slot);
+    let lacks_slot =
+        |name: &MemberName| view.recent_peer(name).is_some_and(|peer| peer.facts.lacks_slot);
     preferred_candidate(view.state, is_ready, lacks_slot).cloned()
 }
 

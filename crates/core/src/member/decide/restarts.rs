@@ -31,8 +31,9 @@ fn others<'v>(view: &'v View<'_>) -> impl Iterator<Item = (&'v MemberName, &'v P
 }
 
 fn another_is_first(view: &View<'_>) -> bool {
-    others(view)
-        .any(|(name, peer)| peer.restart.is_some_and(|it| it == Restart::Begun || *name < view.me))
+    others(view).any(|(name, peer)| {
+        peer.facts.restart.is_some_and(|restart| restart == Restart::Begun || *name < view.me)
+    })
 }
 
 /// A server whose limits are too low can neither replay more WAL nor be promoted. It waits only while it is of use.

@@ -25,7 +25,7 @@ pub struct ServerDetails {
     pub last_replayed: Option<howdah_core::WallTime>,
     /// The first logical slots that would stay on this member in a change of leader.
     pub logical_slots: Vec<String>,
-    /// See `MemberStatus::copied_slots`.
+    /// See `MemberFacts::copied_slots`.
     pub copied_slots: Option<std::collections::BTreeSet<String>>,
     /// The server runs with `wal_level = logical`.
     pub has_logical_wal: bool,

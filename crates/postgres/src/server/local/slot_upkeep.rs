@@ -57,7 +57,7 @@ impl LocalPostgres {
         probe.slots.iter().filter(is_left).map(|slot| slot.name.clone()).take(NAMED_SLOTS).collect()
     }
 
-    /// See `MemberStatus::copied_slots`.
+    /// See `MemberFacts::copied_slots`.
     pub(super) fn copied_slots(&self, probe: &Probe) -> BTreeSet<String> {
         let (state, me) = (self.state(), &self.config.name);
         let has_sync = crate::versions::has_slot_sync(self.install.major);

@@ -1,0 +1,66 @@
+//! The facts that a member publishes about itself for operators. They reach the other members and the command line as JSON,
+//! without further code.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::UnloggedTables;
+use crate::WallTime;
+
+/// Every viewer can read these facts, so they must contain no secrets. A fact that the sender's version does not know has
+/// its default value. Facts on which decisions depend are in [`PeerFacts`](crate::view::PeerFacts).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberFacts {
+    /// `None` before version 0.3.0.
+    pub agent: Option<AgentFacts>,
+    /// The version of the cluster-wide settings that is in force.
+    pub settings_version: u64,
+    /// PostgreSQL presents the member's certificate, which the cluster's CA has issued.
+    pub uses_member_certificate: bool,
+    pub load: Load,
+    /// The time of the last commit in its WAL. It is determined only while the member has no majority.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_commit: Option<WallTime>,
+    /// The first logical slots that would stay on this member in a change of leader.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logical_slots: Vec<String>,
+    /// On a primary, the slots of other programs that standbys can copy; on a standby, its usable copies. `None` if this is
+    /// unknown.
+    pub copied_slots: Option<BTreeSet<String>>,
+    /// Only on a primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unlogged: Option<UnloggedTables>,
+}
+
+/// How much of its connections and of its fullest volume a member uses. `None` means unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Load {
+    pub connections: Option<Usage>,
+    /// In bytes, rounded to a thousandth of the volume.
+    pub volume: Option<Usage>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    pub used: u64,
+    pub limit: u64,
+}
+
+impl Usage {
+    pub fn percent(self) -> u64 {
+        let percent = (u128::from(self.used) * 100).checked_div(u128::from(self.limit));
+        percent.map_or(100, |percent| percent.min(100) as u64)
+    }
+}
+
+/// The process that sends a status.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentFacts {
+    /// The version of Howdah.
+    pub version: String,
+    pub started_at: WallTime,
+}
