@@ -45,7 +45,7 @@ impl ControlLoop {
             server_version: Some(details.server_version).filter(|version| *version != 0),
             started_at: (details.started_ms != 0).then_some(WallTime(details.started_ms)),
             pending_restart: pending_restart
-                .map(|(name, it)| (name, PendingChange::parse(&it)))
+                .map(|(name, change)| (name, PendingChange::parse(&change)))
                 .collect(),
             wal_senders: details.replication.into_iter().map(wal_sender).collect(),
             replication_state: seen.and_then(replication_state),

@@ -101,19 +101,23 @@ impl Sources {
     }
 
     pub fn find(&mut self, view: &ClusterView<'_>, now: WallTime) -> Vec<Notification> {
-        let events =
-            view.state.events.iter().filter(|it| it.index > self.index && it.at >= self.started);
+        let events = view
+            .state
+            .events
+            .iter()
+            .filter(|event| event.index > self.index && event.at >= self.started);
         let mut found: Vec<_> = events.filter_map(|event| of_event(view, event)).collect();
         self.index = view.state.events.back().map_or(0, |event| event.index).max(self.index);
         self.track(view);
         let limit = view.state.settings.timings().notify_after;
-        self.problems.retain_mut(|it| {
-            let is_gone = view.now.since(it.last_seen) >= limit;
-            let is_new = !it.is_reported && it.last_seen.since(it.first_seen) >= limit;
-            if is_new || is_gone && it.is_reported {
-                found.push(of_problem(&it.problem, is_gone, now));
+        self.problems.retain_mut(|tracked| {
+            let is_gone = view.now.since(tracked.last_seen) >= limit;
+            let is_new =
+                !tracked.is_reported && tracked.last_seen.since(tracked.first_seen) >= limit;
+            if is_new || is_gone && tracked.is_reported {
+                found.push(of_problem(&tracked.problem, is_gone, now));
             }
-            it.is_reported |= is_new;
+            tracked.is_reported |= is_new;
             !is_gone
         });
         found
@@ -125,10 +129,12 @@ impl Sources {
             return;
         }
         let is_reachable = |name: &str| {
-            report.any_member(name).is_some_and(|it| it.state != MemberState::Unreachable)
+            report.any_member(name).is_some_and(|member| member.state != MemberState::Unreachable)
         };
-        let first =
-            report.all_members().map(|it| &it.name).find(|name| is_reachable(name.as_str()));
+        let first = report
+            .all_members()
+            .map(|member| &member.name)
+            .find(|name| is_reachable(name.as_str()));
         // A problem that cannot be observed at the moment must not count as resolved.
         let is_unknown = |problem: &ProblemReport| match (&problem.code, &problem.member) {
             (_, Some(name))
@@ -141,8 +147,10 @@ impl Sources {
             }
             _ => false,
         };
-        for tracked in
-            self.problems.iter_mut().filter(|it| it.is_reported && is_unknown(&it.problem))
+        for tracked in self
+            .problems
+            .iter_mut()
+            .filter(|tracked| tracked.is_reported && is_unknown(&tracked.problem))
         {
             tracked.last_seen = view.now;
         }

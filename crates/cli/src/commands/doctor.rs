@@ -27,9 +27,9 @@ pub struct DoctorView {
 
 impl DoctorView {
     pub fn text(&self) -> String {
-        let summary = self.summary.clone().map(|it| match it.command.as_str() {
-            "howdah doctor" => Summary { command: String::new(), ..it },
-            _ => it,
+        let summary = self.summary.clone().map(|summary| match summary.command.as_str() {
+            "howdah doctor" => Summary { command: String::new(), ..summary },
+            _ => summary,
         });
         doctor::for_people(&self.findings)
             + &doctor::left_behind(&self.left_behind)
@@ -96,11 +96,14 @@ async fn ignored_settings(config: &Config, client: &mut Client) -> Vec<ProblemVi
     let Ok(history) = client.config_history(ConfigHistoryRequest {}).await else {
         return Vec::new();
     };
-    let versions =
-        history.into_inner().versions.into_iter().filter_map(|it| document(&it.json).ok());
+    let versions = history
+        .into_inner()
+        .versions
+        .into_iter()
+        .filter_map(|version| document(&version.json).ok());
     let ignored = versions.map(|version| config.check_cluster(Ok(&version)));
-    let in_all =
-        ignored.reduce(|all, more| all.into_iter().filter(|it| more.contains(it)).collect());
+    let in_all = ignored
+        .reduce(|all, more| all.into_iter().filter(|finding| more.contains(finding)).collect());
     let views = in_all.iter().flatten().map(FindingView::from_finding);
     views.map(|view| local_problem(Severity::Warning, view)).collect()
 }

@@ -116,6 +116,11 @@ pub struct Outage {
 }
 
 impl Outage {
+    /// Whether the leader of this epoch got its lease during the outage.
+    pub fn includes_start_of(&self, epoch: Epoch) -> bool {
+        self.from.epoch < epoch && epoch <= self.to.epoch
+    }
+
     pub fn ended(&self) -> WallTime {
         WallTime(self.began.0.saturating_add(self.duration_ms))
     }

@@ -13,7 +13,7 @@ fn requires(elections: &Quorum) -> String {
     format!("; a failover now requires the ballots of {elections}")
 }
 
-/// `admin admin (certificate)` has the role and the name; one of them is enough.
+/// A user often has the name of its role, as in `admin admin (certificate)`. The text then shows the word only once.
 fn principal(who: &str) -> &str {
     match who.split_once(' ') {
         Some((role, rest)) if rest.split(' ').next() == Some(role) => rest,

@@ -9,9 +9,10 @@ use crate::sync::Standby;
 use crate::sync::choose::Mode;
 use crate::{Change, ChangeKind, ClusterState, Epoch, EventKind, LeaseState, MemberName, WallTime};
 
-/// What the change may have lost; the text `none` after a synchronous switchover. `None` if no
-/// other member led before, if there is no new timeline, or if an asynchronous switchover lost
-/// nothing.
+/// Describes the writes that a change of leader may have lost. After a synchronous switchover, this is the text `none`.
+///
+/// Returns `None` if there is nothing to say: no other member has led before, the new leader was never promoted, or an
+/// asynchronous switchover has lost nothing.
 pub fn loss(state: &ClusterState, change: &Change) -> Option<String> {
     if change.kind == ChangeKind::Restore {
         return Some("everything that was written after the target of the restore".to_owned());
@@ -39,7 +40,8 @@ pub fn loss(state: &ClusterState, change: &Change) -> Option<String> {
     (!planned).then(|| format!("WAL that {from} wrote after its last lease renewal"))
 }
 
-/// The member that wrote before this change. A leader in between may have failed before its promotion.
+/// The last member that has accepted writes before this change. That is not always the previous leader, which may have
+/// failed before its promotion.
 fn last_writer<'a>(state: &'a ClusterState, change: &'a Change) -> Option<&'a MemberName> {
     let earlier = state.changes.iter().filter(|one| one.epoch < change.epoch);
     let writers = earlier.filter(|one| one.timeline.is_some());
@@ -68,7 +70,8 @@ pub fn explain(
     Some((found, lines))
 }
 
-/// Like [`explain`]. Without a majority, this member's log may be out of date, and no lease can be renewed.
+/// Like [`explain`], but also considers what this member can reach. Without a majority, its log may be out of date and no
+/// lease can be renewed, so the text must not claim that the last known leader still holds its lease.
 pub fn explain_view<'a>(
     view: &ClusterView<'a>,
     epoch: Epoch,
@@ -97,8 +100,11 @@ fn release_before(state: &ClusterState, change: &Change) -> Option<String> {
 
 /// The failure of `pre_promote` that has ended this epoch.
 fn failed_script(state: &ClusterState, epoch: Epoch) -> Option<String> {
-    let is_it = |event: &&Event| matches!(&event.detail, EventDetail::Incident(Incident::ScriptFailed { script, .. }) if script == "pre_promote");
-    let failure = state.events.iter().filter(|it| it.epoch == epoch).find(is_it)?;
+    let is_failure = |event: &&Event| match &event.detail {
+        EventDetail::Incident(Incident::ScriptFailed { script, .. }) => script == "pre_promote",
+        _ => false,
+    };
+    let failure = state.events.iter().filter(|event| event.epoch == epoch).find(is_failure)?;
     Some(format!("  In epoch {epoch}, {}.", failure.text()))
 }
 
@@ -157,15 +163,11 @@ fn describe_change(
     let protected =
         if is_protected { "No commit that waited for a standby was lost. " } else { "" };
     lines.extend(loss(state, change).map(|loss| format!("  {protected}Possible loss: {loss}.")));
-    let outage = state
-        .journal
-        .outages
-        .iter()
-        .rfind(|it| it.from.epoch < change.epoch && change.epoch <= it.to.epoch);
-    lines
-        .extend(outage.map(|it| {
-            format!("  Writes stopped for {}: {}.", it.duration_text(), it.cause_text())
-        }));
+    let outage =
+        state.journal.outages.iter().rfind(|outage| outage.includes_start_of(change.epoch));
+    lines.extend(outage.map(|outage| {
+        format!("  Writes stopped for {}: {}.", outage.duration_text(), outage.cause_text())
+    }));
     lines
 }
 
@@ -199,7 +201,7 @@ fn synchronous(state: &ClusterState) -> Option<String> {
     })
 }
 
-/// `synchronous_mode` is on, but no standby is synchronous.
+/// The text for a cluster in which `synchronous_mode` is on, but no standby is synchronous.
 fn without_standbys(state: &ClusterState) -> String {
     let commits = if state.settings.synchronous_mode_strict {
         "Commits wait until a standby is synchronous".to_owned()

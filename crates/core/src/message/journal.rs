@@ -20,7 +20,7 @@ impl Outage {
 }
 
 impl OutageCause {
-    /// `leader` led when the outage began.
+    /// `leader` is the member that was the leader when the outage began.
     pub fn text(&self, leader: &MemberName) -> String {
         match self {
             Self::LeaderSilent => format!("{leader} stopped responding"),

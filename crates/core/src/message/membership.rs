@@ -160,7 +160,7 @@ impl Display for Side {
 
 impl Display for Prospect {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let leader = self.leader.as_ref().map_or("the leader", |it| it.as_str());
+        let leader = self.leader.as_ref().map_or("the leader", |name| name.as_str());
         write!(f, "If {leader} fails now, ")?;
         match &self.takeover {
             Takeover::NoStandby => f.write_str(

@@ -41,13 +41,16 @@ fn advice_for(member: &MemberReport, problems: &[ProblemReport]) -> Vec<Advice> 
 }
 
 impl ClusterView<'_> {
-    /// It explains the leader of `epoch`; for epoch 0, the present one.
+    /// What the web page and `howdah top` show. It explains how the leader of `epoch` was chosen, or the present leader if
+    /// `epoch` is 0.
     pub fn overview(&self, now: WallTime, epoch: Epoch) -> Overview {
         let (state, report) = (self.state, self.report_at(now));
         let terms = terms(state, now);
         let since = terms.first().map_or(now, |term| term.from);
-        let outages = state.journal.outages.iter().rev().take_while(|it| it.ended() >= since);
-        let change = state.changes.iter().rfind(|it| epoch == Epoch(0) || it.epoch == epoch);
+        let outages =
+            state.journal.outages.iter().rev().take_while(|outage| outage.ended() >= since);
+        let change =
+            state.changes.iter().rfind(|change| epoch == Epoch(0) || change.epoch == epoch);
         Overview {
             scope: plain(&report.scope),
             seen_from: plain(report.answered_by.as_str()),
@@ -58,7 +61,7 @@ impl ClusterView<'_> {
                 .map(|member| self.member_row(member, &report.problems))
                 .collect(),
             outages: outages
-                .map(|it| OutageSpan { began: it.began, duration_ms: it.duration_ms })
+                .map(|outage| OutageSpan { began: outage.began, duration_ms: outage.duration_ms })
                 .collect(),
             terms,
             leadership: change.map(|change| leadership(state, change)),
@@ -90,7 +93,7 @@ impl ClusterView<'_> {
             _ if is_second_primary => (Level::Error, "running as a primary".to_owned()),
             MemberState::Unknown => (Level::Info, "starting".to_owned()),
             state if !state.is_up() => {
-                let progress = member.progress.map(|it| format!(" {} %", it.percent));
+                let progress = member.progress.map(|copy| format!(" {} %", copy.percent));
                 (Level::Info, format!("{state}{}", progress.unwrap_or_default()))
             }
             state if !problems.is_empty() => (Level::Warning, state.to_string()),
@@ -105,7 +108,7 @@ impl ClusterView<'_> {
         let lag = member
             .lag
             .filter(|_| !is_late)
-            .map_or("unknown".to_owned(), |it| size(it.replay_bytes));
+            .map_or("unknown".to_owned(), |lag| size(lag.replay_bytes));
         MemberRow {
             name: plain(member.name.as_str()),
             host: plain(if member.is_witness() { &member.control_address } else { &member.host }),
@@ -201,17 +204,24 @@ fn page(api_url: &str) -> String {
 
 fn facts(report: &ClusterReport) -> Vec<String> {
     let Some(timeline) = report.timeline else { return Vec::new() };
-    let version = report.members.iter().max_by_key(|it| (it.server_version.is_some(), it.leads()));
-    let commits =
-        report.synchrony.as_ref().and_then(Reported::known).and_then(|it| it.commits.as_ref());
+    let version = report
+        .members
+        .iter()
+        .max_by_key(|member| (member.server_version.is_some(), member.leads()));
+    let commits = report
+        .synchrony
+        .as_ref()
+        .and_then(Reported::known)
+        .and_then(|synchrony| synchrony.commits.as_ref());
     let mut facts = vec![format!("epoch {}", report.epoch), format!("timeline {timeline}")];
     facts.extend(
         version
-            .and_then(|it| it.server_version)
-            .map(|it| format!("PostgreSQL {}", postgres_version(it))),
+            .and_then(|member| member.server_version)
+            .map(|version| format!("PostgreSQL {}", postgres_version(version))),
     );
-    facts
-        .push(plain(&commits.map_or("asynchronous".to_owned(), |it| format!("synchronous: {it}"))));
+    facts.push(plain(
+        &commits.map_or("asynchronous".to_owned(), |quorum| format!("synchronous: {quorum}")),
+    ));
     facts
 }
 
@@ -249,19 +259,21 @@ fn leadership(state: &ClusterState, change: &Change) -> Leadership {
         .iter()
         .map(|name| [name.to_string(), "–".to_owned(), "did not vote".to_owned()]);
     let is_election = change.kind == ChangeKind::Election;
-    let outage = state
-        .journal
-        .outages
-        .iter()
-        .rfind(|it| it.from.epoch < change.epoch && change.epoch <= it.to.epoch);
-    let loss = outage.map(|it| it.loss.to_string()).or_else(|| explain::loss(state, change));
+    let outage =
+        state.journal.outages.iter().rfind(|outage| outage.includes_start_of(change.epoch));
+    let loss =
+        outage.map(|outage| outage.loss.to_string()).or_else(|| explain::loss(state, change));
     let facts = [
-        ("Outage", outage.map(|it| format!("{}: {}", it.duration_text(), it.cause_text()))),
+        (
+            "Outage",
+            outage.map(|outage| format!("{}: {}", outage.duration_text(), outage.cause_text())),
+        ),
         ("Decided after", is_election.then(|| precise_duration(change.waited_ms))),
         ("Timeline", change.timeline.map(|(timeline, fork)| format!("{timeline}, from {fork}"))),
         ("Data loss", loss),
     ];
-    let verb = if state.held().is_some_and(|it| it.epoch == change.epoch) { "is" } else { "was" };
+    let verb =
+        if state.held().is_some_and(|record| record.epoch == change.epoch) { "is" } else { "was" };
     Leadership {
         title: plain(&format!("Why {} {verb} the leader", change.to)),
         epoch: change.epoch,
@@ -270,7 +282,7 @@ fn leadership(state: &ClusterState, change: &Change) -> Leadership {
         ballots: ballots
             .chain(missing)
             .filter(|_| is_election)
-            .map(|row| row.map(|it| plain(&it)))
+            .map(|row| row.map(|cell| plain(&cell)))
             .collect(),
         facts: facts
             .into_iter()

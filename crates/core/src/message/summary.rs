@@ -93,7 +93,7 @@ impl Writer<'_> {
             Situation::Paused => self.paused(),
             Situation::NoCandidate => self.no_candidate(),
             Situation::MembersDown(names) => {
-                let details = names.iter().filter_map(|it| self.report.any_member(it.as_str()));
+                let details = names.iter().filter_map(|name| self.report.any_member(name.as_str()));
                 let details = details.map(|member| self.obstacle(member)).collect();
                 parts(
                     format!("Accepting writes; {} down", are(names)),
@@ -150,7 +150,7 @@ impl Writer<'_> {
         duration(self.now.since(at))
     }
 
-    /// ` for 3 s`, if this member knows when the outage began.
+    /// The duration of the present outage, such as ` for 3 s`; empty if this member does not know when it began.
     fn outage(&self) -> String {
         let open = self.view.own.outage.as_ref().filter(|open| !open.is_estimate);
         open.map(|open| format!(" for {}", self.since(open.began))).unwrap_or_default()
@@ -164,7 +164,8 @@ impl Writer<'_> {
         }
     }
 
-    /// `failover_delay` counts only as far as it lengthens the lease.
+    /// The time from a failure of the leader until another member accepts writes. `failover_delay` runs at the same time as
+    /// the lease, so only its part beyond `ttl` adds to this time.
     fn takeover_time(&self) -> Duration {
         let settings = &self.view.state.settings;
         if let Some(silence) = self.view.state.support_terms().and(settings.failover_after()) {
@@ -181,7 +182,7 @@ impl Writer<'_> {
         if candidates.is_empty() {
             return format!("If {leader} fails now, no member can take over.");
         }
-        let lags = candidates.iter().filter_map(|it| self.report.member(it.as_str())?.lag);
+        let lags = candidates.iter().filter_map(|name| self.report.member(name.as_str())?.lag);
         let loss = match (self.view.state.protection(), lags.map(|lag| lag.receive_bytes).min()) {
             (Protection::Quorum(_), _) if self.view.has_bypassing_commits() => {
                 "commits that wait for no standby may be lost".to_owned()
@@ -226,7 +227,8 @@ impl Writer<'_> {
 
     fn no_majority(&self) -> Parts {
         let (me, voters) = (&self.report.answered_by, self.report.voters);
-        let silent = self.report.all_members().filter(|it| it.state == MemberState::Unreachable);
+        let silent =
+            self.report.all_members().filter(|member| member.state == MemberState::Unreachable);
         let silent: Vec<_> = silent.map(|member| member.name.clone()).collect();
         let (reached, total, needed) = (voters.reachable, voters.total, voters.total / 2 + 1);
         parts(
@@ -356,7 +358,7 @@ impl Writer<'_> {
         let state = self.view.state;
         let began = |event: &&Event| event.detail == EventDetail::MaintenanceMode { on: true };
         let since =
-            state.events.iter().rfind(began).map(|it| format!(" for {}", self.since(it.at)));
+            state.events.iter().rfind(began).map(|event| format!(" for {}", self.since(event.at)));
         let by = state.audits.iter().rfind(|audit| audit.operation == Operation::Pause);
         let by = by.map(|audit| format!(", at the request of {}", super::user_name(&audit.who)));
         parts(
@@ -373,15 +375,16 @@ impl Writer<'_> {
 
     fn no_candidate(&self) -> Parts {
         let others = self.report.all_members().filter(|member| !member.leads());
-        let relevant =
-            |it: &&MemberReport| !it.is_witness() || it.state == MemberState::Unreachable;
+        let relevant = |member: &&MemberReport| {
+            !member.is_witness() || member.state == MemberState::Unreachable
+        };
         let mut members: Vec<_> = others.clone().filter(relevant).collect();
-        // A member that is down is the cause of the obstacles of the others.
-        members.sort_by_key(|it| it.state.is_up());
-        let details = members.into_iter().take(3).map(|it| self.obstacle(it)).collect();
+        // Members that are down come first, because they are usually the reason why the others cannot take over.
+        members.sort_by_key(|member| member.state.is_up());
+        let details = members.into_iter().take(3).map(|member| self.obstacle(member)).collect();
         let fenced = others.clone().find(|member| member.fenced);
-        let command =
-            fenced.map_or("howdah doctor".to_owned(), |it| format!("howdah unfence {}", it.name));
+        let command = fenced
+            .map_or("howdah doctor".to_owned(), |member| format!("howdah unfence {}", member.name));
         parts("Accepting writes; no member could take over", details, self.takeover(), command)
     }
 

@@ -49,7 +49,8 @@ pub(super) fn sentence<'a>(
     mut members: impl Iterator<Item = &'a MemberName>,
 ) -> String {
     let first = text.split([' ', ',', ':']).next().unwrap_or_default();
-    let is_word = first.chars().all(|c| c.is_ascii_alphabetic()) && members.all(|it| it.0 != first);
+    let is_word =
+        first.chars().all(|c| c.is_ascii_alphabetic()) && members.all(|name| name.0 != first);
     let mut sentence = format!("{text}.");
     if let Some(letter) = sentence.get_mut(..1).filter(|_| is_word) {
         letter.make_ascii_uppercase();

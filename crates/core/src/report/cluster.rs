@@ -242,7 +242,10 @@ impl ClusterView<'_> {
             answered_by: self.me.clone(),
             reason: self.own.reason.clone(),
             open_election: state.election.as_ref().map(|open| open.epoch),
-            switchover: state.switchover.as_ref().map(|it| (it.from.clone(), it.to.clone())),
+            switchover: state
+                .switchover
+                .as_ref()
+                .map(|pending| (pending.from.clone(), pending.to.clone())),
             scheduled: state.schedule.iter().map(ScheduledOperation::of).collect(),
             synchrony: self.synchrony().map(Reported::Known),
             paused: record.is_some_and(|record| record.paused),
@@ -295,7 +298,7 @@ impl ClusterView<'_> {
         let receive_lsn = Some(status.position.lsn).filter(|lsn| *lsn != Lsn(0));
         let last_known = MemberReport {
             age,
-            timeline: Some(status.position.timeline).filter(|it| *it != Timeline(0)),
+            timeline: Some(status.position.timeline).filter(|timeline| *timeline != Timeline(0)),
             receive_lsn,
             replay_lsn: status.replay_lsn,
             facts: status.facts.clone(),
@@ -309,14 +312,20 @@ impl ClusterView<'_> {
             return Some(MemberReport { reason, ..last_known });
         }
         Some(MemberReport {
-            lag: self.leader().and_then(|it| self.recent_status(it)).and(self.last_lag(name)),
+            lag: self
+                .leader()
+                .and_then(|leader| self.recent_status(leader))
+                .and(self.last_lag(name)),
             state: status.state.clone(),
             reason: status.reason.clone(),
             problems: status.problems.clone(),
             progress: status.progress,
             admits_clients: status.admits_clients,
             is_ready: status.readiness == Some(Readiness::Ready),
-            not_ready: status.readiness.filter(|it| *it != Readiness::Ready).map(Reported::Known),
+            not_ready: status
+                .readiness
+                .filter(|readiness| *readiness != Readiness::Ready)
+                .map(Reported::Known),
             pending_restart: status.pending_restart.clone(),
             replication_state: status.replication_state.clone(),
             upstream: match status.reason.known() {

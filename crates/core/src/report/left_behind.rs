@@ -48,7 +48,7 @@ impl ClusterView<'_> {
         self.state
             .members
             .get(self.me)
-            .filter(|it| !it.tags.nofailover && self.own.is_standby())?;
+            .filter(|member| !member.tags.nofailover && self.own.is_standby())?;
         let (slots, what) = match self.missing_on(self.me, self.own).into_iter().next()? {
             LeftBehind::SlotsWith(_, slots) => (slots, SlotProblem::NoCopy),
             LeftBehind::WalWith(_, slots) => (slots, SlotProblem::CopyBeginsLate),
@@ -58,9 +58,10 @@ impl ClusterView<'_> {
     }
 
     fn missing_on(&self, name: &MemberName, standby: &MemberStatus) -> Vec<LeftBehind> {
-        let leader = self.last_status_of_leader().filter(|it| it.is_primary());
-        let Some(wanted) =
-            leader.and_then(|it| it.facts.copied_slots.as_ref()).filter(|it| !it.is_empty())
+        let leader = self.last_status_of_leader().filter(|status| status.is_primary());
+        let Some(wanted) = leader
+            .and_then(|status| status.facts.copied_slots.as_ref())
+            .filter(|slots| !slots.is_empty())
         else {
             return Vec::new();
         };

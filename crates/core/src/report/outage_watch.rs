@@ -106,7 +106,7 @@ impl OutageWatch {
 
     /// A new agent can find a primary that makes commits wait, or refuses them.
     fn continue_outage_of_previous_agent(&mut self, view: &ClusterView<'_>, local: &LocalEvidence) {
-        let record = view.state.held().filter(|it| it.holder == *view.me);
+        let record = view.state.held().filter(|record| record.holder == *view.me);
         let record = record.filter(|_| self.has_adopted_primary(view));
         if let Some((record, (open, _))) = record.zip(self.open.as_mut())
             && open.from.is_none()
@@ -121,7 +121,8 @@ impl OutageWatch {
     /// Whether this agent has hung for so long that the guard has killed its primary.
     fn has_overslept(&self, view: &ClusterView<'_>) -> bool {
         let limit = view.state.settings.timings().holder;
-        let is_old = |it: &Writable| it.term.leader == *view.me && view.now.since(it.at) > limit;
+        let is_old =
+            |last: &Writable| last.term.leader == *view.me && view.now.since(last.at) > limit;
         self.last.as_ref().is_some_and(is_old) && !view.state.paused()
     }
 
@@ -220,7 +221,7 @@ fn own_beginning(view: &ClusterView<'_>, local: &LocalEvidence) -> (BootInstant,
 /// Another member's observation, if this member has not seen the beginning, or was cut off from a working leader.
 fn better_observation<'a>(view: &ClusterView<'a>, own: &OpenOutage) -> Option<&'a OpenOutage> {
     let others = view.peers.keys().filter_map(|name| view.recent_status(name)?.outage.as_ref());
-    let latest = others.filter(|it| !it.is_estimate).max_by_key(|it| it.began)?;
+    let latest = others.filter(|outage| !outage.is_estimate).max_by_key(|outage| outage.began)?;
     let was_cut_off = matches!(own.cause, OutageCause::LeaderSilent | OutageCause::NoMajority)
         && latest.began.since(own.began) > view.state.settings.timings().status_valid;
     (own.is_estimate || was_cut_off).then_some(latest)

@@ -107,8 +107,9 @@ impl ClusterView<'_> {
             .cloned()
             .collect();
         let loss = Found::Loss(self.possible_loss(&candidates, allow_data_loss));
-        let left_behind =
-            self.losses(candidates.iter().filter(|it| candidate.is_none_or(|name| name == *it)));
+        let left_behind = self.losses(
+            candidates.iter().filter(|possible| candidate.is_none_or(|name| name == *possible)),
+        );
         if let Some(name) = candidate {
             checks.extend(self.failover_candidate(name, allow_data_loss));
         } else {
@@ -139,12 +140,15 @@ impl ClusterView<'_> {
 
     fn health_checks(&self) -> Vec<Check> {
         let (state, report) = (self.state, self.report());
-        let is_up = |it: &MemberReport| {
-            it.state.is_up() && (it.leads() || it.is_witness() || it.gets_wal())
+        let is_up = |member: &MemberReport| {
+            member.state.is_up() && (member.leads() || member.is_witness() || member.gets_wal())
         };
-        let down: Vec<_> =
-            report.all_members().filter(|it| !is_up(it)).map(|it| it.name.clone()).collect();
-        let down = Some(down).filter(|it| !it.is_empty());
+        let down: Vec<_> = report
+            .all_members()
+            .filter(|member| !is_up(member))
+            .map(|member| member.name.clone())
+            .collect();
+        let down = Some(down).filter(|names| !names.is_empty());
         let why_not = report.not_writable.as_ref().map(ToString::to_string);
         let all = [
             (
@@ -290,7 +294,7 @@ impl ClusterView<'_> {
         };
         let positions = candidates.iter().rev().filter_map(|name| Some((name, shared(name)?)));
         let (candidate, reached) = positions.max_by_key(|(name, position)| {
-            (*position, self.recent_peer(name).map(|it| it.position.lsn))
+            (*position, self.recent_peer(name).map(|peer| peer.position.lsn))
         })?;
         let of_members = state.members.keys().filter_map(shared).map(|position| position.lsn);
         let written = of_members.chain(state.leader.as_ref().map(|record| record.wal_lsn)).max()?;

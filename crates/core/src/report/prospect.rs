@@ -27,14 +27,15 @@ impl ClusterReport {
     pub fn prospect(&self, added: &[(MemberName, bool)], removed: &[String]) -> Prospect {
         let stays = |name: &MemberName| !removed.contains(&name.0);
         let new = added.iter().filter(|(name, _)| self.any_member(name.as_str()).is_none());
-        let count = self.all_members().filter(|it| stays(&it.name)).count() + new.clone().count();
+        let count =
+            self.all_members().filter(|member| stays(&member.name)).count() + new.clone().count();
         let may_lead = self
             .members
             .iter()
             .filter(|member| stays(&member.name) && member.restrictions().permit_leading());
         let new_servers = new.filter(|(_, is_witness)| !is_witness).map(|(name, _)| name);
         let mut standbys: Vec<_> =
-            may_lead.map(|it| &it.name).chain(new_servers).cloned().collect();
+            may_lead.map(|member| &member.name).chain(new_servers).cloned().collect();
         let leader = self.leader.clone().filter(stays);
         standbys.retain(|name| Some(name) != leader.as_ref());
         let takeover = match standbys.len().saturating_sub(usize::from(leader.is_none())) {

@@ -191,7 +191,11 @@ impl MemberStatus {
             checkpointed: self.checkpointed,
             stopping: self.stopping,
             oldest_wal: self.oldest_wal,
-            commits_waited: self.waiting_commits.as_ref().map(|it| it.1).unwrap_or_default(),
+            commits_waited: self
+                .waiting_commits
+                .as_ref()
+                .map(|(_, waited)| *waited)
+                .unwrap_or_default(),
             history: self.history.clone(),
             was_writable: self.was_writable,
             facts: self.peer_facts,

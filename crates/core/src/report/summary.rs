@@ -127,8 +127,9 @@ impl ClusterView<'_> {
     pub fn situation(&self, report: &ClusterReport) -> Situation {
         let late = self.state.settings.timings().leader_late;
         let serves = |name: &&MemberName| {
-            self.status_of(name)
-                .is_some_and(|(it, age)| it.is_primary() && it.admits_clients && age <= late)
+            self.status_of(name).is_some_and(|(status, age)| {
+                status.is_primary() && status.admits_clients && age <= late
+            })
         };
         let primaries: Vec<_> = self.state.members.keys().filter(serves).cloned().collect();
         if primaries.len() > 1 {
@@ -142,9 +143,9 @@ impl ClusterView<'_> {
             (Some(NotWritable::NoMajority(_)), ..) => Situation::NoMajority,
             (_, Some(run), _) => Situation::Restoring(run.runner.clone()),
             (.., Some((from, to))) => Situation::Switchover { from, to },
-            (Some(NotWritable::CommitsWait { why, .. }), ..) => {
-                Situation::CommitsWait(why.known().map(|it| it.missing.clone()).unwrap_or_default())
-            }
+            (Some(NotWritable::CommitsWait { why, .. }), ..) => Situation::CommitsWait(
+                why.known().map(|waiting| waiting.missing.clone()).unwrap_or_default(),
+            ),
             (Some(NotWritable::StandbysSilent(standbys)), ..) => {
                 Situation::CommitsWait(standbys.clone())
             }
@@ -159,10 +160,17 @@ impl ClusterView<'_> {
 
     /// A switchover lasts until its target accepts writes, or is late.
     fn switchover(&self) -> Option<(MemberName, MemberName)> {
-        let pending = self.state.switchover.as_ref().map(|it| (it.from.clone(), it.to.clone()));
+        let pending = self
+            .state
+            .switchover
+            .as_ref()
+            .map(|pending| (pending.from.clone(), pending.to.clone()));
         pending.or_else(|| {
-            let change =
-                self.state.changes.back().filter(|it| it.kind == crate::ChangeKind::Switchover)?;
+            let change = self
+                .state
+                .changes
+                .back()
+                .filter(|change| change.kind == crate::ChangeKind::Switchover)?;
             let is_open = self.own.outage.as_ref()?.from.as_ref()?.epoch < change.epoch
                 && self.state.held().is_some_and(|record| record.renewals < 5)
                 && self.why_not_serving().is_some();
@@ -175,7 +183,7 @@ fn while_writable(report: &ClusterReport) -> Situation {
     let is_down = |state: &MemberState| {
         matches!(state, MemberState::Unreachable | MemberState::Stopped | MemberState::Hung)
     };
-    let down = report.all_members().filter(|it| is_down(&it.state) && !it.fenced);
+    let down = report.all_members().filter(|member| is_down(&member.state) && !member.fenced);
     let down: Vec<_> = down.map(|member| member.name.clone()).collect();
     let worst = report.problems.first();
     if report.paused {

@@ -52,8 +52,10 @@ impl<'a> ClusterView<'a> {
         let (status, age) = self.status_of(name)?;
         let peer = status.peer_view(age);
         let standby = peer.standby(name);
-        let mut senders = self.last_status_of_leader().into_iter().flat_map(|it| &it.wal_senders);
-        let flushed = senders.find(|it| it.serves(&standby)).and_then(|it| it.flushed);
+        let mut senders =
+            self.last_status_of_leader().into_iter().flat_map(|status| &status.wal_senders);
+        let flushed =
+            senders.find(|sender| sender.serves(&standby)).and_then(|sender| sender.flushed);
         let peer = peer.with_flushed(flushed);
         peer.is_recent(&self.state.settings.timings()).then_some(peer)
     }
@@ -70,7 +72,7 @@ impl<'a> ClusterView<'a> {
         self.state.held().map(|record| &record.holder)
     }
 
-    /// However old it is.
+    /// The last status that the leader has sent, even if it is too old to count as recent.
     pub fn last_status_of_leader(&self) -> Option<&'a MemberStatus> {
         self.status_of(self.leader()?).map(|(status, _)| status)
     }
@@ -105,8 +107,11 @@ impl<'a> ClusterView<'a> {
 
     /// Whether the leader has found sessions or subscriptions whose commits wait for no standby.
     pub(crate) fn has_bypassing_commits(&self) -> bool {
-        let mut problems = self.last_status_of_leader().into_iter().flat_map(|it| &it.problems);
-        problems.any(|it| matches!(it.known(), Some(crate::Problem::SyncCommitBypassed { .. })))
+        let mut problems =
+            self.last_status_of_leader().into_iter().flat_map(|status| &status.problems);
+        problems.any(|problem| {
+            matches!(problem.known(), Some(crate::Problem::SyncCommitBypassed { .. }))
+        })
     }
 
     /// Why no primary serves clients; `None` if one does. It may refuse their writes nevertheless, which must not keep

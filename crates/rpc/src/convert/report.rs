@@ -21,8 +21,8 @@ impl From<ClusterReport> for ClusterStatus {
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         let candidates = report.candidates.into_iter().flatten().map(|name| name.0).collect();
         Self {
-            summary: report.summary.map(|it| {
-                let Summary { state, level, headline, details, outlook, command } = it;
+            summary: report.summary.map(|summary| {
+                let Summary { state, level, headline, details, outlook, command } = summary;
                 let level = level.name().to_owned();
                 control::Summary { state, level, headline, details, outlook, command, candidates }
             }),
@@ -47,7 +47,9 @@ impl From<ClusterReport> for ClusterStatus {
                 .switchover
                 .map(|(from, to)| PendingSwitchover { from: from.0, to: to.0 }),
             reason: report.reason.to_string(),
-            synchronous_mode: report.synchrony.map_or(ASYNCHRONOUS.to_owned(), |it| it.to_string()),
+            synchronous_mode: report
+                .synchrony
+                .map_or(ASYNCHRONOUS.to_owned(), |synchrony| synchrony.to_string()),
             paused: report.paused,
             refuses_writes: report.refuses_writes,
             not_writable_because: text_or_empty(report.not_writable),
@@ -60,15 +62,20 @@ impl From<ClusterReport> for ClusterStatus {
 impl From<ClusterStatus> for ClusterReport {
     fn from(status: ClusterStatus) -> Self {
         let synchrony = present(status.synchronous_mode).filter(|mode| mode != ASYNCHRONOUS);
-        let names = |it: &control::Summary| it.candidates.iter().cloned().map(MemberName).collect();
+        let names = |summary: &control::Summary| {
+            summary.candidates.iter().cloned().map(MemberName).collect()
+        };
         let mut report = Self {
             problems: status.problems.into_iter().map(Into::into).collect(),
             candidates: status.summary.as_ref().map(names),
             left_behind: status.left_behind.into_iter().map(Reported::Text).collect(),
-            summary: status.summary.map(|it| {
-                let control::Summary { state, level, headline, details, outlook, command, .. } = it;
-                let level =
-                    Level::ALL.into_iter().find(|it| it.name() == level).unwrap_or(Level::Warning);
+            summary: status.summary.map(|summary| {
+                let control::Summary { state, level, headline, details, outlook, command, .. } =
+                    summary;
+                let level = Level::ALL
+                    .into_iter()
+                    .find(|known| known.name() == level)
+                    .unwrap_or(Level::Warning);
                 Summary { state, level, headline, details, outlook, command }
             }),
             scope: status.scope,
@@ -89,7 +96,9 @@ impl From<ClusterStatus> for ClusterReport {
             answered_by: MemberName(status.answered_by),
             reason: Reported::Text(status.reason),
             open_election: present(Epoch(status.open_election)),
-            switchover: status.switchover.map(|it| (MemberName(it.from), MemberName(it.to))),
+            switchover: status
+                .switchover
+                .map(|pending| (MemberName(pending.from), MemberName(pending.to))),
             scheduled: status.scheduled.into_iter().map(Into::into).collect(),
             synchrony: synchrony.map(Reported::Text),
             paused: status.paused,
@@ -146,8 +155,8 @@ impl From<MemberReport> for Member {
             tags: member.tags.into_iter().collect(),
             node_id: member.node_id.to_string(),
             raft_role: member.raft_role.to_string(),
-            progress_percent: member.progress.map_or(0, |it| it.percent),
-            progress_bytes: member.progress.map_or(0, |it| it.bytes),
+            progress_percent: member.progress.map_or(0, |copy| copy.percent),
+            progress_bytes: member.progress.map_or(0, |copy| copy.bytes),
             in_progress: member.progress.is_some(),
             open_for_clients: member.admits_clients,
             ready: member.is_ready,

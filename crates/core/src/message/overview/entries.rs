@@ -13,18 +13,17 @@ use crate::{Change, ChangeKind, ClusterState, WallTime};
 
 const MAX_ENTRIES: usize = 12;
 
-/// Newest first.
+/// The entries of the page and of `howdah top`, newest first.
 pub(super) fn entries(state: &ClusterState) -> Vec<Entry> {
     let outages: Vec<&Outage> = state.journal.outages.iter().rev().take(MAX_ENTRIES).collect();
-    let has_outage = |change: &&Change| {
-        outages.iter().any(|it| it.from.epoch < change.epoch && change.epoch <= it.to.epoch)
-    };
-    let changes = state.changes.iter().rev().take(MAX_ENTRIES).filter(|it| !has_outage(it));
+    let has_outage =
+        |change: &&Change| outages.iter().any(|outage| outage.includes_start_of(change.epoch));
+    let changes = state.changes.iter().rev().take(MAX_ENTRIES).filter(|change| !has_outage(change));
     let grouped: BTreeSet<u64> =
-        outages.iter().flat_map(|it| &it.steps).map(|it| it.index).collect();
-    let single = state.events.iter().rev().filter(|it| !grouped.contains(&it.index));
+        outages.iter().flat_map(|outage| &outage.steps).map(|event| event.index).collect();
+    let single = state.events.iter().rev().filter(|event| !grouped.contains(&event.index));
     let mut entries: Vec<Entry> =
-        single.filter_map(|it| of_event(state, it)).take(MAX_ENTRIES).collect();
+        single.filter_map(|event| of_event(state, event)).take(MAX_ENTRIES).collect();
     entries.extend(outages.iter().map(|outage| of_outage(state, outage)));
     entries.extend(changes.map(|change| of_change(state, change)));
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.at));
@@ -33,7 +32,7 @@ pub(super) fn entries(state: &ClusterState) -> Vec<Entry> {
 }
 
 fn text(state: &ClusterState, text: &str, event: Option<&Event>) -> String {
-    let names = state.all_members().map(|(name, _)| name).chain(event.map(|it| &it.member));
+    let names = state.all_members().map(|(name, _)| name).chain(event.map(|event| &event.member));
     let mut text = plain(&sentence(text, names));
     text.pop();
     text
@@ -45,8 +44,10 @@ fn step(state: &ClusterState, event: &Event) -> (WallTime, String) {
 
 /// The user whose command of this kind was running at that time.
 fn requested_by(state: &ClusterState, at: WallTime, is_kind: fn(&Operation) -> bool) -> String {
-    let running = state.audits.iter().rfind(|it| {
-        is_kind(&it.operation) && it.at <= at && it.end.as_ref().is_none_or(|end| at <= end.at)
+    let running = state.audits.iter().rfind(|audit| {
+        is_kind(&audit.operation)
+            && audit.at <= at
+            && audit.end.as_ref().is_none_or(|end| at <= end.at)
     });
     running.map(|audit| plain(user_name(&audit.who))).unwrap_or_default()
 }
@@ -79,7 +80,7 @@ fn of_outage(state: &ClusterState, outage: &Outage) -> Entry {
     let change = state
         .changes
         .iter()
-        .rfind(|it| it.epoch == outage.to.epoch && it.epoch != outage.from.epoch);
+        .rfind(|change| change.epoch == outage.to.epoch && change.epoch != outage.from.epoch);
     let title = match change {
         Some(change) if change.kind == ChangeKind::Election => {
             let change = Change { from: Some(outage.from.leader.clone()), ..change.clone() };
@@ -96,7 +97,8 @@ fn of_outage(state: &ClusterState, outage: &Outage) -> Entry {
     ));
     steps.sort_by_key(|(at, _)| *at);
     Entry {
-        id: change.map_or(format!("outage-{}", outage.index), |it| format!("epoch-{}", it.epoch)),
+        id: change
+            .map_or(format!("outage-{}", outage.index), |change| format!("epoch-{}", change.epoch)),
         at: outage.began,
         text: plain(&title),
         by: requested_by(state, WallTime(outage.began.0 + outage.duration_ms / 2), stops_writes),
@@ -105,7 +107,7 @@ fn of_outage(state: &ClusterState, outage: &Outage) -> Entry {
     }
 }
 
-/// A change whose outage has not ended, or was not measured.
+/// The entry for a change of leader that belongs to no recorded outage, because that has not ended or was not measured.
 fn of_change(state: &ClusterState, change: &Change) -> Entry {
     use EventKind as K;
     let is_step = |event: &&Event| match event.detail.kind() {
@@ -132,15 +134,19 @@ fn of_event(state: &ClusterState, event: &Event) -> Option<Entry> {
     let (member, user) = (&event.member, |is_kind| requested_by(state, event.at, is_kind));
     let (what, by) = match &event.detail {
         E::MaintenanceMode { on: true } => {
-            ("maintenance mode turned on".to_owned(), user(|it| *it == Operation::Pause))
+            ("maintenance mode turned on".to_owned(), user(|command| *command == Operation::Pause))
         }
-        E::MaintenanceMode { on: false } => {
-            ("maintenance mode turned off".to_owned(), user(|it| *it == Operation::Resume))
+        E::MaintenanceMode { on: false } => (
+            "maintenance mode turned off".to_owned(),
+            user(|command| *command == Operation::Resume),
+        ),
+        E::Fenced => {
+            (format!("{member} fenced"), user(|command| matches!(command, Operation::Fence { .. })))
         }
-        E::Fenced => (format!("{member} fenced"), user(|it| matches!(it, Operation::Fence { .. }))),
-        E::Unfenced => {
-            (format!("{member} unfenced"), user(|it| matches!(it, Operation::Unfence { .. })))
-        }
+        E::Unfenced => (
+            format!("{member} unfenced"),
+            user(|command| matches!(command, Operation::Unfence { .. })),
+        ),
         E::SettingsChanged { keys, by, .. } => {
             (format!("settings changed: {keys}"), user_name(by).to_owned())
         }
