@@ -131,7 +131,7 @@ impl PgBouncer {
                     self.resume().await;
                 }
                 PauseRequest::Serve(epoch) if epoch > self.connections_since => {
-                    // Old connections lead to the previous primary. After a pause, there are none.
+                    // Old connections go to the previous primary. After a pause, there are none.
                     if self.connections_since != Epoch(0) {
                         self.reconnect().await;
                     }

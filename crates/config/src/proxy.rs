@@ -21,7 +21,7 @@ pub struct ProxyConfig {
     pub drain_timeout: Duration,
     /// Standbys with a larger lag get no read-only connections.
     pub max_lag_bytes: u64,
-    /// Whether the read-only port may lead to the primary.
+    /// Whether the read-only port may route to the primary.
     pub primary_reads: PrimaryReads,
     /// The port for HAProxy's agent check.
     pub agent_check: Option<SocketAddr>,

@@ -86,7 +86,7 @@ pub fn holder_limit(profile: Profile, ttl: Duration) -> Duration {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
     // The lease
-    /// How long a challenger waits after the last renewal that it has applied.
+    /// How long another member waits after the last renewal that it has applied.
     pub ttl: Duration,
     /// See [`holder_limit`].
     pub holder: Duration,

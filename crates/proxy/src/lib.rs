@@ -1,8 +1,8 @@
-//! The TCP proxy: ports that lead to the current primary or to standbys.
+//! The TCP proxy: ports that route to the current primary or to standbys.
 //!
 //! It runs in the agent, on threads of its own, so that clients and the control loop do not delay
 //! each other. The agent passes a new [`Topology`] whenever something changes; [`route`] calculates
-//! from it where each port leads, and [`relay`] forwards the data of a session.
+//! from it where each port routes, and [`relay`] forwards the data of a session.
 //!
 //! - At most one primary is used: the holder in the applied leader record. Data that is read from it
 //!   after the deadline of its lease does not reach a client ([`lease_gate`]).

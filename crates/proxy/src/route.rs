@@ -1,4 +1,4 @@
-//! Calculates where each port leads. This module performs no I/O.
+//! Calculates where each port routes. This module performs no I/O.
 //!
 //! The agent provides a [`Topology`] whenever the replicated log or the status of a member changes;
 //! the listeners use the [`Routes`]. [`Write::To`] is always the holder in the applied leader
@@ -82,7 +82,7 @@ impl std::fmt::Display for ReadExclusion {
     }
 }
 
-/// Where the ports lead.
+/// Where the ports route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Routes {
     pub write: Write,
@@ -231,7 +231,7 @@ mod tests {
             change(&mut topology);
             match routes(&topology).write {
                 Write::Wait(why) => why,
-                Write::To(primary) => panic!("leads to {primary:?}"),
+                Write::To(primary) => panic!("routes to {primary:?}"),
             }
         };
         fn leader(topology: &mut Topology) -> &mut Leader {
@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(names(&none.read), [""; 0]);
         let why = "n1 is the leader, n2 is too far behind, n3 is too far behind";
         assert_eq!(none.why_no_read, why);
-        // The any port also leads to members that are too far behind.
+        // The any port also routes to members that are too far behind.
         assert_eq!(names(&none.any), ["n3", "n2"]);
     }
 }

@@ -1,5 +1,5 @@
 # Replaces a primary, a standby and a read-only server whose replication, failover and backups were scripts.
-# Ports 5432 to 5434 lead to the three servers, whatever their roles. Port 5000 always leads to the primary.
+# Ports 5432 to 5434 belong to the three servers, whatever their roles. Port 5000 always routes to the primary.
 # The passwords are examples. Change them before you publish a port on another address.
 x-howdah: &howdah
   image: ${HOWDAH_IMAGE:-howdah:15}

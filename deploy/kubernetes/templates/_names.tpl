@@ -36,7 +36,7 @@ labels: {{- include "howdah.selector" $ | nindent 2 }}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* The Services for clients. Each leads to a proxy, which finds the right server even if a label is out of date. */}}
+{{/* The Services for clients. Each routes to a proxy, which finds the right server even if a label is out of date. */}}
 {{- define "howdah.services" -}}
 rw: { port: 5000, labels: { howdah/role: primary } }
 ro: { port: 5001, labels: { howdah/role: replica } }

@@ -1,6 +1,6 @@
 //! The leader labels the pods, so that the Services avoid one on a lost node before Kubernetes notices the loss.
 //!
-//! Nothing waits for this task. The Services lead to proxies, so an outdated label sends no write to a wrong server.
+//! Nothing waits for this task. The Services route to proxies, so an outdated label sends no write to a wrong server.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -87,7 +87,7 @@ fn verification(
         it.server_version >= Some(150_000)
             || dsn::host_and_port(&it.host).0.parse::<IpAddr>().is_err()
     };
-    // A proxy leads to the server of another member, whose certificate names only its own host.
+    // A proxy forwards to the server of another member, whose certificate names only its own host.
     Some(Verification {
         ca_file,
         checks_host: args.proxy.is_none() && known.iter().all(is_comparable),

@@ -209,7 +209,7 @@ pub enum Command {
         after_long_help = "Examples:\n  (umask 077; howdah import patroni.yml --partners 10.0.0.2,10.0.0.3 > howdah.yml)"
     )]
     Import(ImportArgs),
-    /// Print a connection string that leads to the right member, even after a failover
+    /// Print a connection string that finds the right member, even after a failover
     #[command(
         after_long_help = "Examples:\n  howdah dsn\n  howdah dsn --role replica --format jdbc\n  howdah dsn --proxy 5000      # through the members' proxies"
     )]

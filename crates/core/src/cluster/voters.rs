@@ -14,9 +14,9 @@ use crate::options::raft::MAX_VOTERS;
 use crate::safety_rules::safety_rules;
 use crate::state::ClusterState;
 
-/// A voter that is silent for this long gives its vote to a spare.
+/// A voter that is silent for this long gives its vote to a learner.
 pub const SILENT_LIMIT: Duration = Duration::from_secs(60);
-/// A spare gets a vote when it has responded for this long, unless the group lacks one.
+/// A learner gets a vote when it has responded for this long, unless the group lacks one.
 pub const STEADY_AFTER: Duration = Duration::from_secs(10);
 
 /// Whether a node responds to the Raft leader, and since when this has been so.

@@ -200,8 +200,8 @@ impl Writer<'_> {
 
     fn two_primaries(&self, names: &[MemberName]) -> Parts {
         let routed = match self.view.leader() {
-            Some(leader) => format!("Howdah's proxies lead clients only to {leader}."),
-            None => "Howdah's proxies lead clients to neither.".to_owned(),
+            Some(leader) => format!("Howdah's proxies route clients only to {leader}."),
+            None => "Howdah's proxies route clients to neither.".to_owned(),
         };
         let outlook = "Writes on a primary that does not lead will be lost. Stop its clients now.";
         parts(

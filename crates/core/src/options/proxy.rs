@@ -15,11 +15,11 @@ pub struct Options {
 /// The purpose of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Leads to the primary.
+    /// Routes to the primary.
     Write,
-    /// Leads to a standby or, if `primary_reads` permits it, to the primary.
+    /// Routes to a standby or, if `primary_reads` permits it, to the primary.
     Read,
-    /// Leads to any running server.
+    /// Routes to any running server.
     Any,
 }
 
@@ -52,7 +52,7 @@ pub struct Limits {
     pub send_proxy_protocol: bool,
 }
 
-/// When the read-only port may lead to the primary.
+/// When the read-only port may route to the primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PrimaryReads {
     #[default]

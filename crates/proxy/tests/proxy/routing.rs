@@ -1,4 +1,4 @@
-//! To which server each port leads, and when sessions end.
+//! To which server each port routes, and when sessions end.
 
 use std::time::Duration;
 
