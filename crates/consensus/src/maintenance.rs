@@ -170,7 +170,7 @@ pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
         tokio::select! {
             () = sleep(interval) => {}
             Ok(()) = changes.changed() => {}
-            // A single vote follows the leader.
+            // A cluster of two members has one voter, which must be the leader, so the vote moves with each new epoch.
             Ok(_) = applied.wait_for(|it| it.state.epoch() != epoch) => {}
         }
     }

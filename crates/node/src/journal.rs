@@ -124,7 +124,8 @@ pub(crate) async fn record_presence(node: Arc<NodeHandle>) {
     }
 }
 
-/// A new agent may lack the status of reachable members, and so may any agent that of a member that is just joining.
+/// Finds a member that has become unreachable or has returned. A missing status does not always prove a failure: this
+/// agent may have just started (`is_new`), or the other member may be joining the cluster.
 fn presence_change(view: &ClusterView<'_>, is_new: bool) -> Option<RecordPresence> {
     let (now, state) = (clock::wall(), view.state);
     state.all_members().filter(|_| view.raft.quorum).find_map(|(name, _)| {

@@ -102,7 +102,7 @@ impl NodeHandle {
         self.remote(member)?.restart(self.timings().member_response).await
     }
 
-    /// Returns when the leader has accepted to fail.
+    /// Asks the leader to imitate a failure of its machine, for a failover drill. Returns when it has accepted the request.
     pub async fn request_failure(&self, member: &MemberName) -> Result<(), OperationError> {
         if *member == self.me {
             return self

@@ -14,7 +14,7 @@ pub enum Readiness {
     Ready,
     Stopping,
     NoMajority,
-    /// It is not yet the part of the Raft group that it will be.
+    /// The member is new, and is still waiting to become a node of the Raft group, or to get its vote.
     Joining,
     /// The leader, or a majority, does not receive its status.
     NotReached,

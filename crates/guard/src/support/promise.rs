@@ -1,5 +1,5 @@
-//! The two sides of one answered beat: the supporter's promise, and the time for which the leader relies on it. The safety
-//! of early elections depends only on this file and on the commands of the log.
+//! The two sides of one answered beat: the supporter's promise, and the time for which the leader relies on it. This is
+//! the arithmetic on which the safety of early elections rests. `Support` applies it, and suspends PostgreSQL in time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -17,6 +17,10 @@ use crate::record::{Election, OpenReason};
 use crate::safety_rules::safety_rules;
 use crate::view::{DataView, PeerData, PeerView, View};
 
+/// After this number of leaders in a row that were never promoted, each further one doubles the wait for a better winner.
+const TOLERATED_PROMOTIONS: usize = 3;
+const MAX_DOUBLINGS: usize = 3;
+
 pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
     let awaits = |(member, until): (&MemberName, BootInstant)| {
         Decision::wait(Reason::ElectionAwaits(member.clone())).until(until)
@@ -39,9 +43,10 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
     // A member whose PostgreSQL failed while it last held the lease, or which has another collation, wins only if no
     // other member can win within `ttl`. This time grows while promotions keep failing, because each runs `pre_promote`.
     let opened = view.lease.election_seen;
-    let doublings =
-        without_promotion(view).skip(3).take(if open.preferred.is_some() { 0 } else { 3 });
-    let earliest_win = opened + view.timings.non_electable_delay * (1 << doublings.count());
+    let failed_promotions =
+        if open.preferred.is_some() { 0 } else { without_promotion(view).count() };
+    let doublings = failed_promotions.saturating_sub(TOLERATED_PROMOTIONS).min(MAX_DOUBLINGS);
+    let earliest_win = opened + view.timings.non_electable_delay * (1 << doublings);
     let ballot = open.ballots.get(&winner);
     let is_last_resort = ballot.is_some_and(|it| it.non_electable || it.other_collation);
     if is_last_resort && view.now < earliest_win {

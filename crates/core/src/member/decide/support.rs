@@ -7,10 +7,12 @@ use crate::support::Terms;
 use crate::sync::choose::Mode;
 use crate::view::{PgView, Stopping, View};
 
-/// The terms for the next renewal. A change of them takes two renewals, of which the first has none.
+/// The terms of support that the next renewal offers: who the supporters are, and how many of them are needed. To change
+/// the terms, the leader first renews without any, and then with the new ones.
 pub(super) fn terms(view: &View<'_>, record: &LeaderRecord) -> Option<Terms> {
     let (state, report) = (view.state, &view.support);
-    // In maintenance mode, the guard has no deadline to enforce terms under, and the first one ends all earlier terms.
+    // The guard enforces terms only while it has a deadline. In maintenance mode it has none, and it forgets all earlier
+    // terms when it gets the next one, so the leader must not offer any.
     if !state.wants_support() || record.paused || must_end(view) || !helps(view, record) {
         return None;
     }
