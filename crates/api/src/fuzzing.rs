@@ -15,8 +15,12 @@ pub fn rest_response(
     path: &str,
     query: &BTreeMap<String, String>,
 ) -> (u16, &'static str, String) {
-    let answer =
-        rest::respond_to_get(view, (&Metrics::default(), &Default::default()), path, query);
+    let answer = rest::respond_to_get(
+        view,
+        (&view.state.scope, &Metrics::default(), &Default::default()),
+        path,
+        query,
+    );
     (answer.code, answer.content_type, answer.body)
 }
 

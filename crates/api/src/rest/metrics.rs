@@ -115,10 +115,13 @@ pub(crate) fn of_proxy(scope: &str, name: &str, ports: &[ListenerStatus]) -> Str
 
 pub(super) fn render(
     view: &ClusterView<'_>,
+    scope: &str,
     counters: &Metrics,
     statistics: &Statistics,
 ) -> String {
-    let mut page = Page { text: String::new(), scope: &view.state.scope, name: view.me.as_str() };
+    // `scope` is the configured name. A new member's state has none yet, and samples with an empty label would look like
+    // another cluster, which disappears when the member joins.
+    let mut page = Page { text: String::new(), scope, name: view.me.as_str() };
     patroni(&mut page, view);
     patroni_state(&mut page, view, counters.local());
     lease_and_raft(&mut page, view, counters);

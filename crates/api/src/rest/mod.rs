@@ -79,8 +79,14 @@ pub struct Rest {
 impl Rest {
     fn get(&self, path: &str, query: &BTreeMap<String, String>) -> Answer {
         let respond = |statistics: &Statistics| {
-            self.node
-                .with_view(|view| respond_to_get(view, (&self.metrics, statistics), path, query))
+            self.node.with_view(|view| {
+                respond_to_get(
+                    view,
+                    (&self.node.config.scope, &self.metrics, statistics),
+                    path,
+                    query,
+                )
+            })
         };
         match &self.postgres {
             Some(postgres) => postgres.with_statistics(respond),
@@ -175,7 +181,7 @@ async fn read_body(body: Body) -> Result<Bytes, Answer> {
 /// Returns the response to a GET request. It contacts neither PostgreSQL nor another member.
 pub(crate) fn respond_to_get(
     view: &ClusterView<'_>,
-    (counters, statistics): (&Metrics, &Statistics),
+    (scope, counters, statistics): (&str, &Metrics, &Statistics),
     path: &str,
     query: &BTreeMap<String, String>,
 ) -> Answer {
@@ -186,7 +192,7 @@ pub(crate) fn respond_to_get(
         "config" => Answer::json(200, howdah_config::cluster::to_json(view.state)),
         "events" => shapes::events(view.state, query),
         "explain" => shapes::explain(view, query),
-        "metrics" => Answer::metrics(metrics::render(view, counters, statistics)),
+        "metrics" => Answer::metrics(metrics::render(view, scope, counters, statistics)),
         "failsafe" => {
             Answer::error(502, "failsafe mode is off", "it is not needed without an external store")
         }

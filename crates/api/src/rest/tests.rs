@@ -162,7 +162,7 @@ fn respond(
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     let query = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-    respond_to_get(&view, (metrics, &Default::default()), path.trim_matches('/'), &query)
+    respond_to_get(&view, ("demo", metrics, &Default::default()), path.trim_matches('/'), &query)
 }
 
 /// The table of docs/rest.md: the path, and its status code in each of `STATES`.
@@ -319,4 +319,14 @@ fn invalid_bodies_are_rejected_with_a_reason_and_a_remedy() {
     for valid in ["", " \n", "{}", "{\"text\": null, \"span\": 1.5}", "{\"span\": \"2min\"}"] {
         assert_eq!(read(valid), Ok(()), "{valid}");
     }
+}
+
+#[test]
+fn metrics_have_the_scope_before_the_member_has_joined() {
+    let (state, own) = (ClusterState::default(), MemberStatus::default());
+    let page = respond(state, own, &Metrics::default(), "/metrics", Duration::ZERO).body;
+    assert!(
+        page.contains("howdah_epoch{scope=\"demo\",") && !page.contains("scope=\"\""),
+        "{page}"
+    );
 }
