@@ -73,8 +73,7 @@ pub(super) async fn required_wal(postgres: &LocalPostgres) -> Result<Option<Need
     let control = ControlData::read(&postgres.install, &data_dir).await?;
     let (to, segment_size) = (control.min_recovery_end, control.wal_segment_size);
     let history = history::read_history(&data_dir, to.timeline).unwrap_or_default();
-    let fork = history.last().map_or(Lsn(0), |parent| parent.end);
-    Ok(Some(Needed { from, to, fork, segment_size }))
+    Ok(Some(Needed { from, to, history, segment_size }))
 }
 
 /// Returns an error if the server can never start, because the leader no longer has WAL that it

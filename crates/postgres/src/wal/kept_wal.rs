@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use howdah_core::{Lsn, Position, Timeline};
+use howdah_core::{HistoryEntry, Lsn, Position, Timeline};
 
 use crate::data::SideFile;
 use crate::files::{self, FileError, IoContext as _};
@@ -47,30 +47,37 @@ pub fn remove_links(data_dir: &Path) -> Result<(), FileError> {
 }
 
 /// The WAL that recovery reads after a base backup or a rewind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Needed {
     pub from: Lsn,
     /// Where recovery becomes consistent, and PostgreSQL begins to accept connections. This position
     /// is on the newest timeline.
     pub to: Position,
-    /// Where the newest timeline begins. From here on, recovery reads only segments of that
-    /// timeline. Before this point, it reads segments of any timeline.
-    pub fork: Lsn,
+    /// The timelines from which the newest one descends, oldest first.
+    pub history: Vec<HistoryEntry>,
     /// In bytes.
     pub segment_size: u64,
 }
 
-/// Start of the first needed segment that is not in pg_wal.
+impl Needed {
+    /// The timeline whose file of this segment recovery needs. If a timeline begins inside a segment, its file contains
+    /// the WAL before the fork point, too.
+    fn timeline_of(&self, segment: u64) -> Timeline {
+        let continues_past =
+            |entry: &&HistoryEntry| segment < entry.end.0 / self.segment_size.max(1);
+        self.history.iter().find(continues_past).map_or(self.to.timeline, |entry| entry.timeline)
+    }
+}
+
+/// Start of the first needed segment that is not in pg_wal. A file of another timeline does not count: newer
+/// versions of pg_rewind leave some of the abandoned timeline there.
 pub fn first_missing(data_dir: &Path, needed: &Needed) -> Result<Option<Lsn>, FileError> {
     let (wal, size) = (data_dir.join("pg_wal"), needed.segment_size.max(1));
-    let fork = needed.fork.0 / size;
     let mut present = BTreeSet::new();
     for entry in fs::read_dir(&wal).context("list", &wal)? {
         let name = entry.context("list", &wal)?.file_name();
         let segment = name.to_str().and_then(|name| segment_of(name, size));
-        let fits = |(timeline, number): &(Timeline, u64)| {
-            *number < fork || *timeline == needed.to.timeline
-        };
+        let fits = |(timeline, number): &(Timeline, u64)| *timeline == needed.timeline_of(*number);
         present.extend(segment.filter(fits).map(|(_, number)| number));
     }
     let missing =
@@ -163,7 +170,8 @@ mod tests {
         let missing = |from: u64, to: u64, fork: u64, timeline| {
             let to = Position { timeline: Timeline(timeline), lsn: Lsn(to * SIZE) };
             let (from, fork) = (Lsn(from * SIZE + 5), Lsn(fork * SIZE));
-            first_missing(&data, &Needed { from, to, fork, segment_size: SIZE }).unwrap()
+            let history = vec![HistoryEntry { timeline: Timeline(3), end: fork }];
+            first_missing(&data, &Needed { from, to, history, segment_size: SIZE }).unwrap()
         };
         assert_eq!(missing(0x26, 0x27, 0, 3), None);
         assert_eq!(missing(0x26, 0x29, 0, 3), Some(Lsn(0x28 * SIZE)));
@@ -174,5 +182,32 @@ mod tests {
         fs::create_dir_all(dir.path().join("data.kept-wal/left")).unwrap();
         assert_eq!(keep(&data, Lsn(0), SIZE).unwrap().put_back().unwrap(), 0);
         assert_eq!(files(dir.path()), ["data"]);
+    }
+
+    #[test]
+    fn a_segment_of_an_abandoned_timeline_does_not_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let wal = dir.path().join("pg_wal");
+        fs::create_dir(&wal).unwrap();
+        let add = |timeline: u32, number: u64| {
+            fs::write(wal.join(format!("{timeline:08X}{number:016X}")), "").unwrap()
+        };
+        // Timeline 6 descends from 2 and 3. Timeline 5 has left 2 in segment 0x10.
+        let ends = |timeline, lsn| HistoryEntry { timeline: Timeline(timeline), end: Lsn(lsn) };
+        let needed = Needed {
+            from: Lsn(0xF * SIZE + 5),
+            to: Position { timeline: Timeline(6), lsn: Lsn(0x12 * SIZE + 9) },
+            history: vec![ends(2, 0x11 * SIZE + 7), ends(3, 0x12 * SIZE + 7)],
+            segment_size: SIZE,
+        };
+        let missing = || first_missing(dir.path(), &needed).unwrap().map(|lsn| lsn.0 / SIZE);
+        for (timeline, number) in [(2, 0xF), (5, 0x10), (2, 0x11), (6, 0x12)] {
+            add(timeline, number);
+        }
+        assert_eq!(missing(), Some(0x10));
+        add(2, 0x10);
+        assert_eq!(missing(), Some(0x11));
+        add(3, 0x11);
+        assert_eq!(missing(), None);
     }
 }
