@@ -324,6 +324,8 @@ impl Member {
     pub fn start_by_hand(&self, settings: &[&str]) -> Result<()> {
         // PostgreSQL rejects single-user mode if this file exists.
         let _ = fs::remove_file(self.data.join("standby.signal"));
+        // A killed postmaster keeps its process id until init collects it, and PostgreSQL would take it for running.
+        let _ = fs::remove_file(self.data.join("postmaster.pid"));
         let mut command = self.test_env.postgres_command("postgres");
         command.args(["--single", "-D"]).arg(&self.data);
         command.args(settings.iter().flat_map(|setting| ["-c", setting]));
