@@ -120,6 +120,9 @@ fn publish_status(core: &NodeCore) {
     }
     let status = core.current_status();
     core.status.send_if_modified(|known| {
+        if status.is_leader && !(known.is_leader && known.term == status.term) {
+            tracing::info!(term = status.term, "this member is the Raft leader");
+        }
         // Log positions change with every entry. They are always updated, but do not notify the receivers.
         let notify = (&known.leader, &known.voters, &known.learners, known.quorum)
             != (&status.leader, &status.voters, &status.learners, status.quorum)
