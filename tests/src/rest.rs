@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use howdah_pki::{Paths, tls_store};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -69,6 +69,15 @@ pub async fn send(
         }
     };
     tokio::time::timeout(RESPONSE_LIMIT, response).await.context("no response in time")?
+}
+
+/// The value of the first sample of a metric.
+pub async fn metric(member: &Member, name: &str) -> Result<f64> {
+    let (code, page) = send(member, None, get("/metrics")).await?;
+    ensure!(code == 200, "/metrics: {code} {page}");
+    let line =
+        page.lines().find(|line| line.starts_with(&format!("{name}{{"))).context("no sample")?;
+    Ok(line.rsplit(' ').next().unwrap_or_default().parse()?)
 }
 
 pub(crate) async fn exchange(

@@ -4,10 +4,11 @@
 use std::io::Write as _;
 use std::process::Stdio;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use howdah_rpc::control::{ClusterStatus, FailoverRequest, LostRequest};
 use howdah_tests::checks::{open_sessions, supported_leader};
 use howdah_tests::process::KillOnDrop;
+use howdah_tests::rest::metric;
 use howdah_tests::{Cluster, Member, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 
@@ -386,35 +387,54 @@ async fn applied(cluster: &Cluster, index: usize) -> Result<u64> {
 async fn member_with_an_older_raft_directory_joins_as_a_new_node(
     cluster: &mut Cluster,
 ) -> Result<()> {
-    let leader = supported_leader(cluster).await?;
-    // The Raft leader detects the restored older log only if no other member has become the Raft leader
-    // meanwhile. Therefore, use a member that is neither the Raft leader nor the leader.
-    let raft_leader = cluster.index(&cluster.status().await?.raft_leader)?;
-    let other = (0..3).find(|index| *index != leader && *index != raft_leader);
-    let other = other.context("there is no other member")?;
-    let older = cluster.members[other].dir.join("older");
-    cluster.members[other].kill_processes();
-    cluster.members[other].copy_raft(&older)?;
-    cluster.start(other)?;
-    cluster.settle().await?;
-    let before = cluster.status().await?;
-    let applied_before = applied(cluster, other).await?;
-    wait_for("new log entries", || async {
-        let now = applied(cluster, other).await?;
-        ensure!(now > applied_before + 5, "the last entry is {now}");
-        Ok(())
-    })
-    .await?;
-    cluster.members[other].kill_processes();
-    cluster.members[other].put_raft_back(&older)?;
-    cluster.start(other)?;
+    // Only the Raft leader to which the member has acknowledged the lost entries can miss them. On a busy machine, the
+    // Raft group may hold an election at any time, and such an attempt shows nothing.
+    for _ in 0..5 {
+        let leader = supported_leader(cluster).await?;
+        let before = cluster.status().await?;
+        let raft_leader = cluster.index(&before.raft_leader)?;
+        let other = (0..3).find(|index| *index != leader && *index != raft_leader);
+        let other = other.context("there is no other member")?;
+        let raft_term =
+            async |cluster: &Cluster| metric(&cluster.members[leader], "howdah_raft_term").await;
+        let term = raft_term(cluster).await?;
+        let last_entry = start_with_an_older_raft_directory(cluster, other).await?;
+        let has_joined = wait_for("the member joins as a new node", || async {
+            let has_caught_up = applied(cluster, other).await? > last_entry + 5;
+            match has_new_node_id(cluster, other, &before).await {
+                Err(_) if has_caught_up && raft_term(cluster).await? > term => Ok(false),
+                result => result.map(|()| true),
+            }
+        })
+        .await?;
+        cluster.settle().await?;
+        if has_joined {
+            let after = cluster.status().await?;
+            ensure!(after.epoch == before.epoch, "the leader changed");
+            return Ok(());
+        }
+    }
+    bail!("the Raft group held an election in each attempt")
+}
 
-    wait_for("the member joins as a new node", || async {
-        has_new_node_id(cluster, other, &before).await
+/// Lets a member acknowledge some entries, and starts it with a copy of its Raft directory that lacks them. Returns the
+/// index of the last of these entries.
+async fn start_with_an_older_raft_directory(cluster: &mut Cluster, index: usize) -> Result<u64> {
+    let older = cluster.members[index].dir.join("older");
+    let _ = std::fs::remove_dir_all(&older);
+    cluster.members[index].kill_processes();
+    cluster.members[index].copy_raft(&older)?;
+    cluster.start(index)?;
+    cluster.settle().await?;
+    let applied_before = applied(cluster, index).await?;
+    let last_entry = wait_for("new log entries", || async {
+        let now = applied(cluster, index).await?;
+        ensure!(now > applied_before + 5, "the last entry is {now}");
+        Ok(now)
     })
     .await?;
-    cluster.settle().await?;
-    let after = cluster.status().await?;
-    ensure!(after.epoch == before.epoch && after.leader == before.leader, "the leader changed");
-    Ok(())
+    cluster.members[index].kill_processes();
+    cluster.members[index].put_raft_back(&older)?;
+    cluster.start(index)?;
+    Ok(last_entry)
 }

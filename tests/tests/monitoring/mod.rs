@@ -10,7 +10,7 @@ mod writes;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use howdah_tests::cluster::printed;
 use howdah_tests::test_env::wait_for;
 use howdah_tests::{Cluster, Member, rest};
@@ -36,14 +36,6 @@ async fn get(member: &Member, path: &str) -> Result<String> {
     let (code, body) = rest::send(member, None, rest::get(path)).await?;
     ensure!(code == 200, "{path}: {code} {body}");
     Ok(body)
-}
-
-/// The value of the first sample of a metric.
-async fn metric(member: &Member, name: &str) -> Result<f64> {
-    let page = get(member, "/metrics").await?;
-    let line =
-        page.lines().find(|line| line.starts_with(&format!("{name}{{"))).context("no sample")?;
-    Ok(line.rsplit(' ').next().unwrap_or_default().parse()?)
 }
 
 /// Waits until the text that `read` returns contains `wanted`, and returns it.

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
 use howdah_tests::net::Net;
+use howdah_tests::rest::metric;
 use howdah_tests::test_env::{judges_speed, wait_for};
 use howdah_tests::writer::{Writer, longest_gap};
 use howdah_tests::{Cluster, Options};
 use nix::sys::signal::Signal;
 
-use super::{get, json, metric};
+use super::{get, json};
 
 #[derive(Clone, Copy, Debug)]
 enum Cause {

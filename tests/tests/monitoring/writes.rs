@@ -2,9 +2,10 @@
 
 use anyhow::{Result, ensure};
 use howdah_tests::cluster::printed;
+use howdah_tests::rest::metric;
 use howdah_tests::{Cluster, Options};
 
-use super::{json, metric, until_shown};
+use super::{json, until_shown};
 
 /// PostgreSQL assigns no transaction ID of this age.
 const STOP_AGE: u64 = (1 << 31) - 1 - 3_000_000;
