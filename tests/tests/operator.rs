@@ -9,7 +9,8 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::process::KillOnDrop;
 use howdah_tests::test_env::PATIENCE;
 use howdah_tests::{Cluster, Options, ask, wait_for};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 #[tokio::test]
@@ -31,7 +32,8 @@ async fn maintenance_and_restarts() -> Result<()> {
     ask!(
         cluster,
         maintenance_mode_permits_only_requested_operations,
-        rolling_restart_switches_over_and_restarts_all_members
+        rolling_restart_switches_over_and_restarts_all_members,
+        rolling_restart_survives_its_client_and_a_failover
     );
     cluster.check_logs()
 }
@@ -343,6 +345,63 @@ async fn rolling_restart_switches_over_and_restarts_all_members(
             ensure!(found == format!("{prepared}|{senders}"), "{}: {found}", member.name);
         }
     }
+    Ok(())
+}
+
+/// Begins a rolling restart, and kills its client. The first standby's PostgreSQL cannot stop until the test lets it
+/// continue, so the restart stays in that step. Returns that standby, and its suspended checkpointer.
+async fn begin_a_rolling_restart_that_waits(cluster: &Cluster) -> Result<(usize, i32)> {
+    let first = usize::from(cluster.settle().await? == 0);
+    let (name, postmaster) = (&cluster.members[first].name, cluster.members[first].postmaster()?);
+    let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+    let checkpointer: i32 = cluster.members[first].psql(sql)?.parse()?;
+    kill(Pid::from_raw(checkpointer), Signal::SIGSTOP)?;
+    let mut client = cluster.howdah_command(&["restart", "--rolling", "--yes"]);
+    let _client = KillOnDrop(client.stdout(Stdio::null()).spawn()?);
+    let step = format!("In progress: rolling restart, step 2 of 9: {name} restarts its PostgreSQL");
+    wait_for("`list` shows the step", || async {
+        let list = howdah(cluster, &["list"])?.1;
+        ensure!(
+            list.contains(&step) && cluster.members[first].postmaster()? == postmaster,
+            "{list}"
+        );
+        Ok(())
+    })
+    .await?;
+    Ok((first, checkpointer))
+}
+
+async fn rolling_restart_survives_its_client_and_a_failover(cluster: &mut Cluster) -> Result<()> {
+    let postmasters = |cluster: &Cluster| -> Result<Vec<i32>> {
+        cluster.members.iter().map(|member| member.postmaster()).collect()
+    };
+    let (leader, before) = (cluster.settle().await?, postmasters(cluster)?);
+    let (first, checkpointer) = begin_a_rolling_restart_that_waits(cluster).await?;
+    let refusal = expect(cluster, 1, &["restart", "--rolling", "--yes"])?;
+    ensure!(refusal.contains("a rolling restart is in progress"), "{refusal}");
+    expect(cluster, 0, &["restart", "--cancel"])?;
+    expect(cluster, 1, &["restart", "--cancel"])?;
+    kill(Pid::from_raw(checkpointer), Signal::SIGCONT)?;
+    cluster.settle().await?;
+    let after = postmasters(cluster)?;
+    ensure!((0..3).all(|index| index == first || after[index] == before[index]), "{after:?}");
+
+    let (_, checkpointer) = begin_a_rolling_restart_that_waits(cluster).await?;
+    cluster.members[leader].kill_processes();
+    kill(Pid::from_raw(checkpointer), Signal::SIGCONT)?;
+    cluster.other_leader(leader).await?;
+    cluster.start(leader)?;
+    wait_for("the rolling restart has ended", || async {
+        let steps = cluster.status().await?.steps_in_progress;
+        ensure!(steps.is_empty(), "{steps:?}");
+        Ok(())
+    })
+    .await?;
+    let results = cluster.status().await?.procedure_json;
+    ensure!(results.matches(r#""result":{"Ok""#).count() == 9, "{results}");
+    cluster.settle().await?;
+    let is_new = |(old, new): (&i32, i32)| *old != new;
+    ensure!(after.iter().zip(postmasters(cluster)?).all(is_new), "a server was not restarted");
     Ok(())
 }
 

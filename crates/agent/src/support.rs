@@ -7,26 +7,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::command::Withdraw;
+use howdah_core::procedure::{AskGuard, Withdrawal};
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::Detector;
 use howdah_core::support::SupportReport;
-use howdah_core::{ClusterState, Epoch, MemberName, NodeId, Problem, WallTime};
+use howdah_core::{ClusterState, Incarnation, MemberName, NodeId, Problem};
 use howdah_guard::client::GuardClient;
 use howdah_guard::support::Pace;
 use howdah_guard::support::datagram::Key;
 use howdah_guard::wire::{Network, Reply, Request};
-use howdah_node::{NodeHandle, Proposer};
+use howdah_node::NodeHandle;
 use howdah_rpc::lookup::Lookup;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
 /// Names are resolved again, and problems are updated, at this interval.
 const INTERVAL: Duration = Duration::from_secs(2);
 const LOOKUP_LIMIT: Duration = Duration::from_secs(1);
-/// The pause after a withdrawal that has failed, for example during an election of the Raft group.
-const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
 type Reports = watch::Receiver<SupportReport>;
 
@@ -59,36 +57,40 @@ async fn ask(guard: &GuardClient, request: Request) -> Result<Reply, String> {
     }
 }
 
-/// Returns whether the withdrawal was applied.
-async fn propose_withdrawal(
-    node: &NodeHandle,
-    guard: &GuardClient,
-    (epoch, renewals): (Epoch, u64),
-) -> bool {
+/// Returns the guard's incarnation, if it agrees.
+async fn ask_to_withdraw(guard: &GuardClient, withdrawal: Withdrawal) -> Option<Incarnation> {
+    let Withdrawal { epoch, renewals } = withdrawal;
     let Ok(Reply::Status(status)) = ask(guard, Request::Withdraw { epoch, renewals }).await else {
-        return false;
+        return None;
     };
-    let (member, incarnation, at) = (node.me.clone(), status.incarnation, WallTime::default());
-    let command = Withdraw { epoch, renewals, member, incarnation, has_ended: false, at };
-    node.propose(command, Proposer::Member, node.timings().election_max).await.is_ok()
+    tracing::info!(%epoch, "the leader is silent, so this member has withdrawn its support");
+    Some(status.incarnation)
 }
 
 async fn withdraw((node, guard, mut reports): (Arc<NodeHandle>, GuardClient, Reports)) {
     let mut applied = node.log.applied();
+    let due_now = |reports: &Reports| Withdrawal::due(&node.state(), &node.me, &reports.borrow());
     loop {
-        let report = reports.borrow_and_update().clone();
-        let due = applied.borrow_and_update().state.withdrawal_due(&node.me, &report);
-        if let Some((epoch, renewals)) = due {
-            if !propose_withdrawal(&node, &guard, (epoch, renewals)).await {
-                sleep(RETRY_PAUSE).await;
-                continue;
+        let due = due_now(&reports);
+        let changed = async {
+            while due_now(&reports) == due {
+                let is_silent = reports.borrow().silent_epoch >= Some(node.state().epoch());
+                tokio::select! {
+                    Ok(()) = reports.changed() => {}
+                    Ok(()) = applied.changed(), if is_silent => {}
+                    else => std::future::pending().await,
+                }
             }
-            tracing::info!(%epoch, "the leader is silent, so this member has withdrawn its support");
-        }
+        };
+        let Some(withdrawal) = due else {
+            changed.await;
+            continue;
+        };
+        let perform = |AskGuard(withdrawal)| ask_to_withdraw(&guard, withdrawal);
         tokio::select! {
-            Ok(()) = reports.changed() => {}
-            Ok(()) = applied.changed(), if report.silent_epoch >= Some(node.state().epoch()) => {}
-            else => std::future::pending().await,
+            biased;
+            () = changed => {}
+            never = node.run_procedure(withdrawal, perform) => match never {},
         }
     }
 }
@@ -99,14 +101,9 @@ async fn configure((node, guard, reports): (Arc<NodeHandle>, GuardClient, Report
     loop {
         let state = node.state();
         // During a drill, the leader imitates a failed machine.
-        let leads =
-            state.held().is_some_and(|it| it.holder == node.me) && !*is_silent.borrow_and_update();
-        let is_wanted = state.wants_support() || state.support_terms().is_some();
-        let peers = if leads && is_wanted {
-            resolve(&node, &state, &mut lookups).await
-        } else {
-            BTreeMap::new()
-        };
+        let (sends, is_wanted) = (!*is_silent.borrow_and_update(), state.needs_beats());
+        let peers =
+            if sends { resolve(&node, &state, &mut lookups).await } else { BTreeMap::new() };
         let network =
             state.secrets.as_ref().filter(|_| is_wanted || known.is_some()).map(|secrets| {
                 Network {
@@ -126,7 +123,7 @@ async fn configure((node, guard, reports): (Arc<NodeHandle>, GuardClient, Report
                 Err(why) => problem = Some(Problem::NoBeats(Diagnostic(why))),
             }
         }
-        let silent = if leads && is_wanted { not_answering(&node, &reports) } else { Vec::new() };
+        let silent = if sends { not_answering(&node, &reports) } else { Vec::new() };
         node.problems.set(Detector::Support, problem.or(overdue(&node, &mut unanswered, silent)));
         let inputs = |it: &ClusterState| {
             (it.epoch(), it.settings_history.version(), it.secrets.as_ref().map(|it| it.version))
@@ -145,7 +142,7 @@ async fn resolve(
     lookups: &mut BTreeMap<String, Lookup>,
 ) -> BTreeMap<MemberName, (NodeId, SocketAddr)> {
     let members: Vec<_> = state
-        .possible_supporters()
+        .beat_receivers(&node.me)
         .filter_map(|name| Some((name, state.any_member(name)?)))
         .collect();
     lookups.retain(|address, _| members.iter().any(|(_, it)| it.control_address == *address));
@@ -171,7 +168,7 @@ fn not_answering(node: &NodeHandle, reports: &Reports) -> Vec<MemberName> {
             !answering.contains_key(*name) && view.recent_status(name).is_some()
         };
         view.state
-            .possible_supporters()
+            .beat_receivers(view.me)
             .filter(is_silent)
             .filter(|_| !view.state.paused())
             .cloned()

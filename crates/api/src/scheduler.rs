@@ -128,13 +128,18 @@ async fn perform(
     let operation = request.for_audit();
     let ending = runner::ending(runner::start(node, &scheduled_caller(node), request)).await;
     let Err(cause) = ending.result else { return true };
-    if !matches!(cause, OperationError::RestartCondition(_))
-        && !node.problems.has(Detector::Schedule)
-    {
-        let problem = operation.map(|operation| Problem::ScheduleFailed { operation, cause });
-        node.problems.set(Detector::Schedule, problem);
+    if let Some(operation) = operation {
+        report_failure(node, operation, cause);
     }
     false
+}
+
+fn report_failure(node: &NodeHandle, operation: Operation, cause: OperationError) {
+    let is_intended =
+        matches!(cause, OperationError::RestartCondition(_) | OperationError::Cancelled);
+    if !is_intended && !node.problems.has(Detector::Schedule) {
+        node.problems.set(Detector::Schedule, Some(Problem::ScheduleFailed { operation, cause }));
+    }
 }
 
 /// An operation that only leaves its entry in the audit log.

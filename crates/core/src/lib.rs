@@ -15,6 +15,7 @@ pub mod member;
 pub mod message;
 pub mod operation;
 pub mod options;
+pub mod procedure;
 pub mod provision;
 pub mod report;
 pub mod safety_rules;

@@ -14,6 +14,7 @@ use crate::ids::{Epoch, MemberName, WallTime};
 use crate::journal::DrillKind;
 use crate::level::levels;
 use crate::membership::MembershipRefusal;
+use crate::procedure::Kind;
 use crate::reason::Diagnostic;
 use crate::report::MemberState;
 use crate::text::clip;
@@ -77,6 +78,8 @@ pub enum Operation {
     },
     Provision,
     Drill(DrillKind),
+    BeginProcedure(Kind),
+    CancelProcedure,
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -89,6 +92,7 @@ levels!(enum Operation {
         Schedule { operation }, CancelScheduled(operation),
     ],
     V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision, Drill(kind)],
+    V0_4_0: [BeginProcedure(kind), CancelProcedure],
 });
 
 impl Operation {
@@ -119,6 +123,8 @@ impl Operation {
             | Self::Recover
             | Self::Provision
             | Self::Drill(_)
+            | Self::BeginProcedure(_)
+            | Self::CancelProcedure
             | Self::BackupTask(_)
             | Self::CancelRestore
             | Self::ExportBackupKey => Vec::new(),
@@ -244,6 +250,7 @@ pub enum Success {
     DrillPassed {
         outage_ms: u64,
     },
+    ProcedureCancelled(Kind),
 }
 
 levels!(enum Success {
@@ -253,6 +260,7 @@ levels!(enum Success {
         Cancelled, TaskBegun, RestoreCancelled, KeyExported,
     ],
     V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned, DrillPassed],
+    V0_4_0: [ProcedureCancelled(kind)],
 });
 
 /// What a reload of the configuration changed: names of settings.
@@ -373,6 +381,10 @@ pub enum OperationError {
     AwaitedRestart(MemberName),
     /// A drill or a scheduled switchover would lose these logical slots.
     MayLoseSlots(Vec<String>),
+    /// An operator has cancelled the procedure during this step.
+    Cancelled,
+    /// The procedure has rested for too long before this step.
+    Expired,
 }
 
 levels!(enum OperationError {
@@ -389,6 +401,7 @@ levels!(enum OperationError {
         Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost, AwaitedRestart,
         MayLoseSlots,
     ],
+    V0_4_0: [Cancelled, Expired],
 });
 
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
@@ -446,10 +459,12 @@ pub enum Unchanged {
     NotPaused,
     AlreadyFenced { member: MemberName },
     NotFenced { member: MemberName },
+    NoProcedure,
 }
 
 levels!(enum Unchanged {
     V0_2_0: [AlreadyPaused, NotPaused, AlreadyFenced, NotFenced],
+    V0_4_0: [NoProcedure],
 });
 
 /// What an operation was waiting for when its time limit expired.
@@ -464,11 +479,14 @@ pub enum WaitingFor {
     Start { member: MemberName },
     Passwords,
     Removal { member: MemberName },
+    CatchUp { member: MemberName },
+    Step { member: MemberName },
 }
 
 levels!(enum WaitingFor {
     V0_2_0: [NewLeader, Status, Restart, Pause, Resume, Stop, Start, Passwords],
     V0_3_0: [Removal],
+    V0_4_0: [CatchUp, Step],
 });
 
 impl OperationError {
@@ -507,6 +525,8 @@ impl OperationError {
             | Self::TimeHasPassed
             | Self::InMaintenanceMode
             | Self::ClientDisconnected
+            | Self::Cancelled
+            | Self::Expired
             | Self::Interrupted => "refused",
         }
     }

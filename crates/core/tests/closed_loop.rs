@@ -186,6 +186,13 @@ fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
     assert!(seeds().count() <= 100 || restores > 100, "only {restores} restores have succeeded");
 }
 
+#[test]
+fn restarts_of_all_members_end_and_lose_no_commit() {
+    let totals = run_all(&in_mode(Mode::Quorum, false), Sim::with_sequences);
+    let completed = totals.situations.get("have completed a sequence").copied().unwrap_or(0);
+    assert!(seeds().count() <= 100 || completed > 50, "only {completed} were completed");
+}
+
 fn members_come_and_go(synchronous_mode: Mode, synchronous_mode_strict: bool) {
     let settings = in_mode(synchronous_mode, synchronous_mode_strict);
     let totals = run_all(&settings, Sim::with_membership);

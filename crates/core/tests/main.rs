@@ -6,6 +6,7 @@ mod fault_injection;
 mod golden;
 mod monitoring;
 mod problems;
+mod procedures;
 mod properties;
 mod pure;
 mod released;

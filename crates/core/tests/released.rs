@@ -8,8 +8,8 @@ use howdah_core::command::{self, MembersTooOld, UpsertMember};
 use howdah_core::level::{V0_1_0, V0_2_0, V0_3_0, Versioned};
 use howdah_core::{
     ClusterState, Command, EventDetail, FEATURE_LEVEL, Member, Outcome, Rejection, WallTime,
-    backup, eligibility, event, incident, journal, lineage, membership, operation, reason, record,
-    schedule, sync, view,
+    backup, eligibility, event, incident, journal, lineage, membership, operation, procedure,
+    reason, record, schedule, sync, view,
 };
 
 /// The variants that each release has added, by their names in the source.
@@ -47,6 +47,7 @@ fn variant_levels() -> Vec<(&'static str, &'static [(&'static str, u32)])> {
         view: Job;
         journal: OutageCause WriteRefusal DrillKind;
         membership: MembershipRefusal;
+        procedure: Kind;
     }
 }
 

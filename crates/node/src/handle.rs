@@ -93,6 +93,7 @@ impl NodeHandle {
         self.tasks.spawn("status of the members", self.clone(), peers::run);
         self.tasks.spawn("problems of the group", self.clone(), crate::group::report_problems);
         self.tasks.spawn("presence of the members", self.clone(), journal::record_presence);
+        self.tasks.spawn("procedures", self.clone(), crate::procedures::run_sequences);
     }
 
     /// The replicated state as this member has applied it.
@@ -160,7 +161,15 @@ impl NodeHandle {
         command: impl Into<Command>,
         proposer: Proposer,
     ) -> Result<(), OperationError> {
-        let limit = self.timings().operator_proposal;
+        self.apply_within(command, proposer, self.timings().operator_proposal).await
+    }
+
+    pub(crate) async fn apply_within(
+        &self,
+        command: impl Into<Command>,
+        proposer: Proposer,
+        limit: Duration,
+    ) -> Result<(), OperationError> {
         let index = self.propose(command, proposer, limit).await?;
         let mut applied = self.log.applied();
         match tokio::time::timeout(limit, applied.wait_for(|it| it.index >= index)).await {

@@ -8,6 +8,7 @@ mod journal;
 mod local_commands;
 mod peers;
 mod problems;
+mod procedures;
 pub mod secrets;
 mod statuses;
 mod supervisor;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::operation::{OperationError, Progress, Success, WaitingFor};
+use howdah_core::operation::{Progress, WaitingFor};
 use howdah_core::report::ClusterView;
 use howdah_core::view::Job;
 use howdah_core::{Epoch, MemberName, Reason};
@@ -43,31 +43,13 @@ pub(super) async fn follow(
     let mut events = EventReporter::new(run);
     let look = |view: &ClusterView<'_>| {
         events.report(view);
-        match result(view, epoch, candidate.as_ref()) {
+        match view.leader_change(epoch, candidate.as_ref()) {
             Some(result) => Seen::Result(result),
             None if leader_is_busy(view) => Seen::Progress,
             None => Seen::Nothing,
         }
     };
     run.follow(WaitingFor::NewLeader, limit, look).await
-}
-
-fn result(view: &ClusterView<'_>, epoch: Epoch, candidate: Option<&MemberName>) -> Option<Outcome> {
-    let state = view.state;
-    if let Some(record) = state.held().filter(|record| record.epoch > epoch)
-        && view.why_not_serving().is_none()
-    {
-        let (leader, epoch) = (record.holder.clone(), record.epoch);
-        return Some(match candidate.filter(|candidate| **candidate != leader) {
-            Some(candidate) => {
-                Err(OperationError::OtherWinner { leader, candidate: candidate.clone() })
-            }
-            None => Ok(Success::LeaderChanged { leader, epoch }),
-        });
-    }
-    let is_pending =
-        state.switchover.is_some() || state.failover.is_some() || state.election.is_some();
-    (state.epoch() == epoch && !is_pending).then_some(Err(OperationError::LeaderUnchanged))
 }
 
 /// Whether the leader completes a checkpoint or shuts down, which can take long.

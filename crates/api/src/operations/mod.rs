@@ -12,6 +12,7 @@ mod leader_change;
 mod members;
 mod passwords;
 pub(crate) mod pause;
+pub(crate) mod procedure;
 pub(crate) mod provision;
 mod recover;
 pub(crate) mod reinit;
@@ -296,6 +297,17 @@ impl Control for ControlService {
             return dry_run(self.0.with_view(|view| vec![view.has_majority()]));
         }
         self.start(request, |it| restart_agent::RestartAgent(MemberName(it.member)))
+    }
+
+    type BeginProcedureStream = Steps;
+    async fn begin_procedure(&self, request: Request<BeginProcedureRequest>) -> Answer<Steps> {
+        let begin = procedure::Begin::requested(&request)?;
+        self.start(request, |_| begin)
+    }
+
+    type CancelProcedureStream = Steps;
+    async fn cancel_procedure(&self, request: Request<CancelProcedureRequest>) -> Answer<Steps> {
+        self.start(request, |cancel| cancel)
     }
 
     async fn provision(&self, request: Request<ProvisionRequest>) -> Answer<ProvisionResponse> {

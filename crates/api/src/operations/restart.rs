@@ -3,16 +3,13 @@
 use std::time::Duration;
 
 use howdah_core::operation::{Operation, OperationError, Step, Success, WaitingFor};
-use howdah_core::report::{ClusterView, MemberState, MemberStatus, RestartConditions};
-use howdah_core::view::Job;
+use howdah_core::report::{ClusterView, MemberState, RestartConditions};
+
 use howdah_core::{MemberName, level};
 use howdah_node::Seen;
 use howdah_rpc::control::RestartRequest;
 
 use crate::runner::{Outcome, Perform, Run};
-
-/// After this number of failed starts, a restart is reported as failed. The member continues to try.
-const FAILED_STARTS: u32 = 3;
 
 impl Perform for RestartRequest {
     const LEVEL: u32 = level::V0_1_0;
@@ -40,6 +37,8 @@ impl Perform for RestartRequest {
         let before = run.node.with_view(|view| view.recent_status(&member).cloned());
         let before =
             before.ok_or_else(|| OperationError::MemberUnreachable { member: member.clone() })?;
+        let (started_at, failures) =
+            (before.started_at.unwrap_or_default(), before.failure_count());
         run.node.request_restart(&member).await?;
         run.step(Step::RestartStarted { member: member.clone() });
         let limit = match self.timeout_ms {
@@ -47,21 +46,10 @@ impl Perform for RestartRequest {
             ms => Duration::from_millis(ms),
         };
         let look = |view: &ClusterView<'_>| {
-            let result = view.recent_status(&member).and_then(|now| result(&member, &before, now));
+            let status = view.recent_status(&member);
+            let result = status.and_then(|now| now.restart_result(started_at, failures));
             result.map_or(Seen::Nothing, Seen::Result)
         };
         run.follow(WaitingFor::Restart { member: member.clone() }, limit, look).await
     }
-}
-
-fn result(member: &MemberName, before: &MemberStatus, now: &MemberStatus) -> Option<Outcome> {
-    let member = member.clone();
-    if now.running && now.started_at > before.started_at && now.admits_clients {
-        return Some(Ok(Success::Restarted { member }));
-    }
-    let (job, count, cause) = now.failing_job()?;
-    let earlier_failures = before.failing_job().map_or(0, |(_, count, _)| count);
-    let has_failed = matches!(job, Job::Start | Job::StartInPlace)
-        && count >= earlier_failures.saturating_add(FAILED_STARTS);
-    has_failed.then(|| Err(OperationError::JobFailed { member, job, cause: cause.clone() }))
 }

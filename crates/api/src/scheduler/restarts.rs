@@ -4,18 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::report::{
-    ClusterView, MemberReport, MemberState, RestartConditions, RestartOrder,
-};
+use howdah_core::level::V0_4_0;
+use howdah_core::procedure::{Kind, Sequence, Step, Task};
+use howdah_core::report::{ClusterView, MemberReport, RestartConditions, RestartOrder};
 use howdah_core::schedule::{MAX_DELAY_MS, Plan, Scheduled};
-use howdah_core::view::Job;
-use howdah_core::{MemberName, Operation, OperationError};
+use howdah_core::{MemberName, Operation, OperationError, Rejection};
 use howdah_node::NodeHandle;
 use howdah_rpc::control::RestartRequest;
 
-use super::{Skipped, perform};
+use super::{Skipped, perform, report_failure};
+use crate::operations::procedure::Begin;
 
 const WAIT_LIMIT: Duration = Duration::from_millis(MAX_DELAY_MS);
+/// A new sequence replaces the results of the previous one, so its client gets this time to read them.
+const READING_TIME: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
     let (report, mut timeouts_ms) = (node.report(), BTreeMap::new());
@@ -39,49 +41,94 @@ pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
     }
     let members: Vec<_> =
         report.members.iter().filter(|it| timeouts_ms.contains_key(&it.name)).collect();
-    let (order, mut obstacle) = (RestartOrder::of(&members), None);
-    for name in order.members {
-        if obstacle.is_none() {
-            obstacle = await_turn(node, &name, order.lowered.is_some()).await;
+    let restart =
+        |name: &MemberName| Task::RestartPostgres { timeout_ms: timeouts_ms[name], only: None };
+    let steps = RestartOrder::of(&members).steps(&report, Kind::ScheduledRestart, restart);
+    if steps.is_empty() {
+        return;
+    }
+    if node.state().running_sequence().is_some() {
+        let idle = |view: &ClusterView<'_>| view.state.running_sequence().is_none().then_some(());
+        node.wait_until(WAIT_LIMIT, idle).await;
+        tokio::time::sleep(READING_TIME).await;
+    }
+    let state = node.state();
+    if let Some(other) = state.running_sequence() {
+        for member in timeouts_ms.keys() {
+            let operation = Operation::Restart { member: member.0.clone() };
+            let why = OperationError::Rejected(Rejection::SequenceRunning(other.kind));
+            perform(node, Skipped { operation, why }).await;
         }
-        let (member, timeout_ms) = (name.0.clone(), timeouts_ms[&name]);
-        if let Some(why) = obstacle.clone().map(OperationError::AwaitedRestart) {
-            perform(node, Skipped { operation: Operation::Restart { member }, why }).await;
-        } else if !perform(node, RestartRequest { member, timeout_ms, ..Default::default() }).await
-            && report.member(name.as_str()).is_some_and(MemberReport::can_restart)
-        {
-            obstacle = Some(name);
-        }
+        return;
+    }
+    let sequence = Sequence::after(state.sequence.as_ref(), Kind::ScheduledRestart, steps);
+    let stopped = match state.feature_level >= V0_4_0 {
+        true => run_in_cluster(node, &sequence).await,
+        false => run_in_this_agent(node, &sequence).await,
+    };
+    let Some((index, awaited)) = stopped else { return };
+    for member in sequence.restarts_after(index) {
+        skip(node, member, awaited.clone()).await;
     }
 }
 
-/// Waits until no other member restarts, for whatever reason. Returns one that still does.
-async fn await_turn(
-    node: &NodeHandle,
-    name: &MemberName,
-    lowers_limit: bool,
-) -> Option<MemberName> {
-    // A standby learns a lower limit from the WAL.
-    let written = node.with_view(|view| view.leader_lsn().filter(|_| lowers_limit));
-    let has_replayed = |view: &ClusterView<'_>| {
-        view.recent_status(name).is_none_or(|it| !it.is_standby() || it.replay_lsn >= written)
-    };
-    let is_due = |view: &ClusterView<'_>| {
-        (restarting(view, name).is_none() && has_replayed(view)).then_some(())
-    };
-    node.wait_until(WAIT_LIMIT, is_due).await;
-    node.with_view(|view| restarting(view, name))
+async fn skip(node: &Arc<NodeHandle>, member: &MemberName, awaited: MemberName) {
+    let operation = Operation::Restart { member: member.0.clone() };
+    perform(node, Skipped { operation, why: OperationError::AwaitedRestart(awaited) }).await;
 }
 
-fn restarting(view: &ClusterView<'_>, except: &MemberName) -> Option<MemberName> {
-    let others =
-        view.state.members.keys().filter(|it| *it != except && !view.state.fenced.contains(*it));
-    let found = others.filter_map(|name| view.recent_status(name)).find(|it| {
-        let has_data = it.progress.is_none()
-            && !matches!(it.failing_job(), Some((Job::Clone | Job::Rewind, ..)));
-        has_data
-            && (!it.admits_clients
-                || matches!(it.state, MemberState::Restarting | MemberState::Stopping))
-    });
-    found.map(|it| it.member.clone())
+/// Returns the index of the step at which the sequence has stopped, and the member that does not serve.
+async fn run_in_cluster(
+    node: &Arc<NodeHandle>,
+    sequence: &Sequence,
+) -> Option<(usize, MemberName)> {
+    perform(node, Begin(sequence.clone())).await.then_some(())?;
+    let when_ended = |view: &ClusterView<'_>| {
+        let own = view.state.sequence.as_ref().filter(|found| found.id == sequence.id);
+        own.is_none_or(|own| own.position().is_none()).then(|| own.cloned())
+    };
+    let ended = node.until(when_ended).await?;
+    for Step { member, task, result, .. } in &ended.steps {
+        if let Some(Err(cause)) = result {
+            report_failure(node, task.operation(member), cause.clone());
+        }
+    }
+    let index = ended.stopped_at()?;
+    match &ended.steps[index].result {
+        Some(Err(OperationError::Cancelled)) => None,
+        Some(Err(OperationError::AwaitedRestart(other))) => Some((index, other.clone())),
+        _ => Some((index, ended.steps[index].member.clone())),
+    }
+}
+
+/// Like [`run_in_cluster`], for a cluster with members before version 0.4.0. The restarts end with this agent.
+async fn run_in_this_agent(
+    node: &Arc<NodeHandle>,
+    sequence: &Sequence,
+) -> Option<(usize, MemberName)> {
+    for (index, Step { member, task, .. }) in sequence.steps.iter().enumerate() {
+        let Task::RestartPostgres { timeout_ms, .. } = *task else {
+            let written = node.with_view(|view| view.leader_lsn());
+            let replayed = |view: &ClusterView<'_>| {
+                let standby = view.recent_status(member).filter(|status| status.is_standby());
+                standby.is_none_or(|status| status.replay_lsn >= written).then_some(())
+            };
+            node.wait_until(WAIT_LIMIT, replayed).await;
+            continue;
+        };
+        let is_due =
+            |view: &ClusterView<'_>| view.restarting_member(member).is_none().then_some(());
+        node.wait_until(WAIT_LIMIT, is_due).await;
+        if let Some(other) = node.with_view(|view| view.restarting_member(member)) {
+            skip(node, member, other.clone()).await;
+            return Some((index, other));
+        }
+        let can_restart =
+            node.report().member(member.as_str()).is_some_and(MemberReport::can_restart);
+        let request = RestartRequest { member: member.0.clone(), timeout_ms, ..Default::default() };
+        if !perform(node, request).await && can_restart {
+            return Some((index, member.clone()));
+        }
+    }
+    None
 }

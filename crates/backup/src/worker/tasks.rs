@@ -23,20 +23,14 @@ const DRILL_AGE_MS: u64 = 600_000;
 impl Worker {
     pub(super) async fn run_tasks(&self) {
         let own_run = |view: &ClusterView<'_>| {
-            let run = view
-                .state
-                .backups
-                .running
-                .clone()
-                .filter(|run| run.runner == *view.me && view.voters().has_quorum);
-            run.filter(|_| self.archive_of(view.state).is_some() && view.own.is_known())
+            view.own_backup_task().filter(|_| self.archive_of(view.state).is_some()).cloned()
         };
         loop {
             if let Err(why) = drill::clean(self.node.data_dir()).await {
                 tracing::warn!(%why, "cannot remove the data of a restore drill");
             }
             let run = self.node.until(own_run).await;
-            // Without a majority, the leader may have assigned the task to another member.
+
             let is_withdrawn = |view: &ClusterView<'_>| {
                 own_run(view).is_none_or(|it| it.id != run.id).then_some(())
             };
@@ -84,7 +78,7 @@ impl Worker {
             Task::Expire => self.expire(engine, since).await,
             Task::Verify => self.verify(engine, since).await,
             Task::Drill => Box::pin(self.drill(site)).await,
-            Task::Restore(plan) => Box::pin(self.restore(site, run, plan)).await,
+            Task::Restore(plan) => match Box::pin(self.restore(site, run, plan)).await {},
             Task::Discard => {
                 self.node
                     .until(|view| {

@@ -12,7 +12,7 @@ use crate::client::Reached;
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output::{self, progress, status};
 
-const LOST_CONNECTION: &str = "lost the connection to the member before the command ended; the operation may \
+pub(super) const LOST_CONNECTION: &str = "lost the connection to the member before the command ended; the operation may \
                                continue; `howdah list` shows the current state";
 
 /// How the user confirms a command.
@@ -102,29 +102,49 @@ pub(super) async fn follow(
     dry_run: bool,
     mut stream: Streaming<Progress>,
 ) -> Result<u8, Failure> {
-    let mut view = progress::OperationView::new(dry_run);
-    let mut finished = false;
+    let mut printer = Printer::new(format, dry_run);
     // An error with a source comes from the connection, not from the member.
     let is_lost = |status: &tonic::Status| std::error::Error::source(status).is_some();
     while let Some(step) =
         stream.message().await.or_else(|why| if is_lost(&why) { Ok(None) } else { Err(why) })?
     {
-        view.add(&step);
-        finished |= step.finished;
-        if format == Format::Table {
-            if !step.text.is_empty() {
-                output::print(&format!("{}\n", plain(&step.text)))?;
-            }
-            if !step.checks.is_empty() {
-                output::print(&progress::checks(&step.checks))?;
-            }
+        printer.add(&step)?;
+    }
+    printer.end()
+}
+
+/// Prints the progress of one operation: a line for each step, or one document at the end.
+pub(super) struct Printer {
+    format: Format,
+    view: progress::OperationView,
+    is_finished: bool,
+}
+
+impl Printer {
+    pub fn new(format: Format, dry_run: bool) -> Self {
+        Self { format, view: progress::OperationView::new(dry_run), is_finished: false }
+    }
+
+    pub fn add(&mut self, step: &Progress) -> Result<(), Failure> {
+        self.view.add(step);
+        self.is_finished |= step.finished;
+        if !step.text.is_empty() {
+            say(self.format, &step.text)?;
         }
+        if self.format == Format::Table && !step.checks.is_empty() {
+            output::print(&progress::checks(&step.checks))?;
+        }
+        Ok(())
     }
-    output::print(&output::render_one_of_several(format, &view, String::new)?)?;
-    if !finished {
-        return Err(Failure::Error(LOST_CONNECTION.to_owned()));
+
+    /// Returns `REFUSED` if the operation was not completed.
+    pub fn end(self) -> Result<u8, Failure> {
+        output::print(&output::render_one_of_several(self.format, &self.view, String::new)?)?;
+        if !self.is_finished {
+            return Err(Failure::Error(LOST_CONNECTION.to_owned()));
+        }
+        Ok(if self.view.done() { DONE } else { REFUSED })
     }
-    Ok(if view.done() { DONE } else { REFUSED })
 }
 
 #[cfg(test)]

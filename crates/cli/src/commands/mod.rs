@@ -25,6 +25,7 @@ mod list;
 pub(crate) mod member;
 mod pause;
 pub(crate) mod pki;
+mod procedure;
 mod proxy;
 mod psql;
 mod ready;

@@ -1,22 +1,25 @@
 //! `howdah restart`: restarts PostgreSQL on members, one after the other.
 
-mod agents;
+mod by_client;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_core::level::V0_4_0;
 use howdah_core::message::list;
-use howdah_core::operation::Precondition;
-use howdah_core::report::{ClusterReport, MemberReport, RestartConditions, RestartOrder};
-use howdah_core::{Lsn, MemberName};
+use howdah_core::procedure::{Kind, Sequence, Step, Task};
+use howdah_core::report::{
+    ClusterReport, MemberReport, MemberState, RestartConditions, RestartOrder,
+};
+use howdah_core::{MemberName, millis};
 use howdah_rpc::control::schedule_request::Operation;
-use howdah_rpc::control::{Progress, RestartRequest, SwitchoverRequest};
+use howdah_rpc::control::{CancelProcedureRequest, RestartRequest};
 
-use super::act::{Confirm, confirm, follow, members_exist, say, show_cluster};
-use super::schedule;
+use super::act::{Confirm, confirm, follow, members_exist, show_cluster, unknown_member};
+use super::{procedure, schedule};
 use crate::args::{Global, Role, When, seconds};
-use crate::client::{self, Endpoints};
-use crate::failure::{DONE, Failure, REFUSED};
+use crate::client::{self, Reached};
+use crate::failure::{DONE, Failure};
 
 #[derive(Debug, Default, clap::Args)]
 pub struct RestartArgs {
@@ -51,84 +54,139 @@ pub struct RestartArgs {
     /// Restart only Howdah's agents, with the installed program and the current files; PostgreSQL continues to run
     #[arg(long, conflicts_with_all = ["role", "any", "pending", "pg_version", "timeout", "rolling", "scheduled"])]
     pub agents: bool,
+    /// Leave out the remaining steps of the restart that is in progress
+    #[arg(long, conflicts_with_all = ["members", "role", "any", "pending", "pg_version", "timeout", "rolling", "scheduled", "agents"])]
+    pub cancel: bool,
     /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force")]
     pub yes: bool,
 }
 
-/// Time for a standby to catch up, before the next member is restarted.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
-
 pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
     let mut reached = client::reach(&endpoints).await?;
-    show_cluster(global.output, &reached)?;
-    if args.agents {
-        return agents::run(global, args, &endpoints, &reached.status).await;
+    let has_procedures = reached.status.feature_level >= V0_4_0;
+    if args.cancel && !has_procedures {
+        let text =
+            "a member runs an older version, so a restart ends with the client that began it";
+        return Err(Failure::Refused(text.to_owned()));
     }
-    let plan = plan(&reached.status, args)?;
-    if args.rolling
-        && plan.lowered.is_none()
-        && plan.members.iter().any(|it| reached.status.is_leader(it.as_str()))
-    {
+    if args.cancel {
+        let stream = reached.client.cancel_procedure(CancelProcedureRequest {}).await?;
+        return follow(global.output, false, stream.into_inner()).await;
+    }
+    show_cluster(global.output, &reached)?;
+    let (sequence, question) = match args.agents {
+        true => agent_restarts(&reached.status, args)?,
+        false => server_restarts(&reached.status, args)?,
+    };
+    let leader_hands_over =
+        |step: &Step| step.task == Task::HandOver && reached.status.is_leader(step.member.as_str());
+    if sequence.steps.iter().any(leader_hands_over) {
         super::switchover::show_losses(global.output, &mut reached, "").await?;
     }
-    confirm(&question(&plan), &Confirm::Yes, args.yes)?;
-    let restarts = Restarts { global, args, endpoints };
-    let (mut worst, mut leader_was_restarted) = (DONE, false);
+    confirm(&question, &Confirm::Yes, args.yes)?;
     if let Some(When(Some(at_ms))) = args.scheduled {
-        let role = format!("{:?}", args.role).to_lowercase();
-        for name in plan.members.iter().map(MemberName::as_str).collect::<BTreeSet<_>>() {
-            let request =
-                RestartRequest { role: role.clone(), ..restarts.request(name, args.pending) };
-            let adding = schedule::add(global, &mut reached, at_ms, Operation::Restart(request));
-            worst = worst.max(adding.await?);
-        }
-        return Ok(worst);
+        return add_to_schedule(global, args, &mut reached, &sequence, at_ms).await;
     }
-    let mut former_leader = None;
-    for (nth, name) in plan.members.iter().map(MemberName::as_str).enumerate() {
-        let status = restarts.status().await?;
-        let leads = status.is_leader(name);
-        if args.rolling && leads && plan.lowered.is_none() && status.members.len() > 1 {
-            restarts.wait_for_copies().await?;
-            restarts.switch_over(name, "").await?;
-            restarts.wait_until_streaming(name, None).await?;
-            former_leader = Some(name);
-            // The switchover has restarted its PostgreSQL, so it no longer meets these conditions.
-            if args.pending || !args.pg_version.is_empty() {
-                continue;
-            }
-        }
-        if leader_was_restarted {
-            // The standby learns the lower limit from the WAL.
-            let leader = status.members.iter().find(|member| member.leads());
-            restarts.wait_until_streaming(name, leader.and_then(|it| it.receive_lsn)).await?;
-        }
-        // A standby that runs with its primary's limit does not report the lower one as pending.
-        let code = restarts.restart(name, args.pending && plan.lowered.is_none()).await?;
-        worst = worst.max(code);
-        leader_was_restarted |= leads && code == DONE;
-        if code != DONE
-            && (args.rolling || status.member(name).is_some_and(MemberReport::can_restart))
-        {
-            if let Some(rest) = plan.members.get(nth + 1..).filter(|rest| !rest.is_empty()) {
-                say(
-                    global.output,
-                    &format!("Not restarted, because {name} has failed: {}", list(rest)),
-                )?;
-            }
-            return Ok(REFUSED);
-        }
-        if args.rolling {
-            restarts.wait_until_streaming(name, None).await?;
+    // A single step needs no place in the log, so it is also possible without a majority, or beside another restart.
+    if has_procedures && reached.status.voters.has_quorum && sequence.steps.len() > 1 {
+        procedure::run(global.output, &endpoints, &reached.status, &sequence).await
+    } else {
+        by_client::run(global.output, args, &endpoints, &reached.status, &sequence).await
+    }
+}
+
+impl RestartArgs {
+    fn request(&self, member: &MemberName) -> RestartRequest {
+        RestartRequest {
+            member: member.0.clone(),
+            pending: self.pending,
+            postgres_version_below: self.pg_version.clone(),
+            timeout_ms: self.timeout.map_or(0, millis),
+            ..RestartRequest::default()
         }
     }
-    if let Some(name) = former_leader.filter(|_| args.switch_back) {
-        restarts.wait_until_candidate(name).await?;
-        restarts.switch_over("", name).await?;
+
+    fn names(&self, member: &MemberReport) -> bool {
+        self.members.is_empty() || self.members.contains(&member.name.0)
+    }
+}
+
+async fn add_to_schedule(
+    global: &Global,
+    args: &RestartArgs,
+    reached: &mut Reached,
+    sequence: &Sequence,
+    at_ms: u64,
+) -> Result<u8, Failure> {
+    let (role, mut worst) = (format!("{:?}", args.role).to_lowercase(), DONE);
+    for member in sequence.steps.iter().map(|step| &step.member).collect::<BTreeSet<_>>() {
+        let restart =
+            Operation::Restart(RestartRequest { role: role.clone(), ..args.request(member) });
+        worst = worst.max(schedule::add(global, reached, at_ms, restart).await?);
     }
     Ok(worst)
+}
+
+/// The steps, and the question with which the operator confirms them.
+fn agent_restarts(
+    status: &ClusterReport,
+    args: &RestartArgs,
+) -> Result<(Sequence, String), Failure> {
+    if let Some(name) = args.members.iter().find(|name| status.any_member(name).is_none()) {
+        return Err(unknown_member(name));
+    }
+    let mut members: Vec<_> = status.all_members().filter(|member| args.names(member)).collect();
+    check_reachable(members.iter().copied())?;
+    // If the new program fails, it does so on a standby.
+    members.sort_by_key(|member| member.leads());
+    let question = format!(
+        "Sessions through the proxy of a member end when its agent restarts. Are you sure you want to restart the \
+         agents of {}?",
+        list(members.iter().map(|member| &member.name))
+    );
+    let step = |member: &MemberReport| {
+        Step::new(&member.name, Task::RestartAgent { was_ready: member.is_ready })
+    };
+    let steps = members.into_iter().map(step).collect();
+    Ok((Sequence::after(status.sequence.as_ref(), Kind::AgentRestart, steps), question))
+}
+
+/// The steps, and the question with which the operator confirms them.
+fn server_restarts(
+    status: &ClusterReport,
+    args: &RestartArgs,
+) -> Result<(Sequence, String), Failure> {
+    let order = plan(status, args)?;
+    if args.rolling {
+        check_reachable(order.members.iter().filter_map(|name| status.member(name.as_str())))?;
+    }
+    // Any restart meets these conditions, such as that of a switchover. The exception is a lower limit, which a standby
+    // gets only if it restarts after the leader.
+    let is_conditional = (args.pending || !args.pg_version.is_empty()) && order.lowered.is_none();
+    let restart = |name: &MemberName| Task::RestartPostgres {
+        timeout_ms: args.timeout.map_or(0, millis),
+        only: status
+            .member(name.as_str())
+            .filter(|_| is_conditional)
+            .and_then(|member| member.started_at),
+    };
+    let kind = if args.rolling { Kind::RollingRestart } else { Kind::Restart };
+    let mut steps = order.steps(status, kind, restart);
+    if let Some(leader) = status.leader.as_ref().filter(|_| args.switch_back)
+        && steps.contains(&Step::new(leader, Task::HandOver))
+    {
+        steps.push(Step::new(leader, Task::TakeOver));
+    }
+    Ok((Sequence::after(status.sequence.as_ref(), kind, steps), question(&order)))
+}
+
+fn check_reachable<'a>(mut members: impl Iterator<Item = &'a MemberReport>) -> Result<(), Failure> {
+    members.find(|member| member.state == MemberState::Unreachable).map_or(Ok(()), |member| {
+        let text = format!("{} is unreachable; start it, or name the other members", member.name);
+        Err(Failure::Refused(text))
+    })
 }
 
 /// The members that meet the conditions of the command, in the order in which they restart.
@@ -142,8 +200,7 @@ fn plan(status: &ClusterReport, args: &RestartArgs) -> Result<RestartOrder, Fail
         )));
     }
     let is_selected = |member: &&MemberReport| {
-        let is_named = args.members.is_empty() || args.members.contains(&member.name.0);
-        is_named && args.role.matches(member) && conditions.unmet(member).is_none()
+        args.names(member) && args.role.matches(member) && conditions.unmet(member).is_none()
     };
     let mut plan = RestartOrder::of(&status.members.iter().filter(is_selected).collect::<Vec<_>>());
     if args.any {
@@ -160,95 +217,4 @@ fn question(plan: &RestartOrder) -> String {
         format!("To lower {name}, the leader must restart before its standbys. ")
     });
     format!("{why}Are you sure you want to restart PostgreSQL on {}?", list(&plan.members))
-}
-
-struct Restarts<'a> {
-    global: &'a Global,
-    args: &'a RestartArgs,
-    endpoints: Endpoints,
-}
-
-impl Restarts<'_> {
-    async fn status(&self) -> Result<ClusterReport, Failure> {
-        Ok(client::reach(&self.endpoints).await?.status)
-    }
-
-    fn request(&self, name: &str, pending: bool) -> RestartRequest {
-        let timeout = self.args.timeout.map_or(0, |limit| limit.as_millis());
-        RestartRequest {
-            member: name.to_owned(),
-            pending,
-            postgres_version_below: self.args.pg_version.clone(),
-            timeout_ms: u64::try_from(timeout).unwrap_or(u64::MAX),
-            ..RestartRequest::default()
-        }
-    }
-
-    async fn restart(&self, name: &str, pending: bool) -> Result<u8, Failure> {
-        let request = self.request(name, pending);
-        let stream = client::reach(&self.endpoints).await?.client.restart(request).await?;
-        follow(self.global.output, false, stream.into_inner()).await
-    }
-
-    async fn switch_over(&self, leader: &str, candidate: &str) -> Result<(), Failure> {
-        match super::switchover::to(self.global.output, &self.endpoints, leader, candidate).await? {
-            DONE => Ok(()),
-            _ => Err(stopped("the switchover was not completed")),
-        }
-    }
-
-    /// Waits until the member streams and has replayed the WAL up to `lsn`. Returns at once if it is the leader.
-    async fn wait_until_streaming(&self, name: &str, lsn: Option<Lsn>) -> Result<(), Failure> {
-        wait_until(&format!("{name} is not streaming, or lags behind,"), async || {
-            let status = self.status().await?;
-            let has_caught_up = |it: &MemberReport| it.gets_wal() && it.replay_lsn >= lsn;
-            Ok(status.is_leader(name) || status.member(name).is_some_and(has_caught_up))
-        })
-        .await
-    }
-
-    /// In synchronous mode, a standby that streams must still become synchronous. It may also have to copy slots.
-    async fn wait_until_candidate(&self, name: &str) -> Result<(), Failure> {
-        wait_until(&format!("{name} cannot take over, or lacks a slot,"), async || {
-            Ok(self.dry_run(name).await?.is_some_and(|it| it.done && !lacks_copy(&it)))
-        })
-        .await
-    }
-
-    /// The switchover would lose a logical slot that no standby has copied yet.
-    async fn wait_for_copies(&self) -> Result<(), Failure> {
-        wait_until("no standby has a copy of each logical slot", async || {
-            Ok(!self.dry_run("").await?.is_some_and(|it| lacks_copy(&it)))
-        })
-        .await
-    }
-
-    async fn dry_run(&self, candidate: &str) -> Result<Option<Progress>, Failure> {
-        let candidate = candidate.to_owned();
-        let request = SwitchoverRequest { candidate, dry_run: true, ..Default::default() };
-        let stream = client::reach(&self.endpoints).await?.client.switchover(request).await?;
-        Ok(stream.into_inner().message().await?)
-    }
-}
-
-fn lacks_copy(dry_run: &Progress) -> bool {
-    dry_run.checks.iter().any(|check| check.name == Precondition::SlotCopies.to_string())
-}
-
-fn stopped(why: &str) -> Failure {
-    Failure::Refused(format!("{why}; the remaining steps were left out; see `howdah list`"))
-}
-
-async fn wait_until(
-    otherwise: &str,
-    reached: impl AsyncFn() -> Result<bool, Failure>,
-) -> Result<(), Failure> {
-    let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
-    while !reached().await? {
-        if tokio::time::Instant::now() >= deadline {
-            return Err(stopped(&format!("{otherwise} after {} s", CATCH_UP_TIMEOUT.as_secs())));
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    Ok(())
 }

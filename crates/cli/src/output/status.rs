@@ -289,6 +289,9 @@ fn footer(status: &ClusterReport) -> String {
     if status.members.iter().any(|member| !member.pending_restart.is_empty()) {
         text += " * needs a restart: `howdah restart --pending --rolling`\n";
     }
+    for step in &status.steps_in_progress {
+        push_line(&mut text, format_args!(" In progress: {step}"));
+    }
     if let Some((from, to)) = &status.switchover {
         let _ = writeln!(text, " Switchover in progress from {from} to {to}");
     }

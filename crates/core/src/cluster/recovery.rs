@@ -254,7 +254,7 @@ impl ClusterState {
             (record.evicted, record.node_replaced, record.paused) = (true, true, false);
             record.support = None;
         }
-        (self.election, self.switchover, self.transfer) = (None, None, None);
+        (self.election, self.switchover, self.transfer, self.sequence) = (None, None, None, None);
         let (candidate, allow_data_loss, holder_is_stopped) = (None, true, true);
         self.failover =
             Some(FailoverRequest { epoch, candidate, allow_data_loss, holder_is_stopped });

@@ -19,6 +19,7 @@ use crate::ids::{ClusterId, Epoch, MemberName, NodeId, WallTime};
 use crate::journal::Journal;
 use crate::lineage::{LogPosition, Timelines};
 use crate::membership::Membership;
+use crate::procedure::Sequence;
 use crate::record::{
     Bootstrap, Change, Election, FailoverRequest, LeaderRecord, LeaseState, Member, Secrets,
     Switchover, Transfer,
@@ -142,6 +143,9 @@ pub struct ClusterState {
     pub switchover: Option<Switchover>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedule: Vec<Scheduled>,
+    /// The sequence that is in progress, or else the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<Sequence>,
     #[serde(skip_serializing_if = "Backups::is_unused")]
     pub backups: Backups,
     pub transfer: Option<Transfer>,

@@ -96,11 +96,15 @@ impl ClusterState {
             && self.feature_level >= V0_3_0
     }
 
-    /// The epoch and the renewal for which the supporter `me` is to withdraw, because the leader is silent.
-    pub fn withdrawal_due(&self, me: &MemberName, report: &SupportReport) -> Option<(Epoch, u64)> {
-        let record = self.held().filter(|it| report.silent_epoch == Some(it.epoch))?;
-        let support = record.support.as_ref()?;
-        let supports = support.terms.supporters.contains_key(me) && !support.withdrawn.contains(me);
-        supports.then_some((record.epoch, record.renewals))
+    /// Whether the leader's guard must send beats. Its terms remain in force for a moment after early elections were
+    /// switched off.
+    pub fn needs_beats(&self) -> bool {
+        self.wants_support() || self.support_terms().is_some()
+    }
+
+    /// The members to which the guard of `me` sends beats.
+    pub fn beat_receivers(&self, me: &MemberName) -> impl Iterator<Item = &MemberName> {
+        let sends = self.needs_beats() && self.held().is_some_and(|record| record.holder == *me);
+        self.possible_supporters().filter(move |_| sends)
     }
 }

@@ -11,6 +11,7 @@ mod membership;
 mod operation;
 mod overview;
 mod problem;
+mod procedure;
 mod reason;
 mod rejection;
 mod report;
@@ -20,6 +21,7 @@ mod units;
 
 pub use problem::{DEFINITIONS, Definition, ProblemCode, SeverityRule};
 pub(crate) use problem::{Description, describe};
+pub(crate) use procedure::steps_in_progress;
 pub use report::postgres_version;
 pub(crate) use report::{answers_as_other_node, no_status_for};
 pub(crate) use summary::summary;

@@ -34,6 +34,8 @@ impl Display for Operation {
             Self::RestartAgent { member } => write!(f, "restart the agent of {member}"),
             Self::Provision => f.write_str("change roles and databases"),
             Self::Drill(kind) => write!(f, "run a {} drill", kind.name()),
+            Self::BeginProcedure(kind) => write!(f, "begin a {kind}"),
+            Self::CancelProcedure => f.write_str("cancel the procedure in progress"),
             Self::CancelRestore => f.write_str("cancel the restore"),
             Self::ExportBackupKey => f.write_str("export the key of the backups"),
             Self::EditConfig => f.write_str("edit the cluster-wide settings"),
@@ -129,6 +131,9 @@ impl Display for Success {
                     "the drill has passed; writes stopped for {}",
                     precise_duration(*outage_ms)
                 )
+            }
+            Self::ProcedureCancelled(kind) => {
+                write!(f, "the {kind} was cancelled; a step that has already begun is not undone")
             }
             Self::KeyExported => f.write_str("the key was shown"),
             Self::Cancelled => f.write_str("the scheduled operation was cancelled"),
@@ -251,6 +256,8 @@ impl Display for OperationError {
             ),
             Self::AwaitedRestart(member) => write!(f, "skipped, because the restart of {member} is not complete"),
             Self::CommitsLost(count) => write!(f, "the new leader lacks acknowledged commits: {count}"),
+            Self::Cancelled => f.write_str("an operator has cancelled this step and the remaining ones"),
+            Self::Expired => f.write_str("skipped, because the previous step was more than an hour ago; run the command again"),
             Self::ClientDisconnected => f.write_str("the client disconnected before the end"),
             Self::Interrupted => f.write_str("ended without a result; see the member's log"),
         }
@@ -309,6 +316,7 @@ impl Display for Unchanged {
             Self::NotPaused => f.write_str("maintenance mode is not on"),
             Self::AlreadyFenced { member } => write!(f, "{member} is already fenced"),
             Self::NotFenced { member } => write!(f, "{member} is not fenced"),
+            Self::NoProcedure => f.write_str("no restart of several members is in progress"),
         }
     }
 }
@@ -319,6 +327,8 @@ impl Display for WaitingFor {
             Self::NewLeader => f.write_str("no new leader accepts writes yet"),
             Self::Status { member } => write!(f, "no status received from {member}"),
             Self::Restart { member } => write!(f, "{member} has not restarted yet"),
+            Self::Step { member } => write!(f, "{member} has not completed its step"),
+            Self::CatchUp { member } => write!(f, "{member} is not streaming, or lags behind"),
             Self::Pause => {
                 f.write_str("recorded; maintenance mode starts when a leader is running")
             }

@@ -27,6 +27,13 @@ impl Display for Rejection {
                 f.write_str("such an operation is already scheduled; `howdah flush` cancels it")
             }
             Self::NotScheduled => f.write_str("no such operation is scheduled"),
+            Self::SequenceRunning(kind) => write!(
+                f,
+                "a {kind} is in progress; `howdah list` shows its step, and `howdah restart --cancel` ends it"
+            ),
+            Self::SequenceChanged => {
+                f.write_str("a procedure has begun or ended meanwhile; see `howdah events`")
+            }
             Self::InvalidTimings => f.write_str("this ttl or profile is not safe for the cluster"),
             Self::OtherSecrets(version) => {
                 write!(f, "the passwords were changed at the same time, to version {version}")

@@ -11,6 +11,7 @@ use super::{
 use crate::eligibility::Restrictions;
 use crate::journal::WriteRefusal;
 use crate::operation::CopyProgress;
+use crate::procedure::Sequence;
 use crate::schedule::{Plan, Scheduled};
 use crate::sync::CommitQuorum;
 use crate::sync::choose::Mode;
@@ -45,6 +46,12 @@ pub struct ClusterReport {
     /// The present and the next leader of a switchover that is in progress.
     pub switchover: Option<(MemberName, MemberName)>,
     pub scheduled: Vec<ScheduledOperation>,
+    /// The sequence that is in progress, or else the last one.
+    pub sequence: Option<Sequence>,
+    /// One line for each procedure of an operator that is in progress.
+    pub steps_in_progress: Vec<String>,
+    /// The level that all members support; 0 if the member that answers is older than version 0.4.0.
+    pub feature_level: u32,
     /// `None` if `synchronous_mode` is off, and commits wait for no standby.
     pub synchrony: Option<Reported<Synchrony>>,
     /// The leader has applied maintenance mode.
@@ -247,6 +254,9 @@ impl ClusterView<'_> {
                 .as_ref()
                 .map(|pending| (pending.from.clone(), pending.to.clone())),
             scheduled: state.schedule.iter().map(ScheduledOperation::of).collect(),
+            sequence: state.sequence.clone(),
+            steps_in_progress: crate::message::steps_in_progress(state),
+            feature_level: state.feature_level,
             synchrony: self.synchrony().map(Reported::Known),
             paused: record.is_some_and(|record| record.paused),
             pause_wanted: state.pause_wanted,

@@ -8,9 +8,10 @@ use super::{
     Voters,
 };
 use crate::journal::{OutageCause, WriteRefusal};
+use crate::operation::{OperationError, Success};
 use crate::sync::Standby;
 use crate::view::PeerView;
-use crate::{BootInstant, ClusterState, Incarnation, Lsn, MemberName};
+use crate::{BootInstant, ClusterState, Epoch, Incarnation, Lsn, MemberName};
 
 /// Everything that one member knows about the cluster at one moment.
 #[derive(Clone, Copy)]
@@ -158,6 +159,28 @@ impl<'a> ClusterView<'a> {
         }
         let (why, waited) = status.waiting_commits.clone()?;
         Some(NotWritable::CommitsWait { why, waited })
+    }
+
+    /// The result of a change of leader that was requested in `epoch`; `None` until a member serves in a later epoch, or
+    /// the change was cancelled.
+    pub fn leader_change(
+        &self,
+        epoch: Epoch,
+        candidate: Option<&MemberName>,
+    ) -> Option<Result<Success, OperationError>> {
+        let state = self.state;
+        if let Some(record) = state.held().filter(|record| record.epoch > epoch)
+            && self.why_not_serving().is_none()
+        {
+            let (leader, epoch) = (record.holder.clone(), record.epoch);
+            return Some(match candidate.filter(|candidate| **candidate != leader).cloned() {
+                Some(candidate) => Err(OperationError::OtherWinner { leader, candidate }),
+                None => Ok(Success::LeaderChanged { leader, epoch }),
+            });
+        }
+        let is_pending =
+            state.switchover.is_some() || state.failover.is_some() || state.election.is_some();
+        (state.epoch() == epoch && !is_pending).then_some(Err(OperationError::LeaderUnchanged))
     }
 
     pub fn voters(&self) -> Voters {

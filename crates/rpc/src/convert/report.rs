@@ -55,6 +55,12 @@ impl From<ClusterReport> for ClusterStatus {
             not_writable_because: text_or_empty(report.not_writable),
             pause_wanted: report.pause_wanted,
             scheduled: report.scheduled.into_iter().map(Into::into).collect(),
+            feature_level: report.feature_level,
+            steps_in_progress: report.steps_in_progress,
+            procedure_json: report
+                .sequence
+                .and_then(|sequence| serde_json::to_string(&sequence).ok())
+                .unwrap_or_default(),
         }
     }
 }
@@ -100,6 +106,9 @@ impl From<ClusterStatus> for ClusterReport {
                 .switchover
                 .map(|pending| (MemberName(pending.from), MemberName(pending.to))),
             scheduled: status.scheduled.into_iter().map(Into::into).collect(),
+            feature_level: status.feature_level,
+            steps_in_progress: status.steps_in_progress,
+            sequence: serde_json::from_str(&status.procedure_json).ok(),
             synchrony: synchrony.map(Reported::Text),
             paused: status.paused,
             pause_wanted: status.pause_wanted,
@@ -335,6 +344,9 @@ mod tests {
                 candidates: vec!["n2".into()],
             }),
             left_behind: vec!["e".into()],
+            feature_level: 4,
+            steps_in_progress: vec!["restore, step 1 of 3".into()],
+            procedure_json: r#"{"id":1,"kind":"Restart","steps":[{"member":"n1","task":"CatchUp","result":{"Ok":null}}],"progressed_at":7}"#.into(),
             problems: vec![control::Problem {
                 code: "a code of a newer version".into(),
                 severity: "error".into(),

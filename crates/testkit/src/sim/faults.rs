@@ -56,6 +56,7 @@ impl Sim {
         self.change_membership();
         self.make_mistakes();
         self.request_restores();
+        self.request_sequences();
         self.let_outsiders_act();
         if self.datagrams.is_some() && self.chance.once_in(150) {
             let fault = match self.chance.between(0, 4) {

@@ -16,7 +16,7 @@ use howdah_guard::clock::Reading;
 use howdah_guard::lease::Lease;
 use howdah_guard::wire::Refusal;
 
-use super::restore::Runner;
+use super::procedures::Runners;
 use crate::wal::{Sender, Wal};
 
 /// How long the agent waits for an answer from the guard.
@@ -166,11 +166,11 @@ pub(super) struct Agent {
     pub known: Option<usize>,
     /// The reason for the last decision. The trace contains a reason only when it changes.
     pub reason: Option<Reason>,
-    pub runner: Option<Runner>,
+    pub runners: Runners,
+    pub started_at: BootInstant,
     pub is_stopping: bool,
     /// The guard's last report.
     pub support: howdah_core::support::SupportReport,
-    pub next_withdrawal: BootInstant,
 }
 
 impl Agent {
@@ -351,10 +351,10 @@ impl Machine {
             wakes_at: now,
             known: None,
             reason: None,
-            runner: None,
+            runners: Runners::default(),
+            started_at: now,
             is_stopping: false,
             support: Default::default(),
-            next_withdrawal: now,
         });
     }
 

@@ -80,6 +80,18 @@ impl Sim {
         self.proposals.push(proposal);
     }
 
+    /// A copy of a proposal, which is committed some seconds later.
+    pub(super) fn propose_late(&mut self, from: &MemberName, command: Command) {
+        let (from, commit_at) = (from.clone(), self.now + Duration::from_secs(3));
+        self.proposals.push(Proposal {
+            command,
+            from,
+            commit_at,
+            task: None,
+            fate: Fate::Repetition,
+        });
+    }
+
     /// Called when an agent has started. Its tasks can have the same numbers as those of the previous agent.
     pub(super) fn forget_tasks(&mut self, name: &MemberName) {
         for proposal in self.proposals.iter_mut().filter(|proposal| proposal.from == *name) {
@@ -147,6 +159,18 @@ impl Sim {
                 Some(_) => self.note_situation(&it.member, "it opens an early election"),
                 None => self.note_situation(&it.member, "it withdraws its support"),
             },
+            (
+                Command::BeginSequence(_) | Command::BeginStep(_) | Command::EndStep(_),
+                Outcome::Applied,
+            ) => {
+                let sequence = self.state.sequence.as_ref();
+                if sequence
+                    .is_some_and(|one| one.position().is_none() && one.stopped_at().is_none())
+                {
+                    self.note_situation(&"all members".into(), "have completed a sequence");
+                }
+                self.record(format!("log: {command:?}"));
+            }
             (_, Outcome::Applied) => {
                 self.note_sync_change(&before);
                 if let Some(change) = self.state.changes.back().filter(|c| c.epoch > before.epoch())

@@ -16,14 +16,17 @@ pub mod explore;
 pub(crate) mod faults;
 mod group;
 mod host;
+pub mod interruptions;
 mod log;
 mod membership;
 mod outsiders;
 mod postgres;
+mod procedures;
 mod recovery;
 mod requests;
 mod restore;
 pub(crate) mod script;
+mod sequences;
 mod settings;
 mod support;
 mod take_over;
@@ -36,6 +39,7 @@ use howdah_core::cascade::WalSource;
 use howdah_core::command::{FoundGroup, UpsertMember};
 use howdah_core::member::host::{Event, PeerReport};
 use howdah_core::member::{Config, Random};
+use howdah_core::procedure::{CurrentStep, Restore};
 use howdah_core::reason::Reason;
 use howdah_core::{
     BootInstant, ClusterId, ClusterState, Command, Epoch, MemberName, NodeId, Profile, Settings,
@@ -102,6 +106,8 @@ pub struct Sim {
     first_settings: Option<Settings>,
     changes_tags: bool,
     restores: restore::Restores,
+    begins_sequences: bool,
+    interruptions: interruptions::Interruptions,
     evidence: evidence::Evidence,
     outsiders: outsiders::Outsiders,
     /// `None` unless the membership changes. All machines vote then.
@@ -139,6 +145,8 @@ impl Sim {
             first_settings: None,
             changes_tags: false,
             restores: restore::Restores::default(),
+            begins_sequences: false,
+            interruptions: interruptions::Interruptions::default(),
             evidence: evidence::Evidence::default(),
             outsiders: outsiders::Outsiders::for_seed(seed),
             group: None,
@@ -184,7 +192,9 @@ impl Sim {
             if let Some(failure) = &self.failure {
                 return Err(self.error_report(failure));
             }
-            let is_healthy_now = self.now >= faults.1 && self.is_healthy();
+            let is_healthy_now = self.now >= faults.1
+                && self.is_healthy()
+                && self.state.running_sequence().is_none();
             healthy_since =
                 if is_healthy_now { Some(healthy_since.unwrap_or(self.now)) } else { None };
             if let Some(since) = healthy_since.filter(|since| self.now.since(*since) >= STABLE_FOR)
@@ -263,7 +273,8 @@ impl Sim {
             if !self.machines[name].is_frozen(now) {
                 self.apply_log(name);
                 self.run_agent(name);
-                self.run_restore(name);
+                self.run_procedure::<Restore>(name);
+                self.run_procedure::<CurrentStep>(name);
             }
         }
         self.exchange_status();

@@ -1,18 +1,17 @@
-//! Restores of the whole cluster: the archive, the operator who begins and cancels them, and the runner's agent.
+//! Restores of the whole cluster: the archive, the operator who begins and cancels them, and the runner's actions.
 
 use std::time::Duration;
 
 use howdah_core::backup::{BackupCommand, RestorePlan, Run, Target, Task};
 use howdah_core::member::host::Event;
+use howdah_core::procedure::{Restore, RestoreAction, RestoreAnswer};
 use howdah_core::reason::Diagnostic;
-use howdah_core::{BootInstant, ClusterState, Command, Epoch, Lsn, MemberName, Position, WallTime};
+use howdah_core::{ClusterState, Command, Epoch, Lsn, MemberName, Position, WallTime};
 
 use super::Sim;
 use super::host::Machine;
+use super::procedures::{Runners, Running, Simulated};
 use crate::wal::Wal;
-
-/// The runner repeats an event or a proposal that had no effect after this time.
-const RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Restores {
@@ -25,13 +24,39 @@ pub(super) struct Restores {
     pub epoch: Epoch,
 }
 
-/// What the runner's agent remembers about a restore.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Runner {
-    id: u64,
-    /// The recovery is complete, and its data is beside the present data.
-    has_recovered: bool,
-    continues_at: BootInstant,
+impl Simulated for Restore {
+    fn due(sim: &Sim, name: &MemberName) -> Option<Self> {
+        // Most steps of time have no restore, and need no view.
+        sim.applied_by(name)?.backups.restoring.as_ref()?;
+        sim.with_view(name, Self::due)?
+    }
+
+    fn slot(runners: &mut Runners) -> &mut Option<Running<Self>> {
+        &mut runners.restore
+    }
+
+    fn takes(sim: &mut Sim, action: &RestoreAction) -> Duration {
+        if matches!(action, RestoreAction::Recover(_)) { sim.steps(5, 60) } else { Duration::ZERO }
+    }
+
+    fn perform(sim: &mut Sim, name: &MemberName, action: RestoreAction) -> Option<Self::Answer> {
+        let (now, state) = (sim.now, sim.applied_by(name)?);
+        let wal = sim.restored_wal(state, state.backups.begun)?;
+        if matches!(action, RestoreAction::Recover(_)) && sim.goes_wrong(10) {
+            return Some(Err(Diagnostic("simulated".to_owned())));
+        }
+        let machine = sim.machines.get_mut(name)?;
+        match action {
+            RestoreAction::Recover(_) => machine.disk.copy = Some(wal),
+            RestoreAction::Replace { keep_old } => {
+                machine.tell(now, Event::RestoreReady { keep_old })
+            }
+            RestoreAction::ReadFork(_) => {
+                return Some(Ok(RestoreAnswer::Fork(*machine.disk.wal.history.last()?)));
+            }
+        }
+        Some(Ok(RestoreAnswer::Recovered { keep_old: true }))
+    }
 }
 
 impl Sim {
@@ -133,44 +158,6 @@ impl Sim {
         let mut wal = self.restores.targets.get(usize::try_from(id).ok()? - 1)?.clone();
         wal.fork(state.backups.restoring.as_ref()?.timeline);
         Some(wal)
-    }
-
-    /// Does what the runner's agent does: it recovers the target, offers the data, and proposes to finish.
-    pub(super) fn run_restore(&mut self, name: &MemberName) -> Option<()> {
-        let (now, machine) = (self.now, &self.machines[name]);
-        let state = self.applied_by(name)?;
-        let id = state.backups.running.as_ref().filter(|run| run.runner == *name)?.id;
-        let agent = machine.agent.as_ref().filter(|_| self.quorum(name))?;
-        let runner = agent.runner.filter(|runner| runner.id == id);
-        if runner.is_some_and(|runner| now < runner.continues_at) {
-            return None;
-        }
-        let (wal, status) = (self.restored_wal(state, id)?, agent.member.status());
-        let is_stopped = machine.server.is_none() && status.data.is_some();
-        let mut next = Runner { id, has_recovered: true, continues_at: now + RETRY };
-        if status.position.timeline == wal.end.timeline {
-            let (incarnation, end) = (status.incarnation, status.position.lsn);
-            let (parent, at) = (*machine.disk.wal.history.last()?, WallTime(0));
-            let finish = BackupCommand::FinishRestore { id, incarnation, parent, end, at };
-            self.propose(name, None, Command::Backup(finish));
-        } else if let Some(runner) = runner {
-            if !state.backups.restoring.as_ref()?.is_decided {
-                self.propose(name, None, Command::Backup(BackupCommand::DecideRestore { id }));
-                next.continues_at = now + RETRY / 5;
-            }
-            let machine = self.machines.get_mut(name)?;
-            if !runner.has_recovered {
-                machine.disk.copy = Some(wal);
-            }
-            machine.tell(now, Event::RestoreReady { keep_old: true });
-        } else if is_stopped {
-            // The agent also waits for the end of the lease, to complete the archive. Safety must not depend on this.
-            next = Runner { id, has_recovered: false, continues_at: now + self.steps(5, 60) };
-        } else {
-            return None;
-        }
-        self.agent(name)?.runner = Some(next);
-        Some(())
     }
 
     /// Called after a restore has granted the lease. The new leader must have the data of the target.

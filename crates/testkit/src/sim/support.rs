@@ -3,16 +3,15 @@
 
 use std::time::Duration;
 
-use howdah_core::command::{RecordVoters, Withdraw};
+use howdah_core::command::RecordVoters;
 use howdah_core::member::host::Event;
+use howdah_core::procedure::{AskGuard, Withdrawal};
 use howdah_core::{BootInstant, Command, Incarnation, MemberName, WallTime};
 use howdah_guard::support::Pace;
 use howdah_guard::support::promise::Beat;
 
 use super::Sim;
-
-/// An agent repeats a withdrawal that is not applied after this time.
-const WITHDRAWAL_PAUSE: Duration = Duration::from_millis(200);
+use super::procedures::{Runners, Running, Simulated};
 
 #[derive(Clone, Debug)]
 pub(super) struct Datagram {
@@ -21,6 +20,22 @@ pub(super) struct Datagram {
     arrives: BootInstant,
     beat: Beat,
     answered_by: Option<Incarnation>,
+}
+
+impl Simulated for Withdrawal {
+    fn due(sim: &Sim, name: &MemberName) -> Option<Self> {
+        Self::due(sim.applied_by(name)?, name, &sim.machines[name].agent.as_ref()?.support)
+    }
+
+    fn slot(runners: &mut Runners) -> &mut Option<Running<Self>> {
+        &mut runners.withdrawal
+    }
+
+    fn perform(sim: &mut Sim, name: &MemberName, action: AskGuard) -> Option<Self::Answer> {
+        let (AskGuard(Self { epoch, renewals }), now) = (action, sim.now);
+        let guard = &mut sim.machines.get_mut(name)?.guard;
+        Some(guard.support.withdraw(epoch, renewals, now).ok().map(|()| guard.incarnation))
+    }
 }
 
 impl Sim {
@@ -56,7 +71,8 @@ impl Sim {
             if !self.machines[name].guard_runs(self.now) {
                 continue;
             }
-            self.act_for_support(name);
+            self.configure_guard(name);
+            self.run_procedure::<Withdrawal>(name);
             self.tick_guard(name);
         }
     }
@@ -118,23 +134,12 @@ impl Sim {
         Some(())
     }
 
-    /// What the agent does: it configures its guard, and proposes a withdrawal.
-    fn act_for_support(&mut self, name: &MemberName) -> Option<()> {
-        let (now, state) = (self.now, self.applied_by(name)?.clone());
-        let machine = self.machines.get_mut(name)?;
-        let (agent, guard) = (machine.agent.as_mut()?, &mut machine.guard);
-        let peers = state.possible_supporters().filter(|it| *it != name).cloned().collect();
-        guard.support.configure(state.wants_support(), Pace::of(&state), peers);
-        let due = state.withdrawal_due(name, &agent.support);
-        let (epoch, renewals) = due.filter(|_| now >= agent.next_withdrawal)?;
-        guard.support.withdraw(epoch, renewals, now).ok()?;
-        agent.next_withdrawal = now + WITHDRAWAL_PAUSE;
-        let (member, incarnation, at) = (name.clone(), guard.incarnation, WallTime(0));
-        self.propose(
-            name,
-            None,
-            Command::from(Withdraw { epoch, renewals, member, incarnation, has_ended: false, at }),
-        );
+    /// The agent tells its guard where to send beats.
+    fn configure_guard(&mut self, name: &MemberName) -> Option<()> {
+        let state = self.applied_by(name)?.clone();
+        let machine = self.machines.get_mut(name).filter(|machine| machine.agent.is_some())?;
+        let peers = state.beat_receivers(name).cloned().collect();
+        machine.guard.support.configure(state.needs_beats(), Pace::of(&state), peers);
         Some(())
     }
 }

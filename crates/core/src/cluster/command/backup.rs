@@ -92,7 +92,11 @@ impl Apply for BackupCommand {
         self
     }
 
-    fn stamp(&mut self, _: WallTime) {}
+    fn stamp(&mut self, now: WallTime) {
+        if let BackupCommand::End { at, .. } | BackupCommand::FinishRestore { at, .. } = self {
+            *at = now;
+        }
+    }
 
     fn brief(&self) -> String {
         "backup".to_owned()

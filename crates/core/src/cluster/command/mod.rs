@@ -19,6 +19,7 @@ mod maintenance;
 mod membership;
 mod removal;
 mod schedule;
+mod sequence;
 mod settings;
 mod slots;
 mod support;
@@ -41,6 +42,7 @@ pub use maintenance::*;
 pub use membership::*;
 pub use removal::*;
 pub use schedule::*;
+pub use sequence::*;
 pub use settings::*;
 pub use slots::*;
 pub use support::*;
@@ -94,4 +96,7 @@ commands! {
     RecordSlot(RecordSlot),
     Withdraw(Withdraw),
     Overrule(Overrule),
+    BeginSequence(BeginSequence),
+    BeginStep(BeginStep),
+    EndStep(EndStep),
 }

@@ -9,6 +9,7 @@ use crate::format1::Format1Text;
 use crate::ids::{Epoch, Incarnation, Lsn, MemberName, NodeId, Timeline};
 use crate::level::levels;
 use crate::lineage::{HistoryConflict, LogPosition};
+use crate::procedure::Kind;
 use crate::record::LeaseState;
 
 /// The result of applying a command.
@@ -34,6 +35,9 @@ pub enum Rejection {
     Backup(BackupConflict),
     AlreadyScheduled,
     NotScheduled,
+    SequenceRunning(Kind),
+    /// The proposer saw another sequence, or another step of it.
+    SequenceChanged,
     TokenThere(String),
     UnknownToken(String),
     TooManyTokens,
@@ -138,6 +142,7 @@ levels!(enum Rejection {
     V0_3_0: [
         LeaderMissing, AcknowledgedMissing, SurvivorsMissing, OtherWinner, StillNeeded, OtherKind,
     ],
+    V0_4_0: [SequenceRunning(kind), SequenceChanged],
 });
 
 impl std::error::Error for Rejection {}

@@ -1,0 +1,162 @@
+//! Carries out the steps of a restart with one request each. This is for a single step, for a cluster without a majority,
+//! and for one with members before version 0.4.0. The remaining steps are left out if the client ends.
+
+use std::time::Duration;
+
+use howdah_core::Lsn;
+use howdah_core::operation::Precondition;
+use howdah_core::procedure::{Kind, Sequence, Step, Task};
+use howdah_core::report::{ClusterReport, MemberReport, MemberState};
+use howdah_rpc::control::{MemberRequest, Progress, RestartRequest, SwitchoverRequest};
+
+use super::RestartArgs;
+use crate::args::Format;
+use crate::client::{self, Endpoints};
+use crate::commands::act::follow;
+use crate::commands::{procedure, switchover};
+use crate::failure::{DONE, Failure, REFUSED};
+
+/// Time for a member to catch up, before the next one is restarted.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// `first` is the status from which the steps were planned.
+pub(super) async fn run(
+    format: Format,
+    args: &RestartArgs,
+    endpoints: &Endpoints,
+    first: &ClusterReport,
+    sequence: &Sequence,
+) -> Result<u8, Failure> {
+    let (client, mut worst) = (Client { format, args, endpoints }, DONE);
+    for (index, step) in sequence.steps.iter().enumerate() {
+        let status = if index == 0 { first } else { &client.status().await? };
+        let code = client.carry_out(step, status).await?;
+        worst = worst.max(code);
+        let can_restart =
+            status.member(step.member.as_str()).is_some_and(MemberReport::can_restart);
+        if code != DONE && (sequence.kind != Kind::Restart || can_restart) {
+            procedure::say_what_is_left_out(format, sequence, index)?;
+            return Ok(REFUSED);
+        }
+    }
+    Ok(worst)
+}
+
+struct Client<'a> {
+    format: Format,
+    args: &'a RestartArgs,
+    endpoints: &'a Endpoints,
+}
+
+impl Client<'_> {
+    async fn carry_out(&self, step: &Step, status: &ClusterReport) -> Result<u8, Failure> {
+        let (name, leads) = (step.member.as_str(), status.is_leader(step.member.as_str()));
+        let started_at = status.member(name).and_then(|member| member.started_at);
+        match step.task {
+            Task::HandOver if leads => {
+                self.wait_for_candidate("", "no standby has a copy of each logical slot").await?;
+                let code = switchover::to(self.format, self.endpoints, name, "").await?;
+                if code == DONE { self.wait_until_streaming(name, None).await } else { Ok(code) }
+            }
+            Task::TakeOver if !leads => {
+                let otherwise = format!("{name} cannot take over, or lacks a slot,");
+                self.wait_for_candidate(name, &otherwise).await?;
+                switchover::to(self.format, self.endpoints, "", name).await
+            }
+
+            Task::CatchUp => self.wait_until_streaming(name, None).await,
+            Task::Replay => {
+                let leader = status.members.iter().find(|member| member.leads());
+                self.wait_until_streaming(name, leader.and_then(|leader| leader.receive_lsn)).await
+            }
+            Task::RestartPostgres { only, .. }
+                if only.zip(started_at).is_some_and(|(wanted, running)| wanted != running) =>
+            {
+                Ok(DONE)
+            }
+            Task::RestartPostgres { only, .. } => {
+                let pending = self.args.pending && only.is_some();
+                let request = RestartRequest { pending, ..self.args.request(&step.member) };
+                let stream = client::reach(self.endpoints).await?.client.restart(request).await?;
+                follow(self.format, false, stream.into_inner()).await
+            }
+            Task::RestartAgent { was_ready } => self.restart_agent(name, was_ready, status).await,
+            // The member has the role that a switchover would give it.
+            _ => Ok(DONE),
+        }
+    }
+
+    async fn status(&self) -> Result<ClusterReport, Failure> {
+        Ok(client::reach(self.endpoints).await?.status)
+    }
+
+    async fn restart_agent(
+        &self,
+        name: &str,
+        was_ready: bool,
+        status: &ClusterReport,
+    ) -> Result<u8, Failure> {
+        let mut reached = client::reach_other(self.endpoints, status, name).await?;
+        let request = MemberRequest { member: name.to_owned(), dry_run: false };
+        let stream = reached.client.restart_agent(request).await?.into_inner();
+        match follow(self.format, false, stream).await {
+            Ok(DONE) => {}
+            // The connection has ended with the agent.
+            Err(Failure::Error(_)) if reached.status.answered_by.0 == name => {}
+            other => return other,
+        }
+        let is_back = |member: &MemberReport| {
+            member.is_ready || !was_ready && member.state != MemberState::Unreachable
+        };
+        wait_until(&format!("{name} is not ready"), async || {
+            Ok(self.status().await.is_ok_and(|status| status.any_member(name).is_some_and(is_back)))
+        })
+        .await
+    }
+
+    /// Waits until the member streams and has replayed the WAL up to `lsn`. Returns at once if it is the leader.
+    async fn wait_until_streaming(&self, name: &str, lsn: Option<Lsn>) -> Result<u8, Failure> {
+        wait_until(&format!("{name} is not streaming, or lags behind,"), async || {
+            let status = self.status().await?;
+            let has_caught_up =
+                |member: &MemberReport| member.gets_wal() && member.replay_lsn >= lsn;
+            Ok(status.is_leader(name) || status.member(name).is_some_and(has_caught_up))
+        })
+        .await
+    }
+
+    /// Waits until a switchover would lose no logical slot. A named candidate must also meet all preconditions: in
+    /// synchronous mode, a standby that streams must still become synchronous.
+    async fn wait_for_candidate(&self, candidate: &str, otherwise: &str) -> Result<u8, Failure> {
+        let is_ready = |dry_run: Progress| {
+            let lacks_copy = |name| name == Precondition::SlotCopies.to_string();
+            (dry_run.done || candidate.is_empty())
+                && !dry_run.checks.into_iter().any(|check| lacks_copy(check.name))
+        };
+        wait_until(otherwise, async || {
+            let candidate = candidate.to_owned();
+            let request = SwitchoverRequest { candidate, dry_run: true, ..Default::default() };
+            let stream = client::reach(self.endpoints).await?.client.switchover(request).await?;
+            Ok(stream.into_inner().message().await?.is_some_and(is_ready))
+        })
+        .await
+    }
+}
+
+/// Returns `DONE`, or fails with the text `otherwise`.
+async fn wait_until(
+    otherwise: &str,
+    reached: impl AsyncFn() -> Result<bool, Failure>,
+) -> Result<u8, Failure> {
+    let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
+    while !reached().await? {
+        if tokio::time::Instant::now() >= deadline {
+            return Err(Failure::Refused(format!(
+                "{otherwise} after {} s; the remaining steps were left out; see `howdah list`",
+                CATCH_UP_TIMEOUT.as_secs()
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Ok(DONE)
+}

@@ -1,0 +1,78 @@
+//! The steps of restarts, and how a member's status shows that a restart has ended.
+
+use super::{Kind, Step, Task};
+use crate::operation::{OperationError, Success};
+use crate::report::{ClusterReport, ClusterView, MemberState, MemberStatus, RestartOrder};
+use crate::view::Job;
+use crate::{MemberName, WallTime};
+
+/// After this number of failed starts, a restart is reported as failed. The member continues to try.
+const FAILED_STARTS: u32 = 3;
+
+impl RestartOrder {
+    /// The steps that restart PostgreSQL in this order. `restart` returns the task for one member.
+    pub fn steps(
+        &self,
+        report: &ClusterReport,
+        kind: Kind,
+        restart: impl Fn(&MemberName) -> Task,
+    ) -> Vec<Step> {
+        let is_rolling = kind == Kind::RollingRestart;
+        let switches = is_rolling && self.lowered.is_none() && report.members.len() > 1;
+        let (mut steps, mut follows_leader) = (Vec::new(), false);
+        for member in &self.members {
+            let tasks = [
+                // Each member gets this step, because a failover can make any of them the leader.
+                switches.then_some(Task::HandOver),
+                // A standby learns a lower limit from the WAL.
+                follows_leader.then_some(Task::Replay),
+                Some(restart(member)),
+                is_rolling.then_some(Task::CatchUp),
+            ];
+            steps.extend(tasks.into_iter().flatten().map(|task| Step::new(member, task)));
+            follows_leader |= report.is_leader(member.as_str());
+        }
+        steps
+    }
+}
+
+impl MemberStatus {
+    /// How often the job has failed that is failing now.
+    pub fn failure_count(&self) -> u32 {
+        self.failing_job().map_or(0, |(_, count, _)| count)
+    }
+
+    /// The result of a restart; `None` while it is in progress. The arguments are the server's start time and the
+    /// [`Self::failure_count`] before the restart.
+    pub fn restart_result(
+        &self,
+        started_at: WallTime,
+        failures: u32,
+    ) -> Option<Result<Success, OperationError>> {
+        let member = self.member.clone();
+        let is_new = self.started_at.is_some_and(|time| time != started_at);
+        if is_new && self.running && self.admits_clients {
+            return Some(Ok(Success::Restarted { member }));
+        }
+        let (job, count, cause) = self.failing_job()?;
+        let has_failed = matches!(job, Job::Start | Job::StartInPlace)
+            && count >= failures.saturating_add(FAILED_STARTS);
+        has_failed.then(|| Err(OperationError::JobFailed { member, job, cause: cause.clone() }))
+    }
+}
+
+impl ClusterView<'_> {
+    /// A member other than `except` that has its data, but whose PostgreSQL is down or starting, for whatever reason.
+    pub fn restarting_member(&self, except: &MemberName) -> Option<MemberName> {
+        let is_other = |name: &&MemberName| *name != except && !self.state.fenced.contains(*name);
+        let others = self.state.members.keys().filter(is_other);
+        let found = others.filter_map(|name| self.recent_status(name)).find(|status| {
+            let has_data = status.progress.is_none()
+                && !matches!(status.failing_job(), Some((Job::Clone | Job::Rewind, ..)));
+            let is_stopping =
+                matches!(status.state, MemberState::Restarting | MemberState::Stopping);
+            has_data && (!status.admits_clients || is_stopping)
+        });
+        found.map(|status| status.member.clone())
+    }
+}

@@ -1,0 +1,203 @@
+//! A procedure that the log stores as a list of steps, such as a rolling restart. A cluster runs one at a time.
+//!
+//! Each step belongs to one member, which carries it out, and records its start and its result in the log. No member
+//! directs the others, so a sequence survives a change of leader. The other members only end a step whose member is too
+//! late. `tasks.rs` says what a step does.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::tasks::{Kind, Task, TaskAction, Turn, Verdict};
+use super::{Memory, Next, Procedure};
+use crate::command::{BeginStep, EndStep};
+use crate::level::levels;
+use crate::operation::{self, OperationError, Success};
+use crate::report::ClusterView;
+use crate::{Audit, ClusterState, MemberName, WallTime};
+
+/// `Ok(None)` if the step has only waited, or had nothing to do.
+pub type StepResult = Result<Option<Success>, OperationError>;
+
+/// The state keeps a sequence after its end, until the next one begins, so that a client can read the results.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sequence {
+    /// One more than the id of the previous sequence.
+    pub id: u64,
+    pub kind: Kind,
+    pub steps: Vec<Step>,
+    /// When it began, or when a step last began or ended.
+    #[serde(default)]
+    pub progressed_at: WallTime,
+    /// The command that began it. The audit log records the steps under the same caller.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audit: Option<Audit>,
+}
+
+levels!(struct Sequence { kind, steps, audit });
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step {
+    pub member: MemberName,
+    pub task: Task,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<Start>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<StepResult>,
+}
+
+levels!(struct Step { task, result });
+
+/// What a member records before it acts, so that its next agent can tell whether the action has taken effect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Start {
+    pub at: WallTime,
+    /// The start time of the agent that may act.
+    pub agent: WallTime,
+    /// The value that the action changes, such as the start time of PostgreSQL, or the epoch.
+    pub before: u64,
+    /// How often PostgreSQL had already failed to start.
+    pub failures: u32,
+    /// The leader and the candidate of a switchover. It is requested in the same entry of the log, and thus only once.
+    pub switchover: Option<(MemberName, MemberName)>,
+}
+
+impl Step {
+    pub fn new(member: &MemberName, task: Task) -> Self {
+        Self { member: member.clone(), task, start: None, result: None }
+    }
+
+    /// The message for a client when the step has begun.
+    pub fn announcement(&self) -> Option<operation::Step> {
+        match (self.start.as_ref()?.switchover.clone(), &self.task) {
+            (Some((from, to)), _) => Some(operation::Step::HandoverRequested { from, to }),
+            (None, Task::RestartPostgres { .. }) => {
+                Some(operation::Step::RestartStarted { member: self.member.clone() })
+            }
+            (None, _) => None,
+        }
+    }
+}
+
+impl Sequence {
+    /// The sequence that follows `previous`.
+    pub fn after(previous: Option<&Self>, kind: Kind, steps: Vec<Step>) -> Self {
+        let id = previous.map_or(0, |sequence| sequence.id).wrapping_add(1);
+        Self { id, kind, steps, progressed_at: WallTime::default(), audit: None }
+    }
+
+    /// The index of the step whose failure has ended the sequence.
+    pub fn stopped_at(&self) -> Option<usize> {
+        let stops = |step: &Step| matches!(&step.result, Some(Err(why)) if self.kind.stops_at(why));
+        self.steps.iter().position(stops)
+    }
+
+    /// The index of the step that is in progress; `None` if the sequence has ended.
+    pub fn position(&self) -> Option<usize> {
+        let next = self.steps.iter().position(|step| step.result.is_none());
+        next.filter(|_| self.stopped_at().is_none())
+    }
+
+    /// The members that are not restarted if the step with this index fails.
+    pub fn restarts_after(&self, index: usize) -> impl Iterator<Item = &MemberName> {
+        let later = self.steps.iter().skip(index + 1);
+        later.filter(|step| step.task.is_restart()).map(|step| &step.member)
+    }
+}
+
+impl ClusterState {
+    /// The sequence that is in progress.
+    pub fn running_sequence(&self) -> Option<&Sequence> {
+        self.sequence.as_ref().filter(|sequence| sequence.position().is_some())
+    }
+}
+
+/// The step that is in progress. Every member runs it, but only the step's own member acts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CurrentStep {
+    id: u64,
+    kind: Kind,
+    index: usize,
+    step: Step,
+}
+
+impl CurrentStep {
+    pub fn of(state: &ClusterState) -> Option<Self> {
+        let sequence = state.sequence.as_ref()?;
+        let (index, id, kind) = (sequence.position()?, sequence.id, sequence.kind);
+        Some(Self { id, kind, index, step: sequence.steps[index].clone() })
+    }
+
+    fn end(&self, result: StepResult) -> Next<Self> {
+        let seen = Some((self.index, self.step.start.is_some()));
+        Next::propose(EndStep { id: self.id, seen, result, at: WallTime::default() })
+    }
+
+    fn begin(&self, start: Start, agent: WallTime) -> Next<Self> {
+        Next::propose(BeginStep { id: self.id, index: self.index, start: Start { agent, ..start } })
+    }
+
+    fn timed_out(&self, limit: Duration) -> OperationError {
+        let waiting_for = self.step.task.waiting_for(&self.step.member);
+        OperationError::TimedOut { waiting_for, seconds: limit.as_secs() }
+    }
+
+    fn carry_out(&self, turn: &Turn<'_>, limit: Duration) -> Option<Next<Self>> {
+        let agent = turn.view.own.facts.agent.as_ref()?.started_at;
+        match turn.examine() {
+            Verdict::End(result) => Some(self.end(result)),
+            Verdict::Blocked(why) if turn.waited > limit => Some(self.end(Err(why))),
+            _ if turn.waited > limit => {
+                let refusal = turn.answer.cloned().and_then(Result::err);
+                Some(self.end(Err(refusal.unwrap_or_else(|| self.timed_out(limit)))))
+            }
+            Verdict::Wait | Verdict::Blocked(_) => None,
+            Verdict::Begin(start) => Some(self.begin(start, agent)),
+            // A new agent applies old entries of the log first, and can see a step that has ended long ago. It therefore
+            // acts only after the log has accepted a start from itself.
+            Verdict::Perform(action) => match self.step.start.clone().unwrap_or_default() {
+                start if start.agent == agent => Some(Next::Perform(action)),
+                start => Some(self.begin(start, agent)),
+            },
+        }
+    }
+
+    /// The result of a step whose member has not ended it in time.
+    fn overdue(&self, turn: &Turn<'_>, limit: Duration) -> Option<StepResult> {
+        let (view, member) = (turn.view, &self.step.member);
+        if view.state.any_member(member).is_none() {
+            return Some(Err(OperationError::NoSuchMember { member: member.0.clone() }));
+        }
+        // Within this time, a new agent receives the status of each member that runs, and a member records its own result.
+        let grace = view.state.settings.timings().status_valid;
+        let is_absent = self.step.start.is_none()
+            && view.recent_status(member).is_none()
+            && (view.status_of(member).is_some() || turn.waited > grace);
+        let absence = OperationError::MemberUnreachable { member: member.clone() };
+        if is_absent && !self.kind.stops_at(&absence) {
+            return Some(if self.step.task.is_restart() { Err(absence) } else { Ok(None) });
+        }
+        (turn.waited > limit.saturating_add(grace))
+            .then(|| Err(if is_absent { absence } else { self.timed_out(limit) }))
+    }
+}
+
+impl Procedure for CurrentStep {
+    type Action = TaskAction;
+    type Answer = Result<(), OperationError>;
+
+    fn next(&self, view: &ClusterView<'_>, memory: &Memory<Self>) -> Option<Next<Self>> {
+        // Without a majority, this member would not know if the sequence had been cancelled.
+        if !view.own.is_known() || !view.voters().has_quorum {
+            return None;
+        }
+        let (waited, answer) = (view.now.since(memory.since), memory.answer.as_ref());
+        let turn = Turn { view, kind: self.kind, step: &self.step, waited, answer };
+        if turn.actor() == Some(view.me) {
+            self.carry_out(&turn, turn.limit())
+        } else {
+            self.overdue(&turn, turn.limit()).map(|result| self.end(result))
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! The kinds of sequences, and what a member does in each kind of step.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::sequence::{Start, Step, StepResult};
+use crate::level::levels;
+use crate::operation::{LocalRefusal, Operation, OperationError, Success, WaitingFor};
+use crate::report::{ClusterView, MemberState, Readiness, first_unmet, uncopied_slots};
+use crate::schedule::MAX_DELAY_MS;
+use crate::{Epoch, Lsn, MemberName, WallTime};
+
+/// How long a step waits for the cluster, for example for a standby to catch up.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// A server that has not answered a probe after this time is stuck in its start.
+const FIRST_PROBE: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    Restart,
+    ScheduledRestart,
+    RollingRestart,
+    AgentRestart,
+}
+
+levels!(enum Kind {
+    V0_4_0: [Restart, ScheduledRestart, RollingRestart, AgentRestart],
+});
+
+impl Kind {
+    /// Whether this failure of a step ends the sequence. It usually does, because the cause may be common to all members.
+    /// A plain restart continues after a member whose PostgreSQL it could not reach.
+    pub fn stops_at(self, failure: &OperationError) -> bool {
+        let was_out_of_reach = matches!(
+            failure,
+            OperationError::MemberUnreachable { .. }
+                | OperationError::NoSuchMember { .. }
+                | OperationError::RefusedByMember(LocalRefusal::Fenced)
+        );
+        !(was_out_of_reach && matches!(self, Self::Restart | Self::ScheduledRestart))
+    }
+}
+
+/// What the member of a step must achieve.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Task {
+    /// If it leads, it switches over to the best candidate, and becomes a standby that streams.
+    HandOver,
+    /// If it does not lead, the leader switches over to it.
+    TakeOver,
+    /// It streams, or leads.
+    CatchUp,
+    /// As a standby, it has replayed the WAL that the leader had written when the step began.
+    Replay,
+    RestartPostgres {
+        /// 0 for the cluster's limit for a start.
+        timeout_ms: u64,
+        /// If this is set, only the server that started at this time is restarted. A later one has the new settings.
+        only: Option<WallTime>,
+    },
+    /// `was_ready`: the step lasts until the member is ready again.
+    RestartAgent { was_ready: bool },
+}
+
+levels!(enum Task {
+    V0_4_0: [HandOver, TakeOver, CatchUp, Replay, RestartPostgres, RestartAgent],
+});
+
+/// What a step asks the agent of its own member to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TaskAction {
+    RestartPostgres,
+    RestartAgent,
+}
+
+impl Task {
+    pub fn is_restart(&self) -> bool {
+        matches!(self, Self::RestartPostgres { .. } | Self::RestartAgent { .. })
+    }
+
+    /// Whether only an admin may begin a sequence with this task.
+    pub fn needs_admin(&self) -> bool {
+        matches!(self, Self::RestartAgent { .. })
+    }
+
+    /// The entry of the audit log for a step that has changed something, or has failed.
+    pub fn operation(&self, member: &MemberName) -> Operation {
+        let member = member.0.clone();
+        match self {
+            Self::HandOver => Operation::Switchover { candidate: None },
+            Self::TakeOver => Operation::Switchover { candidate: Some(member) },
+            Self::CatchUp | Self::Replay | Self::RestartPostgres { .. } => {
+                Operation::Restart { member }
+            }
+            Self::RestartAgent { .. } => Operation::RestartAgent { member },
+        }
+    }
+
+    pub(super) fn waiting_for(&self, member: &MemberName) -> WaitingFor {
+        let member = member.clone();
+        match self {
+            Self::HandOver | Self::TakeOver => WaitingFor::NewLeader,
+            Self::CatchUp | Self::Replay => WaitingFor::CatchUp { member },
+            _ if self.is_restart() => WaitingFor::Restart { member },
+            _ => WaitingFor::Step { member },
+        }
+    }
+}
+
+/// What the member of a step must do now.
+pub(super) enum Verdict {
+    Wait,
+    /// It must wait, and the step fails for this reason if its time runs out.
+    Blocked(OperationError),
+    /// It is ready to act, and must record this first.
+    Begin(Start),
+    Perform(TaskAction),
+    End(StepResult),
+}
+
+/// One look of an agent at the step that is in progress.
+pub(super) struct Turn<'a> {
+    pub view: &'a ClusterView<'a>,
+    pub kind: Kind,
+    pub step: &'a Step,
+    /// The time since this agent first saw the step, or its start.
+    pub waited: Duration,
+    /// Whether the member has accepted this agent's action.
+    pub answer: Option<&'a Result<(), OperationError>>,
+}
+
+impl Turn<'_> {
+    /// The member that carries out the step.
+    pub fn actor(&self) -> Option<&MemberName> {
+        match self.step.task {
+            // The leader cancels a switchover unless the status that it has received shows that the candidate is ready.
+            Task::TakeOver => self.view.leader(),
+            _ => Some(&self.step.member),
+        }
+    }
+
+    /// The time limit before the start of the step, or after it.
+    pub fn limit(&self) -> Duration {
+        let start_limit = self.view.state.settings.start_limit(false);
+        match (&self.step.task, self.step.start.is_some()) {
+            // The maintenance window may end.
+            (_, false) if self.kind == Kind::ScheduledRestart => {
+                Duration::from_millis(MAX_DELAY_MS)
+            }
+            (Task::RestartPostgres { timeout_ms: 0, .. }, true) => start_limit,
+            (Task::RestartPostgres { timeout_ms, .. }, true) => Duration::from_millis(*timeout_ms),
+            // A switchover restarts the old leader.
+            (Task::HandOver | Task::TakeOver, true) => start_limit.saturating_add(PATIENCE),
+            _ => PATIENCE,
+        }
+    }
+
+    pub fn examine(&self) -> Verdict {
+        // Until a new agent has probed the server, it does not know which one is running.
+        let own = self.view.own;
+        let is_unprobed = own.state == MemberState::Starting
+            && own.started_at.is_none()
+            && self.waited < FIRST_PROBE;
+        match (&self.step.task, &self.step.start) {
+            (Task::HandOver | Task::TakeOver, None) => self.begin_switchover(),
+            (Task::HandOver | Task::TakeOver, Some(start)) => self.follow_switchover(start),
+            (Task::CatchUp, _) => done_if(self.has_caught_up()),
+            (Task::Replay | Task::RestartPostgres { .. }, None) if is_unprobed => Verdict::Wait,
+            (Task::Replay, None) => self.begin_replay(),
+            (Task::Replay, Some(start)) => done_if(own.replay_lsn >= Some(Lsn(start.before))),
+            (Task::RestartPostgres { only, .. }, None) => self.begin_restart(*only),
+            (Task::RestartPostgres { .. }, Some(start)) => self.restart(start),
+            (Task::RestartAgent { was_ready }, start) => {
+                self.restart_agent(start.as_ref(), *was_ready)
+            }
+        }
+    }
+
+    fn has_caught_up(&self) -> bool {
+        let report = self.view.member_report(self.view.me);
+        report.is_some_and(|member| member.leads() || member.gets_wal())
+    }
+
+    /// Why a rolling restart must not stop a server now: another of its members does not serve, for example because it is
+    /// the old leader after a failover.
+    fn other_is_down(&self) -> Option<OperationError> {
+        let (view, state) = (self.view, self.view.state);
+        let members = state.sequence.iter().flat_map(|all| &all.steps).map(|step| &step.member);
+        let mut others = members.filter(|name| {
+            *name != view.me && state.members.contains_key(name) && !state.fenced.contains(name)
+        });
+        others.find_map(|name| match view.recent_status(name) {
+            None => Some(OperationError::MemberUnreachable { member: name.clone() }),
+            Some(status) => {
+                (!status.admits_clients).then(|| OperationError::AwaitedRestart(name.clone()))
+            }
+        })
+    }
+
+    fn begin_switchover(&self) -> Verdict {
+        let (view, state, member) = (self.view, self.view.state, &self.step.member);
+        let Some(leader) = view.leader().filter(|_| view.why_not_serving().is_none()) else {
+            return Verdict::Wait;
+        };
+        let takes_over = self.step.task == Task::TakeOver;
+        if (leader == member) == takes_over {
+            return Verdict::End(Ok(None));
+        }
+        if let Some(why) = self.other_is_down() {
+            return Verdict::Blocked(why);
+        }
+        let (checks, candidate) = view.switchover_checks(None, takes_over.then_some(member));
+        let may_lead =
+            |name: &MemberName| name != leader && state.restrictions(name).permit_leading();
+        let can_succeed =
+            if takes_over { may_lead(member) } else { state.members.keys().any(may_lead) };
+        let lost_slots = || uncopied_slots(&checks).map(OperationError::MayLoseSlots);
+        let candidate = match (first_unmet(&checks).or_else(lost_slots), candidate) {
+            (None, Some(candidate)) => candidate,
+            (Some(why), _) if can_succeed => return Verdict::Blocked(why),
+            (why, _) => return Verdict::End(Err(why.unwrap_or(OperationError::NoCandidate))),
+        };
+        if let Some(why) = view.collation_check(&candidate).and_then(|check| check.unmet) {
+            return Verdict::End(Err(why));
+        }
+        let switchover = Some((leader.clone(), candidate));
+        Verdict::Begin(Start { before: state.epoch().0, switchover, ..Start::default() })
+    }
+
+    fn follow_switchover(&self, start: &Start) -> Verdict {
+        let (member, takes_over) = (&self.step.member, self.step.task == Task::TakeOver);
+        // For a member that hands over, any other leader will do, also the winner of a failover.
+        match self.view.leader_change(Epoch(start.before), takes_over.then_some(member)) {
+            None => Verdict::Wait,
+            Some(Ok(_)) if !takes_over && self.view.leader() == Some(member) => {
+                Verdict::End(Err(OperationError::LeaderUnchanged))
+            }
+            Some(Ok(_)) if !self.has_caught_up() => {
+                let waiting_for = WaitingFor::CatchUp { member: member.clone() };
+                let seconds = self.limit().as_secs();
+                Verdict::Blocked(OperationError::TimedOut { waiting_for, seconds })
+            }
+            Some(result) => Verdict::End(result.map(Some)),
+        }
+    }
+
+    fn begin_replay(&self) -> Verdict {
+        if !self.view.own.is_standby() {
+            return Verdict::End(Ok(None));
+        }
+        // An older status could be from before the previous step.
+        match self.view.leader().and_then(|leader| self.view.status_of(leader)) {
+            Some((leader, age)) if leader.is_primary() && age < self.waited => {
+                Verdict::Begin(Start { before: leader.position.lsn.0, ..Start::default() })
+            }
+            _ => Verdict::Wait,
+        }
+    }
+
+    fn begin_restart(&self, only: Option<WallTime>) -> Verdict {
+        let (view, own) = (self.view, self.view.own);
+        if view.state.fenced.contains(view.me) {
+            return Verdict::End(Err(OperationError::RefusedByMember(LocalRefusal::Fenced)));
+        }
+        if only.zip(own.started_at).is_some_and(|(wanted, running)| wanted != running) {
+            return Verdict::End(Ok(None));
+        }
+        let obstacle = match self.kind {
+            Kind::RollingRestart if own.admits_clients => self.other_is_down(),
+            // No operator is present who would notice that another server is down.
+            Kind::ScheduledRestart => {
+                view.restarting_member(view.me).map(OperationError::AwaitedRestart)
+            }
+            _ => None,
+        };
+        if let Some(why) = obstacle {
+            return Verdict::Blocked(why);
+        }
+        let before = own.started_at.unwrap_or_default().0;
+        Verdict::Begin(Start { before, failures: own.failure_count(), ..Start::default() })
+    }
+
+    fn restart(&self, start: &Start) -> Verdict {
+        let (own, before) = (self.view.own, WallTime(start.before));
+        if let Some(result) = own.restart_result(before, start.failures) {
+            return Verdict::End(result.map(Some));
+        }
+        // After a failover, a rolling restart waits for the rewind of the old leader.
+        let is_temporary = |refusal: &LocalRefusal| match refusal {
+            LocalRefusal::Busy(_) => self.kind == Kind::RollingRestart,
+            other => matches!(other, LocalRefusal::ChangingLeader | LocalRefusal::Stopping),
+        };
+        match self.answer {
+            Some(Ok(())) => Verdict::Wait,
+            Some(Err(why)) if !matches!(why, OperationError::RefusedByMember(refusal) if is_temporary(refusal)) => {
+                Verdict::End(Err(why.clone()))
+            }
+            // Any other server was started during this step, for example by the previous agent.
+            _ if own.started_at.unwrap_or_default() == before
+                || own.state == MemberState::Stopped =>
+            {
+                Verdict::Perform(TaskAction::RestartPostgres)
+            }
+            _ => Verdict::Wait,
+        }
+    }
+
+    fn restart_agent(&self, start: Option<&Start>, was_ready: bool) -> Verdict {
+        let own = self.view.own;
+        let Some(agent) = &own.facts.agent else { return Verdict::Wait };
+        let Some(start) = start else {
+            return Verdict::Begin(Start { before: agent.started_at.0, ..Start::default() });
+        };
+        let is_new = agent.started_at.0 != start.before;
+        match self.answer {
+            _ if is_new && (!was_ready || own.readiness == Some(Readiness::Ready)) => {
+                let (member, version) = (self.view.me.clone(), agent.version.clone());
+                Verdict::End(Ok(Some(Success::AgentRestarted { member, version })))
+            }
+            None if !is_new => Verdict::Perform(TaskAction::RestartAgent),
+            Some(Err(why)) => Verdict::End(Err(why.clone())),
+            _ => Verdict::Wait,
+        }
+    }
+}
+
+fn done_if(is_done: bool) -> Verdict {
+    if is_done { Verdict::End(Ok(None)) } else { Verdict::Wait }
+}

@@ -1,0 +1,85 @@
+//! Each kind of procedure survives an interruption at each of its actions and proposals.
+
+use howdah_core::command::{BeginSequence, BeginStep, EndStep};
+use howdah_core::procedure::{Kind, Sequence, Start, Step, Task};
+use howdah_core::sync::choose::Mode;
+use howdah_core::{
+    ClusterState, Command, Member, OperationError, Outcome, Rejection, Settings, WallTime,
+};
+use howdah_testkit::sim::interruptions::{Interruption, Subject, Trial};
+
+#[test]
+fn each_procedure_ends_as_done_or_undone_after_any_interruption() {
+    let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+    for subject in Subject::all() {
+        let trial = Trial::new(subject, settings.clone()).unwrap();
+        let usual = trial.run(None).unwrap_or_else(|trace| panic!("{subject:?}: {trace}"));
+        assert!(usual.is_done && usual.moves >= 4, "{subject:?}: {usual:?}");
+        for interruption in Interruption::ALL {
+            let mut undone = Vec::new();
+            for number in 1..=usual.moves {
+                let case = format!("{subject:?}, {interruption:?} at move {number}");
+                let result = trial.run(Some((number, interruption)));
+                let ending = result.unwrap_or_else(|trace| panic!("{case}: {trace}"));
+                undone.extend((!ending.is_done).then_some(number));
+                if matches!(interruption, Interruption::AgentEnds(_) | Interruption::Repeated) {
+                    assert!(ending.is_done, "{case}");
+                    assert_eq!(ending.starts, usual.starts, "{case}: starts of PostgreSQL");
+                }
+            }
+            println!("{subject:?}, {interruption:?}: {} moves, undone at {undone:?}", usual.moves);
+            check_undone(subject, interruption, undone.len(), usual.moves);
+        }
+    }
+}
+
+/// What may end a procedure early, beside an operator.
+fn check_undone(subject: Subject, interruption: Interruption, undone: usize, moves: usize) {
+    let permitted = match (subject, interruption) {
+        // The election waits for the end of the lease if a second machine fails.
+        (Subject::Withdrawal, Interruption::MachineCrashes(_)) => 0..=moves,
+        (Subject::Withdrawal, _) => 0..=0,
+        (_, Interruption::Cancelled(_)) => 1..=moves,
+        // A plain restart leaves out a member that is unreachable.
+        (Subject::Sequence(Kind::Restart | Kind::ScheduledRestart), _) => 0..=moves,
+        // Each of the two switchovers can fail.
+        (Subject::Sequence(Kind::RollingRestart), _) => 0..=2,
+        (Subject::Restore | Subject::Sequence(_), _) => 0..=0,
+    };
+    assert!(permitted.contains(&undone), "{subject:?}, {interruption:?}: {undone} were undone");
+}
+
+/// The state of a cluster in which a plain restart of n1 and n2 has begun at time 0.
+fn restarting() -> ClusterState {
+    let members = ["n1", "n2"].map(|name| (name.into(), Member::default())).into();
+    let mut state = ClusterState { members, ..ClusterState::default() };
+    let step = |name| Step::new(name, Task::RestartPostgres { timeout_ms: 0, only: None });
+    let sequence = Sequence::after(None, Kind::Restart, state.members.keys().map(step).collect());
+    assert_eq!(state.apply(1, BeginSequence(Box::new(sequence)).into()), Outcome::Applied);
+    state
+}
+
+fn begin_at(minute: u64) -> Command {
+    let start = Start { at: WallTime(minute * 60_000), ..Start::default() };
+    BeginStep { id: 1, index: 0, start }.into()
+}
+
+#[test]
+fn a_member_that_has_begun_its_step_is_not_passed_over_as_unreachable() {
+    let mut state = restarting();
+    assert_eq!(state.apply(2, begin_at(0)), Outcome::Applied);
+    let result = Err(OperationError::MemberUnreachable { member: "n1".into() });
+    let end = EndStep { id: 1, seen: Some((0, false)), result, at: WallTime(0) };
+    assert_eq!(state.apply(3, end.into()), Outcome::Rejected(Rejection::SequenceChanged));
+}
+
+#[test]
+fn a_sequence_does_not_continue_after_it_has_rested_for_an_hour() {
+    for (began, ended, stopped_at) in [(59, 118, None), (61, 61, Some(0)), (0, 61, Some(1))] {
+        let mut state = restarting();
+        state.apply(2, begin_at(began));
+        let at = WallTime(ended * 60_000);
+        state.apply(3, EndStep { id: 1, seen: Some((0, true)), result: Ok(None), at }.into());
+        assert_eq!(state.sequence.unwrap().stopped_at(), stopped_at, "{began}, {ended}");
+    }
+}
