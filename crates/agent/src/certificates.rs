@@ -129,7 +129,7 @@ impl CertificateKeeper {
         self.last_attempt = self.last_attempt.take().filter(|attempt| attempt.files == files);
         let last_valid = self.load_failed.then(|| self.tls_store.current());
         if let Some(postgres) = &self.postgres
-            && let Err(why) = postgres.keep_certificates(last_valid).await
+            && let Err(why) = postgres.configuration.keep_certificates(last_valid).await
         {
             tracing::warn!(%why, "cannot give PostgreSQL the last valid certificates");
         }
@@ -140,7 +140,7 @@ impl CertificateKeeper {
                 tracing::info!(ends = %day(loaded.cert.not_after), "loaded new certificates");
                 // PostgreSQL uses the same certificates.
                 if let Some(postgres) = &self.postgres
-                    && let Err(why) = postgres.reload_certificates().await
+                    && let Err(why) = postgres.configuration.reload_certificates().await
                 {
                     tracing::debug!(
                         %why,
@@ -165,8 +165,10 @@ impl CertificateKeeper {
     /// Checks whether the other members and PostgreSQL accept the files. A running PostgreSQL keeps
     /// its old certificates, so a fault would otherwise be noticed only when it does not start.
     async fn check_for_others(&self, is_new: bool) -> Result<(), String> {
-        let (tls_store, of_postgres) =
-            (self.tls_store.clone(), self.postgres.as_ref().and_then(|it| it.settings().tls));
+        let (tls_store, of_postgres) = (
+            self.tls_store.clone(),
+            self.postgres.as_ref().and_then(|it| it.configuration.settings().tls),
+        );
         let checked = tokio::task::spawn_blocking(move || {
             // Only a warning: an operator may be replacing the files one after the other.
             if is_new && let Err(why) = check::own_chain(&tls_store) {

@@ -34,8 +34,8 @@ pub async fn run(
     must_stop: bool,
 ) -> Result<Answer, RequestError> {
     let postgres = &context.postgres;
-    let pid = postgres.postmaster().await?;
-    let session = postgres.session(context.node.timings().checkpoint_login).await?;
+    let pid = postgres.server.postmaster().await?;
+    let session = postgres.sessions.session(context.node.timings().checkpoint_login).await?;
     shorten_shutdown(&session, must_stop).await?;
     let between = howdah_core::cascade::upstreams(&context.node.state(), to);
     let is_needed = |member: &MemberName| member == to || between.contains(member);
@@ -45,7 +45,7 @@ pub async fn run(
     context.node.statuses.update_proxy(|report| report.handing_over = true);
     wait_for_proxies(context, epoch).await;
     if !stop::stop(postgres, pid, dispensable, context.node.timings().shutdown_progress).await? {
-        postgres.kill().await?;
+        postgres.server.kill().await?;
         return Err(RequestError::Failed("the shutdown of PostgreSQL made no progress".into()));
     }
     failpoint::point("HandOver", "stopped");
@@ -98,14 +98,14 @@ async fn shorten_shutdown(session: &Session, must_stop: bool) -> Result<(), Requ
 /// The end of the WAL after a clean shutdown of a primary.
 async fn shutdown_end(context: &Context) -> Result<Position, RequestError> {
     let postgres = &context.postgres;
-    let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
+    let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
     if control.state != ClusterControlState::ShutDown {
         return Err(RequestError::Failed(format!(
             "PostgreSQL was not shut down cleanly: {:?}",
             control.state
         )));
     }
-    Ok(postgres.disk_end(&control).await?.0)
+    Ok(postgres.data.disk_end(&control).await?.0)
 }
 
 /// Waits until the target has all WAL, and returns the ballot that entitles it to lead.

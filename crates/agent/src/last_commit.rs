@@ -20,7 +20,7 @@ pub async fn run(context: Arc<Context>) {
             continue;
         }
         let found = match end {
-            Some(end) => context.postgres.last_commit(end).await,
+            Some(end) => context.postgres.data.last_commit(end).await,
             None => Ok(None),
         };
         let found = found.inspect_err(|why| tracing::debug!(%why, "cannot find the last commit"));

@@ -10,7 +10,7 @@ use howdah_node::NodeHandle;
 use howdah_postgres::local::{Cluster, LocalConfig, Role};
 use howdah_postgres::passfile::Secret;
 
-pub(crate) fn local_config(config: &Config, major: u32) -> LocalConfig {
+pub(crate) fn local_config(config: &Config) -> LocalConfig {
     let (pg, bootstrap) = (&config.postgresql, &config.bootstrap);
     let role = |role: &config::Role| Role {
         username: role.username.clone(),
@@ -29,7 +29,7 @@ pub(crate) fn local_config(config: &Config, major: u32) -> LocalConfig {
         pg_hba: pg.pg_hba.clone(),
         pg_ident: pg.pg_ident.clone(),
         bootstrap_hba: (!bootstrap.has_dcs_hba).then(|| bootstrap.settings.pg_hba.clone()),
-        missing_parameters: config::missing_in(major),
+        has_parameter: config::has_parameter,
         config_dir: pg.config_dir.clone(),
         wal_dir: pg.wal_dir.clone(),
         basebackup: pg.basebackup.clone(),

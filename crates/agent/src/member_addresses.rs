@@ -29,7 +29,7 @@ pub async fn run(context: Arc<Context>) {
         let seen = sources.borrow_and_update().clone();
         addresses.sources.extend(state.members.keys().filter_map(|name| seen.get(name)));
         let mut pause = INTERVAL;
-        if let Err(why) = context.postgres.set_addresses(addresses).await {
+        if let Err(why) = context.postgres.configuration.set_addresses(addresses).await {
             tracing::debug!(%why, "cannot give PostgreSQL the addresses of the members yet");
             pause = RETRY_PAUSE;
         }

@@ -16,8 +16,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub async fn run(node: Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
     let (mut applied, mut status) = (node.log.applied(), node.log.status_changes());
     let mut configured = node.current_config.subscribe();
-    let collation =
-        postgres.as_ref().map_or_else(watch::Sender::default, |it| it.has_other_collation.clone());
+    let collation = postgres
+        .as_ref()
+        .map_or_else(watch::Sender::default, |it| it.checks.has_other_collation.clone());
     let mut collation_changes = collation.subscribe();
     loop {
         let state = applied.borrow_and_update().state.clone();
@@ -65,7 +66,7 @@ fn next_command(
     };
     let known = state.members.get(&name);
     member.postgres_address = node.config.postgresql.connect_address.to_string();
-    member.postgres_major = postgres.install.major;
+    member.postgres_major = postgres.install().major;
     member.tags = with_findings(member.tags, known.map(|it| &it.tags), postgres);
     if state.is_leaving(&name) {
         member.tags = member.tags.leaving();
@@ -78,10 +79,10 @@ fn next_command(
 
 /// Adds the tags that follow from what the server shows. While that is not known, they stay as they are recorded.
 fn with_findings(mut tags: Tags, recorded: Option<&Tags>, postgres: &LocalPostgres) -> Tags {
-    if postgres.details().is_delayed.unwrap_or(recorded.is_some_and(Tags::is_delayed)) {
+    if postgres.probes.details().is_delayed.unwrap_or(recorded.is_some_and(Tags::is_delayed)) {
         tags = tags.delayed();
     }
-    let has_other_collation = *postgres.has_other_collation.borrow();
+    let has_other_collation = *postgres.checks.has_other_collation.borrow();
     if has_other_collation.unwrap_or(recorded.is_some_and(Tags::has_other_collation)) {
         tags = tags.with_other_collation();
     }

@@ -45,7 +45,7 @@ async fn update(context: &Context) -> Result<(), RequestError> {
         return Ok(());
     };
     // The file is written only if its content has changed.
-    postgres.passfile_of(&state)?;
+    postgres.roles.passfile_of(&state)?;
     let own = context.node.statuses.own();
     let held = state.held().filter(|record| record.holder == context.node.me);
     let Some(record) = held.filter(|_| own.is_primary()) else {
@@ -53,10 +53,10 @@ async fn update(context: &Context) -> Result<(), RequestError> {
         context.node.problems.set(Detector::Monitoring, None);
         return Ok(());
     };
-    postgres.set_roles(&state, record.epoch).await?;
+    postgres.roles.set_roles(&state, record.epoch).await?;
     // The version is irrelevant if the roles use configured passwords.
     if !context.node.configured().has_configured_passwords() {
-        postgres.set_secrets_version(version);
+        postgres.roles.set_secrets_version(version);
     }
     Ok(())
 }

@@ -66,8 +66,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
         roles.rewind.password = given.rewind.password;
     }
     roles.monitoring = given.monitoring;
-    let reconfigure =
-        |config: &Config| postgres.reconfigure(local_config(config, postgres.install.major));
+    let reconfigure = |config: &Config| postgres.reconfigure(local_config(config));
     match reconfigure(&config).await {
         Ok(pending) => reloaded.needs_restart = pending.into_keys().collect(),
         Err(why) => {
@@ -80,7 +79,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
     }
     context.node.problems.forget_failures();
     context.node.current_config.send_replace(Arc::new(config));
-    match postgres.refusals() {
+    match postgres.configuration.refusals() {
         Some(refusals) => Err(ReloadError::Partial(format!(
             "PostgreSQL refuses {refusals}; the rest of the configuration is in force"
         ))),

@@ -34,21 +34,21 @@ pub async fn run(context: Arc<Context>) {
         tracing::info!(version, "the cluster-wide settings are in force");
         context.settings_version.store(version, Ordering::Relaxed);
         // The probe publishes the version.
-        context.postgres.probe_soon();
+        context.postgres.context.probe_soon();
         old = state.settings.clone();
     }
 }
 
 async fn apply(context: &Context, old: &Settings, new: &Settings) -> Result<(), RequestError> {
     let (postgres, _one_at_a_time) = (&context.postgres, context.reloading.lock().await);
-    let config = local_config(&context.node.configured(), postgres.install.major);
+    let config = local_config(&context.node.configured());
     postgres.reconfigure(config).await?;
     // Runs the callback for reloads.
     context.node.current_config.send_modify(|_| ());
     // While members of version 0.2.0 remain, the log does not record that a slot must be dropped.
     let is_recorded = context.node.state().feature_level >= level::V0_3_0;
     for name in old.slots.keys().filter(|name| !is_recorded && !new.slots.contains_key(*name)) {
-        if let Err(why) = postgres.drop_slot(name).await {
+        if let Err(why) = postgres.slots.drop_slot(name).await {
             tracing::warn!(slot = name, %why, "cannot drop a slot that is no longer permanent");
         }
     }

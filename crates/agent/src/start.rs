@@ -14,7 +14,7 @@ use howdah_guard::client::GuardClient;
 use howdah_guard::wire::Event;
 use howdah_node::{LocalCommands, NodeHandle, PendingCommand};
 use howdah_postgres::install::Install;
-use howdah_postgres::local::LocalPostgres;
+use howdah_postgres::local::{LocalPostgres, LogCopy, Programs};
 use howdah_postgres::lock::DataDirLock;
 use howdah_rpc::access::Access;
 use nix::sys::resource::{Resource, setrlimit};
@@ -197,11 +197,10 @@ impl Agent {
         directories::prepare(&config, install.major).map_err(StartError::Directory)?;
         let (node, commands) = open_node(config).await?;
         let data_lock = lock_data_dir(&node.config).await?;
-        let (local, cluster) =
-            (local_config(&node.config, install.major), KnownCluster(node.clone()));
+        let (local, cluster) = (local_config(&node.config), KnownCluster(node.clone()));
         let postgres = LocalPostgres::new(
             local,
-            install,
+            Programs::new(install, !node.config.postgresql.has_bin_dir),
             guard.clone(),
             Box::new(cluster),
             node.problems.clone(),
@@ -238,10 +237,10 @@ impl Agent {
             callbacks.finish().await;
         }
         context.node.tasks.stop();
-        context.postgres.copy_log_lines().await;
+        context.postgres.log_copy.copy_log_lines().await;
         close_log(&context.node).await;
         if end == End::Orderly {
-            context.postgres.report_shutdown().await;
+            context.postgres.server.report_shutdown().await;
         }
         end
     }
@@ -314,7 +313,7 @@ fn start_tasks(
     let (tasks, postgres) = (&context.node.tasks, &context.postgres);
     // Fails only if the control loop has ended.
     let report = move |event| drop(inbox_sender.send(LoopEvent::Member(event)));
-    let reporting = (postgres.clone(), report.clone());
+    let reporting = (postgres.probes.clone(), report.clone());
     tasks.spawn("PostgreSQL probe", reporting.clone(), |(it, report)| it.watch(report));
     tasks.spawn("disk probe", reporting, |(it, report)| it.watch_disk(report));
     tasks.spawn("regular checks", postgres.clone(), howdah_postgres::problems::watch);
@@ -326,7 +325,7 @@ fn start_tasks(
     tasks.spawn("passwords", context.clone(), passwords::run);
     tasks.spawn("cluster-wide settings", context.clone(), settings::run);
     if context.node.config.log.with_postgresql {
-        tasks.spawn("PostgreSQL's log", postgres.clone(), LocalPostgres::copy_log);
+        tasks.spawn("PostgreSQL's log", postgres.log_copy.clone(), LogCopy::copy_log);
     }
     if let Access::Tls(store) = &context.node.access {
         let input = (store.clone(), context.clone());

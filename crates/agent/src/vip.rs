@@ -24,7 +24,7 @@ pub async fn run(context: Arc<Context>, mut topologies: watch::Receiver<Topology
     loop {
         let wanted = wanted(&topologies.borrow_and_update(), &context.node.me);
         if wanted.is_some() || held.is_some() {
-            match context.postgres.vip(wanted).await {
+            match context.postgres.server.vip(wanted).await {
                 Ok(()) => held = wanted,
                 // The lease may have just ended. The guard reports lasting problems.
                 Err(why) => tracing::debug!(%why, "cannot change the virtual address"),

@@ -274,14 +274,13 @@ impl Checker<'_> {
     /// supported version accepts them.
     fn parameters(&mut self, major: Option<u32>) {
         let Some(major) = major else { return };
-        let missing = parameters::missing_in(major);
         for (section, all) in [
             ("postgresql.parameters", &self.config.postgresql.parameters),
             ("bootstrap.dcs.postgresql.parameters", &self.config.bootstrap.settings.parameters),
         ] {
             for (name, what, remedy) in parameters::for_major(all, major) {
                 // A parameter of another version is left out, so that one file serves before and after an upgrade.
-                let fails_check = !missing.contains(name.as_str());
+                let fails_check = parameters::has_parameter(major, &name);
                 let finding = self.config.finding(&format!("{section}.{name}"), what, remedy);
                 self.findings.push(Finding { fails_check, ..finding });
             }

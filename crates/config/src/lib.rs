@@ -67,7 +67,7 @@ use howdah_postgres::first_contents::FirstContents;
 use howdah_postgres::hooks::Hooks;
 pub use log::{LogConfig, LogFiles};
 pub use monitoring::Webhook;
-pub use parameters::missing_in;
+pub use parameters::has_parameter;
 pub use pgbouncer::{PgbouncerConfig, parse_address as parse_pgbouncer_address};
 pub use proxy::ProxyConfig;
 pub use rest::{Allowed, Allowlist, Anonymous, BasicAuth, PATRONI_VERSION, RestConfig};
@@ -170,6 +170,8 @@ pub struct PostgresqlConfig {
     pub data_dir: PathBuf,
     /// The directory of `postgres`, `initdb` and the other programs.
     pub bin_dir: PathBuf,
+    /// The key `bin_dir` is set. Otherwise, the programs were searched for the version of the data.
+    pub has_bin_dir: bool,
     pub authentication: Authentication,
     /// Parameters of this member. The names are in lower case.
     pub parameters: BTreeMap<String, String>,

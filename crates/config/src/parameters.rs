@@ -7,7 +7,7 @@
 mod check;
 mod table;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use howdah_postgres::settings::AT_LEAST;
 
@@ -272,10 +272,9 @@ pub(super) fn exists(name: &str) -> bool {
     table::TABLE.contains_key(name)
 }
 
-/// The parameters that only other major versions have.
-pub fn missing_in(major: u32) -> BTreeSet<&'static str> {
-    let missing = table::TABLE.iter().filter(|(_, rows)| !rows.iter().any(|row| row.is_in(major)));
-    missing.map(|(name, _)| *name).collect()
+/// False if only other major versions have this parameter.
+pub fn has_parameter(major: u32, name: &str) -> bool {
+    table::TABLE.get(name).is_none_or(|rows| rows.iter().any(|row| row.is_in(major)))
 }
 
 /// Returns an error if all connections are reserved, because PostgreSQL would not start.

@@ -27,10 +27,10 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
     let section = top.section("postgresql");
     let data_dir: PathBuf = section.value("data_dir");
     let (listen_hosts, port) = parse_listen_address(&section);
-    let bin_dir = section
-        .get("bin_dir")
-        .or_else(|| find_bin_dir(data_major(&data_dir)))
-        .unwrap_or_else(|| {
+    let configured_bin_dir: Option<PathBuf> = section.get("bin_dir");
+    let has_bin_dir = configured_bin_dir.is_some();
+    let bin_dir =
+        configured_bin_dir.or_else(|| find_bin_dir(data_major(&data_dir))).unwrap_or_else(|| {
             let remedy = "install it, or write the directory that contains `postgres`";
             section.error("bin_dir", "cannot find PostgreSQL on this machine", remedy);
             PathBuf::new()
@@ -42,6 +42,7 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
         port,
         connect_address: section.resolved("connect_address", connect_address(&section, raft, port)),
         bin_dir,
+        has_bin_dir,
         authentication: authentication(&section),
         parameters: parameters::read(&section.section("parameters")),
         pg_hba: hba::lines(&section, "pg_hba"),

@@ -17,9 +17,14 @@ impl ControlLoop {
         match command {
             // The operator may have repaired the data.
             LocalCommand::Restart => {
-                return self.member.restart().inspect(|()| context.postgres.forget_damage());
+                return self
+                    .member
+                    .restart()
+                    .inspect(|()| context.postgres.diagnosis.forget_damage());
             }
-            LocalCommand::Reinit if context.postgres.time_without_progress() >= STUCK_AFTER => {
+            LocalCommand::Reinit
+                if context.postgres.data.time_without_progress() >= STUCK_AFTER =>
+            {
                 return self.member.reinit_at_once();
             }
             LocalCommand::Reinit => return self.member.reinit(),

@@ -34,7 +34,7 @@ impl ControlLoop {
         let (state, began) = (node.state(), clock::boot());
         let limit = node.timings().drill_silence + state.settings.failover_delay.duration();
         node.statuses.set_silent(true);
-        if let Err(why) = self.context.postgres.kill().await {
+        if let Err(why) = self.context.postgres.server.kill().await {
             tracing::warn!(%why, "cannot kill PostgreSQL; the guard kills it at the deadline");
         }
         let mut is_stopping = false;

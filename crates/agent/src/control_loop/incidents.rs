@@ -51,7 +51,8 @@ impl ControlLoop {
             return context.node.record_incident(Incident::LeaseExpired, at);
         }
         tokio::spawn(async move {
-            let cause = context.postgres.cause_of_end().await.map_or(status, |cause| cause.text);
+            let cause =
+                context.postgres.diagnosis.cause_of_end().await.map_or(status, |cause| cause.text);
             context.node.record_incident(Incident::ServerEnded(Diagnostic(cause)), at);
         });
     }

@@ -109,7 +109,7 @@ impl ControlLoop {
             Ok(adopted) => adopted,
             Err(why) => {
                 tracing::error!("cannot take over from the previous agent: {why}");
-                context.postgres.kill_without_guard();
+                context.postgres.server.kill_without_guard();
                 return End::GuardGone;
             }
         };
@@ -133,7 +133,7 @@ impl ControlLoop {
             requests: BTreeMap::new(),
             incidents: incidents::Incidents::default(),
             readiness: Default::default(),
-            outages: OutageWatch::new(context.postgres.wal_written()),
+            outages: OutageWatch::new(context.postgres.data.wal_written()),
             must_fail: false,
             last_reason: None,
             last_sign_of_life: now,
@@ -198,7 +198,7 @@ impl ControlLoop {
         for effect in self.member.step(events, now) {
             self.carry_out(effect);
         }
-        self.context.postgres.set_probe_often(self.member.is_awaited());
+        self.context.postgres.probes.set_probe_often(self.member.is_awaited());
         self.log_decision();
         self.note_reason_of_job();
         self.report_problems();
@@ -245,7 +245,7 @@ impl ControlLoop {
                     (job, Err(why)) => tracing::warn!(%job, why = why.0, "job failed"),
                 }
                 self.context.node.problems.set(Detector::Promotion, None);
-                self.context.postgres.probe_soon();
+                self.context.postgres.context.probe_soon();
             }
             Effect::End(host::End::Orderly) => self.end = Some(End::Orderly),
             Effect::End(host::End::UnusableData) => {
@@ -259,7 +259,7 @@ impl ControlLoop {
     /// Reports that no job is running: no proxy holds new connections for a switchover, and the progress
     /// of the last copy is hidden.
     fn end_progress(&self) {
-        self.context.postgres.set_progress(0, 0);
+        self.context.postgres.data.set_progress(0, 0);
         self.context.node.statuses.update_proxy(|report| report.handing_over = false);
     }
 
@@ -330,7 +330,7 @@ impl ControlLoop {
         let postgres = self.context.postgres.clone();
         tokio::spawn(async move {
             // If the guard is gone, this is detected elsewhere.
-            let _ = postgres.sign_of_life().await;
+            let _ = postgres.server.sign_of_life().await;
         });
     }
 
@@ -387,7 +387,7 @@ impl ControlLoop {
         match end {
             End::Orderly | End::Foreign | End::Replaced => {}
             End::Internal | End::Removed | End::Superseded => {
-                if let Err(why) = self.context.postgres.kill().await {
+                if let Err(why) = self.context.postgres.server.kill().await {
                     tracing::error!(
                         "cannot kill PostgreSQL: {why}; the guard kills it at the deadline"
                     );
@@ -395,7 +395,7 @@ impl ControlLoop {
                     return if end == End::Superseded { End::Internal } else { end };
                 }
             }
-            End::GuardGone => self.context.postgres.kill_without_guard(),
+            End::GuardGone => self.context.postgres.server.kill_without_guard(),
         }
         end
     }

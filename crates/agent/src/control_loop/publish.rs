@@ -24,10 +24,10 @@ impl ControlLoop {
         let (member, node, postgres) = (&self.member, &self.context.node, &self.context.postgres);
         let (own, local, seen) =
             (MemberStatus::of(member.status()), member.local(), member.server());
-        let details = seen.map(|_| postgres.details()).unwrap_or_default();
-        let (raft, progress) = (node.log.status(), postgres.progress());
+        let details = seen.map(|_| postgres.probes.details()).unwrap_or_default();
+        let (raft, progress) = (node.log.status(), postgres.data.progress());
         let problems = node.problems.all().into_iter().chain(cascade::problem(state, &node.me));
-        let pending_restart = postgres.pending_restart().into_iter();
+        let pending_restart = postgres.configuration.pending_restart().into_iter();
         let mut status = MemberStatus {
             member: node.me.clone(),
             node_id: raft.node_id,
@@ -52,13 +52,13 @@ impl ControlLoop {
             replay_lsn: seen.map(|seen| seen.replayed).filter(|lsn| *lsn != Lsn(0)),
             replay_lag_ms: details.replay_lag_ms,
             open_epoch: open_epoch(&local.pg).filter(|_| !member.is_suspended()),
-            oldest_wal: postgres.oldest_wal(),
+            oldest_wal: postgres.data.oldest_wal(),
             // Rounded to seconds, so that the published status does not change all the time.
             waiting_commits: member
                 .waiting_commits()
                 .map(|(why, waited)| (Reported::Known(why), Duration::from_secs(waited.as_secs()))),
             slot_positions: details.slot_positions,
-            secrets_version: postgres.secrets_version(),
+            secrets_version: postgres.roles.secrets_version(),
             backups: self.context.backups.facts(),
             ..own
         };
@@ -82,18 +82,18 @@ impl ControlLoop {
         MemberFacts {
             agent: Some(context.program.facts.clone()),
             settings_version: context.settings_version.load(Ordering::Relaxed),
-            uses_member_certificate: postgres.uses_member_certificate(),
-            load: postgres.with_statistics(Statistics::load),
+            uses_member_certificate: postgres.configuration.uses_member_certificate(),
+            load: postgres.checks.with_statistics(Statistics::load),
             last_commit: *context.last_commit.borrow(),
             logical_slots: details.logical_slots.clone(),
             copied_slots: details.copied_slots.clone(),
-            unlogged: postgres.unlogged_tables().filter(|_| is_primary),
+            unlogged: postgres.checks.unlogged_tables().filter(|_| is_primary),
         }
     }
 
     /// Adds what follows from the status of all members, and records an outage that has just ended.
     fn add_observations(&mut self, status: &mut MemberStatus) {
-        let (node, evidence) = (&self.context.node, self.context.postgres.write_evidence());
+        let (node, evidence) = (&self.context.node, self.context.postgres.writes.write_evidence());
         let ended = node.with_view(|view| {
             status.receives = Some(view.received_members());
             let missing_copy = ClusterView { own: status, ..*view }.missing_copy();

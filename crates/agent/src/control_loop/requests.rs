@@ -60,21 +60,23 @@ async fn carry_out(context: &Context, request: Request) -> Result<Answer, Reques
 async fn run(context: &Context, request: Request) -> Result<Answer, RequestError> {
     let postgres = &context.postgres;
     match request {
-        Request::Save(identity) => postgres.save_identity(identity).await?,
-        Request::Arm(arming) => postgres.arm(arming).await?,
-        Request::Enforce { epoch, seen, terms } => postgres.enforce(epoch, seen, terms).await?,
+        Request::Save(identity) => postgres.data.save_identity(identity).await?,
+        Request::Arm(arming) => postgres.server.arm(arming).await?,
+        Request::Enforce { epoch, seen, terms } => {
+            postgres.server.enforce(epoch, seen, terms).await?
+        }
         Request::Disarm { epoch, renewals, lease_lost } => {
-            postgres.disarm(epoch, renewals, lease_lost).await?;
+            postgres.server.disarm(epoch, renewals, lease_lost).await?;
         }
         Request::Propose { command, limit } => propose(context, *command, limit).await?,
         // If the guard hangs, fail at once instead of after a longer time limit. The task of a promise continues after
         // this failure, and ends the WAL receiver without the guard.
-        Request::FindServer if postgres.guard_hangs().await => {
+        Request::FindServer if postgres.server.guard_hangs().await => {
             return Err(RequestError::Unknown("the guard does not answer".into()));
         }
-        Request::FindServer => return Ok(Answer::Server(postgres.find_postmaster().await?)),
+        Request::FindServer => return Ok(Answer::Server(postgres.server.find_postmaster().await?)),
         Request::ShutDown { checkpoint } => return stop::shut_down(postgres, checkpoint).await,
-        Request::Kill => postgres.kill().await?,
+        Request::Kill => postgres.server.kill().await?,
         Request::EndWalReceiver { epoch } => {
             return promise::end_walreceiver(postgres, epoch).await;
         }
@@ -87,12 +89,12 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         }
         Request::FindMissingWal => {
             // If the guard hangs, the start fails here, before it has begun.
-            postgres.find_postmaster().await?;
+            postgres.server.find_postmaster().await?;
             Box::pin(survivor::fetch_archived_wal(&context.node, postgres)).await;
             return Ok(Answer::MissingWal(start::missing_wal(postgres).await?));
         }
         Request::Start(start) => return start::start(postgres, start).await,
-        Request::Reload => postgres.reload().await?,
+        Request::Reload => postgres.server.reload().await?,
         Request::CompareWal { source, fork } => {
             return compare_wal::compare(postgres, &source, fork).await;
         }
@@ -130,9 +132,10 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
 
 async fn propose(context: &Context, command: Command, limit: Duration) -> Result<(), RequestError> {
     // A release states that no primary runs here, but the guard knows only its own server.
-    if matches!(command, Command::Release(_)) && context.postgres.find_postmaster().await?.is_none()
+    if matches!(command, Command::Release(_))
+        && context.postgres.server.find_postmaster().await?.is_none()
     {
-        context.postgres.kill_server_in_data_dir().await?;
+        context.postgres.server.kill_server_in_data_dir().await?;
     }
     let proposed = context.node.propose(command, Proposer::Member, limit).await;
     let index = proposed.map_err(|why| RequestError::Unknown(why.to_string()))?;

@@ -89,7 +89,7 @@ impl Rest {
             })
         };
         match &self.postgres {
-            Some(postgres) => postgres.with_statistics(respond),
+            Some(postgres) => postgres.checks.with_statistics(respond),
             None => respond(&Statistics::default()),
         }
     }

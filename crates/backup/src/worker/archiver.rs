@@ -105,7 +105,7 @@ impl Worker {
         let (engine, state) = (self.engine()?, self.node.state());
         engine.create(self.database().await?).await?;
         let unknown = || BackupError("cannot read the control file".to_owned());
-        let segment_size = self.postgres.segment_size().await.ok_or_else(unknown)?;
+        let segment_size = self.postgres.data.segment_size().await.ok_or_else(unknown)?;
         let path = WalPath::current(&state.timelines, segment_size).ok_or_else(unknown)?;
         let (destination, at) = (self.config.destination.clone(), clock::wall());
         let mut from = path.segment(self.node.statuses.own().position.lsn);
@@ -194,7 +194,8 @@ impl Worker {
         if is_archived.await {
             return Ok(());
         }
-        let oldest = self.postgres.oldest_wal().unwrap_or_default().max(path.after(segment).lsn);
+        let oldest =
+            self.postgres.data.oldest_wal().unwrap_or_default().max(path.after(segment).lsn);
         self.advance(epoch, segment, path.segment(oldest), Progress::Skipped).await
     }
 }

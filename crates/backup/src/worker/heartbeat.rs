@@ -63,14 +63,14 @@ impl Worker {
     }
 
     async fn end_segment(&self, asked: Option<u64>) -> Result<()> {
-        let session = self.postgres.session(QUERY_LIMIT).await?;
+        let session = self.postgres.sessions.session(QUERY_LIMIT).await?;
         session
             .execute("SET synchronous_commit = local; SELECT pg_catalog.pg_current_xact_id()")
             .await?;
         let end: Lsn =
             session.row("SELECT pg_catalog.pg_switch_wal()").await?.value(0, "a position")?;
         drop(session);
-        self.postgres.probe_soon();
+        self.postgres.context.probe_soon();
         let Some(asked) = asked else { return Ok(()) };
         self.node
             .until(|view| (view.state.backups.archive.as_ref()?.next.lsn >= end).then_some(()))

@@ -145,11 +145,11 @@ impl Worker {
     }
 
     fn engine(&self) -> Result<PgBackRest> {
-        store::engine(&self.node, self.postgres.install.major)
+        store::engine(&self.node, self.postgres.install().major)
     }
 
     fn site<'a, E>(&'a self, engine: &'a E, meter: &'a Meter<'a>) -> Site<'a, E> {
-        let (install, data_dir) = (&self.postgres.install, self.node.data_dir());
+        let (install, data_dir) = (self.postgres.install(), self.node.data_dir());
         Site { engine, install, data_dir, jobs: self.config.jobs, meter }
     }
 
@@ -159,7 +159,7 @@ impl Worker {
 
     /// A database that accepts sessions.
     async fn database(&self) -> Result<&'static str> {
-        Ok(self.postgres.session(QUERY_LIMIT).await?.database)
+        Ok(self.postgres.sessions.session(QUERY_LIMIT).await?.database)
     }
 
     /// The archive and the cluster's history, if this member has the same destination.
@@ -173,7 +173,7 @@ impl Worker {
         change(facts.get_or_insert_default());
         if *facts != before {
             // The probe publishes the status.
-            self.postgres.probe_soon();
+            self.postgres.context.probe_soon();
         }
     }
 

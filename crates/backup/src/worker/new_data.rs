@@ -37,19 +37,19 @@ pub async fn first(local: &LocalBackups) -> std::result::Result<(), RequestError
 
 impl LocalBackups {
     fn engine(&self) -> Result<PgBackRest> {
-        store::engine(&self.node, self.postgres.install.major)
+        store::engine(&self.node, self.postgres.install().major)
     }
 
     /// Each phase appears as the progress of a copy.
     fn meter(&self) -> Meter<'_> {
-        Meter::new(|progress| self.postgres.set_progress(progress.percent, 0))
+        Meter::new(|progress| self.postgres.data.set_progress(progress.percent, 0))
     }
 
     fn site<'a, E>(&'a self, engine: &'a E, meter: &'a Meter<'a>) -> Site<'a, E> {
         let jobs = self.node.config.backup.as_ref().map_or(1, |it| it.jobs);
         Site {
             engine,
-            install: &self.postgres.install,
+            install: self.postgres.install(),
             data_dir: self.node.data_dir(),
             jobs,
             meter,
@@ -107,7 +107,7 @@ pub async fn rewind(
             let engine = local.engine()?;
             wal::fetch_for_rewind(
                 &engine,
-                postgres.install.major,
+                postgres.install().major,
                 &postgres.data_dir(),
                 (&path, fork),
             )

@@ -103,7 +103,8 @@ impl Worker {
                 && view.own.system_identifier().is_some()
                 && view.own.progress.is_none()
         });
-        let stage = Destination::new(self.node.data_dir(), self.postgres.install.major, Vec::new());
+        let stage =
+            Destination::new(self.node.data_dir(), self.postgres.install().major, Vec::new());
         if is_cancelled
             && let Ok(stage) = stage
             && let Err(why) = stage.clear().await

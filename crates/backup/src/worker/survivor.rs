@@ -85,11 +85,11 @@ pub async fn fetch_archived_wal(node: &NodeHandle, postgres: &LocalPostgres) {
 }
 
 async fn fetch(node: &NodeHandle, postgres: &LocalPostgres, end: Position) -> Result<()> {
-    let (engine, data_dir) = (store::engine(node, postgres.install.major)?, node.data_dir());
+    let (engine, data_dir) = (store::engine(node, postgres.install().major)?, node.data_dir());
     let contents = engine.contents().await?;
     let path = Branch::of(&engine, &contents, end.timeline).await?.path;
     let (own, _) =
-        postgres.disk_end(&ControlData::read(&postgres.install, data_dir).await?).await?;
+        postgres.data.disk_end(&ControlData::read(postgres.install(), data_dir).await?).await?;
     let archived = Archived { path, catalog: contents.catalog };
     // Another survivor can replay it.
     if own.lsn >= end.lsn || archived.continues(own).is_none_or(|reached| reached.lsn < end.lsn) {

@@ -15,18 +15,21 @@ const FIRST_CLIENTS: Duration = Duration::from_millis(50);
 /// Admits clients. They do not wait for the replication slots, which each probe of a primary maintains.
 pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
     postgres.complete_new_data().await?;
-    if let Err(why) = postgres.adopt_slots().await {
+    if let Err(why) = postgres.slots.adopt_slots(&postgres.probes.details().logical_slots).await {
         tracing::debug!(%why, "cannot check the permanent slots; the regular checks do so later");
     }
-    let (role_settings, _) = postgres.last_written();
-    postgres.write_files(role_settings, HbaMode::Open)?;
-    postgres.reload().await?;
+    let (role_settings, _) = postgres.configuration.last_written();
+    postgres.configuration.write_files(role_settings, HbaMode::Open)?;
+    postgres.server.reload().await?;
     // If PostgreSQL refuses one line, it keeps the file that blocks clients.
-    postgres.check_access_rules(&postgres.any_session(SESSION_LIMIT).await?).await?;
+    postgres
+        .configuration
+        .check_access_rules(&postgres.sessions.any_session(SESSION_LIMIT).await?)
+        .await?;
     // The postmaster reads its files before it accepts another connection.
-    postgres.accepts(SESSION_LIMIT).await?;
+    postgres.sessions.accepts(SESSION_LIMIT).await?;
     if !postgres.state().settings.slots.is_empty() {
-        postgres.check_now.send_replace(());
+        postgres.context.check_now.send_replace(());
     }
     Ok(())
 }
@@ -36,16 +39,16 @@ pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
 /// checkpoint is complete.
 pub async fn prepare(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestError> {
     // A promotion removes this file.
-    postgres.put_standby_signal().await?;
+    postgres.server.put_standby_signal().await?;
     tokio::time::sleep(FIRST_CLIENTS).await;
-    let session = postgres.session(SESSION_LIMIT).await?;
+    let session = postgres.sessions.session(SESSION_LIMIT).await?;
     // Otherwise, the roles exist, because the session uses one of them.
     if session.is_superuser {
-        postgres.set_roles(&postgres.state(), epoch).await?;
+        postgres.roles.set_roles(&postgres.state(), epoch).await?;
         postgres.complete_new_data().await?;
     }
     // Each probe tries again, and reports the problem.
-    if let Err(why) = postgres.maintain_slots(&session, &session.probe().await?).await {
+    if let Err(why) = postgres.slots.maintain_slots(&session, &session.probe().await?).await {
         tracing::debug!(%why, "cannot create the replication slots");
     }
     tracing::debug!(%epoch, "roles and slots are set");

@@ -24,15 +24,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// survive a promotion, and could then write. No session on a standby waits for synchronous
 /// standbys, so terminating it cannot make an unacknowledged commit visible.
 pub(super) async fn block(postgres: &LocalPostgres) -> Result<(), RequestError> {
-    let pid = postgres.postmaster().await?;
-    if postgres.are_clients_blocked(pid) {
+    let pid = postgres.server.postmaster().await?;
+    if postgres.proofs.are_clients_blocked(pid) {
         return Ok(());
     }
-    let (role_settings, _) = postgres.last_written();
-    postgres.write_files(role_settings, HbaMode::ClientsBlocked)?;
-    let before = postgres.session(RELOAD_LIMIT).await?;
+    let (role_settings, _) = postgres.configuration.last_written();
+    postgres.configuration.write_files(role_settings, HbaMode::ClientsBlocked)?;
+    let before = postgres.sessions.session(RELOAD_LIMIT).await?;
     reload_and_end_sessions(postgres, pid, before).await?;
-    postgres.set_clients_blocked(pid);
+    postgres.proofs.set_clients_blocked(pid);
     Ok(())
 }
 
@@ -59,10 +59,10 @@ async fn end_sessions(
     deadline: tokio::time::Instant,
 ) -> Result<Processes, RequestError> {
     // Processes that are not in this list are forked later, and read the new file.
-    let mut processes = postgres.processes().await?;
+    let mut processes = postgres.server.processes().await?;
     let mut old = possible_clients(&processes.children());
     // The session answers after the list was taken, so its id belongs to no client that is still running.
-    let of_probes = postgres.kept_session().await.map(|(_, pid)| pid);
+    let of_probes = postgres.sessions.kept_session().await.map(|(_, pid)| pid);
     old.retain(|pid| *pid != own_pid && Some(*pid) != of_probes);
     while !old.is_empty() {
         end_clients(postgres, &processes.children(), &old).await;
@@ -70,7 +70,7 @@ async fn end_sessions(
             return Err(RequestError::Failed(format!("client sessions did not end: {old:?}")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        processes = postgres.processes().await?;
+        processes = postgres.server.processes().await?;
         let left = possible_clients(&processes.children());
         old.retain(|pid| left.contains(pid));
     }
@@ -90,9 +90,9 @@ pub(super) async fn session_after_reload(
 ) -> Result<(Session, i32), RequestError> {
     let (loaded_before, _) = loaded_at(&before).await?;
     drop(before);
-    postgres.signal(postmaster, libc::SIGHUP, authority).await?;
+    postgres.server.signal(postmaster, libc::SIGHUP, authority).await?;
     loop {
-        let session = postgres.session(RELOAD_LIMIT).await?;
+        let session = postgres.sessions.session(RELOAD_LIMIT).await?;
         let (loaded, pid) = loaded_at(&session).await?;
         if loaded != loaded_before {
             return Ok((session, pid));
@@ -122,6 +122,6 @@ fn possible_clients(children: &Children<'_>) -> Vec<i32> {
 async fn end_clients(postgres: &LocalPostgres, children: &Children<'_>, old: &[i32]) {
     for pid in children.clients().into_iter().filter(|pid| old.contains(pid)) {
         // The process may already have ended; the next process list shows it.
-        let _ = postgres.signal(pid, libc::SIGTERM, None).await;
+        let _ = postgres.server.signal(pid, libc::SIGTERM, None).await;
     }
 }

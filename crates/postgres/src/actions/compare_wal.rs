@@ -21,8 +21,8 @@ pub async fn compare(
     fork: Option<Position>,
 ) -> Result<Answer, RequestError> {
     let data_dir = postgres.data_dir();
-    let control = ControlData::read(&postgres.install, &data_dir).await?;
-    let (end, history) = postgres.scan_wal(&control, control.scan_start()).await?;
+    let control = ControlData::read(postgres.install(), &data_dir).await?;
+    let (end, history) = postgres.data.scan_wal(&control, control.scan_start()).await?;
     let until = fork.map_or(end.last_header_end(), |fork| fork.lsn);
     let chain = postgres.state().timelines.chain();
     let (Some(sample), Some((newest, _))) =
@@ -36,7 +36,7 @@ pub async fn compare(
     };
     let ended = |&(timeline, end): &(_, Option<_>)| Some(HistoryEntry { timeline, end: end? });
     let history: Vec<HistoryEntry> = chain.iter().filter_map(ended).collect();
-    let (_, password) = postgres.passwords()?;
+    let (_, password) = postgres.roles.passwords()?;
     let leader = rewind::connect(&rewind_source(postgres, source)?, &password, LIMIT).await;
     let leader = leader.map_err(RequestError::of_source)?;
     Ok(Answer::SameWal(sample.matches(&own, &leader, &history, *newest).await?))

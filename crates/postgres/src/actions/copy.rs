@@ -29,7 +29,7 @@ pub async fn copy(
     source: &MemberName,
     epoch: Epoch,
 ) -> Result<Answer, RequestError> {
-    postgres.set_progress(0, 0);
+    postgres.data.set_progress(0, 0);
     // A backup does not depend on the leader, so a change of leader does not interrupt its restore.
     if super::restore::standby(postgres, source).await? {
         return Ok(Answer::Restored);
@@ -42,12 +42,12 @@ pub async fn copy(
     });
     require_tablespaces(leader.missing_tablespace)?;
     link_wal_dir(postgres)?;
-    let to = Destination::new(&postgres.data_dir(), postgres.install.major, leader.tablespaces)?;
-    let from = postgres.source(source, &postgres.config.replication.username)?;
+    let to = Destination::new(&postgres.data_dir(), postgres.install().major, leader.tablespaces)?;
+    let from = postgres.roles.source(source, &postgres.context.config.replication.username)?;
     // A copy advances its slot. If it fails, the present data needs the WAL that this member's slot retains, so
     // pg_basebackup gets a temporary one.
     let spares_slot = leader.has_free_slot && install::data_major(&postgres.data_dir()).is_some();
-    let (state, me) = (postgres.state(), &postgres.config.name);
+    let (state, me) = (postgres.state(), &postgres.context.config.name);
     let is_leader = state.held().is_some_and(|record| record.holder == *source);
     let has_slot = is_leader && slots::wanted(&state, source).contains(&slot_name(me));
     let slot = (has_slot && !spares_slot).then(|| slot_name(me));
@@ -59,12 +59,12 @@ pub async fn copy(
     let whose = if is_leader { "the leader's" } else { "a standby's" };
     tracing::info!(%source, %epoch, "copying {whose} data");
     let has_begun = AtomicBool::new(false);
-    let mut args = postgres.config.basebackup.clone();
+    let mut args = postgres.context.config.basebackup.clone();
     args.extend(slot.map(|slot| format!("--slot={slot}")));
-    let copying = clone::base_backup(&postgres.install, &to, &from, &args, |progress| {
+    let copying = clone::base_backup(postgres.install(), &to, &from, &args, |progress| {
         has_begun.store(true, Ordering::Relaxed);
         let percent = progress.bytes.saturating_mul(100) / progress.total.max(1);
-        postgres.set_progress(u32::try_from(percent.min(100)).unwrap_or(100), progress.bytes);
+        postgres.data.set_progress(u32::try_from(percent.min(100)).unwrap_or(100), progress.bytes);
     });
     let why = tokio::select! {
         result = copying => match result {
@@ -93,7 +93,7 @@ struct Leader {
 }
 
 async fn ask_leader(postgres: &LocalPostgres, source: &MemberName) -> Result<Leader, RequestError> {
-    let (_, password) = postgres.passwords()?;
+    let (_, password) = postgres.roles.passwords()?;
     let leader = rewind::connect(&rewind_source(postgres, source)?, &password, QUERY_LIMIT).await?;
     let rows = leader.rows("SELECT pg_tablespace_location(oid) FROM pg_tablespace").await?.concat();
     let locations = rows.iter().filter_map(|row| row.text(0, "a location").ok().map(PathBuf::from));
@@ -115,7 +115,7 @@ async fn await_slot(
     slot: &str,
 ) -> Result<(), RequestError> {
     let deadline = tokio::time::Instant::now() + postgres.timings().ttl;
-    let (_, password) = postgres.passwords()?;
+    let (_, password) = postgres.roles.passwords()?;
     let leader = rewind::connect(&rewind_source(postgres, source)?, &password, QUERY_LIMIT).await?;
     let sql = "SELECT FROM pg_replication_slots WHERE slot_name = $1";
     while leader.query(sql, &[&slot]).await?.is_empty() && tokio::time::Instant::now() < deadline {
@@ -146,7 +146,7 @@ pub async fn until_nearly_full(dirs: Vec<PathBuf>) -> RequestError {
 /// operator deletes it.
 pub async fn use_copy(postgres: &LocalPostgres, keep_old: bool) -> Result<(), RequestError> {
     let data_dir = postgres.data_dir();
-    postgres.forget_damage();
+    postgres.diagnosis.forget_damage();
     if Marker::Restoring.is_set(&data_dir)? {
         Marker::Rewinding.clear(&data_dir)?;
         return Ok(Marker::Restoring.clear(&data_dir)?);

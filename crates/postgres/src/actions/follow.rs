@@ -7,10 +7,10 @@ use crate::server::local::{LocalPostgres, RequestError};
 
 /// Changes the upstream server of the running standby.
 pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(), RequestError> {
-    let (_, mode) = postgres.last_written();
-    postgres.set_wal_does_not_fit(None);
-    postgres.write_files(settings(postgres, upstream)?, mode)?;
-    postgres.reload().await
+    let (_, mode) = postgres.configuration.last_written();
+    postgres.diagnosis.set_wal_does_not_fit(None);
+    postgres.configuration.write_files(settings(postgres, upstream)?, mode)?;
+    postgres.server.reload().await
 }
 
 /// The settings with which this member gets WAL. Its replication slot is added when the files are
@@ -19,16 +19,16 @@ pub(super) fn settings(
     postgres: &LocalPostgres,
     upstream: &Upstream,
 ) -> Result<Dynamic, RequestError> {
-    let synchronous_standby_names = postgres.initial_sync_names()?;
+    let synchronous_standby_names = postgres.configuration.initial_sync_names()?;
     let Some(server) = upstream.server() else {
         let upstream = settings::Upstream::Archive;
         return Ok(Dynamic { upstream, synchronous_standby_names, ..super::start::isolation() });
     };
-    let source = postgres.source(server, &postgres.config.replication.username)?;
+    let source = postgres.roles.source(server, &postgres.context.config.replication.username)?;
     let follow = Follow {
         host: source.host,
         port: source.port,
-        application_name: application_name(&postgres.config.name, upstream.data_id)?,
+        application_name: application_name(&postgres.context.config.name, upstream.data_id)?,
         slot: None,
         user: source.user,
         passfile: source.passfile,

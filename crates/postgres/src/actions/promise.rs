@@ -31,14 +31,14 @@ pub async fn end_walreceiver(
     // Checked before the proof, which would first have to time out. A member whose guard hangs
     // cannot lead, but while its standby sends acknowledgements, it can get WAL that no other member
     // has. Then no other member can win the election either.
-    if postgres.guard_hangs().await {
+    if postgres.server.guard_hangs().await {
         return kill_without_guard(postgres).await;
     }
     let proven = tokio::time::timeout(PROOF_LIMIT, prove(postgres, epoch)).await;
     let proven =
         proven.unwrap_or_else(|_| Err(RequestError::Failed("the proof took too long".into())));
     match proven {
-        Err(_) if postgres.guard_hangs().await => kill_without_guard(postgres).await,
+        Err(_) if postgres.server.guard_hangs().await => kill_without_guard(postgres).await,
         proven => proven.map(|()| Answer::Done),
     }
 }
@@ -47,34 +47,36 @@ pub async fn end_walreceiver(
 /// earlier request to start the server. This does not break the promise, because the configuration
 /// files then contain no source of WAL.
 async fn kill_without_guard(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
-    let (role_settings, _) = postgres.last_written();
-    postgres.write_files(role_settings.promised(), HbaMode::ClientsBlocked)?;
+    let (role_settings, _) = postgres.configuration.last_written();
+    postgres.configuration.write_files(role_settings.promised(), HbaMode::ClientsBlocked)?;
     tracing::warn!("the guard does not answer; killing PostgreSQL without it");
-    postgres.kill_server_in_data_dir().await?;
+    postgres.server.kill_server_in_data_dir().await?;
     Ok(Answer::KilledWithoutGuard)
 }
 
 async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestError> {
-    let (role_settings, mode) = postgres.last_written();
+    let (role_settings, mode) = postgres.configuration.last_written();
     // During an election, a standby continues to serve clients until it wins. The target of a
     // switchover already has the lease, so its clients are blocked now: the reloads below prove
     // this as well.
     let has_lease = postgres.state().leader.as_ref().is_some_and(|record| {
-        record.epoch == epoch && record.holder == postgres.config.name && record.renewals == 0
+        record.epoch == epoch
+            && record.holder == postgres.context.config.name
+            && record.renewals == 0
     });
     let serves_clients = mode == HbaMode::Open && !has_lease;
     let mode = if serves_clients { HbaMode::Open } else { HbaMode::ClientsBlocked };
-    postgres.write_files(role_settings.promised(), mode)?;
-    let postmaster = postgres.postmaster().await?;
+    postgres.configuration.write_files(role_settings.promised(), mode)?;
+    let postmaster = postgres.server.postmaster().await?;
     // The proof that clients are blocked needs the session of the previous check.
     let mut before = None;
     for check in 1.. {
         let (session, processes) = if let Some(before) = before.take() {
             block_clients::reload_and_end_sessions(postgres, postmaster, before).await?
         } else {
-            postgres.reload().await?;
-            let session = postgres.session(PROOF_LIMIT).await?;
-            (session, postgres.processes().await?)
+            postgres.server.reload().await?;
+            let session = postgres.sessions.session(PROOF_LIMIT).await?;
+            (session, postgres.server.processes().await?)
         };
         let had_walreceiver = end_walreceivers(postgres, processes).await?;
         // One check is not sufficient: the postmaster may still start a WAL receiver that was
@@ -82,7 +84,7 @@ async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestErro
         let proven = !had_walreceiver && session.has_no_wal_source().await?;
         if proven && check >= CHECKS {
             if has_lease {
-                postgres.set_clients_blocked(postmaster);
+                postgres.proofs.set_clients_blocked(postmaster);
             }
             return Ok(());
         }
@@ -105,10 +107,10 @@ async fn end_walreceivers(
                 return Err(RequestError::Failed("the WAL receiver does not end".into()));
             }
             // The process may already have ended; the next process list shows it.
-            let _ = postgres.signal(pid, nix::libc::SIGTERM, None).await;
+            let _ = postgres.server.signal(pid, nix::libc::SIGTERM, None).await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        processes = postgres.processes().await?;
+        processes = postgres.server.processes().await?;
         let possible = processes.children().possible_walreceivers();
         left.retain(|pid| possible.contains(pid));
     }

@@ -22,16 +22,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// Runs `pre_promote`, ends all client sessions, and finds the end of the WAL on disk.
 pub async fn block_clients(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
-    if let Some(script) = &postgres.current_config().hooks.pre_promote {
-        let result = script.run(&[], postgres.config.stop_timeout).await;
-        postgres.script_ended("pre_promote", result.clone());
+    if let Some(script) = &postgres.context.current_config().hooks.pre_promote {
+        let result = script.run(&[], postgres.context.config.stop_timeout).await;
+        postgres.context.script_ended("pre_promote", result.clone());
         result.map_err(|why| RequestError::Failed(format!("pre_promote: {why}")))?;
     }
     // After the promise, no more WAL arrives, so the disk end does not change while sessions are
     // terminated. It is read from the files.
     let disk_end = async {
-        let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
-        postgres.disk_end_after(&control, postgres.details().replayed).await
+        let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
+        postgres.data.disk_end_after(&control, postgres.probes.details().replayed).await
     };
     let (blocked, end) = tokio::join!(block_clients::block(postgres), disk_end);
     let (position, history) = blocked.and(end)?;
@@ -45,13 +45,13 @@ pub async fn promote(
     from: Timeline,
     timeline: Timeline,
 ) -> Result<Answer, RequestError> {
-    let session = postgres.any_session(SESSION_LIMIT).await?;
-    postgres.reserve_timeline(from, timeline).await?;
+    let session = postgres.sessions.any_session(SESSION_LIMIT).await?;
+    postgres.data.reserve_timeline(from, timeline).await?;
     failpoint::point("Promote", "reserved");
-    postgres.leave_recovery(epoch).await?;
+    postgres.server.leave_recovery(epoch).await?;
     failpoint::point("Promote", "requested");
     let probe = until_promoted(postgres, &session).await?;
-    let status = postgres.status_from(&probe);
+    let status = postgres.probes.status_from(&probe);
     failpoint::point("Promote", "promoted");
     if status.timeline != timeline {
         return Err(RequestError::Failed(format!(
@@ -61,7 +61,7 @@ pub async fn promote(
     }
     // The slots must exist before the timeline is recorded, because the other members follow as
     // soon as it is. A member that finds no slot tries again only after a pause.
-    if let Err(why) = postgres.maintain_slots(&session, &probe).await {
+    if let Err(why) = postgres.slots.maintain_slots(&session, &probe).await {
         tracing::warn!(
             %why,
             "cannot create the other members' slots yet; each probe tries again"
@@ -91,7 +91,7 @@ async fn until_promoted(
         if since.elapsed() >= postgres.timings().promotion_stuck {
             let problem =
                 Problem::PromotionStuck { replayed: replayed.clone(), limit_s: limit.as_secs() };
-            postgres.problems.set(Detector::Promotion, Some(problem));
+            postgres.context.problems.set(Detector::Promotion, Some(problem));
         }
         if since.elapsed() >= limit {
             let text = format!("the replay has been stuck at {replayed} for {limit:?}");

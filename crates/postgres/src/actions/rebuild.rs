@@ -34,19 +34,23 @@ const LOST_WAL_BYTES_MAX: u64 = 1 << 30;
 
 /// Creates the first data of a new cluster.
 pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
-    if let Some(method) = &postgres.current_config().hooks.bootstrap {
+    if let Some(method) = &postgres.context.current_config().hooks.bootstrap {
         return super::restore::bootstrap(postgres, method).await;
     }
     let data_dir = postgres.data_dir();
     link_wal_dir(postgres)?;
-    let options = initdb_options(&postgres.config.initdb);
-    let superuser = &postgres.config.superuser;
-    let to = initdb::stage(&postgres.install, &data_dir, &options, superuser).await?;
-    if postgres.config.first_contents != FirstContents::default() {
-        let settings = PgSettings { data_dir: to.new_data(), ..postgres.settings() };
-        let password = postgres.config.superuser_password.as_ref();
-        Box::pin(postgres.config.first_contents.fill(&postgres.install, &settings, password))
-            .await?;
+    let options = initdb_options(&postgres.context.config.initdb);
+    let superuser = &postgres.context.config.superuser;
+    let to = initdb::stage(postgres.install(), &data_dir, &options, superuser).await?;
+    if postgres.context.config.first_contents != FirstContents::default() {
+        let settings = PgSettings { data_dir: to.new_data(), ..postgres.configuration.settings() };
+        let password = postgres.context.config.superuser_password.as_ref();
+        Box::pin(postgres.context.config.first_contents.fill(
+            postgres.install(),
+            &settings,
+            password,
+        ))
+        .await?;
     }
     Ok(initdb::finish(&data_dir, &to)?)
 }
@@ -54,7 +58,7 @@ pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
 /// Links `pg_wal` in an empty data directory to the configured directory. New data keeps such a link.
 pub fn link_wal_dir(postgres: &LocalPostgres) -> Result<(), FileError> {
     let (data_dir, link) = (postgres.data_dir(), postgres.data_dir().join("pg_wal"));
-    let Some(wal_dir) = &postgres.config.wal_dir else { return Ok(()) };
+    let Some(wal_dir) = &postgres.context.config.wal_dir else { return Ok(()) };
     if link.is_symlink()
         || !matches!(datadir::inspect(&data_dir)?, DataDir::Missing | DataDir::Empty)
     {
@@ -100,9 +104,9 @@ pub async fn prepare_rewind(
     fork: Position,
 ) -> Result<(), RequestError> {
     stop_cleanly(postgres).await?;
-    let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
+    let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
     rewind::rewind_possible(&control)?;
-    let (end, _) = postgres.disk_end(&control).await?;
+    let (end, _) = postgres.data.disk_end(&control).await?;
     check_source(postgres, &rewind_source(postgres, source)?).await?;
     save_diverged(postgres, &control, epoch, fork, end).await.map(drop)
 }
@@ -111,8 +115,8 @@ pub(super) fn rewind_source(
     postgres: &LocalPostgres,
     source: &MemberName,
 ) -> Result<clone::Source, RequestError> {
-    let user = &postgres.config.rewind.username;
-    postgres.source(source, user)
+    let user = &postgres.context.config.rewind.username;
+    postgres.roles.source(source, user)
 }
 
 /// Removes the WAL that the leader does not have, with pg_rewind.
@@ -121,18 +125,18 @@ pub async fn rewind(
     source: &MemberName,
     fork: Position,
 ) -> Result<(), RequestError> {
-    postgres.set_progress(0, 0);
+    postgres.data.set_progress(0, 0);
     let data_dir = postgres.data_dir();
-    let control = ControlData::read(&postgres.install, &data_dir).await?;
+    let control = ControlData::read(postgres.install(), &data_dir).await?;
     let from = rewind_source(postgres, source)?;
     let kept = keep_common_wal(&data_dir, fork, &control).await?;
     let (database, epoch) = (check_source(postgres, &from).await?, postgres.state().epoch());
     keep_log(postgres).await?;
     let (mut found, mut is_idle) = (None, false);
     let rewinding =
-        rewind::run_rewind(&postgres.install, &data_dir, &control, &from, database, |line| {
+        rewind::run_rewind(postgres.install(), &data_dir, &control, &from, database, |line| {
             if let Some(percent) = percent_of(line) {
-                postgres.set_progress(percent, 0);
+                postgres.data.set_progress(percent, 0);
             }
             found = found.or(fork_of(line));
             is_idle |= line.ends_with("no rewind required");
@@ -148,16 +152,20 @@ pub async fn rewind(
         return Err(RequestError::Failed(why));
     }
     // pg_rewind ignores WAL that a standby has received but not replayed, so a repetition would not help.
-    if postgres.idle_rewind.send_replace(is_idle.then_some(fork)) == Some(fork) && is_idle {
+    if postgres.data.idle_rewind.send_replace(is_idle.then_some(fork)) == Some(fork) && is_idle {
         let why = format!("pg_rewind does not remove the WAL after {fork}");
         return Err(RequestError::Failed(why));
     }
-    postgres.forget_damage();
+    postgres.diagnosis.forget_damage();
     if let Some(kept) = kept {
         let count = tokio::task::spawn_blocking(move || kept.put_back()).await??;
         tracing::debug!(count, "restored WAL that recovery may need");
     }
-    rewind::finish_rewind(&postgres.settings(), &isolation(), HbaMode::ClientsBlocked)?;
+    rewind::finish_rewind(
+        &postgres.configuration.settings(),
+        &isolation(),
+        HbaMode::ClientsBlocked,
+    )?;
     // If the leader no longer has WAL that the server needs, the marker remains, and the data is
     // copied next.
     if let Some(required) = start::required_wal(postgres).await?
@@ -220,7 +228,7 @@ async fn save_diverged(
         max_bytes: LOST_WAL_BYTES_MAX,
         data_dir,
     };
-    let saved = save_divergent_wal(&postgres.install, &save).await?;
+    let saved = save_divergent_wal(postgres.install(), &save).await?;
     tracing::info!(
         %fork, %end, commits = saved.commits,
         "saved the WAL that only this member had; `howdah history --lost` lists its transactions"
@@ -253,8 +261,8 @@ async fn find_diverged(
     if matches!(datadir::inspect(&postgres.data_dir())?, DataDir::Missing | DataDir::Empty) {
         return Ok(None);
     }
-    let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
-    let (end, history) = postgres.disk_end(&control).await?;
+    let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
+    let (end, history) = postgres.data.disk_end(&control).await?;
     // After a promotion by hand, the log may have granted the same timeline number to another member.
     let by_hand = match identity::load(&postgres.data_dir())? {
         Loaded::Valid(identity) if identity.origin == Origin::Other => {
@@ -278,13 +286,13 @@ async fn find_diverged(
 /// Stops the server cleanly, as pg_rewind requires, or kills it if it does not stop in time.
 /// pg_rewind's own attempt to recover the data would fail because of standby.signal.
 async fn stop_cleanly(postgres: &LocalPostgres) -> Result<(), RequestError> {
-    let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
-    let running = postgres.find_postmaster().await?.is_some();
+    let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
+    let running = postgres.server.find_postmaster().await?.is_some();
     if control.state.is_clean() && !running {
         return Ok(());
     }
     if !running {
-        let (end, _) = postgres.disk_end(&control).await?;
+        let (end, _) = postgres.data.disk_end(&control).await?;
         // The replay must reach the end now, even on a standby that is delayed on purpose.
         let pid =
             postgres.start(None, false, isolation(), &["--recovery_min_apply_delay=0"]).await?;
@@ -292,12 +300,12 @@ async fn stop_cleanly(postgres: &LocalPostgres) -> Result<(), RequestError> {
             |seen: &ServerStatus| seen.in_recovery && seen.replayed.max(seen.received) >= end.lsn;
         let replayed = postgres.wait_until_ready(pid, has_replayed).await;
         if let Err(why) = replayed {
-            postgres.kill().await?;
+            postgres.server.kill().await?;
             return Err(why);
         }
     }
     match stop::shut_down(postgres, false).await? {
-        Answer::StillRunning => postgres.kill().await,
+        Answer::StillRunning => postgres.server.kill().await,
         _ => Ok(()),
     }
 }
@@ -307,7 +315,7 @@ async fn check_source(
     postgres: &LocalPostgres,
     source: &clone::Source,
 ) -> Result<&'static str, RequestError> {
-    let (_, password) = postgres.passwords()?;
+    let (_, password) = postgres.roles.passwords()?;
     let check = rewind::check_source(source, &password, Duration::from_secs(5)).await;
     let check = check.map_err(RequestError::of_source)?;
     if check.in_recovery {

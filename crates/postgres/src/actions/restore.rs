@@ -11,7 +11,7 @@ use crate::hooks::{Method, OUTPUT_IS_IN_LOG};
 use crate::server::local::{LocalPostgres, RequestError};
 
 fn common_params(postgres: &LocalPostgres) -> Vec<String> {
-    let config = &postgres.config;
+    let config = &postgres.context.config;
     vec![format!("--scope={}", config.scope), format!("--datadir={}", config.data_dir.display())]
 }
 
@@ -32,7 +32,7 @@ pub(super) async fn bootstrap(
     postgres: &LocalPostgres,
     method: &Method,
 ) -> Result<(), RequestError> {
-    let (install, dir) = (&postgres.install, &postgres.data_dir());
+    let (install, dir) = (postgres.install(), &postgres.data_dir());
     let create = async {
         restored::run(install, dir, (method, &common_params(postgres)), None).await?;
         restored::recover_for_new_cluster(install, dir, method).await?;
@@ -53,17 +53,17 @@ pub(super) async fn standby(
         return Ok(false);
     }
     Marker::Restoring.clear(&postgres.data_dir())?;
-    for method in &postgres.current_config().hooks.replica_methods {
+    for method in &postgres.context.current_config().hooks.replica_methods {
         match discard_if_failed(postgres, create_standby(postgres, method, source).await).await {
             Ok(()) => {
-                postgres.script_ended(&method.name, Ok(()));
+                postgres.context.script_ended(&method.name, Ok(()));
                 return Ok(true);
             }
             // What the method has written could not be removed.
             Err(why) if Marker::Restoring.is_set(&postgres.data_dir())? => return Err(why),
             Err(why) => {
                 tracing::warn!(%why, "trying the next way to create this standby");
-                postgres.script_ended(&method.name, Err(OUTPUT_IS_IN_LOG.to_owned()));
+                postgres.context.script_ended(&method.name, Err(OUTPUT_IS_IN_LOG.to_owned()));
             }
         }
     }
@@ -75,8 +75,8 @@ async fn create_standby(
     method: &Method,
     source: &MemberName,
 ) -> Result<(), RequestError> {
-    let (install, dir) = (&postgres.install, &postgres.data_dir());
-    let from = postgres.source(source, &postgres.config.replication.username)?;
+    let (install, dir) = (postgres.install(), &postgres.data_dir());
+    let from = postgres.roles.source(source, &postgres.context.config.replication.username)?;
     let mut params = common_params(postgres);
     params.push("--role=replica".to_owned());
     params.push(format!("--connstring={}", from.conninfo(Some("postgres"))?));
@@ -86,6 +86,6 @@ async fn create_standby(
         let text = format!("the method {} has restored the data of another cluster", method.name);
         return Err(RequestError::Failed(text));
     }
-    restored::make_consistent(install, dir, postgres.restore_command()).await?;
+    restored::make_consistent(install, dir, postgres.configuration.restore_command()).await?;
     restored::complete(install, dir).await
 }

@@ -37,7 +37,7 @@ pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, Req
         if primary_epoch.is_some() {
             // The guard removed standby.signal for this start. The server has started, so the file
             // affects only later starts.
-            postgres.put_standby_signal().await?;
+            postgres.server.put_standby_signal().await?;
         }
         return Ok(Answer::Started { pid });
     };
@@ -55,7 +55,7 @@ pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, Req
         answered = wait_for_start(postgres, pid, true) => answered?,
         why = until_epoch_ends(postgres, upstream.epoch) => return Err(why),
         why = wal_unavailable => {
-            postgres.kill().await?;
+            postgres.server.kill().await?;
             // Because of the marker, this member copies the leader's data next. Another rewind
             // would need the same missing WAL.
             Marker::Rewinding.set(&postgres.data_dir())?;
@@ -70,7 +70,7 @@ pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, Req
 pub(super) async fn required_wal(postgres: &LocalPostgres) -> Result<Option<Needed>, RequestError> {
     let data_dir = postgres.data_dir();
     let Some(from) = signals::backup_start(&data_dir)?.map(|it| it.lsn) else { return Ok(None) };
-    let control = ControlData::read(&postgres.install, &data_dir).await?;
+    let control = ControlData::read(postgres.install(), &data_dir).await?;
     let (to, segment_size) = (control.min_recovery_end, control.wal_segment_size);
     let history = history::read_history(&data_dir, to.timeline).unwrap_or_default();
     Ok(Some(Needed { from, to, history, segment_size }))
@@ -85,7 +85,7 @@ pub(super) fn check_wal_available(
     leader: &MemberName,
 ) -> Option<RequestError> {
     let missing = kept_wal::first_missing(&postgres.data_dir(), required).ok()??;
-    let oldest = postgres.cluster.oldest_wal(leader)?;
+    let oldest = postgres.context.cluster.oldest_wal(leader)?;
     (oldest > missing).then(|| {
         RequestError::Failed(format!(
             "PostgreSQL needs WAL from {missing} on, which {leader} no longer has"
@@ -115,11 +115,11 @@ pub async fn missing_wal(postgres: &LocalPostgres) -> Result<Option<Lsn>, Reques
     {
         return Ok(Some(required.to.lsn));
     }
-    let control = ControlData::read(&postgres.install, &postgres.data_dir()).await?;
+    let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
     if control.state.is_clean() {
         return Ok(None);
     }
-    let (end, _) = postgres.disk_end(&control).await?;
+    let (end, _) = postgres.data.disk_end(&control).await?;
     let required_end = control.min_recovery_end.lsn;
     Ok((required_end > end.lsn).then_some(required_end))
 }

@@ -28,7 +28,7 @@ const INTERVAL: Duration = Duration::from_millis(50);
 pub async fn shut_down(postgres: &LocalPostgres, checkpoint: bool) -> Result<Answer, RequestError> {
     let senders = async {
         let limit = if checkpoint { postgres.timings().checkpoint_login } else { GRACE };
-        let session = postgres.session(limit).await?;
+        let session = postgres.sessions.session(limit).await?;
         if checkpoint {
             session.checkpoint_if_allowed(CHECKPOINT_LIMIT).await?;
         }
@@ -38,8 +38,8 @@ pub async fn shut_down(postgres: &LocalPostgres, checkpoint: bool) -> Result<Ans
         tracing::debug!(%why, "cannot prepare the shutdown");
         Vec::new()
     });
-    let Some(pid) = postgres.find_postmaster().await? else { return Ok(Answer::Done) };
-    if stop(postgres, pid, dispensable, postgres.config.stop_timeout).await? {
+    let Some(pid) = postgres.server.find_postmaster().await? else { return Ok(Answer::Done) };
+    if stop(postgres, pid, dispensable, postgres.context.config.stop_timeout).await? {
         return Ok(Answer::Done);
     }
     tracing::warn!("the shutdown of PostgreSQL makes no progress; killing it");
@@ -66,30 +66,30 @@ pub async fn stop(
     dispensable: Vec<i32>,
     idle_limit: Duration,
 ) -> Result<bool, RequestError> {
-    if let Some(script) = &postgres.current_config().hooks.before_stop {
+    if let Some(script) = &postgres.context.current_config().hooks.before_stop {
         let result = script.run(&[], idle_limit / 2).await;
-        postgres.script_ended(
+        postgres.context.script_ended(
             "before_stop",
             result.inspect_err(|why| tracing::warn!("before_stop: {why}")),
         );
     }
-    postgres.signal(pid, libc::SIGINT, None).await?;
-    postgres.note_shutdown();
+    postgres.server.signal(pid, libc::SIGINT, None).await?;
+    postgres.writes.note_shutdown();
     let (mut activity, mut due) = (Activity::new(), Instant::now() + GRACE);
     // If the guard does not answer, the server may still be running.
-    while !postgres.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {
+    while !postgres.server.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {
         if Instant::now() >= due {
             // After the first signal, a sender can block while it reports its end to a client that does not read.
-            let senders = postgres.processes().await.map(|all| all.children().walsenders());
+            let senders = postgres.server.processes().await.map(|all| all.children().walsenders());
             for sender in senders.iter().flatten().filter(|pid| dispensable.contains(pid)) {
                 // The process may already have ended.
-                let _ = postgres.signal(*sender, libc::SIGTERM, None).await;
+                let _ = postgres.server.signal(*sender, libc::SIGTERM, None).await;
             }
             if has_written_and_sent_all_wal(postgres).await {
                 tracing::info!("PostgreSQL is shut down; not waiting for its archiver");
-                return postgres.kill().await.map(|()| true);
+                return postgres.server.kill().await.map(|()| true);
             }
-            if !activity.observe(postgres).await && activity.idle() >= idle_limit {
+            if !activity.observe(&postgres.server).await && activity.idle() >= idle_limit {
                 return Ok(false);
             }
             due = Instant::now() + INTERVAL;
@@ -100,14 +100,14 @@ pub async fn stop(
 }
 
 async fn has_written_and_sent_all_wal(postgres: &LocalPostgres) -> bool {
-    let Ok(processes) = postgres.processes().await else { return false };
+    let Ok(processes) = postgres.server.processes().await else { return false };
     let children = processes.children();
     let archives = children
         .all()
         .any(|(process, kind)| kind == Kind::Auxiliary && process.title.contains("archiver"));
     archives
         && children.walsenders().is_empty()
-        && ControlData::read(&postgres.install, &postgres.data_dir())
+        && ControlData::read(postgres.install(), &postgres.data_dir())
             .await
             .is_ok_and(|control| control.state.is_clean())
 }

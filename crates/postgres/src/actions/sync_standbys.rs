@@ -43,22 +43,22 @@ pub async fn set(
     epoch: Epoch,
     commit_quorum: CommitQuorum,
 ) -> Result<Answer, RequestError> {
-    let postmaster = postgres.postmaster().await?;
-    let previous = current_setting(&postgres.any_session(RELOAD_LIMIT).await?).await?;
+    let postmaster = postgres.server.postmaster().await?;
+    let previous = current_setting(&postgres.sessions.any_session(RELOAD_LIMIT).await?).await?;
     if parse_sync_names(&previous).is_some_and(|previous| previous.acks == 0) {
         // The setting was empty, perhaps because an operator changed it, and the checkpointer may have read it.
-        postgres.set_sync_check_proven(0);
+        postgres.proofs.set_sync_check_proven(0);
     }
-    let (mut role_settings, mode) = postgres.last_written();
+    let (mut role_settings, mode) = postgres.configuration.last_written();
     let wanted = sync_names(&commit_quorum)?;
     role_settings.synchronous_standby_names.clone_from(&wanted);
-    postgres.forget_settings_proof()?;
-    postgres.write_files(role_settings, mode)?;
+    postgres.proofs.forget_settings_proof()?;
+    postgres.configuration.write_files(role_settings, mode)?;
     let session = session_with(postgres, postmaster, epoch, &wanted, previous != wanted).await?;
     if commit_quorum.acks > 0 {
-        if !postgres.sync_check_proven(postmaster) {
+        if !postgres.proofs.sync_check_proven(postmaster) {
             session.checkpoint(CHECKPOINT_LIMIT).await?;
-            postgres.set_sync_check_proven(postmaster);
+            postgres.proofs.set_sync_check_proven(postmaster);
         }
         // With `acks == 0`, commits do not wait, so WAL senders release none.
         let released_no_commit = parse_sync_names(&previous)
@@ -73,8 +73,8 @@ pub async fn set(
     }
     let row = session.row("SELECT pg_current_wal_flush_lsn()").await?;
     let since: Lsn = row.value(0, "the flushed position")?;
-    postgres.save_settings_proof(postmaster, &commit_quorum, since)?;
-    let session = postgres.any_session(RELOAD_LIMIT).await?;
+    postgres.proofs.save_settings_proof(postmaster, &commit_quorum, since)?;
+    let session = postgres.sessions.any_session(RELOAD_LIMIT).await?;
     let status = until_flushed(postgres, &session, &commit_quorum, since).await?;
     Ok(Answer::CommitQuorum { since, status: Box::new(status) })
 }
@@ -89,9 +89,9 @@ async fn session_with(
     has_changed: bool,
 ) -> Result<Session, RequestError> {
     if has_changed {
-        postgres.signal(postmaster, libc::SIGHUP, Some(epoch)).await?;
+        postgres.server.signal(postmaster, libc::SIGHUP, Some(epoch)).await?;
     }
-    let first = postgres.session(RELOAD_LIMIT).await?;
+    let first = postgres.sessions.session(RELOAD_LIMIT).await?;
     if has_changed && current_setting(&first).await? == wanted {
         return Ok(first);
     }
@@ -124,7 +124,7 @@ async fn end_walsenders(
     let mut old = walsenders(session).await?;
     for pid in &old {
         // The process may already have ended; the next query shows it.
-        let _ = postgres.signal(*pid, libc::SIGTERM, Some(epoch)).await;
+        let _ = postgres.server.signal(*pid, libc::SIGTERM, Some(epoch)).await;
     }
     while !old.is_empty() {
         if tokio::time::Instant::now() >= deadline {
@@ -161,7 +161,7 @@ async fn until_flushed(
         let is_last = commit_quorum.is_blocked() || tokio::time::Instant::now() >= deadline;
         if is_last || session.row(&count).await?.value::<usize>(0, "a count")? >= commit_quorum.acks
         {
-            let seen = postgres.status_from(&session.probe().await?);
+            let seen = postgres.probes.status_from(&session.probe().await?);
             let flushed = seen.standbys.iter().map(|(standby, lsn)| (standby, *lsn));
             if is_last || commit_quorum.is_flushed(since, flushed) {
                 return Ok(seen);

@@ -50,7 +50,7 @@ pub async fn provision(
     if let Some(name) = reserved.iter().find(|name| wanted.roles.contains_key(**name)) {
         return Err(ProvisionError::Reserved((*name).to_owned()));
     }
-    let session = postgres.session(STATEMENT_LIMIT).await?;
+    let session = postgres.sessions.session(STATEMENT_LIMIT).await?;
     session.execute(UNLOGGED).await?;
     let present = read(&session, wanted).await?;
     if let Some(name) = wanted.missing_role(&present) {
@@ -64,10 +64,10 @@ pub async fn provision(
     if dry_run {
         // An earlier attempt may have made changes that only the leader has.
         let is_pending =
-            changes.is_empty() && !postgres.is_replicated(&session, PLANNING_LIMIT).await?;
+            changes.is_empty() && !postgres.probes.is_replicated(&session, PLANNING_LIMIT).await?;
         return Ok(if is_pending { vec![Change::Replicate] } else { changes });
     }
-    if !postgres.is_replicated(&session, REPLICATION_LIMIT).await? {
+    if !postgres.probes.is_replicated(&session, REPLICATION_LIMIT).await? {
         return Err(ProvisionError::NotReplicated);
     }
     Ok(changes)

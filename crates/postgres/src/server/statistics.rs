@@ -120,7 +120,7 @@ pub(crate) async fn watch(postgres: &LocalPostgres) {
                 .inspect_err(|why| tracing::debug!(%why, "cannot read the statistics"))
                 .ok();
             let pause = if read.is_some() { INTERVAL } else { RETRY_PAUSE };
-            postgres.statistics.send_modify(|it| {
+            postgres.checks.statistics.send_modify(|it| {
                 it.read_at = read.as_ref().map(|(_, at)| *at).or(it.read_at);
                 it.server = read.map(|(server, _)| server);
             });
@@ -130,12 +130,15 @@ pub(crate) async fn watch(postgres: &LocalPostgres) {
     let sizes = async {
         loop {
             tokio::time::sleep(RETRY_PAUSE).await;
-            if postgres.with_statistics(|it| it.server.is_some()) {
+            if postgres.checks.with_statistics(|it| it.server.is_some()) {
                 let sizes = read_sizes(postgres).await;
                 let sizes = sizes.inspect_err(
                     |why| tracing::debug!(%why, "cannot read the sizes of the databases"),
                 );
-                postgres.statistics.send_modify(|it| it.databases = sizes.unwrap_or_default());
+                postgres
+                    .checks
+                    .statistics
+                    .send_modify(|it| it.databases = sizes.unwrap_or_default());
                 tokio::time::sleep(SIZES_INTERVAL).await;
             }
         }
@@ -145,8 +148,8 @@ pub(crate) async fn watch(postgres: &LocalPostgres) {
 
 /// A server that the guard has not started may belong to another program.
 async fn open(postgres: &LocalPostgres, limit: Duration) -> Result<Session, SessionError> {
-    postgres.postmaster().await.map_err(|why| SessionError::Lost(why.to_string()))?;
-    postgres.session(limit).await
+    postgres.server.postmaster().await.map_err(|why| SessionError::Lost(why.to_string()))?;
+    postgres.sessions.session(limit).await
 }
 
 fn numbers<const N: usize>(rows: &[TextRow]) -> Result<[u64; N], SessionError> {
@@ -162,7 +165,7 @@ fn numbers<const N: usize>(rows: &[TextRow]) -> Result<[u64; N], SessionError> {
 
 async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), SessionError> {
     let checkpoints =
-        if postgres.install.major >= 17 { CHECKPOINTS } else { CHECKPOINTS_BEFORE_17 };
+        if postgres.install().major >= 17 { CHECKPOINTS } else { CHECKPOINTS_BEFORE_17 };
     let now = "SELECT (extract(epoch FROM now()) * 1000)::int8";
     let sql = format!("{ACTIVITY}; {TOTALS}; {checkpoints}; {SLOTS} LIMIT {MAX_LISTED}; {now}");
     let answers = open(postgres, QUERY_LIMIT).await?.rows(&sql).await?;

@@ -87,7 +87,7 @@ async fn write(
     term: &Term,
     results: &watch::Sender<Results>,
 ) -> Result<(), RequestError> {
-    let session = postgres.client_session(&term.leader, ANSWER_LIMIT).await?;
+    let session = postgres.roles.client_session(&term.leader, ANSWER_LIMIT).await?;
     loop {
         let lsn = session.row(WRITE).await?.value(0, "a position")?;
         results.send_modify(|it| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::LocalPostgres;
+use super::Server;
 use crate::server::procs::Kind;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -60,12 +60,12 @@ impl Activity {
     }
 
     /// Observes the server if this is due, and returns whether it has made progress since the last observation.
-    pub async fn observe(&mut self, postgres: &LocalPostgres) -> bool {
+    pub async fn observe(&mut self, server: &Server) -> bool {
         if self.sampled.elapsed() < INTERVAL {
             return false;
         }
         self.sampled = Instant::now();
-        let Ok(processes) = postgres.processes().await else { return false };
+        let Ok(processes) = server.processes().await else { return false };
         let (before, mut progress) = (std::mem::take(&mut self.samples), false);
         let children = processes.children();
         for (process, kind) in

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use howdah_core::{Lsn, WallTime};
 
-use super::{LocalPostgres, RequestError, lock};
-use crate::conf::settings::Upstream;
+use super::{Configuration, RequestError, lock};
+
 use crate::server::session::{Probe, WalReceiver};
 
 /// If the replay makes no progress for this time, the archive lacks the WAL, too.
@@ -26,15 +26,10 @@ fn lacks_stream(probe: &Probe) -> bool {
     probe.in_recovery && !probe.upstream.is_empty() && !streams
 }
 
-impl LocalPostgres {
+impl Configuration {
     pub(crate) fn restore_command(&self) -> Option<String> {
         let own = self.parameters().remove("restore_command").filter(|command| !command.is_empty());
-        own.or_else(|| self.config.restore_command.clone())
-    }
-
-    /// Whether this standby follows its tag `nostream`.
-    pub(crate) fn uses_only_archive(&self) -> bool {
-        lock(&self.last_written).0.upstream == Upstream::Archive
+        own.or_else(|| self.context.config.restore_command.clone())
     }
 
     pub(super) fn restore_command_in_use(&self) -> Option<String> {
@@ -57,7 +52,11 @@ impl LocalPostgres {
 
     /// Sets or removes `restore_command`.
     pub(crate) async fn choose_wal_source(&self, probe: &Probe) -> Result<(), RequestError> {
-        let oldest = self.state().held().and_then(|record| self.cluster.oldest_wal(&record.holder));
+        let oldest = self
+            .context
+            .state()
+            .held()
+            .and_then(|record| self.context.cluster.oldest_wal(&record.holder));
         let is_behind = lacks_stream(probe) && oldest > probe.replay_lsn;
         let wanted = is_behind && self.restore_command().is_some();
         if std::mem::replace(&mut lock(&self.catch_up).uses_archive, wanted) == wanted {

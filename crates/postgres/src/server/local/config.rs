@@ -30,8 +30,8 @@ pub struct LocalConfig {
     pub pg_ident: Vec<String>,
     /// The lines of `bootstrap.pg_hba`; `None` if `bootstrap.dcs` has lines, which take precedence.
     pub bootstrap_hba: Option<Vec<String>>,
-    /// Parameters of other major versions, which are left out.
-    pub missing_parameters: BTreeSet<&'static str>,
+    /// False for a parameter that only other major versions than this one have. It is left out.
+    pub has_parameter: fn(u32, &str) -> bool,
     /// Where the configuration of existing data may be.
     pub config_dir: Option<PathBuf>,
     /// Where new data gets its `pg_wal`.

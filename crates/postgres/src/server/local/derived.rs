@@ -1,11 +1,12 @@
 //! The parameters that follow from the replication slots and the data. They can change although no setting does.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use howdah_core::ClusterState;
 use howdah_core::settings_history::SlotState;
 
-use super::{LocalPostgres, RequestError, lock};
+use super::{Configuration, RequestError, lock};
 use crate::conf::adopted_values;
 use crate::conf::settings::{boolean, parse_sync_names};
 use crate::data::needs;
@@ -28,12 +29,12 @@ fn may_have_copies(state: &ClusterState) -> bool {
         )
 }
 
-impl LocalPostgres {
+impl Configuration {
     /// Whether PostgreSQL copies logical slots to the standbys.
     pub(super) fn syncs_slots(&self, configured: &BTreeMap<String, String>) -> bool {
         let is_requested = configured.get(SYNC).is_some_and(|it| boolean(it) == Some(true));
-        versions::has_slot_sync(self.install.major)
-            && (is_requested || may_have_copies(&self.state()))
+        versions::has_slot_sync(self.context.install().major)
+            && (is_requested || may_have_copies(&self.context.state()))
     }
 
     /// The values that replace or complete the `configured` ones.
@@ -41,23 +42,23 @@ impl LocalPostgres {
         &self,
         configured: &BTreeMap<String, String>,
     ) -> BTreeMap<String, String> {
-        let mut derived = adopted_values::kept(&self.config.data_dir);
+        let mut derived = adopted_values::kept(&self.context.config.data_dir);
         derived.retain(|name, _| !configured.contains_key(name));
         let wanted = configured
             .iter()
             .chain(&derived)
             .map(|(name, it)| (name.clone(), it.clone()))
             .collect();
-        let needs = needs::unmet(&self.config.data_dir, &wanted).into_iter();
+        let needs = needs::unmet(&self.context.config.data_dir, &wanted).into_iter();
         derived.extend(needs.map(|it| (it.name.to_owned(), it.value)));
         // Otherwise, vacuum would remove rows of the catalog that the copies need.
-        if may_have_copies(&self.state()) {
+        if may_have_copies(&self.context.state()) {
             derived.insert("hot_standby_feedback".to_owned(), "on".to_owned());
         }
         // With a lower `wal_level`, now or after the next start, some minor releases end the postmaster of a standby.
         let level = derived.get("wal_level").or(configured.get("wal_level"));
         let is_logical = level.is_some_and(|it| it.eq_ignore_ascii_case("logical"))
-            && lock(&self.details).has_logical_wal;
+            && self.has_logical_wal.load(Ordering::Relaxed);
         if is_logical && self.syncs_slots(configured) && !configured.contains_key(SYNC) {
             derived.insert(SYNC.to_owned(), "on".to_owned());
         }
@@ -71,7 +72,7 @@ impl LocalPostgres {
         configured: &BTreeMap<String, String>,
         sync_names: &str,
     ) -> Option<String> {
-        let (state, me) = (self.state(), &self.config.name);
+        let (state, me) = (self.context.state(), &self.context.config.name);
         let applies = state.leader.as_ref().is_some_and(|record| record.holder == *me)
             && state.settings.has_slots()
             && self.syncs_slots(configured)
@@ -93,10 +94,10 @@ impl LocalPostgres {
     }
 
     /// Writes the files again if a derived value has changed.
-    pub(crate) async fn update_derived(&self) -> Result<(), RequestError> {
+    pub(crate) async fn update_derived(&self, is_primary: bool) -> Result<(), RequestError> {
         let derived = self.derived(&self.last_written().0.synchronous_standby_names);
         // A new agent does not know the source of a standby until it has written the files for it.
-        let is_primary = self.details().replayed.is_none();
+
         let is_outdated = match &*lock(&self.last_derived) {
             Some(written) => *written != derived,
             None => is_primary && derived != Derived::default(),

@@ -27,8 +27,7 @@ pub struct ServerDetails {
     pub logical_slots: Vec<String>,
     /// See `MemberFacts::copied_slots`.
     pub copied_slots: Option<std::collections::BTreeSet<String>>,
-    /// The server runs with `wal_level = logical`.
-    pub has_logical_wal: bool,
+
     /// On a primary: from where on the slots of the members and the permanent slots retain WAL.
     pub slot_positions: std::collections::BTreeMap<String, howdah_core::Lsn>,
 }

@@ -1,15 +1,17 @@
 //! What PostgreSQL's log says about the end of a server, and about a standby that does not stream.
 
+use std::sync::{Arc, Mutex};
+
 use howdah_core::reason::Diagnostic;
 
-use super::{LocalPostgres, lock};
+use super::{Context, lock};
 use crate::server::server_log::{Cause, LogEnd};
 
 /// The data counts as damaged when this number of servers has ended because of it.
 const DAMAGED_AFTER: u32 = 2;
 
 #[derive(Debug, Default)]
-pub(super) struct Diagnosis {
+struct Findings {
     /// The end of the log before the last start.
     before_start: LogEnd,
     was_ready: bool,
@@ -18,27 +20,40 @@ pub(super) struct Diagnosis {
     /// How many servers have ended because of the data, and the last cause.
     damage: Option<(u32, Diagnostic)>,
     /// See `Replay::WalDoesNotFit`.
-    pub wal_does_not_fit: Option<Diagnostic>,
+    wal_does_not_fit: Option<Diagnostic>,
 }
 
-impl LocalPostgres {
+pub struct Diagnosis {
+    context: Arc<Context>,
+    findings: Mutex<Findings>,
+}
+
+impl Diagnosis {
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        Self { context, findings: Mutex::default() }
+    }
+
+    pub(super) fn wal_does_not_fit(&self) -> Option<Diagnostic> {
+        lock(&self.findings).wal_does_not_fit.clone()
+    }
+
     /// Called before a start, and for a server of an earlier agent.
     pub(super) fn begin_diagnosis(&self) {
-        let before_start = LogEnd::now(&self.config.data_dir);
-        let mut diagnosis = lock(&self.diagnosis);
+        let before_start = LogEnd::now(&self.context.config.data_dir);
+        let mut diagnosis = lock(&self.findings);
         *diagnosis =
-            Diagnosis { before_start, damage: diagnosis.damage.take(), ..Diagnosis::default() };
+            Findings { before_start, damage: diagnosis.damage.take(), ..Findings::default() };
     }
 
     pub(super) fn server_is_ready(&self) {
-        lock(&self.diagnosis).was_ready = true;
+        lock(&self.findings).was_ready = true;
     }
 
     /// Why the last server has ended, if its log says so.
     pub async fn cause_of_end(&self) -> Option<Cause> {
         let (data_dir, since, was_ready) = {
-            let diagnosis = lock(&self.diagnosis);
-            (self.data_dir(), diagnosis.before_start.clone(), diagnosis.was_ready)
+            let diagnosis = lock(&self.findings);
+            (self.context.data_dir(), diagnosis.before_start.clone(), diagnosis.was_ready)
         };
         let read = move || since.later_messages(&data_dir).cause_of_end(was_ready);
         tokio::task::spawn_blocking(read).await.ok()?
@@ -46,9 +61,9 @@ impl LocalPostgres {
 
     /// The evidence that the data is damaged. No server may be running.
     pub(super) async fn damage(&self) -> Option<Diagnostic> {
-        let is_new = !std::mem::replace(&mut lock(&self.diagnosis).counted, true);
+        let is_new = !std::mem::replace(&mut lock(&self.findings).counted, true);
         let cause = if is_new { self.cause_of_end().await } else { None };
-        let damage = &mut lock(&self.diagnosis).damage;
+        let damage = &mut lock(&self.findings).damage;
         if let Some(cause) = cause.filter(|cause| cause.is_in_data) {
             *damage =
                 Some((damage.as_ref().map_or(1, |(count, _)| count + 1), Diagnostic(cause.text)));
@@ -58,11 +73,11 @@ impl LocalPostgres {
 
     /// Called when the data was replaced, or an operator may have repaired it.
     pub fn forget_damage(&self) {
-        let mut diagnosis = lock(&self.diagnosis);
+        let mut diagnosis = lock(&self.findings);
         (diagnosis.damage, diagnosis.wal_does_not_fit) = (None, None);
     }
 
     pub(crate) fn set_wal_does_not_fit(&self, cause: Option<Diagnostic>) {
-        lock(&self.diagnosis).wal_does_not_fit = cause;
+        lock(&self.findings).wal_does_not_fit = cause;
     }
 }

@@ -1,25 +1,22 @@
 //! The data directory, and the identity file beside it.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::member::Identity;
-use howdah_core::reason::Diagnostic;
-use howdah_core::view::{ClusterData, DataView};
-use howdah_core::{HistoryEntry, Lsn, Position, WallTime};
+use howdah_core::{HistoryEntry, Lsn, Position, Timeline, WallTime};
+use tokio::time::Instant;
 
-use super::{LocalPostgres, RequestError, lock};
-use crate::data::control::{ClusterControlState, ControlData, ControlError};
-use crate::data::datadir::{self, DataDir, Marker};
+use super::{Context, Progress, RequestError, lock};
+use crate::data::control::ControlData;
 use crate::data::identity::{self, Loaded};
-use crate::data::{layout, signals, swap};
+use crate::data::{signals, swap};
 use crate::wal::history;
 use crate::wal::walscan::{DiskEnd, WalScan};
 
-/// A failed inspection of the data directory is repeated up to this many times.
-const INSPECT_RETRIES: u32 = 5;
-/// The pause before each repetition.
-const INSPECT_PAUSE: Duration = Duration::from_millis(500);
+const USUAL_SEGMENT_BYTES: u64 = 16 << 20;
 
 /// Reads the identity file, and completes a replacement of the data directory that was interrupted.
 ///
@@ -27,10 +24,7 @@ const INSPECT_PAUSE: Duration = Duration::from_millis(500);
 /// damaged, or if the file was restored together with the data. In the last case, `raft_dir`
 /// contains a newer copy of the file. If the file is missing, damaged or older, the promise is that
 /// of this copy.
-pub(super) fn identity_at_start(
-    data_dir: &Path,
-    raft_dir: &Path,
-) -> Result<Identity, RequestError> {
+fn identity_at_start(data_dir: &Path, raft_dir: &Path) -> Result<Identity, RequestError> {
     crate::data::stopped::resume(data_dir, raft_dir)?;
     let half_swapped = swap::is_interrupted(data_dir)?;
     let copy = identity::load_copy(raft_dir)?;
@@ -91,211 +85,75 @@ fn save_identity(
     Ok(())
 }
 
-impl LocalPostgres {
+/// Reads and changes files. It neither talks to a server nor to the guard.
+pub struct DataDirectory {
+    context: Arc<Context>,
+    /// The identity file at the start of this agent.
+    pub(super) identity_at_start: Identity,
+    /// Size of a WAL segment in bytes; 0: not read yet.
+    segment_size: AtomicU64,
+    oldest_wal: Mutex<Option<Lsn>>,
+    /// How far the current copy or rewind has got, and when it reported this.
+    progress: Mutex<(Progress, Instant)>,
+    /// The fork point of the last rewind, if pg_rewind has changed nothing.
+    pub(crate) idle_rewind: tokio::sync::watch::Sender<Option<Position>>,
+}
+
+impl DataDirectory {
+    pub(super) fn open(context: Arc<Context>) -> Result<Self, RequestError> {
+        let identity_at_start =
+            identity_at_start(&context.config.data_dir, &context.config.raft_dir)?;
+        let progress = Mutex::new((Progress::default(), Instant::now()));
+        let (segment_size, oldest_wal, idle_rewind) = Default::default();
+        Ok(Self { context, identity_at_start, segment_size, oldest_wal, progress, idle_rewind })
+    }
+
+    /// Called when a server has started, because the data may have been replaced.
+    pub(super) fn forget_segment_size(&self) {
+        self.segment_size.store(0, Ordering::Relaxed);
+    }
+
     /// Replaces the identity file, and flushes it to disk.
     pub async fn save_identity(&self, identity: Identity) -> Result<(), RequestError> {
-        let (data_dir, raft_dir) = (self.data_dir(), self.config.raft_dir.clone());
+        let (data_dir, raft_dir) = (self.context.data_dir(), self.context.config.raft_dir.clone());
         tokio::task::spawn_blocking(move || save_identity(&identity, &data_dir, &raft_dir)).await?
-    }
-
-    /// Determines what the data directory contains and, if no server is running, where its WAL
-    /// ends.
-    ///
-    /// Temporary failures, such as a lack of memory for a child process or a control file that is
-    /// being written, are retried. An error that remains may need an operator: for example, a
-    /// volume is not mounted, or a directory has the wrong owner.
-    pub async fn inspect(&self, running: bool) -> Result<DataView, RequestError> {
-        for _ in 0..INSPECT_RETRIES {
-            match self.try_inspect(running).await {
-                Ok(view) => return Ok(view),
-                Err(why) => {
-                    tracing::debug!(%why, "cannot inspect the data directory; trying again");
-                    tokio::time::sleep(INSPECT_PAUSE).await;
-                }
-            }
-        }
-        self.try_inspect(running).await
-    }
-
-    async fn try_inspect(&self, running: bool) -> Result<DataView, RequestError> {
-        let data_dir = self.data_dir();
-        // An error has interrupted the replacement of the data. The copy has its id already.
-        if !running && swap::has_plan(&data_dir)? {
-            let data_dir = data_dir.clone();
-            tokio::task::spawn_blocking(move || swap::finish(&data_dir)).await??;
-        }
-        if !running && Marker::Restoring.is_set(&data_dir)? {
-            if self.server_runs().await? {
-                return Ok(DataView::InUse);
-            }
-            let data_dir = data_dir.clone();
-            tokio::task::spawn_blocking(move || {
-                crate::data::restored::discard_unfinished(&data_dir, true)
-            })
-            .await??;
-        }
-        let cluster = match datadir::inspect(&data_dir)? {
-            DataDir::NoControlFile if self.has_data_of_cluster()? => {
-                return Ok(DataView::Incomplete);
-            }
-            DataDir::NoControlFile => {
-                let why = format!("{} has no global/pg_control", data_dir.display());
-                return Ok(DataView::Unusable(Diagnostic(why)));
-            }
-            DataDir::Missing | DataDir::Empty => return Ok(DataView::Empty),
-            DataDir::Foreign { why } => {
-                return Ok(DataView::Unusable(Diagnostic(format!(
-                    "{}: {why}",
-                    data_dir.display()
-                ))));
-            }
-            DataDir::Cluster(cluster) => cluster,
-        };
-        if cluster.major != self.install.major {
-            return Ok(DataView::Unusable(Diagnostic(format!(
-                "{} belongs to PostgreSQL {}, but {} contains version {}; set postgresql.bin_dir",
-                data_dir.display(),
-                cluster.major,
-                self.install.bin_dir.display(),
-                self.install.major
-            ))));
-        }
-        // Its clients are still writing, so the end of its WAL is not known yet.
-        if !running {
-            let controls_data = self.controls_data();
-            self.kill_spared_server().await?;
-            if !controls_data && self.server_runs().await? {
-                return Ok(DataView::InUse);
-            }
-        }
-        if cluster.marker == Some(Marker::Rewinding) {
-            return Ok(DataView::Incomplete);
-        }
-        let wal = data_dir.join("pg_wal");
-        let has_wal = || std::fs::read_dir(&wal).is_ok_and(|mut entries| entries.next().is_some());
-        if wal.is_symlink() && !has_wal() {
-            let text = "is empty or cannot be read; check whether its volume is mounted";
-            return Err(RequestError::Failed(format!("{} {text}", wal.display())));
-        }
-        let control = match ControlData::read(&self.install, &data_dir).await {
-            Err(ControlError::Damaged { .. }) if !running && self.has_data_of_cluster()? => {
-                return Ok(DataView::Incomplete);
-            }
-            other => other?,
-        };
-        self.describe(&control, running, cluster.has_backup_label).await.map(DataView::Cluster)
     }
 
     /// If not, a server that uses the data belongs to someone else. The data of a new cluster can have the files of an
     /// earlier one.
     pub(super) fn controls_data(&self) -> bool {
-        self.has_used_data() && self.state().system_identifier().is_some()
+        self.has_used_data() && self.context.state().system_identifier().is_some()
     }
 
     /// Whether Howdah may have started a server with this data.
     pub(super) fn has_used_data(&self) -> bool {
         !matches!(
-            crate::files::exists(&self.data_dir().join(crate::conf::hba::HBA_FILE)),
+            crate::files::exists(&self.context.data_dir().join(crate::conf::hba::HBA_FILE)),
             Ok(false)
         )
     }
 
     /// Whether the data directory has contained this cluster's data. If so, a copy may replace what is left of it.
-    fn has_data_of_cluster(&self) -> Result<bool, RequestError> {
-        let Loaded::Valid(identity) = identity::load(&self.config.data_dir)? else {
+    pub(super) fn has_data_of_cluster(&self) -> Result<bool, RequestError> {
+        let Loaded::Valid(identity) = identity::load(&self.context.config.data_dir)? else {
             return Ok(false);
         };
-        Ok(identity.descends_from(self.state().group_of_data(&self.config.name, identity.group)))
-    }
-
-    async fn describe(
-        &self,
-        control: &ControlData,
-        running: bool,
-        has_backup_label: bool,
-    ) -> Result<ClusterData, RequestError> {
-        // A failover waits for the first inspection after a crash, so that one skips the WAL that the server had flushed.
-        let has_crashed = !running && control.state == ClusterControlState::InProduction;
-        let flushed = lock(&self.details).flushed.take().filter(|_| has_crashed);
-        let (disk_end, history) = if running {
-            (None, Vec::new())
-        } else {
-            match self.disk_end_after(control, flushed).await {
-                Ok((end, history)) => (Some(end), history),
-                Err(why) => {
-                    tracing::warn!(%why, "cannot determine the end of the WAL on disk");
-                    (None, Vec::new())
-                }
-            }
-        };
-        let shutdown_end =
-            disk_end.filter(|_| control.state == ClusterControlState::ShutDown).map(|end| end.lsn);
-        let (data_dir, major) = (self.data_dir(), self.install.major);
-        let find = move || layout::missing_tablespace(&data_dir, major);
-        let missing = tokio::task::spawn_blocking(find).await??;
-        Ok(ClusterData {
-            system_identifier: control.system_identifier,
-            disk_end,
-            history,
-            can_rewind: control.data_checksums || control.wal_log_hints,
-            shutdown_end,
-            // A base backup has the control file of the server from which it was taken.
-            was_writable: control.state.is_of_primary() && !has_backup_label,
-            damage: if running { None } else { self.damage().await },
-            is_provisional: flushed.is_some(),
-            missing_tablespace: missing.map(|it| it.display().to_string()),
-        })
-    }
-
-    /// Like [`Self::disk_end`], for a server that may still be replaying WAL.
-    pub async fn current_end(&self) -> Result<(Position, Vec<HistoryEntry>), RequestError> {
-        let limit = Duration::from_secs(2);
-        // A server that is disconnected from its upstream still replays WAL, and removes old
-        // segments. If it removes one that the search still needs, the search ends too early,
-        // before the replayed position. It is then repeated.
-        let mut last = None;
-        for _ in 0..5 {
-            let data_dir = self.data_dir();
-            let (control, session) =
-                tokio::join!(ControlData::read(&self.install, &data_dir), self.any_session(limit));
-            let session = match session {
-                Ok(session) => session,
-                Err(_) if !self.server_runs().await? => return self.disk_end(&control?).await,
-                Err(why) => return Err(why.into()),
-            };
-            let (end, history) = self.disk_end_after(&control?, session.replayed().await?).await?;
-            // The replayed position must be read after the disk, because it verifies the end that
-            // was found there.
-            let replayed = session.replayed().await?.unwrap_or_default();
-            if replayed <= end.lsn {
-                return Ok((end, history));
-            }
-            last = Some((end, replayed));
-        }
-        let (end, replayed) = last.unwrap_or_default();
-        Err(RequestError::Failed(format!(
-            "the WAL on disk ends at {end}, but PostgreSQL has replayed WAL up to {replayed}"
-        )))
+        Ok(identity.descends_from(
+            self.context.state().group_of_data(&self.context.config.name, identity.group),
+        ))
     }
 
     /// The time of the last commit in the WAL before `end`; `None` if there is none in the last segments.
     pub async fn last_commit(&self, end: Position) -> Result<Option<WallTime>, RequestError> {
         const SEGMENTS: usize = 16;
-        let (data_dir, major) = (self.data_dir(), self.install.major);
-        let control = ControlData::read(&self.install, &data_dir).await?;
+        let (data_dir, major) = (self.context.data_dir(), self.context.install().major);
+        let control = ControlData::read(self.context.install(), &data_dir).await?;
         let search = move || {
             let history = history::read_history(&data_dir, end.timeline).unwrap_or_default();
             WalScan::of(&data_dir, &control, &history, end.timeline)
                 .last_commit(end.lsn, SEGMENTS, major)
         };
         Ok(tokio::task::spawn_blocking(search).await?.map(|micros| WallTime(micros / 1000)))
-    }
-
-    /// Whether a server runs in the data directory, also if the guard does not answer.
-    pub async fn server_runs(&self) -> Result<bool, RequestError> {
-        let data_dir = self.data_dir();
-        let find = move || howdah_guard::orphans::is_running(&data_dir);
-        Ok(tokio::task::spawn_blocking(find).await??)
     }
 
     /// The end of the valid WAL on disk, and the ancestors of its timeline. The search follows the
@@ -336,7 +194,7 @@ impl LocalPostgres {
     ) -> Result<(DiskEnd, Vec<HistoryEntry>), RequestError> {
         let found = self.scan_from(control, from, replayed).await;
         if found.is_err()
-            && let Some(start) = signals::backup_start(&self.data_dir())?
+            && let Some(start) = signals::backup_start(&self.context.data_dir())?
         {
             return self.scan_from(control, start, replayed).await;
         }
@@ -350,7 +208,7 @@ impl LocalPostgres {
         replayed: Option<Lsn>,
     ) -> Result<(DiskEnd, Vec<HistoryEntry>), RequestError> {
         let control = control.clone();
-        let data_dir = self.data_dir();
+        let data_dir = self.context.data_dir();
         let newest = history::highest_with_entries(&data_dir)?.max(from.timeline);
         let full = history::read_history(&data_dir, newest).unwrap_or_default();
         // A timeline that does not descend from the starting point belongs to another branch.
@@ -370,6 +228,69 @@ impl LocalPostgres {
         let history =
             full.into_iter().take_while(|entry| entry.timeline < end.position.timeline).collect();
         Ok((end, history))
+    }
+
+    /// Makes the next promotion begin exactly the timeline `reserved`. The WAL is on timeline
+    /// `from`.
+    pub async fn reserve_timeline(
+        &self,
+        from: Timeline,
+        reserved: Timeline,
+    ) -> Result<(), RequestError> {
+        let data_dir = self.context.data_dir();
+        let reserve = move || history::put_comment_history(&data_dir, from, reserved);
+        Ok(tokio::task::spawn_blocking(reserve).await??)
+    }
+
+    /// Size of a WAL segment in bytes; `None` if the control file cannot be read.
+    pub async fn segment_size(&self) -> Option<u64> {
+        let known = self.segment_size.load(Ordering::Relaxed);
+        if known > 0 {
+            return Some(known);
+        }
+        let control =
+            ControlData::read(self.context.install(), &self.context.data_dir()).await.ok()?;
+        let size = control.wal_segment_size;
+        self.segment_size.store(size, Ordering::Relaxed);
+        Some(size)
+    }
+
+    pub(super) fn known_segment_size(&self) -> u64 {
+        Some(self.segment_size.load(Ordering::Relaxed))
+            .filter(|it| *it > 0)
+            .unwrap_or(USUAL_SEGMENT_BYTES)
+    }
+
+    /// Start of the oldest WAL that this primary still has.
+    pub fn oldest_wal(&self) -> Option<Lsn> {
+        *lock(&self.oldest_wal)
+    }
+
+    pub(crate) fn set_oldest_wal(&self, lsn: Option<Lsn>) {
+        *lock(&self.oldest_wal) = lsn;
+    }
+
+    /// When a file in `pg_wal` was last written.
+    pub fn wal_written(&self) -> Option<WallTime> {
+        let files = std::fs::read_dir(self.context.data_dir().join("pg_wal")).ok()?.flatten();
+        let written = files
+            .filter_map(|file| file.metadata().ok().filter(|it| it.is_file())?.modified().ok());
+        let since_1970 = written.max()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+        Some(WallTime(howdah_core::millis(since_1970)))
+    }
+
+    /// Progress of the current copy or rewind.
+    pub fn progress(&self) -> Progress {
+        lock(&self.progress).0
+    }
+
+    /// The time since a copy or a rewind began, or last reported progress.
+    pub fn time_without_progress(&self) -> Duration {
+        lock(&self.progress).1.elapsed()
+    }
+
+    pub fn set_progress(&self, percent: u32, bytes: u64) {
+        *lock(&self.progress) = (Progress { percent, bytes }, Instant::now());
     }
 }
 

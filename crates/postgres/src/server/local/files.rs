@@ -4,21 +4,87 @@
 //! with the last choice, so that they cannot undo a step on which safety depends.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
-use super::{LocalConfig, LocalPostgres, RequestError, lock};
+use howdah_core::sync::CommitQuorum;
+
+use super::{Context, Proofs, RequestError, Server, Sessions, catch_up, derived, lock, refusals};
 use crate::conf::adopted_values;
 use crate::conf::hba::HbaMode;
-use crate::conf::settings::{Dynamic, MemberAddresses, Upstream};
+use crate::conf::settings::{Dynamic, MemberAddresses, Upstream, sync_names};
 use crate::conf::{adopted_conf, adopted_hba, prepare};
 use crate::data::control::ControlData;
+use crate::server::session::{Session, SessionError};
 use crate::server::slots::slot_name;
 
-/// Time limit for each call to PostgreSQL after a reload.
-const LIMIT: Duration = Duration::from_secs(5);
+/// What PostgreSQL's configuration files must contain, and what was written to them last.
+pub struct Configuration {
+    pub(super) context: Arc<Context>,
+    pub(super) server: Arc<Server>,
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) proofs: Arc<Proofs>,
+    /// The settings and the HBA mode that this agent has written last. From an earlier agent, only
+    /// the HBA mode and `synchronous_standby_names` are taken over.
+    last_written: Mutex<(Dynamic, HbaMode)>,
+    /// Whether `last_written` contains the server's `synchronous_standby_names`. If an earlier
+    /// agent has started the server, this is false until the first probe.
+    sync_names_known: AtomicBool,
+    pub(super) last_derived: Mutex<Option<derived::Derived>>,
+    /// The server of the last probe runs with `wal_level = logical`.
+    pub(super) has_logical_wal: AtomicBool,
+    pub(super) addresses: Mutex<MemberAddresses>,
+    /// See [`Self::keep_certificates`].
+    pub(super) kept_certificates: Mutex<Option<howdah_pki::Paths>>,
+    pub(super) refused: Mutex<refusals::Refused>,
+    pub(super) catch_up: Mutex<catch_up::CatchUp>,
+    /// Parameters that require a restart, as `old->new`.
+    pending_restart: Mutex<BTreeMap<String, String>>,
+}
 
-impl LocalPostgres {
+impl Configuration {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        server: &Arc<Server>,
+        sessions: &Arc<Sessions>,
+        proofs: &Arc<Proofs>,
+    ) -> Self {
+        Self {
+            context: context.clone(),
+            server: server.clone(),
+            sessions: sessions.clone(),
+            proofs: proofs.clone(),
+            last_written: Mutex::new((Dynamic::isolated(), HbaMode::ClientsBlocked)),
+            sync_names_known: AtomicBool::new(true),
+            last_derived: Mutex::default(),
+            has_logical_wal: AtomicBool::new(false),
+            addresses: Mutex::default(),
+            kept_certificates: Mutex::default(),
+            refused: Mutex::default(),
+            catch_up: Mutex::default(),
+            pending_restart: Mutex::default(),
+        }
+    }
+
+    pub(super) fn set_sync_names_known(&self, are_known: bool) {
+        self.sync_names_known.store(are_known, Ordering::Relaxed);
+    }
+
+    /// Called if the HBA file of an earlier agent admits clients.
+    pub(super) fn adopt_open_hba(&self) {
+        lock(&self.last_written).1 = HbaMode::Open;
+    }
+
+    /// Called when a server has started.
+    pub(super) fn forget_pending_restart(&self) {
+        lock(&self.pending_restart).clear();
+    }
+
+    /// Whether this standby follows its tag `nostream`.
+    pub(crate) fn uses_only_archive(&self) -> bool {
+        lock(&self.last_written).0.upstream == Upstream::Archive
+    }
+
     /// Writes PostgreSQL's configuration files, including the HBA file. The server reads them when it starts or reloads.
     pub(crate) fn write_files(
         &self,
@@ -38,14 +104,16 @@ impl LocalPostgres {
 
     /// Writes the files of the running server again, and reloads them.
     pub(crate) async fn rewrite_files(&self) -> Result<(), RequestError> {
-        let postmaster = self.postmaster().await?;
+        let postmaster = self.server.postmaster().await?;
         {
             let last = lock(&self.last_written);
             self.write(&last.0, last.1)?;
         }
-        match self.signal(postmaster, nix::libc::SIGHUP, None).await {
+        match self.server.signal(postmaster, nix::libc::SIGHUP, None).await {
             // Another server has started meanwhile, for which the files were written again.
-            Err(RequestError::Refused(_)) if self.postmaster().await? != postmaster => Ok(()),
+            Err(RequestError::Refused(_)) if self.server.postmaster().await? != postmaster => {
+                Ok(())
+            }
             other => other,
         }
     }
@@ -56,19 +124,19 @@ impl LocalPostgres {
             return Err(RequestError::Unknown(text.into()));
         }
         if role_settings.synchronous_standby_names.is_empty() {
-            self.set_sync_check_proven(0);
+            self.proofs.set_sync_check_proven(0);
         }
         self.take_over_files()?;
         let derived = self.derived(&role_settings.synchronous_standby_names);
         let mut settings = self.settings();
         settings.awaited_slots.clone_from(&derived.1);
-        let config = self.current_config();
+        let config = self.context.current_config();
         // Lines in `bootstrap.dcs` take precedence over the data's own. If the cluster has other lines than this
         // member's `bootstrap`, they can be from there.
-        if config.bootstrap_hba.as_ref() == Some(&self.state().settings.pg_hba) {
+        if config.bootstrap_hba.as_ref() == Some(&self.context.state().settings.pg_hba) {
             adopted_hba::mark_if_new(&config.data_dir)?;
         }
-        let was_changed = self.state().settings_history.hba_was_changed;
+        let was_changed = self.context.state().settings_history.hba_was_changed;
         if config.bootstrap_hba.is_some() && self.own_hba().is_empty() && !was_changed {
             settings.hba =
                 adopted_hba::lines(&config.data_dir, "pg_hba.conf")?.unwrap_or(settings.hba);
@@ -83,7 +151,8 @@ impl LocalPostgres {
         match &mut role_settings.upstream {
             Upstream::Follow(follow) => {
                 follow.tls.clone_from(&settings.tls);
-                follow.slot = self.state().settings.has_slots().then(|| slot_name(&config.name));
+                follow.slot =
+                    self.context.state().settings.has_slots().then(|| slot_name(&config.name));
                 role_settings.restore_command = self.restore_command_in_use();
             }
             Upstream::Archive => role_settings.restore_command = self.restore_command(),
@@ -94,14 +163,17 @@ impl LocalPostgres {
         }
         *lock(&self.last_derived) = Some(derived);
         if mode != HbaMode::ClientsBlocked {
-            self.set_clients_blocked(0);
+            self.proofs.set_clients_blocked(0);
         }
         Ok(())
     }
 
     fn take_over_files(&self) -> Result<(), RequestError> {
-        let (data_dir, config_dir) = (&self.config.data_dir, self.config.config_dir.as_deref());
-        if let Some(from) = adopted_conf::take_over(data_dir, config_dir, self.install.major)? {
+        let (data_dir, config_dir) =
+            (&self.context.config.data_dir, self.context.config.config_dir.as_deref());
+        if let Some(from) =
+            adopted_conf::take_over(data_dir, config_dir, self.context.install().major)?
+        {
             tracing::info!(
                 "copied the configuration from {} into the data directory",
                 from.display()
@@ -112,42 +184,13 @@ impl LocalPostgres {
 
     /// Called before a start.
     pub(super) async fn keep_adopted_values(&self) -> Result<(), RequestError> {
-        let data_dir = &self.config.data_dir;
+        let data_dir = &self.context.config.data_dir;
         if !adopted_values::is_first_use(data_dir)? {
             return Ok(());
         }
         self.take_over_files()?;
-        let control = ControlData::read(&self.install, data_dir).await?;
+        let control = ControlData::read(self.context.install(), data_dir).await?;
         Ok(adopted_values::record(data_dir, &control, &self.parameters())?)
-    }
-
-    /// Puts a changed configuration in force, except for the [`Self::refusals`]. Returns the parameters that require a
-    /// restart.
-    pub async fn reconfigure(
-        &self,
-        config: LocalConfig,
-    ) -> Result<BTreeMap<String, String>, RequestError> {
-        let previous_hba = self.own_hba();
-        *lock(&self.current_config) = config.into();
-        self.forget_roles().await;
-        self.forget_refusals(previous_hba);
-        self.probe_soon();
-        self.judge_parameters().await?;
-        match self.rewrite_files().await {
-            // The files are written before each start.
-            Err(RequestError::NotRunning) => return Ok(BTreeMap::new()),
-            other => other?,
-        }
-        self.check_now.send_replace(());
-        let asking = async {
-            let session = self.session(LIMIT).await?;
-            self.check_access_rules(&session).await?;
-            Ok(self.update_pending_restart(&session).await?)
-        };
-        Ok(asking.await.unwrap_or_else(|why: RequestError| {
-            tracing::debug!(%why, "cannot ask the server about its files; the regular checks do so later");
-            BTreeMap::new()
-        }))
     }
 
     /// Lets members connect from these addresses, and to them.
@@ -167,5 +210,37 @@ impl LocalPostgres {
                 Err(why)
             }
         }
+    }
+
+    /// Takes over `synchronous_standby_names` from a server that an earlier agent has started. The
+    /// server may never have read the value in the configuration file.
+    pub fn adopt_sync_names(&self, shown: &str) {
+        if !self.sync_names_known.swap(true, Ordering::Relaxed) {
+            lock(&self.last_written).0.synchronous_standby_names = shown.to_owned();
+        }
+    }
+
+    /// `synchronous_standby_names` for a server that is being started, or is a standby. Unless
+    /// synchronous replication is off, it names a standby that does not exist, so that a primary
+    /// acknowledges no commit before the commit quorum is set.
+    pub fn initial_sync_names(&self) -> Result<String, RequestError> {
+        let off = !self.context.state().may_be_synchronous();
+        Ok(sync_names(&if off { CommitQuorum::none() } else { CommitQuorum::blocked() })?)
+    }
+
+    /// Parameters that require a restart, as `old->new`.
+    pub fn pending_restart(&self) -> BTreeMap<String, String> {
+        lock(&self.pending_restart).clone()
+    }
+
+    /// Reads from the server which parameters require a restart, and stores the result.
+    pub(crate) async fn update_pending_restart(
+        &self,
+        session: &Session,
+    ) -> Result<BTreeMap<String, String>, SessionError> {
+        let mut pending = session.pending_restart().await?;
+        pending.extend(self.pending_synchronous_commit());
+        lock(&self.pending_restart).clone_from(&pending);
+        Ok(pending)
     }
 }

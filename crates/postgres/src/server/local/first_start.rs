@@ -17,29 +17,29 @@ const SESSION_LIMIT: Duration = Duration::from_secs(10);
 impl LocalPostgres {
     /// Called before clients are admitted, and before standbys can copy the data.
     pub(crate) async fn complete_new_data(&self) -> Result<(), RequestError> {
-        let (config, marker) = (self.current_config(), self.data_dir().join(NEW_DATA));
+        let (config, marker) = (self.context.current_config(), self.data_dir().join(NEW_DATA));
         if !files::exists(&marker)? {
             return Ok(());
         }
-        let (session, state) = (self.session(SESSION_LIMIT).await?, self.state());
+        let (session, state) = (self.sessions.session(SESSION_LIMIT).await?, self.state());
         if !session.is_superuser || session.probe().await?.in_recovery {
             return Ok(());
         }
-        self.set_roles(&state, state.epoch()).await?;
+        self.roles.set_roles(&state, state.epoch()).await?;
         let superuser =
             Login { name: &config.superuser, password: config.superuser_password.as_ref() };
         roles::set_password(&session, &superuser).await?;
         if let Some(script) = &config.hooks.post_bootstrap {
-            let (role_settings, mode) = self.last_written();
-            self.write_files(role_settings.clone(), HbaMode::LocalOnly)?;
+            let (role_settings, mode) = self.configuration.last_written();
+            self.configuration.write_files(role_settings.clone(), HbaMode::LocalOnly)?;
             let running = async {
-                self.reload().await?;
-                self.check_access_rules(&session).await?;
+                self.server.reload().await?;
+                self.configuration.check_access_rules(&session).await?;
                 self.run_post_bootstrap(script).await
             };
             let result = running.await;
-            self.write_files(role_settings, mode)?;
-            self.reload().await?;
+            self.configuration.write_files(role_settings, mode)?;
+            self.server.reload().await?;
             result?;
         }
         files::remove_if_there(&marker)?;
@@ -47,7 +47,7 @@ impl LocalPostgres {
     }
 
     async fn run_post_bootstrap(&self, script: &Script) -> Result<(), RequestError> {
-        let config = &self.config;
+        let config = &self.context.config;
         let (host, port) = (config.socket_dir.display().to_string(), config.port.to_string());
         let (dir, user) = (conninfo_value(&host), conninfo_value(&config.superuser));
         let tool = script.tool().arg(format!("dbname=postgres user={user} host={dir} port={port}"));
@@ -60,7 +60,7 @@ impl LocalPostgres {
             Ok(finished) => Err(format!("{}: {}", finished.status, finished.message)),
             Err(why) => Err(why.of_script()),
         };
-        self.script_ended(
+        self.context.script_ended(
             "post_bootstrap",
             result.clone().map_err(|_| OUTPUT_IS_IN_LOG.to_owned()),
         );

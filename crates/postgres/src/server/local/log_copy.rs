@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::text::plain;
 
-use super::{LocalPostgres, lock};
+use super::{LocalConfig, lock};
 use crate::data::datadir::Marker;
 use crate::data::layout::entries;
 use crate::server::server_log::log_files;
@@ -24,7 +24,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(10);
 const CHUNK_BYTES: u64 = 16 << 10;
 
 /// How far the log was read. No file stays open, because that would keep its volume busy.
-pub(super) struct LogTail {
+struct LogTail {
     data_dir: PathBuf,
     /// See [`data_version`].
     version: Option<(u64, i64)>,
@@ -40,7 +40,7 @@ fn data_version(data_dir: &Path) -> Option<(u64, i64)> {
 }
 
 impl LogTail {
-    pub(super) fn at_end(data_dir: &Path) -> Self {
+    fn at_end(data_dir: &Path) -> Self {
         let files = [entries(&data_dir.join("log")).unwrap_or_default(), log_files(data_dir)];
         let with_size = |path: PathBuf| fs::metadata(&path).ok().map(|meta| (path, meta.len()));
         let offsets = files.into_iter().flatten().filter_map(with_size).collect();
@@ -95,12 +95,19 @@ fn read_lines(path: &Path, offset: &mut u64) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-impl LocalPostgres {
+/// `None` if the log is not copied.
+pub struct LogCopy(Option<Mutex<LogTail>>);
+
+impl LogCopy {
+    pub(super) fn new(config: &LocalConfig) -> Self {
+        Self(config.copies_log.then(|| Mutex::new(LogTail::at_end(&config.data_dir))))
+    }
+
     /// Runs until the agent ends.
     pub async fn copy_log(self: Arc<Self>) {
         loop {
-            let postgres = self.clone();
-            let has_copied = tokio::task::spawn_blocking(move || postgres.copy_next_lines()).await;
+            let copy = self.clone();
+            let has_copied = tokio::task::spawn_blocking(move || copy.copy_next_lines()).await;
             tokio::time::sleep(if has_copied.unwrap_or(false) { BUSY_PAUSE } else { IDLE_PAUSE })
                 .await;
         }
@@ -108,13 +115,13 @@ impl LocalPostgres {
 
     /// Copies the last lines before the agent ends, unless their volume hangs.
     pub async fn copy_log_lines(self: &Arc<Self>) {
-        let postgres = self.clone();
-        let copying = tokio::task::spawn_blocking(move || postgres.copy_next_lines());
+        let copy = self.clone();
+        let copying = tokio::task::spawn_blocking(move || copy.copy_next_lines());
         let _ = tokio::time::timeout(IDLE_PAUSE, copying).await;
     }
 
     fn copy_next_lines(&self) -> bool {
-        let text = self.log_tail.as_ref().map(|tail| lock(tail).read()).unwrap_or_default();
+        let text = self.0.as_ref().map(|tail| lock(tail).read()).unwrap_or_default();
         for line in text.lines() {
             tracing::info!(target: "postgresql", "{}", plain(&line.replace('\t', "    ")));
         }
@@ -123,7 +130,7 @@ impl LocalPostgres {
 
     /// Called before a start, so that its messages are not mistaken for a part of a copy.
     pub(super) fn skip_copied_log(&self) {
-        if let Some(mut tail) = self.log_tail.as_ref().and_then(|tail| tail.try_lock().ok()) {
+        if let Some(mut tail) = self.0.as_ref().and_then(|tail| tail.try_lock().ok()) {
             tail.skip_copied();
         }
     }

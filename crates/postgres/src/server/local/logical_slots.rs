@@ -10,11 +10,11 @@ use howdah_core::Lsn;
 use howdah_core::settings::PermanentSlot;
 
 use super::permanent_slots::difference;
-use super::{LocalPostgres, RequestError};
+use super::{RequestError, Slots};
 use crate::data::rewind;
 use crate::files::{self, IoContext as _};
 use crate::server::problems::replication::oldest_wal;
-use crate::server::session::{self, Account, Probe, Session, SessionError, Slot};
+use crate::server::session::{self, Probe, Session, SessionError, Slot};
 use crate::server::slots::{self, SlotChange};
 use crate::versions;
 
@@ -36,7 +36,7 @@ pub(super) fn find<'a>(probe: &'a Probe, name: &str) -> Option<&'a Slot> {
     probe.slots.iter().find(|slot| slot.name == name)
 }
 
-impl LocalPostgres {
+impl Slots {
     pub(super) fn definitions(&self) -> Vec<Definition> {
         let logical = |(name, slot): (&String, &PermanentSlot)| match slot.clone() {
             PermanentSlot::Logical { database, plugin } => {
@@ -44,44 +44,28 @@ impl LocalPostgres {
             }
             PermanentSlot::Physical => None,
         };
-        self.state().settings.slots.iter().filter_map(logical).collect()
+        self.context.state().settings.slots.iter().filter_map(logical).collect()
     }
 
     fn slot_dir(&self, name: &str) -> PathBuf {
-        self.data_dir().join("pg_replslot").join(name)
+        self.context.data_dir().join("pg_replslot").join(name)
     }
 
     /// The copies on disk that the running server does not know.
     pub(super) fn unloaded_slots(&self, probe: &Probe) -> Vec<String> {
         let names = self.definitions().into_iter().map(|slot| slot.name);
         let is_copied = |name: &str| {
-            !versions::has_slot_sync(self.install.major) && self.slot_dir(name).exists()
+            !versions::has_slot_sync(self.context.install().major) && self.slot_dir(name).exists()
         };
         names.filter(|name| find(probe, name).is_none() && is_copied(name)).collect()
     }
 
     /// A later start would load an outdated slot.
     pub(super) fn remove_if_unloaded(&self, name: &str, probe: &Probe) -> Result<(), RequestError> {
-        if find(probe, name).is_none() && !versions::has_slot_sync(self.install.major) {
+        if find(probe, name).is_none() && !versions::has_slot_sync(self.context.install().major) {
             files::remove_tree(&self.slot_dir(name))?;
         }
         Ok(())
-    }
-
-    pub(crate) async fn session_in(
-        &self,
-        database: &str,
-        limit: Duration,
-    ) -> Result<Session, SessionError> {
-        let config = &self.config;
-        let account = Account {
-            user: &config.superuser,
-            database: session::DATABASES[0],
-            is_superuser: true,
-            major: self.install.major,
-        };
-        session::connect_to_database(&config.socket_dir, config.port, (account, database), limit)
-            .await
     }
 
     pub(super) fn lacks_logical_slot(&self, probe: &Probe) -> bool {
@@ -105,10 +89,10 @@ impl LocalPostgres {
         session: &Session,
         probe: &Probe,
     ) -> Result<(), SessionError> {
-        let state = self.state();
+        let state = self.context.state();
         let Some(leader) = state.followable() else { return Ok(()) };
         // A leader of version 0.2.0 reports only the positions.
-        let of_leader = self.cluster.copied_slots(&leader.holder);
+        let of_leader = self.context.cluster.copied_slots(&leader.holder);
         let of_leader = of_leader
             .or_else(|| Some(self.leaders_slots(probe)?.into_keys().collect()))
             .unwrap_or_default();
@@ -122,7 +106,7 @@ impl LocalPostgres {
     }
 
     async fn follow_logical_slot(&self, slot: &Definition) -> Result<(), RequestError> {
-        let session = &self.session(LIMIT).await?;
+        let session = &self.sessions.session(LIMIT).await?;
         let probe = &session.probe().await?;
         if !probe.in_recovery {
             return Ok(());
@@ -131,7 +115,7 @@ impl LocalPostgres {
         else {
             return Ok(());
         };
-        let copies = slots::has_copies(&self.state(), &self.config.name);
+        let copies = slots::has_copies(&self.context.state(), &self.context.config.name);
         let is_useful = match find(probe, &slot.name) {
             None if copies => return self.copy_slot(session, probe, &slot.name).await,
             Some(own) if self.is_outdated_copy(own) => false,
@@ -146,8 +130,9 @@ impl LocalPostgres {
 
     /// Whether the leader's slot was replaced by one in another database, or with another plugin.
     fn is_outdated_copy(&self, own: &Slot) -> bool {
-        let state = self.state();
-        let of_leader = state.held().and_then(|record| self.cluster.copied_slots(&record.holder));
+        let state = self.context.state();
+        let of_leader =
+            state.held().and_then(|record| self.context.cluster.copied_slots(&record.holder));
         of_leader.is_some_and(|as_defined| as_defined.contains(&own.name))
             && state.settings.slots.get(&own.name).is_some_and(|it| difference(own, it).is_some())
     }
@@ -157,7 +142,7 @@ impl LocalPostgres {
         if own.confirmed >= Some(to) {
             return Ok(true);
         }
-        let session = self.session_in(&slot.database, ADVANCE_LIMIT).await?;
+        let session = self.sessions.session_in(&slot.database, ADVANCE_LIMIT).await?;
         match slots::change(&session, &[SlotChange::Advance(slot.name.clone(), to)]).await {
             Err(SessionError::Statement { code, .. }) if code == NO_SUCH_FILE => Ok(false),
             other => other.map(|()| true),
@@ -177,21 +162,23 @@ impl LocalPostgres {
             "SELECT current_setting('wal_level') = 'logical' AND current_setting('hot_standby_feedback')::bool \
              AND count(*) + {unloaded} < current_setting('max_replication_slots')::int FROM pg_replication_slots"
         );
-        let is_pending = self.pending_restart().contains_key("wal_level");
+        let is_pending = self.configuration.pending_restart().contains_key("wal_level");
         if self.slot_dir(name).exists()
             || is_pending
             || !session.row(&can_load).await?.flag(0, "free slots")?
         {
             return Ok(());
         }
-        let (state, Some(oldest), Some(replayed)) =
-            (self.state(), oldest_wal(self).await, probe.replay_lsn)
-        else {
+        let (state, Some(oldest), Some(replayed)) = (
+            self.context.state(),
+            oldest_wal(&self.data, self.context.data_dir()).await,
+            probe.replay_lsn,
+        ) else {
             return Ok(());
         };
         let Some(leader) = state.held() else { return Ok(()) };
-        let source = self.source(&leader.holder, &self.config.rewind.username)?;
-        let leader = rewind::connect(&source, &self.passwords()?.1, LIMIT).await?;
+        let source = self.roles.source(&leader.holder, &self.context.config.rewind.username)?;
+        let leader = rewind::connect(&source, &self.roles.passwords()?.1, LIMIT).await?;
         let sql = "SELECT pg_read_binary_file('pg_replslot/' || slot_name || '/state') FROM pg_replication_slots
             WHERE slot_name = $1 AND restart_lsn >= $2::text::pg_lsn AND confirmed_flush_lsn <= $3::text::pg_lsn";
         let rows = leader.query(sql, &[&name, &oldest.to_string(), &replayed.to_string()]).await?;

@@ -1,20 +1,49 @@
 //! Opens the agent's sessions. Users can drop the database `postgres` or lock the superuser out, so the agent has a second
 //! database, and the replication role as a second role.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::Problem;
 use howdah_core::reason::Diagnostic;
 
-use super::LocalPostgres;
+use super::{Context, lock};
 use crate::server::problems::Detector;
 use crate::server::session::{self, Account, DATABASES, Session, SessionError};
 
-impl LocalPostgres {
+/// A kept session that does not answer within this time is not lent.
+const LENDING_LIMIT: Duration = Duration::from_millis(200);
+
+pub struct Sessions {
+    pub(super) context: Arc<Context>,
+    /// The index of the account that has worked last.
+    account: AtomicUsize,
+    /// No account could log in; see `spare_database`.
+    pub(super) needs_spare: AtomicBool,
+    /// The session that the probes keep open.
+    kept_session: Mutex<Option<Session>>,
+}
+
+impl Sessions {
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        let (account, needs_spare, kept_session) = Default::default();
+        Self { context, account, needs_spare, kept_session }
+    }
+
+    /// Offers the session of the probes to other tasks, or withdraws it.
+    pub(super) fn lend(&self, session: Option<Session>) {
+        *lock(&self.kept_session) = session;
+    }
+
+    /// Called when a server has started.
+    pub(super) fn forget_account(&self) {
+        self.account.store(0, Ordering::Relaxed);
+    }
+
     /// In the order of preference.
     fn accounts(&self) -> Vec<Account<'_>> {
-        let (config, major) = (&self.config, self.install.major);
+        let (config, major) = (&self.context.config, self.context.install().major);
         let roles = [(&config.superuser, true), (&config.replication.username, false)];
         let accounts = roles.into_iter().flat_map(|(user, is_superuser)| {
             DATABASES.map(|database| Account { user, database, is_superuser, major })
@@ -25,7 +54,7 @@ impl LocalPostgres {
     /// Opens a session with the account that has worked last, or else with the first one that works. If none does, the
     /// error is that of the first account.
     pub async fn session(&self, limit: Duration) -> Result<Session, SessionError> {
-        let (accounts, config) = (self.accounts(), &self.config);
+        let (accounts, config) = (self.accounts(), &self.context.config);
         let last = self.account.load(Ordering::Relaxed);
         let mut refusal = None;
         for nth in (last > 0).then_some(last).into_iter().chain(0..accounts.len()) {
@@ -39,7 +68,7 @@ impl LocalPostgres {
                         let problem = cause.map(|why: SessionError| {
                             Problem::SuperuserLoginFails(Diagnostic(why.to_string()))
                         });
-                        self.problems.set(Detector::Superuser, problem);
+                        self.context.problems.set(Detector::Superuser, problem);
                     }
                     return Ok(session);
                 }
@@ -60,5 +89,42 @@ impl LocalPostgres {
         if self.account.load(Ordering::Relaxed) >= DATABASES.len() {
             self.account.store(0, Ordering::Relaxed);
         }
+    }
+
+    pub(crate) async fn session_in(
+        &self,
+        database: &str,
+        limit: Duration,
+    ) -> Result<Session, SessionError> {
+        let config = &self.context.config;
+        let account = Account {
+            user: &config.superuser,
+            database: session::DATABASES[0],
+            is_superuser: true,
+            major: self.context.install().major,
+        };
+        session::connect_to_database(&config.socket_dir, config.port, (account, database), limit)
+            .await
+    }
+
+    /// The session of the probes and the id of its process, if it works.
+    pub(crate) async fn kept_session(&self) -> Option<(Session, i32)> {
+        let session = lock(&self.kept_session).clone()?.with_timeout(LENDING_LIMIT);
+        let pid = session.row("SELECT pg_backend_pid()").await.ok()?.value(0, "the process id");
+        Some((session, pid.ok()?))
+    }
+
+    /// A session for short statements that change no setting. It can be older than the last reload.
+    pub(crate) async fn any_session(&self, limit: Duration) -> Result<Session, SessionError> {
+        match self.kept_session().await {
+            Some((session, _)) => Ok(session.with_timeout(limit)),
+            None => self.session(limit).await,
+        }
+    }
+
+    /// Checks that the postmaster accepts a connection and starts a process for it.
+    pub(crate) async fn accepts(&self, limit: Duration) -> Result<(), SessionError> {
+        let port = self.context.config.port;
+        session::accepts_connections(&self.context.config.socket_dir, port, limit).await
     }
 }

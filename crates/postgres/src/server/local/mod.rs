@@ -1,6 +1,9 @@
 //! The local PostgreSQL, as the agent and the [`actions`](crate::actions) use it. The other modules of this crate
 //! provide files, settings and sessions; the guard starts, signals and kills the processes.
 //!
+//! [`LocalPostgres`] consists of parts, each of which owns its state. A part can use only the parts that it holds, and
+//! those come before it in the struct. Work that involves many parts, such as a start, belongs to `LocalPostgres` itself.
+//!
 //! A restarted agent uses the identity file (data id, promise, floor), the saved proof of the
 //! commit quorum (`settings_proof`), and the HBA file, which shows whether clients are admitted.
 //! The rest, such as the upstream, is written again before each start of PostgreSQL. Every step
@@ -10,7 +13,9 @@
 mod access;
 mod activity;
 mod catch_up;
+mod check_results;
 mod config;
+mod context;
 mod derived;
 mod details;
 mod diagnosis;
@@ -18,13 +23,16 @@ mod disk;
 mod error;
 mod files;
 mod first_start;
+mod inspect;
 mod log_copy;
 mod logical_slots;
 mod login;
 mod overrides;
 mod permanent_slots;
 mod probe;
+mod programs;
 mod refusals;
+mod roles;
 mod server;
 mod settings_proof;
 mod slot_upkeep;
@@ -36,104 +44,52 @@ mod write_evidence;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use howdah_core::member::Identity;
-use howdah_core::report::{ProblemStore, UnloggedTables};
-use howdah_core::{ClusterState, Lsn, Timeline, Timings};
+use howdah_core::report::ProblemStore;
+use howdah_core::{ClusterState, Timings};
 use howdah_guard::client::GuardClient;
-use tokio::sync::Notify;
-use tokio::time::Instant;
 
-use crate::conf::hba::HbaMode;
-use crate::conf::settings::{Dynamic, MemberAddresses};
-use crate::data::control::ControlData;
 use crate::install::Install;
-use crate::server::session::{Session, SessionError};
-use crate::server::statistics::Statistics;
 pub(crate) use activity::Activity;
+pub use check_results::CheckResults;
 pub use config::{Cluster, LocalConfig, Role};
+pub use context::Context;
 pub use details::{Progress, ServerDetails};
+pub use diagnosis::Diagnosis;
+pub use disk::DataDirectory;
 pub use error::RequestError;
-pub use server::Processes;
+pub use files::Configuration;
+pub use log_copy::LogCopy;
+pub use login::Sessions;
+pub use probe::Probes;
+pub use programs::Programs;
+pub use roles::Roles;
+pub use server::{Processes, Server};
+pub use settings_proof::Proofs;
+pub use slot_upkeep::Slots;
+pub use write_evidence::Writes;
 
 /// Time limit for most requests to the guard.
 pub(crate) const GUARD_LIMIT: Duration = Duration::from_secs(2);
+/// Time limit for each call to PostgreSQL after a reload.
+const LIMIT: Duration = Duration::from_secs(5);
 
 pub struct LocalPostgres {
-    /// The configuration at the start of this agent.
-    pub(crate) config: LocalConfig,
-    guard: GuardClient,
-    pub install: Install,
-    /// See `Problem::OtherCollation`; `None` until a server has answered.
-    pub has_other_collation: tokio::sync::watch::Sender<Option<bool>>,
-    /// The fork point of the last rewind, if pg_rewind has changed nothing.
-    pub(crate) idle_rewind: tokio::sync::watch::Sender<Option<howdah_core::Position>>,
-    os_user: nix::unistd::User,
-    /// The identity file at the start of this agent.
-    identity_at_start: Identity,
-    /// The settings and the HBA mode that this agent has written last. From an earlier agent, only
-    /// the HBA mode and `synchronous_standby_names` are taken over.
-    last_written: Mutex<(Dynamic, HbaMode)>,
-    last_derived: Mutex<Option<derived::Derived>>,
-    /// Whether `last_written` contains the server's `synchronous_standby_names`. If an earlier
-    /// agent has started the server, this is false until the first probe.
-    sync_names_known: AtomicBool,
-    /// The postmaster whose commits are proven to check for synchronous standbys; 0: none. See
-    /// `actions/sync_standbys.rs`.
-    sync_check_proven: AtomicI32,
-    /// The postmaster that is proven to have no client sessions; 0: none.
-    clients_blocked: AtomicI32,
-    /// The configuration, with the changes of all reloads.
-    current_config: Mutex<Arc<LocalConfig>>,
-    addresses: Mutex<MemberAddresses>,
-    /// See [`Self::keep_certificates`].
-    kept_certificates: Mutex<Option<howdah_pki::Paths>>,
-    refused: Mutex<refusals::Refused>,
-    diagnosis: Mutex<diagnosis::Diagnosis>,
-    log_tail: Option<Mutex<log_copy::LogTail>>,
-    catch_up: Mutex<catch_up::CatchUp>,
-    /// The index of the account that has worked last, see `login`.
-    account: AtomicUsize,
-    /// No account could log in; see `spare_database`.
-    needs_spare: AtomicBool,
-    /// A server that the guard has not started was left running, because it may belong to a cluster that is being taken
-    /// over.
-    has_spared_server: AtomicBool,
-    /// Parameters that require a restart, as `old->new`.
-    pending_restart: Mutex<BTreeMap<String, String>>,
-    pub(crate) cluster: Box<dyn Cluster>,
-    /// The part of the last status that decisions do not use.
-    details: Mutex<ServerDetails>,
-    write_evidence: Mutex<write_evidence::WriteEvidence>,
-    pub(crate) statistics: tokio::sync::watch::Sender<Statistics>,
-    /// See [`Progress`].
-    percent: AtomicU32,
-    bytes: AtomicU64,
-    progressed: Mutex<Instant>,
-    /// Receives the problems that an operator should know about.
-    pub(crate) problems: Arc<dyn ProblemStore>,
-    oldest_wal: Mutex<Option<Lsn>>,
-    /// Size of a WAL segment in bytes; 0: not read yet.
-    segment_size: AtomicU64,
-    /// For a standby without a WAL receiver: the last position for which the timeline was read from
-    /// the WAL, and the result.
-    timeline_read_at: Mutex<Option<(Lsn, Option<Timeline>)>>,
-    /// The roles as they were last set on the local primary, if known, and their fingerprint.
-    roles_set: tokio::sync::Mutex<Option<(access::RolesSet, crate::conf::passfile::Secret)>>,
-    /// Version of the cluster's passwords that the roles of the local primary have.
-    secrets_version: AtomicU64,
-    /// The session that the probes keep open.
-    kept_session: Mutex<Option<Session>>,
-    probe_now: Notify,
-    probe_often: AtomicBool,
-    /// Wakes the regular checks.
-    pub(crate) check_now: tokio::sync::watch::Sender<()>,
-    pub(crate) unlogged: tokio::sync::watch::Sender<Option<UnloggedTables>>,
-    /// Wakes `watch_disk` after a failed probe.
-    read_disk_now: Notify,
+    pub context: Arc<Context>,
+    pub data: Arc<DataDirectory>,
+    pub server: Arc<Server>,
+    pub sessions: Arc<Sessions>,
+    pub proofs: Arc<Proofs>,
+    pub configuration: Arc<Configuration>,
+    pub roles: Arc<Roles>,
+    pub slots: Arc<Slots>,
+    pub diagnosis: Arc<Diagnosis>,
+    pub writes: Arc<Writes>,
+    pub probes: Arc<Probes>,
+    pub log_copy: Arc<LogCopy>,
+    pub checks: CheckResults,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -144,184 +100,98 @@ impl LocalPostgres {
     /// Reads the identity file, and completes an interrupted replacement of the data directory.
     pub fn new(
         config: LocalConfig,
-        install: Install,
+        programs: Programs,
         guard: GuardClient,
         cluster: Box<dyn Cluster>,
         problems: Arc<dyn ProblemStore>,
     ) -> Result<Self, RequestError> {
-        let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
-        let os_user = user.ok().flatten();
-        let os_user = os_user.ok_or_else(|| {
-            RequestError::Failed(
-                "the operating system user of howdah has no entry in the user database".into(),
-            )
-        })?;
-        let identity_at_start = disk::identity_at_start(&config.data_dir, &config.raft_dir)?;
+        let context = Arc::new(Context::new(config, programs, cluster, problems)?);
+        let data = Arc::new(DataDirectory::open(context.clone())?);
+        let server = Arc::new(Server::new(context.clone(), guard));
+        let sessions = Arc::new(Sessions::new(context.clone()));
+        let proofs = Arc::new(Proofs::new(context.clone()));
+        let configuration = Arc::new(Configuration::new(&context, &server, &sessions, &proofs));
+        let roles = Arc::new(Roles::new(&context, &sessions, &configuration));
+        let slots = Arc::new(Slots {
+            context: context.clone(),
+            data: data.clone(),
+            sessions: sessions.clone(),
+            configuration: configuration.clone(),
+            roles: roles.clone(),
+        });
+        let (diagnosis, writes) =
+            (Arc::new(Diagnosis::new(context.clone())), Arc::<Writes>::default());
+        let probes = Arc::new(Probes {
+            context: context.clone(),
+            data: data.clone(),
+            server: server.clone(),
+            sessions: sessions.clone(),
+            configuration: configuration.clone(),
+            slots: slots.clone(),
+            diagnosis: diagnosis.clone(),
+            writes: writes.clone(),
+            state: probe::State::default(),
+        });
+        let (log_copy, checks) = (Arc::new(LogCopy::new(&context.config)), CheckResults::default());
         Ok(Self {
-            current_config: Mutex::new(Arc::new(config.clone())),
-            addresses: Mutex::default(),
-            kept_certificates: Mutex::default(),
-            progressed: Mutex::new(Instant::now()),
-            refused: Mutex::default(),
-            diagnosis: Mutex::default(),
-            log_tail: config
-                .copies_log
-                .then(|| Mutex::new(log_copy::LogTail::at_end(&config.data_dir))),
-            catch_up: Mutex::default(),
-            account: AtomicUsize::new(0),
-            needs_spare: AtomicBool::new(false),
-            has_spared_server: AtomicBool::new(false),
-            pending_restart: Mutex::default(),
-            timeline_read_at: Mutex::default(),
-            config,
-            guard,
-            install,
-            os_user,
-            identity_at_start,
-            has_other_collation: tokio::sync::watch::Sender::default(),
-            idle_rewind: tokio::sync::watch::Sender::default(),
-            last_written: Mutex::new((Dynamic::isolated(), HbaMode::ClientsBlocked)),
-            sync_names_known: AtomicBool::new(true),
-            sync_check_proven: AtomicI32::new(0),
-            clients_blocked: AtomicI32::new(0),
-            cluster,
-            details: Mutex::default(),
-            write_evidence: Mutex::default(),
-            statistics: tokio::sync::watch::Sender::default(),
-            percent: AtomicU32::new(0),
-            bytes: AtomicU64::new(0),
-            problems,
-            oldest_wal: Mutex::default(),
-            segment_size: AtomicU64::new(0),
-            roles_set: tokio::sync::Mutex::default(),
-            secrets_version: AtomicU64::new(0),
-            kept_session: Mutex::default(),
-            probe_now: Notify::new(),
-            read_disk_now: Notify::new(),
-            probe_often: AtomicBool::new(false),
-            check_now: tokio::sync::watch::Sender::default(),
-            unlogged: tokio::sync::watch::Sender::default(),
-            last_derived: Mutex::default(),
+            context,
+            data,
+            server,
+            sessions,
+            proofs,
+            configuration,
+            roles,
+            slots,
+            diagnosis,
+            writes,
+            probes,
+            log_copy,
+            checks,
         })
     }
 
     pub fn data_dir(&self) -> PathBuf {
-        self.config.data_dir.clone()
+        self.context.data_dir()
     }
 
-    /// The time limits that follow from the cluster's settings.
+    pub fn install(&self) -> &Install {
+        self.context.install()
+    }
+
     pub fn timings(&self) -> Timings {
-        self.state().timings().unwrap_or(self.config.timings)
+        self.context.timings()
     }
 
-    /// The replicated state that this member has applied.
     pub fn state(&self) -> Arc<ClusterState> {
-        self.cluster.state()
+        self.context.state()
     }
 
-    /// The part of the server's last status that decisions do not use.
-    pub fn details(&self) -> ServerDetails {
-        lock(&self.details).clone()
-    }
-
-    /// The result of the last search, which only the leader makes.
-    pub fn unlogged_tables(&self) -> Option<UnloggedTables> {
-        self.unlogged.borrow().clone()
-    }
-
-    /// Calls `read` with the latest statistics.
-    pub fn with_statistics<T>(&self, read: impl FnOnce(&Statistics) -> T) -> T {
-        read(&self.statistics.borrow())
-    }
-
-    /// Notes the result of a script. `script` is the last part of its key.
-    pub(crate) fn script_ended(&self, script: &str, result: Result<(), String>) {
-        self.cluster.script_ended(script, result);
-    }
-
-    /// The configuration, with the changes of all reloads.
-    pub(crate) fn current_config(&self) -> Arc<LocalConfig> {
-        lock(&self.current_config).clone()
-    }
-
-    /// Parameters that require a restart, as `old->new`.
-    pub fn pending_restart(&self) -> BTreeMap<String, String> {
-        lock(&self.pending_restart).clone()
-    }
-
-    /// Reads from the server which parameters require a restart, and stores the result.
-    pub(crate) async fn update_pending_restart(
+    /// Puts a changed configuration in force, except for the [`Configuration::refusals`]. Returns the parameters that require a
+    /// restart.
+    pub async fn reconfigure(
         &self,
-        session: &Session,
-    ) -> Result<BTreeMap<String, String>, SessionError> {
-        let mut pending = session.pending_restart().await?;
-        pending.extend(self.pending_synchronous_commit());
-        lock(&self.pending_restart).clone_from(&pending);
-        Ok(pending)
-    }
-
-    /// Size of a WAL segment in bytes; `None` if the control file cannot be read.
-    pub async fn segment_size(&self) -> Option<u64> {
-        let known = self.segment_size.load(Ordering::Relaxed);
-        if known > 0 {
-            return Some(known);
+        config: LocalConfig,
+    ) -> Result<BTreeMap<String, String>, RequestError> {
+        let previous_hba = self.configuration.own_hba();
+        self.context.set_config(config);
+        self.roles.forget_roles().await;
+        self.configuration.forget_refusals(previous_hba);
+        self.context.probe_soon();
+        self.configuration.judge_parameters().await?;
+        match self.configuration.rewrite_files().await {
+            // The files are written before each start.
+            Err(RequestError::NotRunning) => return Ok(BTreeMap::new()),
+            other => other?,
         }
-        let control = ControlData::read(&self.install, &self.data_dir()).await.ok()?;
-        let size = control.wal_segment_size;
-        self.segment_size.store(size, Ordering::Relaxed);
-        Some(size)
-    }
-
-    /// Start of the oldest WAL that this primary still has.
-    pub fn oldest_wal(&self) -> Option<Lsn> {
-        *lock(&self.oldest_wal)
-    }
-
-    pub(crate) fn set_oldest_wal(&self, lsn: Option<Lsn>) {
-        *lock(&self.oldest_wal) = lsn;
-    }
-
-    /// Progress of the current copy or rewind.
-    pub fn progress(&self) -> Progress {
-        Progress {
-            percent: self.percent.load(Ordering::Relaxed),
-            bytes: self.bytes.load(Ordering::Relaxed),
-        }
-    }
-
-    /// The time since a copy or a rewind began, or last reported progress.
-    pub fn time_without_progress(&self) -> Duration {
-        lock(&self.progressed).elapsed()
-    }
-
-    pub fn set_progress(&self, percent: u32, bytes: u64) {
-        *lock(&self.progressed) = Instant::now();
-        self.percent.store(percent, Ordering::Relaxed);
-        self.bytes.store(bytes, Ordering::Relaxed);
-    }
-
-    /// Called when the roles of the local primary have the passwords of this version.
-    pub fn set_secrets_version(&self, version: u64) {
-        if self.secrets_version.swap(version, Ordering::Relaxed) != version {
-            // A probe publishes the new version, which a command may be waiting for.
-            self.probe_now.notify_one();
-        }
-    }
-
-    /// Version of the cluster's passwords that the roles of the local primary have.
-    pub fn secrets_version(&self) -> u64 {
-        self.secrets_version.load(Ordering::Relaxed)
-    }
-
-    /// Probes the server more often while a decision, here or on another member, waits for the results.
-    pub fn set_probe_often(&self, probe_often: bool) {
-        if self.probe_often.swap(probe_often, Ordering::Relaxed) != probe_often && probe_often {
-            self.probe_now.notify_one();
-        }
-    }
-
-    /// Requests a probe without waiting for the next regular one.
-    pub fn probe_soon(&self) {
-        self.probe_now.notify_one();
+        self.context.check_now.send_replace(());
+        let asking = async {
+            let session = self.sessions.session(LIMIT).await?;
+            self.configuration.check_access_rules(&session).await?;
+            Ok(self.configuration.update_pending_restart(&session).await?)
+        };
+        Ok(asking.await.unwrap_or_else(|why: RequestError| {
+            tracing::debug!(%why, "cannot ask the server about its files; the regular checks do so later");
+            BTreeMap::new()
+        }))
     }
 }

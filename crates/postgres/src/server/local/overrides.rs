@@ -3,7 +3,7 @@
 
 use howdah_core::Problem;
 
-use super::{LocalPostgres, RequestError};
+use super::{Configuration, RequestError};
 use crate::conf::prepare;
 use crate::conf::settings::{Dynamic, boolean, render_conf};
 use crate::server::problems::Detector;
@@ -12,11 +12,12 @@ use crate::server::session::Session;
 const SYNC_NAMES: &str = "synchronous_standby_names";
 const SYNC_COMMIT: &str = "synchronous_commit";
 
-impl LocalPostgres {
+impl Configuration {
     /// With synchronous replication, `synchronous_commit` is on the server's command line, so that a change needs a
     /// restart, of which PostgreSQL knows nothing.
     pub(super) fn pending_synchronous_commit(&self) -> Option<(String, String)> {
-        let options = std::fs::read_to_string(self.data_dir().join("postmaster.opts")).ok()?;
+        let options =
+            std::fs::read_to_string(self.context.data_dir().join("postmaster.opts")).ok()?;
         let (old, _) = options.split_once(&format!("\"{SYNC_COMMIT}="))?.1.split_once('"')?;
         let settings = self.settings();
         let pinned = settings.pinned().into_iter().find(|(name, _)| *name == SYNC_COMMIT);
@@ -68,15 +69,15 @@ impl LocalPostgres {
         let rows = session.query(sql, &[&controlled]).await?;
         let names: Vec<String> = rows.iter().filter_map(|row| row.try_get(0).ok()).collect();
         if names.is_empty() {
-            self.problems.set(Detector::ParametersOverridden, None);
+            self.context.problems.set(Detector::ParametersOverridden, None);
             return Ok(());
         }
         if names.iter().any(|name| name == SYNC_NAMES) {
-            self.set_sync_check_proven(0);
+            self.proofs.set_sync_check_proven(0);
         }
         let problem = Problem::ParametersOverridden(names);
-        self.problems.set(Detector::ParametersOverridden, Some(problem));
-        prepare::remove_overrides(&self.data_dir(), &controlled)?;
-        self.reload().await
+        self.context.problems.set(Detector::ParametersOverridden, Some(problem));
+        prepare::remove_overrides(&self.context.data_dir(), &controlled)?;
+        self.server.reload().await
     }
 }

@@ -13,7 +13,7 @@ use howdah_core::{ClusterState, Problem};
 use tokio::time::{sleep, timeout};
 
 use super::logical_slots::{Definition, LIMIT, find};
-use super::{LocalPostgres, RequestError};
+use super::{RequestError, Slots};
 use crate::conf::settings::conninfo_value;
 use crate::server::problems::Detector;
 use crate::server::session::{self, Probe, Session, Slot};
@@ -45,12 +45,12 @@ pub(super) fn difference(slot: &Slot, defined: &PermanentSlot) -> Option<String>
     (*defined != PermanentSlot::Logical { database, plugin }).then_some(text)
 }
 
-impl LocalPostgres {
+impl Slots {
     fn record_slot(&self, state: &ClusterState, slot: &str, exists: bool) {
-        let (seen, member) = (state.settings_history.version(), self.config.name.clone());
+        let (seen, member) = (state.settings_history.version(), self.context.config.name.clone());
         let command = RecordSlot { seen, member, slot: slot.to_owned(), exists };
         if command.is_news(state) {
-            self.cluster.record_slot(command);
+            self.context.cluster.record_slot(command);
         }
     }
 
@@ -63,16 +63,16 @@ impl LocalPostgres {
         let mut problem = self.drop_removed_slots(session).await?;
         if !probe.in_recovery {
             problem = self.adjust_slots(session, probe).await.or(problem);
-        } else if versions::has_slot_sync(self.install.major) {
+        } else if versions::has_slot_sync(self.context.install().major) {
             self.make_way_for_copies(session, probe).await?;
         }
-        self.problems.set(Detector::SlotDefinition, problem);
+        self.context.problems.set(Detector::SlotDefinition, problem);
         Ok(())
     }
 
     async fn drop_removed_slots(&self, session: &Session) -> Result<Option<Problem>, RequestError> {
-        let (state, mut problem) = (self.state(), None);
-        for name in state.settings_history.slots_to_drop(&self.config.name) {
+        let (state, mut problem) = (self.context.state(), None);
+        for name in state.settings_history.slots_to_drop(&self.context.config.name) {
             if find(&session.probe().await?, name)
                 .is_some_and(|it| self.is_another_slot(&state, it))
             {
@@ -108,20 +108,21 @@ impl LocalPostgres {
             return true;
         };
         let leader = state.held().map(|record| &record.holder).filter(|it| !left_on.contains(*it));
-        let of_leader = leader.and_then(|name| self.cluster.copied_slots(name)).unwrap_or_default();
+        let of_leader =
+            leader.and_then(|name| self.context.cluster.copied_slots(name)).unwrap_or_default();
         difference(slot, definition).is_some() || slot.synced && of_leader.contains(&slot.name)
     }
 
     /// On a primary, compares each slot with its definition, and sets the option `failover` where it is missing.
     async fn adjust_slots(&self, session: &Session, probe: &Probe) -> Option<Problem> {
-        let (state, mut problem) = (self.state(), None);
+        let (state, mut problem) = (self.context.state(), None);
         for slot in probe.slots.iter().filter(|slot| slot.is_usable()) {
             let Some(defined) = state.settings.slots.get(&slot.name) else { continue };
             let what = if let Some(found) = difference(slot, defined) {
                 SlotProblem::Differs(diagnostic(found))
             } else if !slot.physical
                 && !slot.failover
-                && versions::has_slot_sync(self.install.major)
+                && versions::has_slot_sync(self.context.install().major)
                 && let Err(why) = self.set_failover(session, &slot.name).await
             {
                 SlotProblem::NoFailover(diagnostic(why.to_string()))
@@ -134,10 +135,10 @@ impl LocalPostgres {
     }
 
     /// Called before a primary admits clients, because no consumer must be disconnected then.
-    pub(crate) async fn adopt_slots(&self) -> Result<(), RequestError> {
-        let state = self.state();
-        if self.details().logical_slots.iter().any(|it| state.settings.slots.contains_key(it)) {
-            let session = self.session(LIMIT).await?;
+    pub(crate) async fn adopt_slots(&self, left_behind: &[String]) -> Result<(), RequestError> {
+        let state = self.context.state();
+        if left_behind.iter().any(|it| state.settings.slots.contains_key(it)) {
+            let session = self.sessions.session(LIMIT).await?;
             let probe = session.probe().await?;
             if !probe.in_recovery {
                 self.adjust_slots(&session, &probe).await;
@@ -148,21 +149,21 @@ impl LocalPostgres {
 
     /// Only a command of the replication protocol can set the option, and it waits until no consumer uses the slot.
     async fn set_failover(&self, session: &Session, name: &str) -> Result<(), RequestError> {
-        let config = &self.config;
+        let config = &self.context.config;
         let (dir, user) = (
             conninfo_value(&config.socket_dir.to_string_lossy()),
             conninfo_value(&config.superuser),
         );
         let target =
             format!("host={dir} port={} user={user} dbname={}", config.port, session.database);
-        let psql = Tool::new(&self.install, "psql")
+        let psql = Tool::new(self.context.install(), "psql")
             .arg("-Xw")
             .arg(format!("--dbname={target} replication=database application_name=howdah"))
             .arg(format!(
                 "--command=ALTER_REPLICATION_SLOT {} (FAILOVER true)",
                 session::identifier(name)
             ))
-            .env("PGOPTIONS", session::options_for_program(self.install.major));
+            .env("PGOPTIONS", session::options_for_program(self.context.install().major));
         // The consumer is disconnected only when the command waits for it.
         let disconnect = "SELECT pg_terminate_backend(pid) FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid
             WHERE slot_name = $1 AND NOT failover AND application_name <> 'howdah' AND EXISTS
@@ -187,17 +188,17 @@ impl LocalPostgres {
 
     /// The steps that can take long: a primary creates the logical slots, and a standby copies them.
     pub(crate) async fn provide_logical_slots(&self) -> Result<(), RequestError> {
-        let (state, slots) = (self.state(), self.definitions());
-        let leads = state.held().is_some_and(|record| record.holder == self.config.name);
+        let (state, slots) = (self.context.state(), self.definitions());
+        let leads = state.held().is_some_and(|record| record.holder == self.context.config.name);
         let mut problem = None;
         if leads && !slots.is_empty() {
-            let probe = self.session(LIMIT).await?.probe().await?;
+            let probe = self.sessions.session(LIMIT).await?.probe().await?;
             for slot in slots.iter().filter(|_| !probe.in_recovery) {
                 problem = problem.or(self.provide(&state, slot, &probe).await?);
             }
         }
-        self.problems.set(Detector::PermanentSlot, problem);
-        if !leads && !versions::has_slot_sync(self.install.major) {
+        self.context.problems.set(Detector::PermanentSlot, problem);
+        if !leads && !versions::has_slot_sync(self.context.install().major) {
             self.follow_logical_slots().await?;
         }
         Ok(())
@@ -231,17 +232,17 @@ impl LocalPostgres {
             },
             () = self.report_wait_while_defined(slot) => {}
         }
-        self.probe_soon();
+        self.context.probe_soon();
         Ok(None)
     }
 
     async fn create_logical_slot(&self, slot: &Definition) -> Result<(), RequestError> {
-        let has_sync = versions::has_slot_sync(self.install.major);
+        let has_sync = versions::has_slot_sync(self.context.install().major);
         let failover = if has_sync { ", failover => true" } else { "" };
         let sql = format!(
             "SELECT pg_create_logical_replication_slot($1::text::name, $2::text::name{failover})::text"
         );
-        let session = self.session_in(&slot.database, CREATION_LIMIT).await?;
+        let session = self.sessions.session_in(&slot.database, CREATION_LIMIT).await?;
         // With the check of the connection, the statement ends when the session is dropped.
         session
             .execute("SET lock_timeout = 0; SET client_connection_check_interval = 1000")
@@ -253,11 +254,12 @@ impl LocalPostgres {
         while self.definitions().contains(slot) {
             sleep(WAIT_INTERVAL).await;
             let rows =
-                async { self.session(LIMIT).await?.query(AWAITED, &[&slot.name]).await }.await;
+                async { self.sessions.session(LIMIT).await?.query(AWAITED, &[&slot.name]).await }
+                    .await;
             if let Some(text) = rows.ok().and_then(|rows| rows.first()?.try_get(0).ok()) {
                 let what = SlotProblem::AwaitsTransaction(diagnostic(text));
                 let problem = Problem::Slot { slot: slot.name.clone(), what };
-                self.problems.set(Detector::PermanentSlot, Some(problem));
+                self.context.problems.set(Detector::PermanentSlot, Some(problem));
             }
         }
     }

@@ -1,6 +1,8 @@
 //! A single probe of the server, and the interpretation of its result.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::member::host::ServerStatus;
@@ -8,13 +10,19 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::sync::Standby;
 use howdah_core::view::Replay;
 use howdah_core::{Lsn, Problem, Timeline};
+use howdah_guard::clock::boot_now;
+use tokio::sync::Notify;
 
-use super::{LocalPostgres, ServerDetails, lock};
+use super::write_evidence::confirmed;
+use super::{
+    Configuration, Context, DataDirectory, Diagnosis, Server, ServerDetails, Sessions, Slots,
+    Writes, lock,
+};
 use crate::conf::settings::{parse_application_name, parse_sync_names};
 use crate::conf::{limits, sockets};
 use crate::data::control::ControlData;
 use crate::server::problems::Detector;
-use crate::server::session::{self, Probe, Replication, Session, SessionError, WalReceiver};
+use crate::server::session::{Probe, Replication, Session, SessionError, WalReceiver};
 use crate::wal::history;
 
 /// The SQLSTATE if all replication slots are in use.
@@ -30,7 +38,37 @@ pub(super) enum NoStatus {
     NoResponse,
 }
 
-impl LocalPostgres {
+/// Observes the running server, and passes what it sees to the other parts.
+pub struct Probes {
+    pub(super) context: Arc<Context>,
+    pub(super) data: Arc<DataDirectory>,
+    pub(super) server: Arc<Server>,
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) configuration: Arc<Configuration>,
+    pub(super) slots: Arc<Slots>,
+    pub(super) diagnosis: Arc<Diagnosis>,
+    pub(super) writes: Arc<Writes>,
+    pub(super) state: State,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    /// The part of the last status that decisions do not use.
+    details: Mutex<ServerDetails>,
+    /// For a standby without a WAL receiver: the last position for which the timeline was read from
+    /// the WAL, and the result.
+    timeline_read_at: Mutex<Option<(Lsn, Option<Timeline>)>>,
+    pub probe_often: AtomicBool,
+    /// Wakes `watch_disk` after a failed probe.
+    pub read_disk_now: Notify,
+}
+
+impl Probes {
+    /// The end of the WAL that the last primary had flushed. Only the first call after a probe returns it.
+    pub(super) fn take_flushed(&self) -> Option<Lsn> {
+        lock(&self.state.details).flushed.take()
+    }
+
     /// Probes the server with a new session, and returns the session if it works.
     pub(super) async fn open_and_probe(
         &self,
@@ -38,14 +76,14 @@ impl LocalPostgres {
     ) -> (Option<Session>, Result<ServerStatus, NoStatus>) {
         let mut opened = false;
         let probed = async {
-            let session = self.session(limit).await?;
+            let session = self.sessions.session(limit).await?;
             opened = true;
             let seen = self.read_status(&session).await?;
             Ok((session, seen))
         };
         let why = match probed.await {
             Ok((session, seen)) => {
-                self.problems.set(Detector::SessionsBlocked, None);
+                self.context.problems.set(Detector::SessionsBlocked, None);
                 return (Some(session), Ok(seen));
             }
             Err(why) => why,
@@ -53,21 +91,21 @@ impl LocalPostgres {
         let result = match why {
             SessionError::TooManyClients(why) => {
                 let problem = Problem::NoConnectionLeft(Diagnostic(why));
-                self.problems.set(Detector::Connections, Some(problem));
+                self.context.problems.set(Detector::Connections, Some(problem));
                 NoStatus::Alive
             }
             // A lock on a catalog or a hanging disk can prevent new sessions. If the postmaster
             // still forks processes, it does not hang, and a restart would only make things worse.
-            SessionError::TimedOut(after) if self.accepts(limit).await.is_ok() => {
+            SessionError::TimedOut(after) if self.sessions.accepts(limit).await.is_ok() => {
                 let after_ms = after.as_millis().try_into().unwrap_or(u64::MAX);
                 let problem = Problem::SessionsBlocked { after_ms };
-                self.problems.set(Detector::SessionsBlocked, Some(problem));
+                self.context.problems.set(Detector::SessionsBlocked, Some(problem));
                 NoStatus::Alive
             }
             SessionError::TimedOut(_) => NoStatus::NoResponse,
             error if error.depends_on_account() && !opened => {
                 let problem = Problem::LoginFails(Diagnostic(error.to_string()));
-                self.problems.set(Detector::SessionsBlocked, Some(problem));
+                self.context.problems.set(Detector::SessionsBlocked, Some(problem));
                 NoStatus::LoginRefused(error.to_string())
             }
             error if error.proves_server_alive() => NoStatus::Alive,
@@ -75,17 +113,11 @@ impl LocalPostgres {
             // reports its exit.
             error => {
                 tracing::debug!(%error, "cannot connect to PostgreSQL");
-                sockets::admit_owner(&self.config.socket_dir, self.config.port);
+                sockets::admit_owner(&self.context.config.socket_dir, self.context.config.port);
                 NoStatus::Alive
             }
         };
         (None, Err(result))
-    }
-
-    /// Checks that the postmaster accepts a connection and starts a process for it.
-    pub(crate) async fn accepts(&self, limit: Duration) -> Result<(), SessionError> {
-        let port = self.config.port;
-        session::accepts_connections(&self.config.socket_dir, port, limit).await
     }
 
     /// Reads the server's status with this session, and maintains the slots.
@@ -94,17 +126,18 @@ impl LocalPostgres {
         session: &Session,
     ) -> Result<ServerStatus, SessionError> {
         let probe = session.probe().await?;
-        self.adopt_sync_names(&probe.synchronous_standby_names);
+        self.configuration.adopt_sync_names(&probe.synchronous_standby_names);
         if !probe.in_recovery {
-            self.report_slots(self.maintain_slots(session, &probe).await);
+            self.report_slots(self.slots.maintain_slots(session, &probe).await);
         }
         let mut seen = self.status_from(&probe);
         self.correct_timeline(&probe, &mut seen).await;
-        self.note_writes(session, &probe, &seen).await;
-        self.server_is_ready();
+        self.writes.note_writes(session, &probe, &seen).await;
+        self.diagnosis.server_is_ready();
         // PostgreSQL pauses the replay when the primary has raised a limit, and has then updated the control file.
         if probe.replay_paused
-            && let Ok(control) = ControlData::read(&self.install, &self.config.data_dir).await
+            && let Ok(control) =
+                ControlData::read(self.context.install(), &self.context.config.data_dir).await
             && limits::are_too_low(session, &control).await?
         {
             seen.replay = Replay::NeedsRestart;
@@ -118,7 +151,7 @@ impl LocalPostgres {
             |why| matches!(why, SessionError::Statement { code, .. } if code == NO_FREE_SLOT),
         );
         let problem = refused.map(|why| Problem::SlotsMissing(Diagnostic(why.to_string())));
-        self.problems.set(Detector::Slots, problem);
+        self.context.problems.set(Detector::Slots, problem);
     }
 
     /// Without a WAL receiver, a standby reports the newest timeline in its control file. If pg_wal
@@ -128,43 +161,47 @@ impl LocalPostgres {
         if !seen.in_recovery || receiver_reports_timeline(probe) {
             return;
         }
-        let newest = history::highest_with_entries(&self.data_dir()).unwrap_or_default();
+        let newest = history::highest_with_entries(&self.context.data_dir()).unwrap_or_default();
         if newest <= seen.timeline {
             return;
         }
-        let known = lock(&self.timeline_read_at).filter(|(lsn, _)| *lsn == seen.received);
+        let known = lock(&self.state.timeline_read_at).filter(|(lsn, _)| *lsn == seen.received);
         let on_disk = match known {
             Some((_, on_disk)) => on_disk,
             None => {
                 let on_disk = self.timeline_on_disk(seen.received).await;
-                *lock(&self.timeline_read_at) = Some((seen.received, on_disk));
+                *lock(&self.state.timeline_read_at) = Some((seen.received, on_disk));
                 on_disk
             }
         };
         if let Some(timeline) = on_disk.filter(|timeline| *timeline > seen.timeline) {
             seen.timeline = timeline;
-            seen.history = history::read_history(&self.data_dir(), timeline).unwrap_or_default();
+            seen.history =
+                history::read_history(&self.context.data_dir(), timeline).unwrap_or_default();
         }
     }
 
     /// The timeline on which the WAL on disk ends. `None` if this WAL does not reach `lsn`, or if
     /// it cannot be read.
     async fn timeline_on_disk(&self, lsn: Lsn) -> Option<Timeline> {
-        let control = ControlData::read(&self.install, &self.data_dir()).await.ok()?;
-        let (end, _) = self.disk_end(&control).await.ok()?;
+        let control =
+            ControlData::read(self.context.install(), &self.context.data_dir()).await.ok()?;
+        let (end, _) = self.data.disk_end(&control).await.ok()?;
         (end.lsn >= lsn).then_some(end.timeline)
     }
 
     fn commits_wait_for_replay(&self) -> bool {
-        let (name, state, config) = ("synchronous_commit", self.state(), self.current_config());
+        let (name, state, config) =
+            ("synchronous_commit", self.context.state(), self.context.current_config());
         let value = config.parameters.get(name).or(state.settings.parameters.get(name));
         value.is_some_and(|value| value.eq_ignore_ascii_case("remote_apply"))
     }
 
     /// Returns the part of a probe's result that decisions use, and stores the [`ServerDetails`].
     pub fn status_from(&self, probe: &Probe) -> ServerStatus {
-        let follows = !probe.upstream.is_empty() || self.uses_only_archive();
-        *lock(&self.details) = ServerDetails {
+        self.configuration.has_logical_wal.store(probe.has_logical_wal, Ordering::Relaxed);
+        let follows = !probe.upstream.is_empty() || self.configuration.uses_only_archive();
+        *lock(&self.state.details) = ServerDetails {
             server_version: probe.server_version,
             started_ms: probe.started.0,
             replay_lag_ms: replay_lag_ms(probe),
@@ -174,26 +211,26 @@ impl LocalPostgres {
             is_delayed: (follows || !probe.has_apply_delay).then_some(probe.has_apply_delay),
             last_replayed: probe.last_replayed,
             replication: probe.replication.clone(),
-            logical_slots: self.slots_left_behind(probe),
-            copied_slots: Some(self.copied_slots(probe)),
-            has_logical_wal: probe.has_logical_wal,
-            slot_positions: self.slot_positions(probe),
+            logical_slots: self.slots.slots_left_behind(probe),
+            copied_slots: Some(self.slots.copied_slots(probe)),
+
+            slot_positions: self.slots.slot_positions(probe),
         };
         let timeline = timeline(probe);
-        let history = history::read_history(&self.data_dir(), timeline);
+        let history = history::read_history(&self.context.data_dir(), timeline);
         let streams = probe.wal_receiver.as_ref().is_some_and(WalReceiver::streams);
-        let reported = self.problems.get(Detector::NotStreaming);
+        let reported = self.context.problems.get(Detector::NotStreaming);
         let was_promoted = !probe.in_recovery && matches!(reported, Some(Problem::NotStreaming(_)));
         if streams || was_promoted {
-            self.problems.set(Detector::NotStreaming, None);
+            self.context.problems.set(Detector::NotStreaming, None);
         }
-        let does_not_fit = lock(&self.diagnosis).wal_does_not_fit.clone().filter(|_| !streams);
+        let does_not_fit = self.diagnosis.wal_does_not_fit().filter(|_| !streams);
         let is_held = probe.replay_paused || probe.replay_delayed;
         let waits_for_replay = !probe.in_recovery && self.commits_wait_for_replay();
         ServerStatus {
             replay: if is_held {
                 Replay::Held
-            } else if self.may_catch_up(probe) {
+            } else if self.configuration.may_catch_up(probe) {
                 Replay::FromArchive
             } else {
                 does_not_fit.map_or(Replay::Continues, Replay::WalDoesNotFit)
@@ -203,10 +240,10 @@ impl LocalPostgres {
             } else {
                 BTreeMap::new()
             },
-            stalled: self.problems.has(Detector::Stalled),
-            lacks_tablespace: self.problems.has(Detector::MissingTablespace),
-            has_unloaded_slot: probe.in_recovery && !self.unloaded_slots(probe).is_empty(),
-            lacks_slot: self.lacks_logical_slot(probe),
+            stalled: self.context.problems.has(Detector::Stalled),
+            lacks_tablespace: self.context.problems.has(Detector::MissingTablespace),
+            has_unloaded_slot: probe.in_recovery && !self.slots.unloaded_slots(probe).is_empty(),
+            lacks_slot: self.slots.lacks_logical_slot(probe),
             in_recovery: probe.in_recovery,
             timeline,
             history: history.unwrap_or_default(),
@@ -217,6 +254,32 @@ impl LocalPostgres {
             standbys: streaming(probe, |sender| sender.flush),
             commit_quorum: parse_sync_names(&probe.synchronous_standby_names),
         }
+    }
+
+    /// The part of the server's last status that decisions do not use.
+    pub fn details(&self) -> ServerDetails {
+        lock(&self.state.details).clone()
+    }
+
+    /// Whether the WAL that the primary has flushed by now reaches its commit quorum within the limit. Without a quorum,
+    /// one standby suffices, if any is streaming.
+    pub(crate) async fn is_replicated(
+        &self,
+        session: &Session,
+        limit: Duration,
+    ) -> Result<bool, SessionError> {
+        let (began, mut seen) = (boot_now(), self.status_from(&session.probe().await?));
+        let end = seen.received;
+        let has_left =
+            |seen: &ServerStatus| seen.standbys.values().max().is_none_or(|it| *it >= end);
+        while seen.in_recovery || confirmed(&seen) < Some(end) || !has_left(&seen) {
+            if boot_now().since(began) >= limit {
+                return Ok(false);
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            seen = self.status_from(&session.probe().await?);
+        }
+        Ok(true)
     }
 }
 

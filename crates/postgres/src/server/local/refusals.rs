@@ -7,7 +7,7 @@ use howdah_core::Problem;
 use howdah_core::problem::{Refusal, Refusals};
 use howdah_core::reason::Diagnostic;
 
-use super::{LocalPostgres, RequestError, lock};
+use super::{Configuration, RequestError, lock};
 use crate::conf::hba::{HBA_FILE, IDENT_FILE};
 use crate::conf::judge::{Judge, LeftOut};
 use crate::conf::settings::{PgSettings, tls};
@@ -87,19 +87,19 @@ fn refusal_of_line(list: &str, line: &str, cause: &str) -> Refusal {
     }
 }
 
-impl LocalPostgres {
+impl Configuration {
     /// What is left out now.
     pub fn refusals(&self) -> Option<Refusals> {
         lock(&self.refused).refusals()
     }
 
     fn report_refusals(&self) {
-        self.problems.set(Detector::LeftOut, self.refusals().map(Problem::LeftOut));
+        self.context.problems.set(Detector::LeftOut, self.refusals().map(Problem::LeftOut));
     }
 
     /// The member's own `pg_hba` lines that apply.
     pub(super) fn own_hba(&self) -> Vec<String> {
-        let config = self.current_config();
+        let config = self.context.current_config();
         lock(&self.refused).own_hba(&config.pg_hba)
     }
 
@@ -112,21 +112,27 @@ impl LocalPostgres {
 
     /// Lets the installed server judge the parameters, unless it has accepted the same ones before.
     pub(super) async fn judge_parameters(&self) -> Result<(), RequestError> {
-        let mut parameters = crate::conf::adopted_values::kept(&self.data_dir());
+        let mut parameters = crate::conf::adopted_values::kept(&self.context.data_dir());
         parameters.extend(self.parameters());
         let is_known = {
             let refused = lock(&self.refused);
             refused.judged.as_ref() == Some(&parameters) && refused.parameters.is_empty()
         };
         let sockets = parameters.get("unix_socket_directories").map_or("", String::as_str);
-        let mut others =
-            crate::conf::sockets::usable(sockets, &self.data_dir(), self.config.port).1;
-        let needs = crate::data::needs::unmet(&self.data_dir(), &parameters).into_iter();
-        let unreadable = tls::unreadable_files(&parameters, &self.data_dir());
+        let mut others = crate::conf::sockets::usable(
+            sockets,
+            &self.context.data_dir(),
+            self.context.config.port,
+        )
+        .1;
+        let needs = crate::data::needs::unmet(&self.context.data_dir(), &parameters).into_iter();
+        let unreadable = tls::unreadable_files(&parameters, &self.context.data_dir());
         let lacks_certificate = unreadable.iter().any(|(name, _)| CERTIFICATE.contains(name));
         // A running server keeps the certificate that it has loaded.
-        let is_stopped = lacks_certificate && matches!(self.find_postmaster().await, Ok(None));
-        lock(&self.refused).spare_certificate = self.config.tls.clone().filter(|_| is_stopped);
+        let is_stopped =
+            lacks_certificate && matches!(self.server.find_postmaster().await, Ok(None));
+        lock(&self.refused).spare_certificate =
+            self.context.config.tls.clone().filter(|_| is_stopped);
         others.extend(needs.map(|it| (it.name, it.cause)).chain(unreadable).map(
             |(name, cause)| Refusal {
                 place: format!("the parameter {name}"),
@@ -134,8 +140,11 @@ impl LocalPostgres {
             },
         ));
         lock(&self.refused).others = others;
-        let (bin_dir, data_dir, user) =
-            (self.install.bin_dir.clone(), self.data_dir(), self.os_user.clone());
+        let (bin_dir, data_dir, user) = (
+            self.context.install().bin_dir.clone(),
+            self.context.data_dir(),
+            self.context.os_user.clone(),
+        );
         let judge = move || {
             let judge = Judge { bin_dir: &bin_dir, user: &user };
             let all =
@@ -187,12 +196,13 @@ impl LocalPostgres {
         session: &Session,
         list: &'static str,
     ) -> Result<Vec<((&'static str, String), String)>, RequestError> {
-        let path = self.config.data_dir.join(if list == "pg_hba" { HBA_FILE } else { IDENT_FILE });
+        let path =
+            self.context.config.data_dir.join(if list == "pg_hba" { HBA_FILE } else { IDENT_FILE });
         let before = files::read_if_there(&path)?;
         let text = String::from_utf8_lossy(before.as_deref().unwrap_or_default());
         let errors = match list {
             "pg_hba" => errors_in(session, "pg_hba_file_rules", "type").await?,
-            _ if versions::has_ident_view(self.install.major) => {
+            _ if versions::has_ident_view(self.context.install().major) => {
                 errors_in(session, "pg_ident_file_mappings", "map_name").await?
             }
             _ => ident_errors(session, &text).await?,

@@ -1,22 +1,19 @@
 //! The processes of PostgreSQL, through the guard: start, stop, kill, signals, and the deadline.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use howdah_core::member::host::{Adopted, AdoptedServer, Arming};
-use howdah_core::sync::CommitQuorum;
-use howdah_core::{Epoch, Lsn, Timeline};
-use howdah_guard::client::GuardCallError;
+use howdah_core::Epoch;
+use howdah_core::member::host::Arming;
+use howdah_guard::client::{GuardCallError, GuardClient};
 use howdah_guard::wire::{ProcessInfo, Reply, Request, Status};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{GUARD_LIMIT, LocalPostgres, RequestError, lock, settings_proof};
-use crate::conf::hba::HbaMode;
-use crate::conf::settings::sync_names;
+use super::{Context, GUARD_LIMIT, RequestError};
 use crate::server::procs::{Children, Proc};
-use crate::wal::history;
 
 /// Time limit for the reply to a kill request. The guard continues to try after it.
 const KILL_LIMIT: Duration = Duration::from_secs(15);
@@ -26,7 +23,20 @@ pub(super) const DISK_LIMIT: Duration = Duration::from_secs(15);
 /// A guard that has not answered a request after this time may hang.
 const HANGING_GUARD: Duration = Duration::from_secs(1);
 
-impl LocalPostgres {
+/// The only part that talks to the guard. It opens no session.
+pub struct Server {
+    context: Arc<Context>,
+    guard: GuardClient,
+    /// A server that the guard has not started was left running, because it may belong to a cluster that is being taken
+    /// over.
+    pub(super) was_spared: AtomicBool,
+}
+
+impl Server {
+    pub(super) fn new(context: Arc<Context>, guard: GuardClient) -> Self {
+        Self { context, guard, was_spared: AtomicBool::new(false) }
+    }
+
     /// Sends a request to the guard. Nothing on this path waits for the runtime's thread pool, which
     /// can be full of hanging operations, such as DNS lookups.
     pub async fn guard(&self, request: Request, limit: Duration) -> Result<Reply, RequestError> {
@@ -36,48 +46,6 @@ impl LocalPostgres {
             Ok(reply) => Ok(reply.map_err(|_| GuardCallError::Gone)?),
             Err(_) => Err(self.guard.timed_out(id, limit).into()),
         }
-    }
-
-    /// Takes over the state that an earlier agent left behind.
-    pub async fn adopt(&self) -> Result<Adopted, RequestError> {
-        let status = self.guard_status().await?;
-        let postmaster = status.postmaster;
-        if postmaster.is_none() && self.has_used_data() {
-            self.has_spared_server.store(true, Ordering::Relaxed);
-            self.kill_spared_server().await?;
-        }
-        self.sync_names_known.store(postmaster.is_none(), Ordering::Relaxed);
-        self.begin_diagnosis();
-        self.judge_parameters().await?;
-        let hba = std::fs::read_to_string(self.data_dir().join(crate::conf::hba::HBA_FILE));
-        let admits_clients = hba.is_ok_and(|text| !crate::conf::hba::blocks_clients(&text));
-        if admits_clients {
-            lock(&self.last_written).1 = HbaMode::Open;
-        }
-        let server = postmaster.map(|postmaster| {
-            let proven_quorum = settings_proof::load(&self.data_dir(), postmaster.pid);
-            if proven_quorum.as_ref().is_some_and(|(quorum, _)| quorum.acks > 0) {
-                self.set_sync_check_proven(postmaster.pid);
-            }
-            AdoptedServer {
-                pid: postmaster.pid,
-                primary_epoch: postmaster.authority,
-                admits_clients,
-                proven_quorum,
-            }
-        });
-        let identity = self.identity_at_start;
-        Ok(Adopted { incarnation: status.incarnation, identity, server })
-    }
-
-    /// `decide` releases the lease of an earlier incarnation, because it assumes that the PostgreSQL server of that time
-    /// has ended. If it is still running, it is killed as soon as it is known that the data is not being taken over.
-    pub(super) async fn kill_spared_server(&self) -> Result<(), RequestError> {
-        if self.has_spared_server.load(Ordering::Relaxed) && self.controls_data() {
-            self.kill_foreign_server().await?;
-            self.has_spared_server.store(false, Ordering::Relaxed);
-        }
-        Ok(())
     }
 
     pub(super) async fn guard_status(&self) -> Result<Status, RequestError> {
@@ -144,57 +112,6 @@ impl LocalPostgres {
         expect_done(self.guard(Request::Disarm { epoch, renewals, lease_lost }, GUARD_LIMIT).await?)
     }
 
-    /// Takes over `synchronous_standby_names` from a server that an earlier agent has started. The
-    /// server may never have read the value in the configuration file.
-    pub fn adopt_sync_names(&self, shown: &str) {
-        if !self.sync_names_known.swap(true, Ordering::Relaxed) {
-            lock(&self.last_written).0.synchronous_standby_names = shown.to_owned();
-        }
-    }
-
-    /// `synchronous_standby_names` for a server that is being started, or is a standby. Unless
-    /// synchronous replication is off, it names a standby that does not exist, so that a primary
-    /// acknowledges no commit before the commit quorum is set.
-    pub fn initial_sync_names(&self) -> Result<String, RequestError> {
-        let off = !self.state().may_be_synchronous();
-        Ok(sync_names(&if off { CommitQuorum::none() } else { CommitQuorum::blocked() })?)
-    }
-
-    /// Whether commits of this postmaster are proven to check for synchronous standbys.
-    pub fn sync_check_proven(&self, postmaster: i32) -> bool {
-        self.sync_check_proven.load(Ordering::Relaxed) == postmaster
-    }
-
-    /// Called before `synchronous_standby_names` is changed.
-    pub fn forget_settings_proof(&self) -> Result<(), RequestError> {
-        settings_proof::remove(&self.data_dir())
-    }
-
-    /// Saves for the next agent that this commit quorum is in force from this WAL position on.
-    pub fn save_settings_proof(
-        &self,
-        postmaster: i32,
-        commit_quorum: &CommitQuorum,
-        since: Lsn,
-    ) -> Result<(), RequestError> {
-        settings_proof::save(&self.data_dir(), postmaster, commit_quorum, since)
-    }
-
-    /// Records that commits of this postmaster check for synchronous standbys; 0: of no postmaster.
-    pub fn set_sync_check_proven(&self, postmaster: i32) {
-        self.sync_check_proven.store(postmaster, Ordering::Relaxed);
-    }
-
-    /// Records that this postmaster is proven to have no client sessions, and that the HBA file
-    /// admits none; 0: no postmaster.
-    pub fn set_clients_blocked(&self, postmaster: i32) {
-        self.clients_blocked.store(postmaster, Ordering::Relaxed);
-    }
-
-    pub fn are_clients_blocked(&self, postmaster: i32) -> bool {
-        self.clients_blocked.load(Ordering::Relaxed) == postmaster
-    }
-
     /// Kills a server that runs in the data directory, but is not a child of the guard. Such a
     /// server was started by hand, or by a guard that was killed, and is never adopted.
     pub(super) async fn kill_foreign_server(&self) -> Result<(), RequestError> {
@@ -215,7 +132,7 @@ impl LocalPostgres {
 
     /// Returns the number of processes that were killed.
     pub async fn kill_server_in_data_dir(&self) -> Result<usize, RequestError> {
-        let data_dir = self.data_dir();
+        let data_dir = self.context.data_dir();
         let kill = move || howdah_guard::orphans::kill_postgres_of(&data_dir);
         Ok(tokio::task::spawn_blocking(kill).await??)
     }
@@ -250,7 +167,7 @@ impl LocalPostgres {
 
     /// Kills the server's processes directly, because the guard is gone or cannot be used.
     pub fn kill_without_guard(&self) {
-        match howdah_guard::orphans::kill_postgres_of(&self.data_dir()) {
+        match howdah_guard::orphans::kill_postgres_of(&self.context.data_dir()) {
             Ok(killed) => tracing::warn!(killed, "killed PostgreSQL without the guard"),
             Err(why) => tracing::error!(%why, "cannot kill PostgreSQL without the guard"),
         }
@@ -286,7 +203,7 @@ impl LocalPostgres {
                 // The guard lists the postmaster first.
                 let postmaster = list.first().map(|process| process.pid);
                 let postmaster = postmaster.ok_or(RequestError::NotRunning)?;
-                Ok(Processes { postmaster, list, cluster_name: self.config.scope.clone() })
+                Ok(Processes { postmaster, list, cluster_name: self.context.config.scope.clone() })
             }
             other => Err(RequestError::of_reply(other)),
         }
@@ -310,22 +227,22 @@ impl LocalPostgres {
 
     /// Promotes the server, if the guard still holds this epoch's deadline.
     pub async fn leave_recovery(&self, epoch: Epoch) -> Result<(), RequestError> {
-        let data_dir = self.data_dir();
+        let data_dir = self.context.data_dir();
         expect_done(self.guard(Request::Promote { epoch, data_dir }, DISK_LIMIT).await?)
     }
 
     /// Writes standby.signal again, so that PostgreSQL is a standby if it is started again with
     /// this data directory.
     pub async fn put_standby_signal(&self) -> Result<(), RequestError> {
-        let data_dir = self.data_dir();
+        let data_dir = self.context.data_dir();
         expect_done(self.guard(Request::PutStandbySignal { data_dir }, DISK_LIMIT).await?)
     }
 
     /// Reports to the guard that everything is stopped as requested.
     pub async fn report_shutdown(&self) {
-        let data_dir = &self.config.data_dir;
+        let data_dir = &self.context.config.data_dir;
         if crate::data::mounts::is_mount_point(data_dir).unwrap_or(false)
-            && let Err(why) = crate::data::stopped::record(data_dir, &self.config.raft_dir)
+            && let Err(why) = crate::data::stopped::record(data_dir, &self.context.config.raft_dir)
         {
             tracing::warn!(%why, "cannot record the orderly stop");
         }
@@ -334,16 +251,11 @@ impl LocalPostgres {
         }
     }
 
-    /// Makes the next promotion begin exactly the timeline `reserved`. The WAL is on timeline
-    /// `from`.
-    pub async fn reserve_timeline(
-        &self,
-        from: Timeline,
-        reserved: Timeline,
-    ) -> Result<(), RequestError> {
-        let data_dir = self.data_dir();
-        let reserve = move || history::put_comment_history(&data_dir, from, reserved);
-        Ok(tokio::task::spawn_blocking(reserve).await??)
+    /// Whether a server runs in the data directory, also if the guard does not answer.
+    pub async fn server_runs(&self) -> Result<bool, RequestError> {
+        let data_dir = self.context.data_dir();
+        let find = move || howdah_guard::orphans::is_running(&data_dir);
+        Ok(tokio::task::spawn_blocking(find).await??)
     }
 }
 

@@ -8,11 +8,13 @@
 //! milliseconds. It is not flushed to disk, because it is useless after the postmaster has ended.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
 
 use howdah_core::Lsn;
 use howdah_core::sync::CommitQuorum;
 
-use super::RequestError;
+use super::{Context, RequestError};
 use crate::conf::settings::{parse_sync_names, sync_names};
 use crate::data::SideFile;
 
@@ -29,7 +31,7 @@ fn process_identity(postmaster: i32) -> Option<String> {
 }
 
 /// Removes the file. Called before the setting is changed.
-pub(super) fn remove(data_dir: &Path) -> Result<(), RequestError> {
+fn remove(data_dir: &Path) -> Result<(), RequestError> {
     let path = path(data_dir);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -39,7 +41,7 @@ pub(super) fn remove(data_dir: &Path) -> Result<(), RequestError> {
     }
 }
 
-pub(super) fn save(
+fn save(
     data_dir: &Path,
     postmaster: i32,
     commit_quorum: &CommitQuorum,
@@ -64,6 +66,56 @@ pub(super) fn load(data_dir: &Path, postmaster: i32) -> Option<(CommitQuorum, Ls
     let same = process_identity(postmaster)?.as_str() == known;
     let commit_quorum = parse_sync_names(names.strip_suffix('\n')?).filter(|_| same)?;
     Some((commit_quorum, since.parse().ok()?))
+}
+
+/// What the agent has proven about the running server. Each proof names a postmaster, and is void for any other.
+pub struct Proofs {
+    context: Arc<Context>,
+    /// The postmaster whose commits check for synchronous standbys; 0: none. See `actions/sync_standbys.rs`.
+    sync_check_proven: AtomicI32,
+    /// The postmaster that has no client sessions; 0: none.
+    clients_blocked: AtomicI32,
+}
+
+impl Proofs {
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        Self { context, sync_check_proven: AtomicI32::new(0), clients_blocked: AtomicI32::new(0) }
+    }
+
+    /// Whether commits of this postmaster are proven to check for synchronous standbys.
+    pub fn sync_check_proven(&self, postmaster: i32) -> bool {
+        self.sync_check_proven.load(Ordering::Relaxed) == postmaster
+    }
+
+    /// Records that commits of this postmaster check for synchronous standbys; 0: of no postmaster.
+    pub fn set_sync_check_proven(&self, postmaster: i32) {
+        self.sync_check_proven.store(postmaster, Ordering::Relaxed);
+    }
+
+    /// Called before `synchronous_standby_names` is changed.
+    pub fn forget_settings_proof(&self) -> Result<(), RequestError> {
+        remove(&self.context.data_dir())
+    }
+
+    /// Saves for the next agent that this commit quorum is in force from this WAL position on.
+    pub fn save_settings_proof(
+        &self,
+        postmaster: i32,
+        commit_quorum: &CommitQuorum,
+        since: Lsn,
+    ) -> Result<(), RequestError> {
+        save(&self.context.data_dir(), postmaster, commit_quorum, since)
+    }
+
+    /// Records that this postmaster is proven to have no client sessions, and that the HBA file
+    /// admits none; 0: no postmaster.
+    pub fn set_clients_blocked(&self, postmaster: i32) {
+        self.clients_blocked.store(postmaster, Ordering::Relaxed);
+    }
+
+    pub fn are_clients_blocked(&self, postmaster: i32) -> bool {
+        self.clients_blocked.load(Ordering::Relaxed) == postmaster
+    }
 }
 
 #[cfg(test)]

@@ -1,39 +1,49 @@
 //! Keeps the physical replication slots as [`slots`] and docs/slots.md describe them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::{Lsn, Problem, cascade};
 
 use super::permanent_slots::difference;
-use super::{LocalPostgres, RequestError};
+use super::{Configuration, Context, DataDirectory, RequestError, Roles, Sessions};
 use crate::server::problems::Detector;
 use crate::server::session::{Probe, Session, SessionError, Slot};
 use crate::server::slots::{self, SlotChange};
 
 /// How many logical slots a status names.
 const NAMED_SLOTS: usize = 10;
-const USUAL_SEGMENT_BYTES: u64 = 16 << 20;
 const DROP_LIMIT: Duration = Duration::from_secs(4);
 
-impl LocalPostgres {
+/// The replication slots. Their state is in PostgreSQL and in the replicated log.
+pub struct Slots {
+    pub(super) context: Arc<Context>,
+    pub(super) data: Arc<DataDirectory>,
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) configuration: Arc<Configuration>,
+    pub(super) roles: Arc<Roles>,
+}
+
+impl Slots {
     /// On a primary, creates missing and lost physical slots, and drops those of former members.
     pub(crate) async fn maintain_slots(
         &self,
         session: &Session,
         probe: &Probe,
     ) -> Result<(), SessionError> {
-        let state = self.state();
+        let state = self.context.state();
         // A state that does not contain this member may be incomplete. Slots that are still needed
         // would then be dropped.
-        if probe.in_recovery || !state.members.contains_key(&self.config.name) {
+        if probe.in_recovery || !state.members.contains_key(&self.context.config.name) {
             return Ok(());
         }
-        let wanted = slots::wanted(&state, &self.config.name);
+        let wanted = slots::wanted(&state, &self.context.config.name);
         if let Some(slot) = probe.slots.iter().find(|it| wanted.contains(&it.name) && it.is_lost())
         {
-            self.problems.set(Detector::SlotLost, Some(Problem::SlotLost(slot.name.clone())));
+            self.context
+                .problems
+                .set(Detector::SlotLost, Some(Problem::SlotLost(slot.name.clone())));
         }
         slots::change(session, &slots::on_primary(&wanted, &probe.slots)).await
     }
@@ -41,13 +51,16 @@ impl LocalPostgres {
     /// On a primary, the positions that the standbys' copies follow. They include one for this member, which needs
     /// WAL from the next leader.
     pub(super) fn slot_positions(&self, probe: &Probe) -> BTreeMap<String, Lsn> {
-        let (state, Some(end)) = (self.state(), probe.flush_lsn) else { return BTreeMap::new() };
+        let (state, Some(end)) = (self.context.state(), probe.flush_lsn) else {
+            return BTreeMap::new();
+        };
         let is_kept = |slot: &&Slot| {
             slots::is_of_member(slot) || state.settings.slots.contains_key(&slot.name)
         };
         let position = |slot: &Slot| if slot.physical { slot.restart } else { slot.confirmed };
         let kept = probe.slots.iter().filter(is_kept);
-        let own = state.settings.has_slots().then(|| (slots::slot_name(&self.config.name), end));
+        let own =
+            state.settings.has_slots().then(|| (slots::slot_name(&self.context.config.name), end));
         kept.filter_map(|slot| Some((slot.name.clone(), position(slot)?))).chain(own).collect()
     }
 
@@ -59,8 +72,8 @@ impl LocalPostgres {
 
     /// See `MemberFacts::copied_slots`.
     pub(super) fn copied_slots(&self, probe: &Probe) -> BTreeSet<String> {
-        let (state, me) = (self.state(), &self.config.name);
-        let has_sync = crate::versions::has_slot_sync(self.install.major);
+        let (state, me) = (self.context.state(), &self.context.config.name);
+        let has_sync = crate::versions::has_slot_sync(self.context.install().major);
         // PostgreSQL synchronizes a copy only through the standby's own slot on the primary.
         let can_sync = state.settings.has_slots() && cascade::upstreams(&state, me).is_empty();
         let of_leader = self.leaders_slots(probe).unwrap_or_default();
@@ -68,7 +81,7 @@ impl LocalPostgres {
             _ if has_sync && !slot.physical => slot.failover && (can_sync || !probe.in_recovery),
             Some(_) if slot.physical => {
                 let needed = of_leader.get(&slot.name).copied();
-                slots::retains(slot, needed, self.known_segment_size())
+                slots::retains(slot, needed, self.data.known_segment_size())
                     && slots::wanted(&state, me).contains(&slot.name)
             }
             defined => defined.is_some_and(|it| difference(slot, it).is_none()),
@@ -77,16 +90,10 @@ impl LocalPostgres {
         usable.filter(is_copied).map(|slot| slot.name.clone()).collect()
     }
 
-    fn known_segment_size(&self) -> u64 {
-        Some(self.segment_size.load(Ordering::Relaxed))
-            .filter(|it| *it > 0)
-            .unwrap_or(USUAL_SEGMENT_BYTES)
-    }
-
     /// On a standby, the positions of the leader's slots, if they are known.
     pub(super) fn leaders_slots(&self, probe: &Probe) -> Option<BTreeMap<String, Lsn>> {
-        let state = self.state();
-        self.cluster.slot_positions(&state.held().filter(|_| probe.in_recovery)?.holder)
+        let state = self.context.state();
+        self.context.cluster.slot_positions(&state.held().filter(|_| probe.in_recovery)?.holder)
     }
 
     /// Advances the physical slots whose consumers are connected to another server.
@@ -95,13 +102,13 @@ impl LocalPostgres {
         session: &Session,
         probe: &Probe,
     ) -> Result<(), SessionError> {
-        let (state, me) = (self.state(), &self.config.name);
+        let (state, me) = (self.context.state(), &self.context.config.name);
         if !probe.in_recovery {
             return slots::change(session, &self.follow_cascading_members(probe)).await;
         }
         let Some(mut positions) = self.leaders_slots(probe) else { return Ok(()) };
         // For `known_segment_size`.
-        self.segment_size().await;
+        self.data.segment_size().await;
         let wanted = slots::wanted_on_standby(&state, me);
         positions.retain(|name, _| wanted.contains(name));
         let mut changes = slots::following(&positions, &probe.slots);
@@ -118,11 +125,13 @@ impl LocalPostgres {
 
     /// The primary keeps the slot of a member that streams from a standby, because it may have to return.
     fn follow_cascading_members(&self, probe: &Probe) -> Vec<SlotChange> {
-        let state = self.state();
+        let state = self.context.state();
         let cascading =
             state.members.keys().filter(|it| !cascade::upstreams(&state, it).is_empty());
         let mut positions: BTreeMap<String, Lsn> = cascading
-            .filter_map(|name| Some((slots::slot_name(name), self.cluster.streamed_to(name)?)))
+            .filter_map(|name| {
+                Some((slots::slot_name(name), self.context.cluster.streamed_to(name)?))
+            })
             .collect();
         let mut present = probe.slots.clone();
         present.retain(|slot| positions.contains_key(&slot.name));
@@ -132,7 +141,7 @@ impl LocalPostgres {
 
     /// Drops a slot that is no longer permanent, unless it is in use.
     pub async fn drop_slot(&self, name: &str) -> Result<(), RequestError> {
-        let session = self.session(DROP_LIMIT).await?;
+        let session = self.sessions.session(DROP_LIMIT).await?;
         slots::change(&session, &[SlotChange::Drop(name.to_owned())]).await?;
         self.remove_if_unloaded(name, &session.probe().await?)
     }

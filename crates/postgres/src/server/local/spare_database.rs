@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{LocalPostgres, RequestError};
+use super::{RequestError, Sessions};
 use crate::files;
 use crate::server::session::{self, Account, DATABASES, Session, literal};
 
@@ -16,7 +16,7 @@ fn is_plain(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c))
 }
 
-impl LocalPostgres {
+impl Sessions {
     /// Records a spare database. On a primary, opens one of the agent's databases if all are closed.
     pub(crate) async fn keep_way_in(&self, session: &Session) -> Result<(), RequestError> {
         let own = DATABASES.map(literal).join(", ");
@@ -28,7 +28,7 @@ impl LocalPostgres {
         );
         let row = session.row(&sql).await?;
         if let Some(spare) = row.maybe::<String>(0, "a spare database")? {
-            files::write_if_changed(&self.data_dir().join(FILE), spare.as_bytes(), 0o600)?;
+            files::write_if_changed(&self.context.data_dir().join(FILE), spare.as_bytes(), 0o600)?;
         }
         if let Some(closed) = row.maybe::<String>(1, "a closed database")? {
             session.execute(&format!("ALTER DATABASE {closed} ALLOW_CONNECTIONS true")).await?;
@@ -42,7 +42,9 @@ impl LocalPostgres {
         if !self.needs_spare.load(Ordering::Relaxed) {
             return None;
         }
-        std::fs::read_to_string(self.data_dir().join(FILE)).ok().filter(|name| is_plain(name))
+        std::fs::read_to_string(self.context.data_dir().join(FILE))
+            .ok()
+            .filter(|name| is_plain(name))
     }
 
     /// While clients are blocked, this succeeds only after the HBA file was written again, as it is for the next start.
@@ -52,7 +54,7 @@ impl LocalPostgres {
         limit: Duration,
     ) -> Option<Session> {
         self.needs_spare.store(true, Ordering::Relaxed);
-        let (config, spare) = (&self.config, self.spare_database()?);
+        let (config, spare) = (&self.context.config, self.spare_database()?);
         let opened =
             session::connect_to_database(&config.socket_dir, config.port, (account, &spare), limit);
         let session = opened.await.ok()?;

@@ -1,7 +1,7 @@
 //! Starts the server, and waits until it is ready.
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
+
 use std::time::Duration;
 
 use howdah_core::Epoch;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::probe::NoStatus;
 use super::server::DISK_LIMIT;
-use super::{Activity, LocalPostgres, RequestError, lock};
+use super::{Activity, LocalPostgres, RequestError};
 use crate::conf::hba::HbaMode;
 use crate::conf::settings::{Dynamic, Upstream};
 use crate::conf::{args, limits, prepare};
@@ -48,37 +48,37 @@ impl LocalPostgres {
             &data_dir,
             history::highest_with_entries(&data_dir)?,
         )?;
-        self.kill_foreign_server().await?;
+        self.server.kill_foreign_server().await?;
         prepare_directory(&data_dir)?;
         if authority.is_none() {
-            let armed = self.guard_status().await?.armed;
+            let armed = self.server.guard_status().await?.armed;
             if let Some(armed) = armed.filter(|_| !holds_lease) {
-                self.disarm(armed.epoch, armed.renewals, true).await?;
+                self.server.disarm(armed.epoch, armed.renewals, true).await?;
             }
             signals::write_standby_signal(&data_dir)?;
         }
-        self.keep_adopted_values().await?;
-        self.judge_parameters().await?;
+        self.configuration.keep_adopted_values().await?;
+        self.configuration.judge_parameters().await?;
         // The `synchronous_standby_names` of an earlier server are irrelevant now.
-        self.sync_names_known.store(true, Ordering::Relaxed);
-        let synchronous_standby_names = self.initial_sync_names()?;
+        self.configuration.set_sync_names_known(true);
+        let synchronous_standby_names = self.configuration.initial_sync_names()?;
         let checks_standbys = !synchronous_standby_names.is_empty();
-        self.write_files(
+        self.configuration.write_files(
             Dynamic { synchronous_standby_names, ..role_settings },
             HbaMode::ClientsBlocked,
         )?;
-        let settings = self.settings();
+        let settings = self.configuration.settings();
         prepare::remove_socket_lock(&settings)?;
         let mut args = args::postmaster_args(&settings);
         args.extend(more_args.iter().map(|arg| (*arg).to_owned()));
         if authority.is_none() {
-            let control = ControlData::read(&self.install, &data_dir).await?;
-            args.extend(limits::raising_args(&self.install, &args, &control).await);
+            let control = ControlData::read(self.context.install(), &data_dir).await?;
+            args.extend(limits::raising_args(self.context.install(), &args, &control).await);
         }
-        self.begin_diagnosis();
-        self.skip_copied_log();
+        self.diagnosis.begin_diagnosis();
+        self.log_copy.skip_copied_log();
         let request = Request::StartPostgres(StartPostgres {
-            program: self.install.postgres(),
+            program: self.context.install().postgres(),
             args,
             env: vec![("LC_MESSAGES".into(), "C".into())],
             cwd: data_dir.clone(),
@@ -86,14 +86,14 @@ impl LocalPostgres {
             data_dir,
             authority,
         });
-        match self.guard(request, DISK_LIMIT).await? {
+        match self.server.guard(request, DISK_LIMIT).await? {
             Reply::Started { pid } => {
-                lock(&self.pending_restart).clear();
-                self.segment_size.store(0, Ordering::Relaxed);
-                self.account.store(0, Ordering::Relaxed);
-                self.set_clients_blocked(pid);
+                self.configuration.forget_pending_restart();
+                self.data.forget_segment_size();
+                self.sessions.forget_account();
+                self.proofs.set_clients_blocked(pid);
                 // The server reads the setting before it accepts connections.
-                self.set_sync_check_proven(if checks_standbys { pid } else { 0 });
+                self.proofs.set_sync_check_proven(if checks_standbys { pid } else { 0 });
                 Ok(pid)
             }
             other => Err(RequestError::of_reply(other)),
@@ -108,21 +108,22 @@ impl LocalPostgres {
     ) -> Result<(), RequestError> {
         let (started_at, mut activity, mut refused_since) = (Instant::now(), Activity::new(), None);
         // New WAL can contain the repair of a role.
-        let has_upstream = self.last_written().0.upstream != Upstream::Isolated;
+        let has_upstream = self.configuration.last_written().0.upstream != Upstream::Isolated;
         let login_limit = if has_upstream {
             self.timings().login_with_upstream
         } else {
             self.timings().login_without_upstream
         };
         loop {
-            let (_, result) = self.open_and_probe(PROBE_LIMIT).await;
-            let postmaster = self.find_postmaster().await;
+            let (_, result) = self.probes.open_and_probe(PROBE_LIMIT).await;
+            let postmaster = self.server.find_postmaster().await;
             // The answer can be that of a server which was started by hand.
             match (result, postmaster) {
                 (_, Ok(found)) if found != Some(pid) => {
-                    let cause = self.cause_of_end().await.map(|cause| cause.text);
-                    let cause = cause
-                        .unwrap_or_else(|| format!("see {}/log", self.config.data_dir.display()));
+                    let cause = self.diagnosis.cause_of_end().await.map(|cause| cause.text);
+                    let cause = cause.unwrap_or_else(|| {
+                        format!("see {}/log", self.context.config.data_dir.display())
+                    });
                     return Err(RequestError::Failed(format!(
                         "PostgreSQL ended during its start: {cause}"
                     )));
@@ -135,7 +136,7 @@ impl LocalPostgres {
                 }
                 _ => {}
             }
-            if !activity.observe(self).await && activity.idle() >= IDLE_LIMIT {
+            if !activity.observe(&self.server).await && activity.idle() >= IDLE_LIMIT {
                 let text =
                     format!("PostgreSQL is not ready, and has made no progress for {IDLE_LIMIT:?}");
                 return Err(RequestError::Unknown(text));

@@ -19,7 +19,7 @@ use nix::unistd::Pid;
 use tokio::time::Instant;
 
 use super::probe::NoStatus;
-use super::{Activity, LocalPostgres, lock};
+use super::{Activity, Probes};
 use crate::server::session::{DATABASES, Session, SessionError};
 
 /// The pause between probes while a decision, here or on another member, waits for the results, and
@@ -32,8 +32,6 @@ const WAITING_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE_FACTOR: u32 = 16;
 /// A session is kept open for this time.
 const SESSION_LIFETIME: Duration = Duration::from_secs(10);
-/// A kept session that does not answer within this time is not lent.
-const LENDING_LIMIT: Duration = Duration::from_millis(200);
 
 /// The session that is kept open for probes.
 struct KeptSession {
@@ -55,32 +53,19 @@ impl KeptSession {
     }
 }
 
-impl LocalPostgres {
-    /// The session of the probes and the id of its process, if it works.
-    pub(crate) async fn kept_session(&self) -> Option<(Session, i32)> {
-        let session = lock(&self.kept_session).clone()?.with_timeout(LENDING_LIMIT);
-        let pid = session.row("SELECT pg_backend_pid()").await.ok()?.value(0, "the process id");
-        Some((session, pid.ok()?))
-    }
-
-    /// A session for short statements that change no setting. It can be older than the last reload.
-    pub(crate) async fn any_session(&self, limit: Duration) -> Result<Session, SessionError> {
-        match self.kept_session().await {
-            Some((session, _)) => Ok(session.with_timeout(limit)),
-            None => self.session(limit).await,
-        }
-    }
-
+impl Probes {
     /// Probes the server until the agent ends. The interval is normally `ttl`/10, or twice as
     /// long while the results do not change.
     pub async fn watch(self: Arc<Self>, report: impl Fn(Event)) {
         let (mut last, mut kept, mut failures) = (None, None, 0);
         let (mut activity, mut running) = (Activity::new(), None);
         loop {
-            let (every, limit) = (self.timings().probe_every, self.timings().probe_timeout);
+            let (every, limit) =
+                (self.context.timings().probe_every, self.context.timings().probe_timeout);
             let mut pause = every;
             if !kept.as_ref().is_some_and(KeptSession::is_current) {
-                running = self.guard_status().await.ok().and_then(|status| status.postmaster);
+                running =
+                    self.server.guard_status().await.ok().and_then(|status| status.postmaster);
             }
             if let Some(postmaster) = &running {
                 let started_at = howdah_guard::clock::boot_now();
@@ -92,12 +77,15 @@ impl LocalPostgres {
                         Err(NoStatus::LoginRefused(_)) if postmaster.authority.is_some() => {
                             ProbeResult::Working
                         }
-                        Err(_) if failures == MAX_PAUSE_FACTOR && activity.observe(&self).await => {
+                        Err(_)
+                            if failures == MAX_PAUSE_FACTOR
+                                && activity.observe(&self.server).await =>
+                        {
                             ProbeResult::Working
                         }
                         Err(_) => ProbeResult::Alive,
                     };
-                let probe_often = self.probe_often.load(Ordering::Relaxed);
+                let probe_often = self.state.probe_often.load(Ordering::Relaxed);
                 if probe_often {
                     pause = SHORT_PAUSE;
                 }
@@ -108,14 +96,14 @@ impl LocalPostgres {
                     pause = SHORT_PAUSE * failures;
                     // A start or a shutdown also makes probes fail, but usually not for so long.
                     if postmaster.authority.is_none() || failures == MAX_PAUSE_FACTOR {
-                        self.read_disk_now.notify_one();
+                        self.state.read_disk_now.notify_one();
                     }
                 }
                 if let ProbeResult::Answer(seen) = &result {
                     if last.as_ref() == Some(seen) && !probe_often {
                         pause = every * 2;
                     }
-                    if self.commits_wait() {
+                    if self.writes.commits_wait() {
                         pause = pause.min(WAITING_PAUSE);
                     }
                     last = Some(seen.clone());
@@ -125,9 +113,9 @@ impl LocalPostgres {
             } else {
                 (kept, failures) = (None, 0);
             }
-            *lock(&self.kept_session) = kept.as_ref().map(|kept| kept.session.clone());
+            self.sessions.lend(kept.as_ref().map(|kept| kept.session.clone()));
             let next = if pause < every { Instant::now() + pause } else { next_tick(pause).into() };
-            let _ = tokio::time::timeout_at(next, self.probe_now.notified()).await;
+            let _ = tokio::time::timeout_at(next, self.context.probe_now.notified()).await;
         }
     }
 
@@ -141,8 +129,9 @@ impl LocalPostgres {
         let mut old = kept.take().filter(|kept| kept.postmaster == postmaster);
         if let Some(old) = old.take_if(|kept| !kept.is_old()) {
             // Each connection starts a process, which costs more than the rest of the probe.
-            let is_due = old.accepted.elapsed() >= self.timings().probe_every * 3;
-            let accepts = async { if is_due { self.accepts(limit).await } else { Ok(()) } };
+            let is_due = old.accepted.elapsed() >= self.context.timings().probe_every * 3;
+            let accepts =
+                async { if is_due { self.sessions.accepts(limit).await } else { Ok(()) } };
             let (accepts, seen) = tokio::join!(accepts, self.read_status(&old.session));
             match (accepts, seen) {
                 (Ok(()), Ok(seen)) => {
@@ -158,13 +147,13 @@ impl LocalPostgres {
             }
         }
         // The connection must be free if the server has no other one.
-        lock(&self.kept_session).take();
+        self.sessions.lend(None);
         let (mut session, mut result) = self.open_and_probe(limit).await;
         // The status must remain current while PostgreSQL accepts no new session.
         if let (Err(NoStatus::Alive | NoStatus::LoginRefused(_)), Some(old)) = (&result, old)
             && let Ok(seen) = self.read_status(&old.session).await
         {
-            if let Err(why) = self.keep_way_in(&old.session).await {
+            if let Err(why) = self.sessions.keep_way_in(&old.session).await {
                 tracing::debug!(%why, "cannot check the agent's databases");
             }
             (session, result) = (Some(old.session), Ok(seen));
@@ -175,5 +164,13 @@ impl LocalPostgres {
         *kept =
             session.map(|session| KeptSession { session, postmaster, opened, accepted: opened });
         result
+    }
+
+    /// Probes the server more often while a decision, here or on another member, waits for the results.
+    pub fn set_probe_often(&self, probe_often: bool) {
+        if self.state.probe_often.swap(probe_often, Ordering::Relaxed) != probe_often && probe_often
+        {
+            self.context.probe_now.notify_one();
+        }
     }
 }

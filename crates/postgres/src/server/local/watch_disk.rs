@@ -9,18 +9,18 @@ use std::time::Duration;
 use howdah_core::Position;
 use howdah_core::member::host::{DiskEvidence, Event};
 
-use super::{LocalPostgres, RequestError};
+use super::{Probes, RequestError};
 use crate::data::control::ControlData;
 use crate::data::signals;
 
 const PAUSE: Duration = Duration::from_millis(100);
 
-impl LocalPostgres {
+impl Probes {
     /// Runs until the agent ends.
     pub async fn watch_disk(self: Arc<Self>, report: impl Fn(Event)) {
         let mut last_record = None;
         loop {
-            self.read_disk_now.notified().await;
+            self.state.read_disk_now.notified().await;
             match self.read_disk(&mut last_record).await {
                 Ok(Some(event)) => report(event),
                 Ok(None) => {}
@@ -37,23 +37,23 @@ impl LocalPostgres {
         &self,
         last_record: &mut Option<(i32, Position)>,
     ) -> Result<Option<Event>, RequestError> {
-        let Some(server) = self.guard_status().await?.postmaster else { return Ok(None) };
-        let (pid, data_dir) = (server.pid, self.data_dir());
+        let Some(server) = self.server.guard_status().await?.postmaster else { return Ok(None) };
+        let (pid, data_dir) = (server.pid, self.context.data_dir());
         if server.authority.is_none() {
             let is_standby = move || signals::has_standby_signal(&data_dir);
             // The guard is asked again, because it may have promoted the server in the meantime.
             if tokio::task::spawn_blocking(is_standby).await??
-                || self.guard_status().await?.postmaster != Some(server)
+                || self.server.guard_status().await?.postmaster != Some(server)
             {
                 return Ok(None);
             }
             tracing::warn!("standby.signal is missing, so PostgreSQL may have been promoted");
             return Ok(Some(Event::SeenOnDisk { pid, evidence: DiskEvidence::NoStandbySignal }));
         }
-        let control = ControlData::read(&self.install, &data_dir).await?;
+        let control = ControlData::read(self.context.install(), &data_dir).await?;
         let known = last_record.take().filter(|(of, _)| *of == pid);
         let from = known.map_or(control.scan_start(), |(_, record)| record);
-        let (end, _) = self.scan_wal(&control, from).await?;
+        let (end, _) = self.data.scan_wal(&control, from).await?;
         *last_record = Some((pid, Position { lsn: end.last_record, ..end.position }));
         Ok(Some(Event::SeenOnDisk { pid, evidence: DiskEvidence::WalEnd(end.position.lsn) }))
     }

@@ -1,6 +1,7 @@
 //! Finds out when a standby last received WAL, and since when a primary has not completed commits. These times are the
 //! beginnings of outages (`howdah_core::report::OutageWatch`). No decision of the cluster uses them.
 
+use std::sync::Mutex;
 use std::time::Duration;
 
 use howdah_core::journal::OutageCause;
@@ -9,8 +10,8 @@ use howdah_core::report::LocalEvidence;
 use howdah_core::{BootInstant, Lsn, MemberName, WallTime};
 use howdah_guard::clock::boot_now;
 
-use super::{LocalPostgres, RequestError, lock};
-use crate::server::session::{Probe, Session, SessionError};
+use super::lock;
+use crate::server::session::{Probe, Session};
 
 /// Commits that wait for a connected standby are slow rather than stopped, until they have waited for this time.
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
@@ -18,7 +19,7 @@ const OLDEST_WAIT: &str = "SELECT (extract(epoch FROM now() - min(query_start)) 
                            FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
 #[derive(Debug, Default)]
-pub(super) struct WriteEvidence {
+struct WriteEvidence {
     last: Option<Sample>,
     /// The time of the probe before the last one that has found progress. No commit has been waiting since earlier.
     progress_after: BootInstant,
@@ -38,7 +39,7 @@ struct Sample {
 }
 
 /// How far enough synchronous standbys have flushed the WAL; `None` if too few are streaming.
-fn confirmed(seen: &ServerStatus) -> Option<Lsn> {
+pub(super) fn confirmed(seen: &ServerStatus) -> Option<Lsn> {
     let Some(quorum) = seen.commit_quorum.as_ref().filter(|it| it.acks > 0 && !seen.in_recovery)
     else {
         return Some(seen.received);
@@ -97,11 +98,14 @@ impl WriteEvidence {
     }
 }
 
-impl LocalPostgres {
+#[derive(Default)]
+pub struct Writes(Mutex<WriteEvidence>);
+
+impl Writes {
     /// Called for each successful probe.
     pub(super) async fn note_writes(&self, session: &Session, probe: &Probe, seen: &ServerStatus) {
         let now = boot_now();
-        if !lock(&self.write_evidence).sample(probe, seen, now) {
+        if !lock(&self.0).sample(probe, seen, now) {
             return;
         }
         let waited = session
@@ -110,45 +114,24 @@ impl LocalPostgres {
             .ok()
             .and_then(|row| row.maybe::<i64>(0, "a wait").ok()?);
         let waited = waited.map(|ms| Duration::from_millis(ms.try_into().unwrap_or(0)));
-        let mut evidence = lock(&self.write_evidence);
+        let mut evidence = lock(&self.0);
         // The statement can have run for long before it began to wait.
         let since = waited.map(|waited| (now - waited).max(evidence.progress_after));
         let since = since.or(confirmed(seen).is_none().then_some(now));
         evidence.waiting = since.map(|since| (since, cause(seen)));
     }
 
-    /// Whether the WAL that the primary has flushed by now reaches its commit quorum within the limit. Without a quorum,
-    /// one standby suffices, if any is streaming.
-    pub(crate) async fn is_replicated(
-        &self,
-        session: &Session,
-        limit: Duration,
-    ) -> Result<bool, SessionError> {
-        let (began, mut seen) = (boot_now(), self.status_from(&session.probe().await?));
-        let end = seen.received;
-        let has_left =
-            |seen: &ServerStatus| seen.standbys.values().max().is_none_or(|it| *it >= end);
-        while seen.in_recovery || confirmed(&seen) < Some(end) || !has_left(&seen) {
-            if boot_now().since(began) >= limit {
-                return Ok(false);
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            seen = self.status_from(&session.probe().await?);
-        }
-        Ok(true)
-    }
-
     /// Called at the request for a shutdown, which ends the sessions of its clients.
     pub(crate) fn note_shutdown(&self) {
-        lock(&self.write_evidence).shutdown.get_or_insert(boot_now());
+        lock(&self.0).shutdown.get_or_insert(boot_now());
     }
 
     pub(super) fn commits_wait(&self) -> bool {
-        lock(&self.write_evidence).waiting.is_some()
+        lock(&self.0).waiting.is_some()
     }
 
     pub fn write_evidence(&self) -> LocalEvidence {
-        let evidence = lock(&self.write_evidence);
+        let evidence = lock(&self.0);
         let is_stop = |(since, cause): &(BootInstant, OutageCause)| {
             matches!(cause, OutageCause::StandbysMissing(_))
                 || boot_now().since(*since) >= SLOW_COMMIT
@@ -158,28 +141,6 @@ impl LocalPostgres {
             wal_received: evidence.wal_received,
             stopped: evidence.waiting.clone().filter(is_stop).or(shutdown),
         }
-    }
-
-    /// A session over TCP with the server of a member, whose commits wait for synchronous standbys as those of a client do.
-    pub async fn client_session(
-        &self,
-        member: &MemberName,
-        limit: Duration,
-    ) -> Result<Session, RequestError> {
-        let (source, (_, password)) =
-            (self.source(member, &self.config.rewind.username)?, self.passwords()?);
-        let session = crate::data::rewind::connect(&source, &password, limit).await?;
-        session.execute("SET synchronous_commit = on").await?;
-        Ok(session)
-    }
-
-    /// When a file in `pg_wal` was last written.
-    pub fn wal_written(&self) -> Option<WallTime> {
-        let files = std::fs::read_dir(self.data_dir().join("pg_wal")).ok()?.flatten();
-        let written = files
-            .filter_map(|file| file.metadata().ok().filter(|it| it.is_file())?.modified().ok());
-        let since_1970 = written.max()?.duration_since(std::time::UNIX_EPOCH).ok()?;
-        Some(WallTime(howdah_core::millis(since_1970)))
     }
 }
 

@@ -41,17 +41,17 @@ pub(super) async fn archive_remaining(postgres: &LocalPostgres) -> Result<(), Re
         let sql = "SELECT setting FROM pg_settings WHERE name = 'archive_command' AND setting <> '' \
                    AND current_setting('archive_mode') = 'on' AND pg_is_in_recovery() \
                    AND EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')";
-        let rows = postgres.session(QUERY_LIMIT).await?.rows(sql).await?.concat();
+        let rows = postgres.sessions.session(QUERY_LIMIT).await?.rows(sql).await?.concat();
         let Some(row) = rows.first() else { break };
         let file = status.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         if let Err(why) = archive(&data_dir, row.text(0, "archive_command")?, &file, &status).await
         {
             let problem = Problem::NotArchived { file, cause: Diagnostic(why.to_string()) };
-            postgres.problems.set(Detector::NotArchived, Some(problem));
+            postgres.context.problems.set(Detector::NotArchived, Some(problem));
             return Ok(());
         }
     }
-    postgres.problems.set(Detector::NotArchived, None);
+    postgres.context.problems.set(Detector::NotArchived, None);
     Ok(())
 }
 

@@ -41,18 +41,18 @@ pub(super) struct Libraries {
 
 impl Libraries {
     pub async fn check(&mut self, postgres: &LocalPostgres) -> Result<(), RequestError> {
-        let postmaster = postgres.postmaster().await?;
+        let postmaster = postgres.server.postmaster().await?;
         let (installed, running) =
-            (self.installed(postgres).await, postgres.details().server_version);
+            (self.installed(postgres).await, postgres.probes.details().server_version);
         let newer = installed.filter(|installed| running != 0 && *installed > running);
         let problem = newer.map(|installed| Problem::NewPostgres { installed, running });
-        postgres.problems.set(Detector::NewPostgres, problem);
+        postgres.context.problems.set(Detector::NewPostgres, problem);
         if self.collations.is_none_or(|(pid, due)| pid != postmaster || due <= Instant::now()) {
             let problem = other_collation(postgres).await?;
             let pause = if problem.is_some() { REPAIR_INTERVAL } else { COLLATIONS_INTERVAL };
             self.collations = Some((postmaster, Instant::now() + pause));
-            postgres.has_other_collation.send_replace(Some(problem.is_some()));
-            postgres.problems.set(Detector::Collation, problem);
+            postgres.checks.has_other_collation.send_replace(Some(problem.is_some()));
+            postgres.context.problems.set(Detector::Collation, problem);
         }
         // When the indexes are rebuilt for another member's libraries, this member is the one that differs.
         let differs = postgres.state().members.values().any(|it| it.tags.has_other_collation());
@@ -64,8 +64,8 @@ impl Libraries {
 
     /// The version of the program `postgres`. The program is run only after it has changed.
     async fn installed(&mut self, postgres: &LocalPostgres) -> Option<u32> {
-        let file = tokio::fs::metadata(postgres.install.postgres()).await.ok()?;
-        let (file, dir) = ((file.ino(), file.ctime()), postgres.install.bin_dir.clone());
+        let file = tokio::fs::metadata(postgres.install().postgres()).await.ok()?;
+        let (file, dir) = ((file.ino(), file.ctime()), postgres.install().bin_dir.clone());
         if self.program.is_none_or(|(known, _)| known != file) {
             let install =
                 tokio::task::spawn_blocking(move || Install::at(&dir)).await.ok()?.ok()?;
@@ -80,11 +80,11 @@ impl Libraries {
 async fn other_collation(postgres: &LocalPostgres) -> Result<Option<Problem>, RequestError> {
     let sql = "SELECT datname::text FROM pg_database WHERE datallowconn AND NOT datistemplate \
                AND datconnlimit <> -2 ORDER BY 1";
-    let databases = postgres.session(QUERY_TIMEOUT).await?.query(sql, &[]).await?;
+    let databases = postgres.sessions.session(QUERY_TIMEOUT).await?.query(sql, &[]).await?;
     for row in databases {
         let database: String = get(&row, 0, "a database")?;
-        let session = postgres.session_in(&database, QUERY_TIMEOUT).await?;
-        if let Some(problem) = in_database(&session, database, postgres.install.major).await? {
+        let session = postgres.sessions.session_in(&database, QUERY_TIMEOUT).await?;
+        if let Some(problem) = in_database(&session, database, postgres.install().major).await? {
             return Ok(Some(problem));
         }
     }

@@ -26,15 +26,17 @@ pub(super) async fn check_stream(
     since: &mut Option<LogEnd>,
 ) {
     postgres
+        .context
         .problems
         .set(Detector::ReplayPaused, probe.replay_paused.then_some(Problem::ReplayPaused));
     let streams = probe.wal_receiver.as_ref().is_some_and(WalReceiver::streams);
     if streams || !probe.in_recovery || probe.upstream.is_empty() {
         *since = None;
-        postgres.set_wal_does_not_fit(None);
-        let gets_none = postgres.uses_only_archive() && postgres.restore_command().is_none();
+        postgres.diagnosis.set_wal_does_not_fit(None);
+        let gets_none = postgres.configuration.uses_only_archive()
+            && postgres.configuration.restore_command().is_none();
         let problem = gets_none.then_some(Problem::NoRestoreCommand);
-        return postgres.problems.set(Detector::NotStreaming, problem);
+        return postgres.context.problems.set(Detector::NotStreaming, problem);
     }
     let (data_dir, before) = (postgres.data_dir(), since.take());
     let read = move || {
@@ -44,11 +46,11 @@ pub(super) async fn check_stream(
     let Ok((end, cause)) = tokio::task::spawn_blocking(read).await else { return };
     *since = Some(end);
     let cause = cause.map(|cause| (cause.is_in_data, Diagnostic(cause.text)));
-    postgres.set_wal_does_not_fit(
+    postgres.diagnosis.set_wal_does_not_fit(
         cause.clone().filter(|(is_in_data, _)| *is_in_data).map(|(_, text)| text),
     );
     if let Some((_, text)) = cause {
-        postgres.problems.set(Detector::NotStreaming, Some(Problem::NotStreaming(text)));
+        postgres.context.problems.set(Detector::NotStreaming, Some(Problem::NotStreaming(text)));
     }
 }
 
@@ -60,10 +62,10 @@ pub(super) async fn check_retained_wal(
     probe: &Probe,
 ) -> Result<Option<Problem>, RequestError> {
     let inactive = probe.slots.iter().filter(|slot| !slot.active);
-    if let Some(Problem::SlotLost(name)) = postgres.problems.get(Detector::SlotLost)
+    if let Some(Problem::SlotLost(name)) = postgres.context.problems.get(Detector::SlotLost)
         && !inactive.clone().any(|slot| slot.name == name)
     {
-        postgres.problems.set(Detector::SlotLost, None);
+        postgres.context.problems.set(Detector::SlotLost, None);
     }
     let retained = inactive.filter_map(|slot| {
         Some((probe.flush_lsn.or(probe.replay_lsn)?.bytes_since(slot.restart?), slot))
@@ -80,7 +82,7 @@ pub(super) async fn check_retained_wal(
         .map_or((u64::MAX, 0), |volume| (size(volume.blocks_available()), size(volume.blocks())));
     if free < bytes && free < total / 5 && slots::is_of_member(slot) {
         let lost = (!probe.in_recovery).then(|| Problem::SlotLost(slot.name.clone()));
-        postgres.problems.set(Detector::SlotLost, lost);
+        postgres.context.problems.set(Detector::SlotLost, lost);
         // The next probe creates it again, at the present position.
         slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
         // Only a checkpoint removes WAL. It continues after the time limit.
@@ -99,8 +101,10 @@ pub(super) async fn check_retained_wal(
 /// Finds a logical slot that has lost its WAL, or that has remained on a standby when the leader changed.
 pub(super) fn logical_slot(postgres: &LocalPostgres, probe: &Probe) -> Option<Problem> {
     let state = postgres.state();
-    let of_leader =
-        state.held().and_then(|it| postgres.cluster.copied_slots(&it.holder)).unwrap_or_default();
+    let of_leader = state
+        .held()
+        .and_then(|it| postgres.context.cluster.copied_slots(&it.holder))
+        .unwrap_or_default();
     let is_copy = |slot: &Slot| {
         let is_permanent = state.settings.slots.contains_key(&slot.name)
             || state.settings_history.slots.contains_key(&slot.name);
@@ -112,9 +116,11 @@ pub(super) fn logical_slot(postgres: &LocalPostgres, probe: &Probe) -> Option<Pr
 }
 
 /// From where on pg_wal is complete.
-pub(crate) async fn oldest_wal(postgres: &LocalPostgres) -> Option<Lsn> {
-    let segment_size = postgres.segment_size().await?;
-    let dir = postgres.data_dir().join("pg_wal");
+pub(crate) async fn oldest_wal(
+    data: &crate::local::DataDirectory,
+    data_dir: std::path::PathBuf,
+) -> Option<Lsn> {
+    let (segment_size, dir) = (data.segment_size().await?, data_dir.join("pg_wal"));
     let oldest = tokio::task::spawn_blocking(move || {
         let names = std::fs::read_dir(dir).ok()?.filter_map(Result::ok);
         complete_from(names.filter_map(|entry| entry.file_name().into_string().ok()), segment_size)

@@ -32,8 +32,12 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
     let (mut dirs, mut queried) = (Directories::new(), None::<(Instant, BTreeMap<u32, usize>)>);
     loop {
         let began = Instant::now();
-        if postgres.state().held().is_some_and(|record| record.holder == postgres.config.name) {
-            let (data_dir, major) = (postgres.data_dir(), postgres.install.major);
+        if postgres
+            .state()
+            .held()
+            .is_some_and(|record| record.holder == postgres.context.config.name)
+        {
+            let (data_dir, major) = (postgres.data_dir(), postgres.install().major);
             let scanning = tokio::task::spawn_blocking(move || scan(&data_dir, major, &dirs));
             dirs = scanning.await.unwrap_or_default();
             let files = by_database(&dirs);
@@ -42,7 +46,7 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
                 .is_none_or(|(at, known)| *known != files || at.elapsed() > RESULT_LIFETIME)
                 && let Ok(tables) = query(postgres, files.keys().copied().collect()).await
             {
-                postgres.unlogged.send_replace(tables);
+                postgres.checks.unlogged.send_replace(tables);
                 queried = Some((began, files));
             }
         }
@@ -87,10 +91,11 @@ async fn query(
     }
     let sql = "SELECT datname::text FROM pg_database WHERE oid = ANY($1) AND datallowconn AND NOT datistemplate \
                AND datconnlimit <> -2 ORDER BY 1";
-    let names = postgres.session(QUERY_TIMEOUT).await?.query(sql, &[&databases]).await?;
+    let names = postgres.sessions.session(QUERY_TIMEOUT).await?.query(sql, &[&databases]).await?;
     let (mut count, mut example) = (0, None::<String>);
     for name in names {
-        let session = postgres.session_in(get(&name, 0, "a database")?, QUERY_TIMEOUT).await?;
+        let session =
+            postgres.sessions.session_in(get(&name, 0, "a database")?, QUERY_TIMEOUT).await?;
         let row = session.row(TABLES).await?;
         count += row.value::<u64>(0, "a number of tables")?;
         example = example.or(row.maybe(1, "a table")?);

@@ -28,8 +28,8 @@ const MIN_FREE: u64 = 64 << 20;
 const MIN_FREE_PERCENT: u64 = 5;
 
 pub(super) async fn check(postgres: &LocalPostgres) {
-    let (data, raft) = (postgres.data_dir(), postgres.config.raft_dir.clone());
-    let major = postgres.install.major;
+    let (data, raft) = (postgres.data_dir(), postgres.context.config.raft_dir.clone());
+    let major = postgres.install().major;
     let find = move || {
         crate::data::modes::repair(&data);
         (VolumeProblems::find(&data, &raft), missing_tablespace(&data, major))
@@ -37,15 +37,15 @@ pub(super) async fn check(postgres: &LocalPostgres) {
     if let Ok((found, missing)) = tokio::task::spawn_blocking(find).await {
         if let Ok(location) = missing {
             let problem = location.map(|it| Problem::MissingTablespace(it.display().to_string()));
-            postgres.problems.set(Detector::MissingTablespace, problem);
+            postgres.context.problems.set(Detector::MissingTablespace, problem);
         }
-        postgres.problems.set(Detector::TablespaceVolume, found.tablespace);
-        postgres.problems.set(Detector::DataVolume, found.data);
-        postgres.problems.set(Detector::WalVolume, found.wal);
-        postgres.problems.set(Detector::RaftVolume, found.raft);
-        postgres.problems.set(Detector::Permissions, found.permissions);
-        postgres.problems.set(Detector::OldData, found.old_data);
-        postgres.statistics.send_modify(|it| it.volumes = found.usage);
+        postgres.context.problems.set(Detector::TablespaceVolume, found.tablespace);
+        postgres.context.problems.set(Detector::DataVolume, found.data);
+        postgres.context.problems.set(Detector::WalVolume, found.wal);
+        postgres.context.problems.set(Detector::RaftVolume, found.raft);
+        postgres.context.problems.set(Detector::Permissions, found.permissions);
+        postgres.context.problems.set(Detector::OldData, found.old_data);
+        postgres.checks.statistics.send_modify(|it| it.volumes = found.usage);
     }
 }
 
@@ -65,16 +65,16 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
         let mut write = tokio::task::spawn_blocking(move || touch(&dir));
         if tokio::time::timeout(WRITE_LIMIT, &mut write).await.is_err() {
             let problem = Problem::Volume { volume, path, state: VolumeState::Stalled };
-            postgres.problems.set(Detector::Stalled, Some(problem));
+            postgres.context.problems.set(Detector::Stalled, Some(problem));
             let _ = write.await;
-            postgres.problems.set(Detector::Stalled, None);
+            postgres.context.problems.set(Detector::Stalled, None);
         }
     }
 }
 
 /// Whether the replicated log would stop together with the WAL.
 pub(super) fn shares_volume_with_log(postgres: &LocalPostgres) -> bool {
-    device(&postgres.data_dir().join("pg_wal")) == device(&postgres.config.raft_dir)
+    device(&postgres.data_dir().join("pg_wal")) == device(&postgres.context.config.raft_dir)
 }
 
 fn device(path: &Path) -> Option<u64> {

@@ -44,7 +44,7 @@ const OF_RUNNING_SERVER: [Detector; 18] = [
 /// Runs until the process ends. The parts that can hang for long do not delay the others.
 pub async fn watch(postgres: Arc<LocalPostgres>) {
     let checks = async {
-        let (mut not_streaming_since, mut woken) = (None, postgres.check_now.subscribe());
+        let (mut not_streaming_since, mut woken) = (None, postgres.context.check_now.subscribe());
         loop {
             check(&postgres, &mut not_streaming_since).await;
             let _ = timeout_at(next_tick(INTERVAL).into(), woken.changed()).await;
@@ -52,11 +52,13 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
     };
     let writes = async {
         loop {
-            let is_urgent =
-                postgres.state().held().is_some_and(|record| record.holder == postgres.config.name)
-                    && !volumes::shares_volume_with_log(&postgres);
+            let is_urgent = postgres
+                .state()
+                .held()
+                .is_some_and(|record| record.holder == postgres.context.config.name)
+                && !volumes::shares_volume_with_log(&postgres);
             sleep_until(next_tick(if is_urgent { LEADER_INTERVAL } else { INTERVAL }).into()).await;
-            if postgres.postmaster().await.is_ok() {
+            if postgres.server.postmaster().await.is_ok() {
                 volumes::check_writes(&postgres).await;
             }
         }
@@ -68,17 +70,17 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
         }
     };
     let logical_slots = async {
-        let mut woken = postgres.check_now.subscribe();
+        let mut woken = postgres.context.check_now.subscribe();
         loop {
             let _ = timeout_at(next_tick(INTERVAL).into(), woken.changed()).await;
-            log_failure(postgres.provide_logical_slots().await);
+            log_failure(postgres.slots.provide_logical_slots().await);
         }
     };
     let libraries = async {
         let mut libraries = Libraries::default();
         loop {
             // Until the first result, a new member would serve readers with any collation.
-            let is_first = postgres.has_other_collation.borrow().is_none();
+            let is_first = postgres.checks.has_other_collation.borrow().is_none();
             sleep_until(next_tick(if is_first { LEADER_INTERVAL } else { INTERVAL }).into()).await;
             log_failure(libraries.check(&postgres).await);
         }
@@ -90,22 +92,29 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
 async fn check(postgres: &LocalPostgres, not_streaming_since: &mut Option<LogEnd>) {
     volumes::check(postgres).await;
     let (mut primary, mut unguarded) = (false, false);
-    match postgres.postmaster().await {
+    match postgres.server.postmaster().await {
         Ok(_) => {
             primary = log_failure(check_server(postgres, not_streaming_since).await) == Some(true)
         }
         Err(RequestError::NotRunning) => {
             OF_RUNNING_SERVER
                 .into_iter()
-                .for_each(|detector| postgres.problems.set(detector, None));
+                .for_each(|detector| postgres.context.problems.set(detector, None));
             *not_streaming_since = None;
             unguarded = has_unguarded_server(postgres).await;
         }
         Err(_) => {}
     }
-    postgres.problems.set(Detector::UnguardedServer, unguarded.then_some(Problem::UnguardedServer));
-    let oldest = if primary { replication::oldest_wal(postgres).await } else { None };
-    postgres.set_oldest_wal(oldest);
+    postgres
+        .context
+        .problems
+        .set(Detector::UnguardedServer, unguarded.then_some(Problem::UnguardedServer));
+    let oldest = if primary {
+        replication::oldest_wal(&postgres.data, postgres.data_dir()).await
+    } else {
+        None
+    };
+    postgres.data.set_oldest_wal(oldest);
 }
 
 fn log_failure<T>(result: Result<T, RequestError>) -> Option<T> {
@@ -116,9 +125,9 @@ fn log_failure<T>(result: Result<T, RequestError>) -> Option<T> {
 /// does not stop it.
 async fn has_unguarded_server(postgres: &LocalPostgres) -> bool {
     // A method that creates the data can run its own server. The guard is asked last, because it may just have started one.
-    matches!(postgres.server_runs().await, Ok(true))
+    matches!(postgres.server.server_runs().await, Ok(true))
         && !matches!(Marker::Restoring.is_set(&postgres.data_dir()), Ok(true))
-        && matches!(postgres.find_postmaster().await, Ok(None))
+        && matches!(postgres.server.find_postmaster().await, Ok(None))
 }
 
 /// Sets the problems that a session can find, and repairs what Howdah controls. A check that fails leaves its problem as
@@ -127,12 +136,12 @@ async fn check_server(
     postgres: &LocalPostgres,
     not_streaming_since: &mut Option<LogEnd>,
 ) -> Result<bool, RequestError> {
-    postgres.retry_superuser();
-    let session = &postgres.session(QUERY_TIMEOUT).await?;
+    postgres.sessions.retry_superuser();
+    let session = &postgres.sessions.session(QUERY_TIMEOUT).await?;
     let probe = &session.probe().await?;
     let primary = !probe.in_recovery;
     let set = |detector, found| {
-        log_failure(found).map(|problem| postgres.problems.set(detector, problem))
+        log_failure(found).map(|problem| postgres.context.problems.set(detector, problem))
     };
     set(Detector::Connections, server::connections(session).await);
     set(Detector::Archive, archive::failure(session).await);
@@ -142,23 +151,27 @@ async fn check_server(
     let read_only =
         if primary { writes::read_only_default(postgres, session).await } else { Ok(None) };
     set(Detector::ReadOnlyDefault, read_only);
-    log_failure(postgres.update_derived().await);
-    log_failure(postgres.restore_parameters(session, primary).await);
-    set(Detector::SettingsOverridden, postgres.overridden_settings(session).await);
+    let is_primary = postgres.probes.details().replayed.is_none();
+    log_failure(postgres.configuration.update_derived(is_primary).await);
+    log_failure(postgres.configuration.restore_parameters(session, primary).await);
+    set(Detector::SettingsOverridden, postgres.configuration.overridden_settings(session).await);
     set(Detector::FileErrors, server::file_errors(session).await);
-    log_failure(postgres.update_pending_restart(session).await.map_err(Into::into));
-    log_failure(postgres.check_access_rules(session).await);
+    log_failure(postgres.configuration.update_pending_restart(session).await.map_err(Into::into));
+    log_failure(postgres.configuration.check_access_rules(session).await);
     replication::check_stream(postgres, probe, not_streaming_since).await;
-    log_failure(postgres.choose_wal_source(probe).await);
-    let followed = postgres.follow_slots(session, probe).await;
+    log_failure(postgres.configuration.choose_wal_source(probe).await);
+    let followed = postgres.slots.follow_slots(session, probe).await;
     if !primary {
-        postgres.report_slots(followed);
+        postgres.probes.report_slots(followed);
     }
-    log_failure(postgres.keep_way_in(session).await);
-    log_failure(postgres.check_permanent_slots(session, probe).await);
-    postgres.problems.set(Detector::LogicalSlot, replication::logical_slot(postgres, probe));
+    log_failure(postgres.sessions.keep_way_in(session).await);
+    log_failure(postgres.slots.check_permanent_slots(session, probe).await);
+    postgres
+        .context
+        .problems
+        .set(Detector::LogicalSlot, replication::logical_slot(postgres, probe));
     if primary {
-        log_failure(postgres.restore_roles(session).await);
+        log_failure(postgres.roles.restore_roles(session).await);
     }
     set(Detector::SlotRetainsWal, replication::check_retained_wal(postgres, session, probe).await);
     Ok(primary)

@@ -79,7 +79,7 @@ pub(super) async fn read_only_default(
                WHERE lower(name) = 'default_transaction_read_only' AND error IS NULL ORDER BY seqno DESC LIMIT 1";
     let Some(row) = session.rows(sql).await?.into_iter().flatten().next() else { return Ok(None) };
     if !row.flag(2, "a setting")? {
-        return Ok(postgres.problems.get(Detector::ReadOnlyDefault));
+        return Ok(postgres.context.problems.get(Detector::ReadOnlyDefault));
     }
     Ok(row.flag(1, "a setting")?.then_some(Problem::ReadOnlyDefault(name(&row, 0)?)))
 }

@@ -1,0 +1,26 @@
+//! What the [regular checks](crate::problems) have found, apart from problems.
+
+use howdah_core::report::UnloggedTables;
+use tokio::sync::watch;
+
+use crate::server::statistics::Statistics;
+
+#[derive(Default)]
+pub struct CheckResults {
+    /// See `Problem::OtherCollation`; `None` until a server has answered.
+    pub has_other_collation: watch::Sender<Option<bool>>,
+    pub(crate) statistics: watch::Sender<Statistics>,
+    pub(crate) unlogged: watch::Sender<Option<UnloggedTables>>,
+}
+
+impl CheckResults {
+    /// The result of the last search, which only the leader makes.
+    pub fn unlogged_tables(&self) -> Option<UnloggedTables> {
+        self.unlogged.borrow().clone()
+    }
+
+    /// Calls `read` with the latest statistics.
+    pub fn with_statistics<T>(&self, read: impl FnOnce(&Statistics) -> T) -> T {
+        read(&self.statistics.borrow())
+    }
+}

@@ -1,0 +1,90 @@
+//! What every part of [`LocalPostgres`](super::LocalPostgres) may use.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use howdah_core::report::ProblemStore;
+use howdah_core::{ClusterState, Timings};
+use nix::unistd::{User, geteuid};
+use tokio::sync::{Notify, watch};
+
+use super::{Cluster, LocalConfig, Programs, RequestError, lock};
+use crate::install::Install;
+
+pub struct Context {
+    /// The configuration at the start of this agent.
+    pub(crate) config: LocalConfig,
+    /// The configuration, with the changes of all reloads.
+    current_config: Mutex<Arc<LocalConfig>>,
+    pub(super) programs: Programs,
+    pub(super) os_user: User,
+    pub(crate) cluster: Box<dyn Cluster>,
+    /// Receives the problems that an operator should know about.
+    pub(crate) problems: Arc<dyn ProblemStore>,
+    pub(super) probe_now: Notify,
+    /// Wakes the regular checks.
+    pub(crate) check_now: watch::Sender<()>,
+}
+
+impl Context {
+    pub(super) fn new(
+        config: LocalConfig,
+        programs: Programs,
+        cluster: Box<dyn Cluster>,
+        problems: Arc<dyn ProblemStore>,
+    ) -> Result<Self, RequestError> {
+        let text = "the operating system user of howdah has no entry in the user database";
+        let os_user = User::from_uid(geteuid()).ok().flatten();
+        let os_user = os_user.ok_or_else(|| RequestError::Failed(text.into()))?;
+        let current_config = Mutex::new(Arc::new(config.clone()));
+        let (probe_now, check_now) = Default::default();
+        Ok(Self {
+            config,
+            current_config,
+            programs,
+            os_user,
+            cluster,
+            problems,
+            probe_now,
+            check_now,
+        })
+    }
+
+    /// The programs for the version of the data.
+    pub fn install(&self) -> &Install {
+        self.programs.current()
+    }
+
+    pub(super) fn set_config(&self, config: LocalConfig) {
+        *lock(&self.current_config) = config.into();
+    }
+
+    pub fn data_dir(&self) -> PathBuf {
+        self.config.data_dir.clone()
+    }
+
+    /// The time limits that follow from the cluster's settings.
+    pub fn timings(&self) -> Timings {
+        self.state().timings().unwrap_or(self.config.timings)
+    }
+
+    /// The replicated state that this member has applied.
+    pub fn state(&self) -> Arc<ClusterState> {
+        self.cluster.state()
+    }
+
+    /// Notes the result of a script. `script` is the last part of its key.
+    pub(crate) fn script_ended(&self, script: &str, result: Result<(), String>) {
+        self.cluster.script_ended(script, result);
+    }
+
+    /// The configuration, with the changes of all reloads.
+    pub(crate) fn current_config(&self) -> Arc<LocalConfig> {
+        lock(&self.current_config).clone()
+    }
+
+    /// Requests a probe without waiting for the next regular one.
+    pub fn probe_soon(&self) {
+        self.probe_now.notify_one();
+    }
+}
