@@ -383,7 +383,7 @@ pub enum OperationError {
     MayLoseSlots(Vec<String>),
     /// An operator has cancelled the procedure during this step.
     Cancelled,
-    /// The procedure has rested for too long before this step.
+    /// The procedure had made no progress for too long before this step.
     Expired,
 }
 

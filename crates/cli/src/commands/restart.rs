@@ -162,8 +162,8 @@ fn server_restarts(
     if args.rolling {
         check_reachable(order.members.iter().filter_map(|name| status.member(name.as_str())))?;
     }
-    // Any restart meets these conditions, such as that of a switchover. The exception is a lower limit, which a standby
-    // gets only if it restarts after the leader.
+    // With these options, a server is skipped if it has restarted for another reason, such as a switchover. This does not
+    // apply to a lower limit, which a standby gets only if it restarts after the leader.
     let is_conditional = (args.pending || !args.pg_version.is_empty()) && order.lowered.is_none();
     let restart = |name: &MemberName| Task::RestartPostgres {
         timeout_ms: args.timeout.map_or(0, millis),

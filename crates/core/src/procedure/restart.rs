@@ -37,7 +37,7 @@ impl RestartOrder {
 }
 
 impl MemberStatus {
-    /// How often the job has failed that is failing now.
+    /// The number of failures of the job that keeps failing; 0 if there is none.
     pub fn failure_count(&self) -> u32 {
         self.failing_job().map_or(0, |(_, count, _)| count)
     }

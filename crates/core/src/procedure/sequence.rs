@@ -26,7 +26,7 @@ pub struct Sequence {
     pub id: u64,
     pub kind: Kind,
     pub steps: Vec<Step>,
-    /// When it began, or when a step last began or ended.
+    /// When the sequence began, or when one of its steps last began or ended.
     #[serde(default)]
     pub progressed_at: WallTime,
     /// The command that began it. The audit log records the steps under the same caller.
@@ -113,7 +113,7 @@ impl ClusterState {
     }
 }
 
-/// The step that is in progress. Every member runs it, but only the step's own member acts.
+/// The step that is in progress. Every member watches its time limit, but only one member acts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CurrentStep {
     id: u64,

@@ -119,7 +119,7 @@ pub(super) enum Verdict {
     End(StepResult),
 }
 
-/// One look of an agent at the step that is in progress.
+/// What an agent knows when it examines the step that is in progress.
 pub(super) struct Turn<'a> {
     pub view: &'a ClusterView<'a>,
     pub kind: Kind,
@@ -296,7 +296,7 @@ impl Turn<'_> {
             Some(Err(why)) if !matches!(why, OperationError::RefusedByMember(refusal) if is_temporary(refusal)) => {
                 Verdict::End(Err(why.clone()))
             }
-            // Any other server was started during this step, for example by the previous agent.
+            // A server with another start time was started during this step, and needs no restart.
             _ if own.started_at.unwrap_or_default() == before
                 || own.state == MemberState::Stopped =>
             {

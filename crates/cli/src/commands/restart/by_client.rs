@@ -75,6 +75,8 @@ impl Client<'_> {
                 Ok(DONE)
             }
             Task::RestartPostgres { only, .. } => {
+                // `only` is not set for a lower limit, which a standby does not report as pending while it runs with its
+                // primary's value.
                 let pending = self.args.pending && only.is_some();
                 let request = RestartRequest { pending, ..self.args.request(&step.member) };
                 let stream = client::reach(self.endpoints).await?.client.restart(request).await?;

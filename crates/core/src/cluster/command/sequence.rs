@@ -10,8 +10,8 @@ use crate::procedure::{Sequence, Start, Step, StepResult};
 use crate::state::ClusterState;
 use crate::{Audit, AuditEnd, OperationError};
 
-/// The time limits of steps do not run while all agents are down. If a sequence has rested this long, its operator no
-/// longer expects it to continue.
+/// The time limits of steps do not run while all agents are down. If a sequence has made no progress for this long, its
+/// operator no longer expects it to continue.
 const EXPIRES_AFTER: std::time::Duration = std::time::Duration::from_secs(3600);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
