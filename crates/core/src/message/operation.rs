@@ -256,7 +256,7 @@ impl Display for OperationError {
             ),
             Self::AwaitedRestart(member) => write!(f, "skipped, because the restart of {member} is not complete"),
             Self::CommitsLost(count) => write!(f, "the new leader lacks acknowledged commits: {count}"),
-            Self::Cancelled => f.write_str("an operator has cancelled this step and the remaining ones"),
+            Self::Cancelled => f.write_str("cancelled by an operator; this step may still take effect"),
             Self::Expired => f.write_str("skipped, because the previous step was more than an hour ago; run the command again"),
             Self::ClientDisconnected => f.write_str("the client disconnected before the end"),
             Self::Interrupted => f.write_str("ended without a result; see the member's log"),
