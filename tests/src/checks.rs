@@ -188,14 +188,29 @@ pub async fn check_uninterrupted_writes(writer: &Writer, longest_pause: Duration
 pub async fn supported_leader(cluster: &Cluster) -> Result<usize> {
     wait_for("the leader has supporters", || async {
         let status = cluster.status().await?;
-        let outlook = status.summary.unwrap_or_default().outlook;
-        let time = outlook.split_once("within about ").and_then(|(_, rest)| rest.split(' ').next());
-        let seconds = time.and_then(|it| it.parse::<f64>().ok());
-        ensure!(seconds.is_some_and(|it| it < cluster.options.ttl as f64), "{outlook}");
+        let seconds = takeover_seconds(&status)?;
+        ensure!(seconds < cluster.options.ttl as f64, "a takeover needs {seconds} s");
         ensure!(status.raft_leader != status.leader, "{} leads the Raft group", status.leader);
         cluster.index(&status.leader)
     })
     .await
+}
+
+/// Waits until a failover would wait for the lease. A change of `failover_after` takes effect with a renewal.
+pub async fn wait_until_unsupported(cluster: &Cluster) -> Result<()> {
+    wait_for("the leader has no supporters", || async {
+        let seconds = takeover_seconds(&cluster.status().await?)?;
+        ensure!(seconds >= cluster.options.ttl as f64, "a takeover needs {seconds} s");
+        Ok(())
+    })
+    .await
+}
+
+/// The time that `howdah list` promises.
+fn takeover_seconds(status: &ClusterStatus) -> Result<f64> {
+    let outlook = status.summary.as_ref().map_or("", |it| &it.outlook);
+    let time = outlook.split_once("within about ").and_then(|(_, rest)| rest.split(' ').next());
+    time.and_then(|it| it.parse().ok()).with_context(|| outlook.to_owned())
 }
 
 /// Opens `count` sessions of a client on a member. Those beyond `max_connections` fail.

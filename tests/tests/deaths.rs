@@ -11,7 +11,9 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::checks::{check_nothing_lost, start_writer, wait_for_ack_after};
+use howdah_tests::checks::{
+    check_nothing_lost, start_writer, wait_for_ack_after, wait_until_unsupported,
+};
 use howdah_tests::{Cluster, Options, Writer, wait_for};
 
 /// The change of leader during which the members reach a point.
@@ -121,6 +123,9 @@ async fn kill_at(points: &[(&str, Change)]) -> Result<()> {
             } else {
                 "failover_after=null"
             })?;
+        }
+        if waits_for_lease {
+            wait_until_unsupported(&cluster).await?;
         }
         let seconds = change_leader(&mut cluster, &failpoint, &writer, (point, change)).await;
         let seconds = seconds.with_context(|| format!("{point}, {change:?}"))?;
