@@ -53,6 +53,14 @@ async fn cause(cluster: &mut Cluster, net: &Net, writer: &Writer, what: Cause) -
     }
     // Sessions can outlive their postmaster for a moment.
     wait_for_ack_after(writer, Instant::now() + Duration::from_millis(500)).await?;
+    if matches!(what, Cause::SynchronousStandby) {
+        wait_for("the absence is recorded", || async {
+            let events = cluster.howdah(&["events"])?;
+            ensure!(events.contains("became unreachable"), "{events}");
+            Ok(())
+        })
+        .await?;
+    }
     if !matches!(what, Cause::Crash | Cause::Switchover) {
         net.heal(node)?;
     }
@@ -168,7 +176,7 @@ async fn history_metrics_and_page_show_what_a_client_has_measured() -> Result<()
     compare(&mut cluster, &net, Cause::Crash, "ended unexpectedly").await?;
     ensure!(cluster.leader().await? == leader, "the crash was not repaired in place");
     let events = cluster.howdah(&["events"])?;
-    for event in ["became unreachable", "is reachable again", "killed its PostgreSQL"] {
+    for event in ["is reachable again", "killed its PostgreSQL"] {
         ensure!(events.contains(event), "{event}: {events}");
     }
     println!("{}", cluster.howdah(&["history", "-e"])?);
