@@ -113,8 +113,12 @@ impl Support {
             self.rounds.forget();
             return Vec::new();
         };
-        let beat = Beat { epoch, renewals, sent: now, promise: self.rounds.promise(now) };
-        self.rounds.due(now).into_iter().map(|name| (name, beat)).collect()
+        let due = self.rounds.due(now);
+        let beat = |name| {
+            let promise = self.rounds.ask(&name, now);
+            (name, Beat { epoch, renewals, sent: now, promise })
+        };
+        due.into_iter().map(beat).collect()
     }
 
     /// When [`Self::tick`] or [`Self::update_suspension`] is due.
@@ -131,7 +135,10 @@ impl Support {
             return false;
         }
         let is_answered = self.promise.extend(beat, now);
-        self.listener.heard(beat.epoch, self.promise.until());
+        // A leader that gets no answers asks for ever shorter promises, and then counts as silent.
+        if beat.promise > Margins::REAL.suspension || self.listener.epoch != Some(beat.epoch) {
+            self.listener.heard(beat.epoch, self.promise.until());
+        }
         is_answered
     }
 
@@ -143,7 +150,7 @@ impl Support {
         now: BootInstant,
     ) {
         self.backing.answered(by, incarnation, beat.epoch, Margins::REAL.end_of(beat, now));
-        self.rounds.answered(by, incarnation, beat.sent.min(now), now);
+        self.rounds.answered(by, incarnation, beat, now);
     }
 
     /// See [`Promise::withdraw`].
@@ -171,6 +178,79 @@ impl Support {
             is_late: terms.is_some_and(|it| self.is_suspended || self.rounds.is_late(it)),
             is_suspended: self.is_suspended,
             silent_epoch: self.listener.silent_epoch(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const EPOCH: Epoch = Epoch(2);
+    /// The fault begins just after an answered round.
+    const FAULT_MS: u64 = 3010;
+
+    fn pace(promise_ms: u64) -> Pace {
+        let [promise, longest_promise, forget_after] =
+            [promise_ms, 2500, 5000].map(Duration::from_millis);
+        Pace { promise, longest_promise, forget_after }
+    }
+
+    /// Runs a leader with one supporter. From the fault on, the leader has the pace `later`, and `delay` returns for the time
+    /// since then how long an answer takes, or `None` if it is lost. Returns the times from the fault until the leader's
+    /// support first ends, and until the supporter could withdraw.
+    fn run(later: Pace, delay: impl Fn(u64) -> Option<u64>) -> (Option<u64>, Option<u64>) {
+        let (name, guard) = (MemberName::from("b"), Incarnation(1));
+        let armed = Armed { epoch: EPOCH, renewals: 1, deadline: BootInstant(u64::MAX) };
+        let terms = Terms { supporters: [(name.clone(), guard)].into(), withdrawals: 1 };
+        let (mut leader, mut supporter) = (Support::default(), Support::default());
+        let (mut answers, mut ends) = (Vec::new(), (None, None));
+        for ms in 1000..FAULT_MS + 4000 {
+            let (now, since) = (BootInstant(ms * 1_000_000), ms.checked_sub(FAULT_MS));
+            leader.configure(
+                true,
+                if since.is_some() { later } else { pace(700) },
+                [name.clone()].into(),
+            );
+            for (_, beat) in leader.tick(Some(armed), now) {
+                assert!(supporter.receive_beat(&beat, now));
+                answers.extend(since.map_or(Some(0), &delay).map(|delay| (ms + delay, beat)));
+            }
+            for (_, beat) in answers.extract_if(.., |(due, _)| *due <= ms) {
+                leader.receive_answer(&name, guard, &beat, now);
+            }
+            if ms == 2000 {
+                leader.enforce(armed, 1, terms.clone(), now).unwrap();
+            }
+            supporter.tick(None, now);
+            ends.0 = ends.0.or(since.filter(|_| leader.permits(EPOCH, now).is_err()));
+            let is_silent = supporter.report(None, now).silent_epoch.is_some();
+            ends.1 =
+                ends.1.or(since.filter(|_| is_silent && supporter.withdraw(EPOCH, 0, now).is_ok()));
+        }
+        ends
+    }
+
+    #[test]
+    fn a_leader_that_gets_no_answers_loses_its_supporters_one_round_later_than_a_silent_one() {
+        let (Some(suspended), Some(withdrawn)) = run(pace(700), |_| None) else {
+            panic!("the support continues")
+        };
+        assert!(suspended + 150 < withdrawn && withdrawn <= 700 + 200, "{suspended}, {withdrawn}");
+    }
+
+    #[test]
+    fn slow_answers_keep_the_supporters() {
+        assert_eq!(run(pace(700), |_| Some(600)).1, None);
+        assert_eq!(run(pace(700), |since| (since > 480).then_some(0)), (None, None));
+    }
+
+    #[test]
+    fn no_change_of_the_promise_ends_the_support() {
+        for promise_ms in [500, 3000, 30_000] {
+            assert_eq!(run(pace(promise_ms), |_| Some(0)), (None, None), "{promise_ms}");
         }
     }
 }

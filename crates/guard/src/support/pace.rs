@@ -8,6 +8,8 @@ use howdah_core::support::{Guards, Terms};
 use howdah_core::{BootInstant, Epoch, Incarnation, MemberName};
 use serde::{Deserialize, Serialize};
 
+use super::promise::Beat;
+
 /// A beat without an answer is repeated at this interval. A supporter listens for a silent leader at the same.
 const REPEAT: Duration = Duration::from_millis(25);
 /// A guard is steady when it has answered each beat in time for this long.
@@ -35,6 +37,8 @@ struct Peer {
     answered: BootInstant,
     /// `None` while an answer is overdue.
     in_time_since: Option<BootInstant>,
+    /// When the first beat since its last answer was sent.
+    awaited_since: Option<BootInstant>,
 }
 
 /// The leader's side. Each round sends a beat to all peers, and repeats it until they answer.
@@ -44,6 +48,8 @@ pub(super) struct Rounds {
     pub names: BTreeSet<MemberName>,
     peers: BTreeMap<MemberName, Peer>,
     began: BootInstant,
+    /// The promise of this round's first beat.
+    promised: Duration,
     repeated: BootInstant,
     /// The longer promise after a needless suspension, and until when it applies.
     caution: (Duration, BootInstant),
@@ -74,8 +80,9 @@ impl Rounds {
         self.peers.clear();
     }
 
+    /// A longer promise counts only from the round that asks for it, because the previous one runs out until then.
     fn next_round(&self, now: BootInstant) -> BootInstant {
-        self.began + self.promise(now) * 2 / 7
+        self.began + self.promise(now).min(self.promised) * 2 / 7
     }
 
     fn awaited(&self) -> impl Iterator<Item = &MemberName> {
@@ -92,7 +99,7 @@ impl Rounds {
             peer.in_time_since = None;
         }
         if now >= self.next_round(now) {
-            (self.began, self.repeated) = (now, now);
+            (self.began, self.repeated, self.promised) = (now, now, self.promise(now));
             return self.names.iter().cloned().collect();
         }
         if now < self.repeated + REPEAT {
@@ -100,6 +107,13 @@ impl Rounds {
         }
         self.repeated = now;
         self.awaited().cloned().collect()
+    }
+
+    /// The promise to ask of this member in a beat that is sent now. It ends no later than that of the first unanswered beat.
+    /// Otherwise, a leader that receives nothing would keep its supporters from withdrawing.
+    pub fn ask(&mut self, name: &MemberName, now: BootInstant) -> Duration {
+        let since = self.peers.get_mut(name).map(|peer| *peer.awaited_since.get_or_insert(now));
+        self.promise(now).saturating_sub(now.since(since.unwrap_or(now)))
     }
 
     pub fn wake_at(&self, now: BootInstant) -> BootInstant {
@@ -111,15 +125,17 @@ impl Rounds {
         &mut self,
         by: &MemberName,
         incarnation: Incarnation,
-        sent: BootInstant,
+        beat: &Beat,
         now: BootInstant,
     ) {
-        let new = Peer { incarnation, answered: sent, in_time_since: None };
+        // The answer to a shortened beat counts like that to the earlier beat with the same end.
+        let sent = beat.sent.min(now) - self.promise(now).saturating_sub(beat.promise);
+        let new = Peer { incarnation, answered: sent, in_time_since: None, awaited_since: None };
         let peer = self.peers.entry(by.clone()).or_insert_with(|| new.clone());
         if peer.incarnation != incarnation {
             *peer = new;
         }
-        peer.answered = peer.answered.max(sent);
+        (peer.answered, peer.awaited_since) = (peer.answered.max(sent), None);
         if sent >= self.began {
             peer.in_time_since.get_or_insert(now);
         }
@@ -219,7 +235,8 @@ mod tests {
             if !rounds.due(at(ms)).is_empty() {
                 sent.push(ms);
                 if ms < 3400 {
-                    rounds.answered(&name, guard, at(ms), at(ms));
+                    let beat = Beat { epoch: Epoch(1), renewals: 1, sent: at(ms), promise };
+                    rounds.answered(&name, guard, &beat, at(ms));
                 }
             }
         }
