@@ -29,6 +29,7 @@ mod lock_file;
 mod log;
 mod options;
 pub mod orphans;
+pub mod priority;
 mod procfs;
 mod run;
 mod signal_file;
@@ -41,5 +42,5 @@ pub mod watchdog;
 pub mod wire;
 
 pub use options::{AgentCommand, CgroupMode, EXIT_FOR_INSTALLED, GuardOptions};
-pub use procfs::title as process_title;
+pub use procfs::{children as children_of, title as process_title};
 pub use run::{GuardError, run};

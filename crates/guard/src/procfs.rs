@@ -74,7 +74,7 @@ impl Scan {
 
 /// The children of a process with one thread. This takes one file, while a [`Scan`] reads one for each process of the
 /// machine. The list can be incomplete, and is empty if the kernel does not provide it.
-pub(crate) fn children(pid: i32) -> Vec<i32> {
+pub fn children(pid: i32) -> Vec<i32> {
     let list = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     list.split_ascii_whitespace().filter_map(|it| it.parse().ok()).collect()
 }

@@ -65,6 +65,7 @@ pub struct Tool {
     envs: Vec<(&'static str, OsString)>,
     dir: Option<PathBuf>,
     keeps_environment: bool,
+    is_urgent: bool,
     stall_limit: Option<stall::Limit>,
 }
 
@@ -99,6 +100,7 @@ impl Tool {
             envs: vec![("LC_ALL", "C".into())],
             dir: None,
             keeps_environment: false,
+            is_urgent: false,
             stall_limit: None,
         }
     }
@@ -107,6 +109,11 @@ impl Tool {
     pub fn with_environment(mut self) -> Self {
         self.envs.retain(|(name, _)| *name != "LC_ALL");
         Self { keeps_environment: true, ..self }
+    }
+
+    /// Lets a short program keep the agent's priority, because a failover waits for it.
+    pub fn urgent(self) -> Self {
+        Self { is_urgent: true, ..self }
     }
 
     /// Ends the program if it neither reads nor writes anything for this long.
@@ -173,8 +180,11 @@ impl Tool {
     }
 
     fn command(self) -> Command {
-        let Self { program, args, envs, dir, keeps_environment, .. } = self;
+        let Self { program, args, envs, dir, keeps_environment, is_urgent, .. } = self;
         let mut command = Command::new(&program);
+        if !is_urgent {
+            howdah_guard::priority::lower(command.as_std_mut());
+        }
         for (name, _) in std::env::vars_os() {
             let is_password = |n: &str| {
                 (n.starts_with("HOWDAH_") || n.starts_with("PATRONI_")) && n.ends_with("_PASSWORD")

@@ -27,7 +27,7 @@ impl Guard {
         if self.postmaster.is_none() || self.killing.is_some() {
             return Err(Refusal::NoPostmaster);
         }
-        self.authority(epoch)?;
+        self.authority_of_primary(epoch)?;
         self.address.epoch = Some(epoch);
         self.extend_vip(self.lease.armed());
         Ok(())

@@ -302,7 +302,7 @@ impl Guard {
             inherited: Some(Inherited { link: theirs.as_raw_fd(), watchdog: self.watchdog.raw() }),
             close: vec![link.raw()],
             cgroup: None,
-            nice: self.nice_of_children,
+            nice: crate::sys::nice(),
             // The agent outlives the guard, to kill what the guard could not.
             death_signal: None,
             log: None,

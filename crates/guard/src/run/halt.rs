@@ -1,25 +1,14 @@
 //! Stops a busy PostgreSQL within the margins of rules S2 and F1.
 //!
 //! A scan of all processes takes seconds if the guard must share a limited CPU with hundreds of sessions. The guard
-//! therefore gets more of the CPU than they do, and halts them before it scans.
+//! therefore gets [more of the CPU](crate::priority) than they do, and halts them before it scans.
 
 use nix::sys::signal::Signal;
 
 use super::Guard;
 use super::kill::send;
 use crate::log::log;
-use crate::{procfs, sys};
-
-/// The difference between the nice values of the guard and its children. It gives the guard nine times their weight.
-const NICE_DISTANCE: i32 = 10;
-
-/// Raises the priority of this process, if that is permitted. Returns the nice value for PostgreSQL and the agent.
-pub(super) fn outrank_children() -> i32 {
-    let given = sys::nice();
-    let wanted = given.min(-NICE_DISTANCE);
-    let own = sys::set_nice(wanted).map_or(given, |()| wanted);
-    given.max(own + NICE_DISTANCE)
-}
+use crate::procfs;
 
 impl Guard {
     /// Sends SIGSTOP to the postmaster and its children. Only a scan proves that none was missed.

@@ -136,8 +136,7 @@ struct Guard {
     timer_at: Option<BootInstant>,
     /// Environment variables for PostgreSQL only.
     postgres_env: Vec<(String, String)>,
-    /// The nice value of PostgreSQL and the agent.
-    nice_of_children: i32,
+    nice_of_postgres: i32,
 }
 
 impl Guard {

@@ -214,7 +214,7 @@ impl Guard {
             inherited: None,
             close: self.link.iter().map(|link| link.raw()).collect(),
             cgroup: self.cgroup.as_ref(),
-            nice: self.nice_of_children,
+            nice: self.nice_of_postgres,
             death_signal: Some(Signal::SIGQUIT),
             log: start.log.as_deref(),
             not_after,
@@ -228,26 +228,33 @@ impl Guard {
         let bad = Refusal::BadSignal { signal: number };
         let signal = Signal::try_from(number).map_err(|_| bad.clone())?;
         let server = self.postmaster.as_ref().ok_or(Refusal::NoPostmaster)?;
-        let (postmaster, primary_epoch) = (server.pid, server.authority);
+        let postmaster = server.pid;
         // SIGUSR1 promotes if the directory contains the file `promote`.
         if pid == postmaster && signal == Signal::SIGUSR1 {
             return Err(bad);
         }
-        if pid != postmaster {
+        // A scan for each of a thousand sessions would take seconds.
+        let is_child = || crate::procfs::process(pid).is_some_and(|it| it.ppid == postmaster);
+        if pid != postmaster && !is_child() {
             let scan = self.scan().map_err(|error| system_error("list processes", error))?;
             if pid <= 0 || !scan.descendants(postmaster).contains(&pid) {
                 return Err(Refusal::NotOurs { pid });
             }
         }
         if let Some(epoch) = authority {
-            match self.authority(epoch) {
-                // The primary of this epoch has no deadline because of maintenance mode.
-                Err(Refusal::NotArmed) if primary_epoch == authority => {}
-                permitted => permitted?,
-            }
+            self.authority_of_primary(epoch)?;
         }
         let sent = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), signal);
         sent.map_err(|error| system_error(format!("send {signal} to process {pid}"), error))
+    }
+
+    /// Like [`Self::authority`], but the running primary of this epoch needs no deadline in maintenance mode.
+    pub(super) fn authority_of_primary(&self, epoch: Epoch) -> Result<(), Refusal> {
+        let runs = self.postmaster.as_ref().is_some_and(|it| it.authority == Some(epoch));
+        match self.authority(epoch) {
+            Err(Refusal::NotArmed) if runs => Ok(()),
+            permitted => permitted,
+        }
     }
 
     /// Checks whether a promotion is permitted now, and returns the postmaster's process id.

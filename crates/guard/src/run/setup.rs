@@ -48,7 +48,7 @@ pub(super) fn prepare(options: GuardOptions, command: AgentCommand) -> Result<Gu
             Some(vip_process.or_else(system("start the process for the virtual address"))?)
         }
     };
-    let nice_of_children = super::halt::outrank_children();
+    let nice_of_postgres = crate::priority::outrank_postgres();
     // A process that root has started keeps its memory locked when it becomes another user.
     let memory = OwnMemory::lock();
     if let Some(user) = target {
@@ -98,7 +98,7 @@ pub(super) fn prepare(options: GuardOptions, command: AgentCommand) -> Result<Gu
         timer,
         timer_at: None,
         postgres_env,
-        nice_of_children,
+        nice_of_postgres,
     };
     Ok(guard)
 }

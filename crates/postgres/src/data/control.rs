@@ -109,7 +109,7 @@ pub enum ControlError {
 
 impl ControlData {
     pub async fn read(install: &Install, data_dir: &Path) -> Result<Self, ControlError> {
-        let tool = Tool::new(install, "pg_controldata").arg("-D").arg(data_dir);
+        let tool = Tool::new(install, "pg_controldata").urgent().arg("-D").arg(data_dir);
         let mut warning = None;
         let output = tool
             .run(|line| {
