@@ -83,6 +83,7 @@ pub fn run(
     // A single thread is sufficient: the agent mostly wakes up for a moment, and passing work
     // between threads would cost more than the work itself. Operations that block for long (writes
     // to the store, scans of WAL) have their own threads.
+    howdah_guard::priority::outrank_programs();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -398,6 +399,7 @@ fn options(config: &Config, timings: Timings, access: &Access) -> Options {
             election_min: timings.election_min,
             election_max: timings.election_max,
             rpc_timeout: timings.rpc_timeout,
+            slowest_answer: timings.holder,
             connect_timeout: timings.connect_timeout,
         },
         settings: config.bootstrap.settings.clone(),

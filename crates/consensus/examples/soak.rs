@@ -34,6 +34,7 @@ fn options(dir: &Path) -> Options {
             election_min: Duration::from_millis(300),
             election_max: Duration::from_millis(600),
             rpc_timeout: Duration::from_millis(250),
+            slowest_answer: Duration::from_secs(4),
             connect_timeout: Duration::from_millis(150),
         },
         settings: Settings::default(),

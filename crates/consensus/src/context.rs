@@ -11,7 +11,7 @@ use std::time::Duration;
 use howdah_core::ClusterState;
 use howdah_core::membership::JoinRefusal;
 use howdah_core::succession::LastEntry;
-use howdah_rpc::channel::{BadAddress, lazy};
+use howdah_rpc::channel::{BadAddress, between_members};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, HelloRequest, HelloResponse};
 use tokio::sync::watch;
@@ -180,7 +180,8 @@ impl NodeContext {
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
-        let channel = lazy(address, self.options.timings.connect_timeout, &self.options.access)?;
+        let channel =
+            between_members(address, self.options.timings.connect_timeout, &self.options.access)?;
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }

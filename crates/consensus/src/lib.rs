@@ -12,6 +12,7 @@
 mod ack_history;
 mod address;
 mod bootstrap;
+mod broken_link;
 mod context;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -73,8 +74,10 @@ pub struct Timings {
     /// Minimum election timeout. Each node chooses a random value between the minimum and the maximum.
     pub election_min: Duration,
     pub election_max: Duration,
-    /// Time limit for a message with log entries; must be below `election_min`.
+    /// The time within which an answer is expected; must be below `election_min`.
     pub rpc_timeout: Duration,
+    /// Time limit for a message with log entries: a later answer could not save a lease.
+    pub slowest_answer: Duration,
     /// Time limit for one round trip while a connection is opened.
     pub connect_timeout: Duration,
 }
@@ -151,9 +154,6 @@ fn config(options: &Options) -> Result<Config, openraft::ConfigError> {
         enable_pre_vote: Some(true),
         // A restarted leader must win an election again, because its applied state may be out of date.
         enable_leader_restore: Some(false),
-        // A leader that has lost its quorum regularly pauses its heartbeats. Otherwise, nodes that still receive them
-        // would not vote for a new leader.
-        quorum_loss_probe_interval: Some(millis(timings.election_max) * 2),
         ..Config::default()
     }
     .validate()
@@ -222,6 +222,7 @@ impl Node {
         spawn("Raft succession", self.task(succession::keep_in_touch));
         spawn("Raft memory", self.task(memory::keep));
         spawn("Raft timers", self.task(maintenance::pause_election_timer));
+        spawn("Raft link to the leader", self.task(broken_link::lead_if_holder_is_cut_off));
         spawn("Raft feature level", self.task(maintenance::record_feature_level));
     }
 

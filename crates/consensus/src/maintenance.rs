@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use howdah_core::FEATURE_LEVEL;
 use howdah_core::level::V0_3_0;
-use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
+use openraft::{Instant as _, RaftMetrics};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::context::Fatal;
@@ -63,12 +63,19 @@ pub(crate) async fn pause_election_timer(core: Arc<NodeCore>) {
     let timings = core.context.options.timings;
     let pause = timings.election_min * 3 / 4;
     let (mut status, mut contact) = (core.status.subscribe(), core.last_leader_contact());
+    let mut leads_since = None;
     loop {
         let leader = status.borrow_and_update().leader.map(|leader| leader.0);
         if leader == Some(core.context.me) {
             core.raft.runtime_config().tick(false);
             // An error means that Raft has stopped, which `watch_status` reports.
-            let triggered = core.raft.trigger().heartbeat().await;
+            let answered =
+                core.raft.metrics().borrow_watched().last_quorum_acked.map(|at| at.elapsed());
+            let silence = answered
+                .unwrap_or(Duration::MAX)
+                .min(leads_since.get_or_insert_with(Instant::now).elapsed());
+            let sends = sends_heartbeats(silence, timings.election_max * 2);
+            let triggered = if sends { core.raft.trigger().heartbeat().await } else { Ok(()) };
             let wake = Instant::now() + timings.heartbeat;
             if triggered.is_err() || matches!(timeout_at(wake, status.changed()).await, Ok(Err(_)))
             {
@@ -76,6 +83,7 @@ pub(crate) async fn pause_election_timer(core: Arc<NodeCore>) {
             }
             continue;
         }
+        leads_since = None;
         let last = contact.borrow_and_update().filter(|(from, _)| Some(*from) == leader);
         let until = last.map(|(_, at)| at + pause).filter(|until| *until > Instant::now());
         core.raft.runtime_config().tick(until.is_none());
@@ -91,6 +99,13 @@ pub(crate) async fn pause_election_timer(core: Arc<NodeCore>) {
             return;
         }
     }
+}
+
+/// A leader to which no majority has responded for `period` pauses its heartbeats in every second period. Otherwise, nodes that
+/// still receive them would not vote for a new leader. openraft can do this, too, but begins so early that a slow link would
+/// cause an election.
+fn sends_heartbeats(silence: Duration, period: Duration) -> bool {
+    (silence.as_millis() / period.as_millis().max(1)).is_multiple_of(2)
 }
 
 /// The metrics whose changes are published at once.

@@ -4,13 +4,16 @@
 //! before the next attempt; all other failures are `Network` errors. If the peer rejects a vote or append request, this
 //! is a normal response, not an error.
 //!
+//! A slow answer counts as long as it can still save a lease, for example if WAL fills the link. openraft gives up on a
+//! heartbeat after one interval, so its answer is reported with a later heartbeat.
+//!
 //! If a peer responds that the group has removed this node, this node stops. If a peer has lost acknowledged entries,
 //! its responses to vote requests, entries and snapshots are replaced by errors: openraft would count them as votes or
 //! acknowledgements, or panic.
 
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::NodeId;
@@ -24,10 +27,11 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::{Notify, oneshot};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::context::NodeContext;
+use crate::context::{NodeContext, lock};
 use crate::types::{LogId, Peer, Snapshot, Types, Vote};
 
 /// Time limit for sending one snapshot.
@@ -42,14 +46,41 @@ impl RaftNetworkFactory<Types> for Network {
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> Link {
         self.0.set_address(target, &node.address);
-        Link { context: Arc::clone(&self.0), target }
+        Link { context: Arc::clone(&self.0), target, late_answer: Arc::default() }
     }
 }
 
 /// Sends messages to one node. All links to a node share one connection.
+#[derive(Clone)]
 pub(crate) struct Link {
     context: Arc<NodeContext>,
     target: u64,
+    late_answer: Arc<LateAnswer>,
+}
+
+/// The last answer that arrived after openraft had given up on its heartbeat, with the vote of that heartbeat.
+#[derive(Default)]
+struct LateAnswer {
+    answer: Mutex<Option<(Vote, AppendEntriesResponse<Types>)>>,
+    arrived: Notify,
+}
+
+impl LateAnswer {
+    fn put(&self, vote: Vote, answer: AppendEntriesResponse<Types>) {
+        *lock(&self.answer) = Some((vote, answer));
+        self.arrived.notify_one();
+    }
+
+    /// Each answer is reported once, so a peer that has fallen silent does not seem to respond.
+    async fn take(&self, vote: Vote) -> AppendEntriesResponse<Types> {
+        loop {
+            let known = lock(&self.answer).take().filter(|(of, _)| *of == vote);
+            match known {
+                Some((_, answer)) => return answer,
+                None => self.arrived.notified().await,
+            }
+        }
+    }
 }
 
 fn unreachable(why: impl ToString) -> Error {
@@ -61,10 +92,43 @@ fn network(why: impl ToString) -> Error {
 }
 
 impl Link {
-    fn limit(&self, option: &RPCOption) -> Duration {
-        // For log entries, openraft's limit is one heartbeat interval. This is too short if the peer must wait for its
-        // disk.
-        option.hard_ttl().max(self.context.options.timings.rpc_timeout)
+    async fn append(
+        &self,
+        rpc: &AppendEntriesRequest<Types>,
+    ) -> Result<AppendEntriesResponse<Types>, Error> {
+        let limit = self.context.options.timings.slowest_answer;
+        let acknowledged = self.context.ack_history().acknowledged(self.target, rpc.vote);
+        let sent = self.call(rpc, limit, |mut to, request| async move { to.append(request).await });
+        self.record_append(rpc, acknowledged, sent.await?)
+    }
+
+    /// Sends a message that asks for nothing but what the node has already acknowledged. If its answer is slow, that to an
+    /// earlier one takes its place. openraft concludes from it only that it still leads, which no read of the state relies on.
+    async fn heartbeat(
+        &self,
+        rpc: AppendEntriesRequest<Types>,
+    ) -> Result<AppendEntriesResponse<Types>, Error> {
+        use AppendEntriesResponse::{HigherVote, Success};
+        let (link, vote, (sender, own)) = (self.clone(), rpc.vote, oneshot::channel());
+        tokio::spawn(async move {
+            if let Err(Ok(answer @ (Success | HigherVote(_)))) =
+                sender.send(link.append(&rpc).await)
+            {
+                link.late_answer.put(vote, answer);
+            }
+        });
+        let earlier = async {
+            tokio::time::sleep(self.context.options.timings.heartbeat / 2).await;
+            self.late_answer.take(vote).await
+        };
+        tokio::select! {
+            biased;
+            answer = own => {
+                lock(&self.late_answer.answer).take();
+                answer.map_err(network)?
+            }
+            answer = earlier => self.check_regressed().map(|()| answer),
+        }
     }
 
     async fn call<Q, A, F, R>(&self, request: &Q, limit: Duration, send: F) -> Result<A, Error>
@@ -150,13 +214,11 @@ impl RaftNetworkV2<Types> for Link {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, Error> {
-        let limit = self.limit(&option);
         let acknowledged = self.context.ack_history().acknowledged(self.target, rpc.vote);
-        let sent =
-            self.call(&rpc, limit, |mut to, request| async move { to.append(request).await });
-        self.record_append(&rpc, acknowledged, sent.await?)
+        let is_heartbeat = rpc.entries.is_empty() && rpc.prev_log_id <= acknowledged;
+        if is_heartbeat { self.heartbeat(rpc).await } else { self.append(&rpc).await }
     }
 
     async fn vote(
@@ -209,7 +271,7 @@ impl RaftNetworkV2<Types> for Link {
         rpc: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, Error> {
-        let limit = self.limit(&option);
+        let limit = option.hard_ttl().max(self.context.options.timings.rpc_timeout);
         self.call(&rpc, limit, |mut to, request| async move { to.transfer_leader(request).await })
             .await
     }

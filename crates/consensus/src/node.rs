@@ -25,6 +25,8 @@ pub(crate) struct NodeCore {
     pub changing: tokio::sync::Mutex<()>,
     /// The cluster's feature level in the snapshot with which this node started.
     pub snapshot_level: u32,
+    /// The last node that has asked whether this one would vote for it.
+    pub candidate: watch::Sender<u64>,
     /// The last node that sent log entries, a heartbeat or a snapshot as the leader, and when.
     leader_contact: watch::Sender<Option<(u64, Instant)>>,
 }
@@ -41,7 +43,17 @@ impl NodeCore {
         let (status, _) = watch::channel(status);
         let changing = tokio::sync::Mutex::new(());
         let (leader_contact, _) = watch::channel(None);
-        Self { context, raft, applied, log, status, changing, snapshot_level, leader_contact }
+        Self {
+            context,
+            raft,
+            applied,
+            log,
+            status,
+            changing,
+            snapshot_level,
+            candidate: watch::Sender::default(),
+            leader_contact,
+        }
     }
 
     pub fn metrics(&self) -> RaftMetrics<Types> {

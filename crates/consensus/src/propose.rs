@@ -10,7 +10,7 @@ use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::{Command, Outcome};
 use openraft::error::{ClientWriteError, RaftError};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Code;
 
 use crate::node::NodeCore;
@@ -116,7 +116,9 @@ async fn forward(
     };
     let mut request = tonic::Request::new(core.context.envelope(leader, logged.json().to_vec()));
     request.set_timeout(limit);
-    match client.propose(request).await {
+    // The call continues if the caller stops waiting.
+    let call = tokio::spawn(async move { client.propose(request).await });
+    match call.await.unwrap_or_else(|why| Err(tonic::Status::internal(why.to_string()))) {
         Ok(answer) => {
             let payload = answer.into_inner().payload;
             serde_json::from_slice(&payload).map_err(|error| {
@@ -162,9 +164,25 @@ pub(crate) async fn propose(
                 propose_here(core, logged.clone(), left).await
             }
             Some(leader) => {
-                match timeout_at(deadline, forward(core, leader, &logged, left)).await {
-                    Ok(answer) => answer?,
-                    Err(_) => return Err(ProposeError::Unknown(UnknownCause::NoResponse)),
+                let is_renewal = matches!(command, Command::Renew(_));
+                // A renewal counts whenever it is applied, so it stays on its way. The next one must not wait for it if the Raft leader
+                // has changed.
+                let limit = if is_renewal {
+                    left.max(core.context.options.timings.slowest_answer)
+                } else {
+                    left
+                };
+                let (id, mut status) = (leader.0, core.status.subscribe());
+                let replaced = async {
+                    while core.leader().is_none_or(|(now, _)| now == id)
+                        && status.changed().await.is_ok()
+                    {}
+                };
+                tokio::select! {
+                    biased;
+                    answer = forward(core, leader, &logged, limit) => answer?,
+                    () = sleep_until(deadline) => return Err(ProposeError::Unknown(UnknownCause::NoResponse)),
+                    () = replaced, if is_renewal => return Err(ProposeError::Unknown(UnknownCause::NoResponse)),
                 }
             }
         };

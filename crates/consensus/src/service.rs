@@ -129,7 +129,9 @@ impl Raft for RaftService {
     }
 
     async fn pre_vote(&self, request: Request<Envelope>) -> Result<Response<Answer>, Status> {
-        let rpc: VoteRequest<Types> = decode(&self.check(request)?)?;
+        let envelope = self.check(request)?;
+        let rpc: VoteRequest<Types> = decode(&envelope)?;
+        self.0.candidate.send_replace(envelope.sender);
         answer(&self.0.raft.pre_vote(rpc).await.map_err(stopped)?)
     }
 

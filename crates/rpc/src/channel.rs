@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpStream, UnixStream};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -26,6 +27,22 @@ pub struct BadAddress {
     pub address: String,
 }
 
+const SILENCE_LIMIT: Duration = Duration::from_secs(1);
+
+/// The time limits for a new connection.
+#[derive(Clone, Copy)]
+struct Opening {
+    round_trip: Duration,
+    /// After each `round_trip` without an answer, a further attempt begins, and the earlier ones continue.
+    attempts: u32,
+}
+
+impl Opening {
+    fn slowest_round_trip(self) -> Duration {
+        self.round_trip.saturating_mul(self.attempts)
+    }
+}
+
 /// The time for a lookup, TCP, TLS and a first call, each of which can take a round trip.
 pub fn opening_limit(connect_timeout: Duration) -> Duration {
     connect_timeout.saturating_mul(4)
@@ -42,7 +59,19 @@ pub fn lazy(
     connect_timeout: Duration,
     access: &Access,
 ) -> Result<Channel, BadAddress> {
-    with_silence_limit(address, connect_timeout, Duration::from_secs(1), access)
+    with_silence_limit(address, connect_timeout, SILENCE_LIMIT, access)
+}
+
+/// Like [`lazy`], but a round trip may take several times as long, as it does while WAL fills the link.
+///
+/// # Errors
+/// If the address is malformed.
+pub fn between_members(
+    address: &str,
+    connect_timeout: Duration,
+    access: &Access,
+) -> Result<Channel, BadAddress> {
+    open(address, Opening { round_trip: connect_timeout, attempts: 4 }, SILENCE_LIMIT, access)
 }
 
 /// Like [`lazy`], but a connection ends only if a keep-alive message has no answer for `silence_limit`.
@@ -55,11 +84,20 @@ pub fn with_silence_limit(
     silence_limit: Duration,
     access: &Access,
 ) -> Result<Channel, BadAddress> {
+    open(address, Opening { round_trip: connect_timeout, attempts: 1 }, silence_limit, access)
+}
+
+fn open(
+    address: &str,
+    opening: Opening,
+    silence_limit: Duration,
+    access: &Access,
+) -> Result<Channel, BadAddress> {
     let bad = || BadAddress { address: address.to_owned() };
     if let Some(path) = address.strip_prefix(SOCKET_PREFIX) {
         let path = PathBuf::from(path);
         // tonic requires a URI, but only the connector determines the destination.
-        let endpoint = Endpoint::from_static("http://member").connect_timeout(connect_timeout);
+        let endpoint = Endpoint::from_static("http://member").connect_timeout(opening.round_trip);
         let connect = move |_| {
             let path = path.clone();
             async move { UnixStream::connect(path).await.map(TokioIo::new) }
@@ -72,7 +110,7 @@ pub fn with_silence_limit(
     // The scheme is `http`, because the connector, not tonic, adds TLS.
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| bad())?;
     let endpoint = endpoint
-        .connect_timeout(opening_limit(connect_timeout))
+        .connect_timeout(opening_limit(opening.slowest_round_trip()))
         .http2_keep_alive_interval(Duration::from_secs(2))
         .keep_alive_timeout(silence_limit)
         .keep_alive_while_idle(true);
@@ -81,19 +119,19 @@ pub fn with_silence_limit(
             let lookup = Lookup::new(address);
             let connect = move |_| {
                 let lookup = lookup.clone();
-                async move { connect_tcp(&lookup, connect_timeout).await.map(TokioIo::new) }
+                async move { connect_tcp(&lookup, opening).await.map(TokioIo::new) }
             };
             endpoint.connect_with_connector_lazy(tower::service_fn(connect))
         }
         Access::Tls(store) => {
             let store = store.clone();
             let config = move || store.current().client.clone();
-            endpoint.connect_with_connector_lazy(connector(config, address, connect_timeout))
+            endpoint.connect_with_connector_lazy(connector(config, address, opening))
         }
         Access::TokenClientTls(tls) => {
             let config = tls.client();
             let config = move || config.clone();
-            endpoint.connect_with_connector_lazy(connector(config, address, connect_timeout))
+            endpoint.connect_with_connector_lazy(connector(config, address, opening))
         }
     })
 }
@@ -102,7 +140,7 @@ pub fn with_silence_limit(
 fn connector(
     config: impl Fn() -> Arc<ClientConfig> + Clone + Send + 'static,
     address: &str,
-    connect_timeout: Duration,
+    opening: Opening,
 ) -> impl tower::Service<
     Uri,
     Response = TokioIo<TlsStream<TcpStream>>,
@@ -114,18 +152,26 @@ fn connector(
     tower::service_fn(move |_: Uri| {
         let (config, address, lookup) = (config(), address.clone(), lookup.clone());
         async move {
-            let stream = connect_tcp(&lookup, connect_timeout).await?;
-            connect_tls(config, &address, stream, connect_timeout).await.map(TokioIo::new)
+            let stream = connect_tcp(&lookup, opening).await?;
+            connect_tls(config, &address, stream, opening.slowest_round_trip())
+                .await
+                .map(TokioIo::new)
         }
     })
 }
 
-async fn connect_tcp(lookup: &Lookup, connect_timeout: Duration) -> io::Result<TcpStream> {
-    let addresses = lookup.addresses(connect_timeout).await?;
-    let stream = timeout(connect_timeout, TcpStream::connect(&*addresses)).await;
-    let stream = stream.map_err(|_| timed_out("connection timed out"))??;
-    stream.set_nodelay(true)?;
-    Ok(stream)
+async fn connect_tcp(lookup: &Lookup, opening: Opening) -> io::Result<TcpStream> {
+    let mut attempts = JoinSet::new();
+    for _ in 0..opening.attempts {
+        let addresses = lookup.addresses(opening.round_trip).await?;
+        attempts.spawn(async move { TcpStream::connect(&*addresses).await });
+        if let Ok(Some(connected)) = timeout(opening.round_trip, attempts.join_next()).await {
+            let stream = connected??;
+            stream.set_nodelay(true)?;
+            return Ok(stream);
+        }
+    }
+    Err(timed_out("connection timed out"))
 }
 
 /// The innermost cause: `Connection refused` rather than `transport error`.

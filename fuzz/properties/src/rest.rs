@@ -136,6 +136,7 @@ fn create_member() -> (Runtime, Router, Router) {
             election_min: timings.election_min,
             election_max: timings.election_max,
             rpc_timeout: timings.rpc_timeout,
+            slowest_answer: timings.rpc_timeout,
             connect_timeout: timings.connect_timeout,
         },
         settings: Settings::default(),
