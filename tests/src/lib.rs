@@ -25,6 +25,7 @@ pub mod pgbouncer;
 pub mod power;
 pub mod process;
 pub mod proxy_clients;
+pub mod queries;
 pub mod rest;
 pub mod seeded_rng;
 pub mod spec;

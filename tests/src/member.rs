@@ -298,16 +298,18 @@ impl Member {
 
     /// Runs psql as the role `tester` over TCP, and returns its output.
     pub fn psql_as_client(&self, database: &str, sql: &str) -> Result<String> {
+        printed(&mut self.client_command(database, sql))
+    }
+
+    /// The command of [`Self::psql_as_client`].
+    pub fn client_command(&self, database: &str, sql: &str) -> Command {
         let mut command = self.test_env.postgres_command("psql");
         let dsn = format!(
             "host={} port={} user=tester dbname={database} connect_timeout=10",
             self.host, self.pg_port
         );
-        printed(
-            command
-                .args(["-XqAt", "-d", &dsn, "-c", sql])
-                .env("PGPASSWORD", crate::cluster::PASSWORD),
-        )
+        command.args(["-XqAt", "-d", &dsn, "-c", sql]).env("PGPASSWORD", crate::cluster::PASSWORD);
+        command
     }
 
     /// Runs psql as the superuser over the local socket and returns its output.

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, setns};
 
+use crate::cluster::printed;
 use crate::test_env::skip;
 
 /// The namespaces of one test. A node is the namespace of a member or of the clients, not a node of the Raft group.
@@ -117,7 +118,8 @@ impl Net {
             ip(&format!("-n {ns} link set lo up"))?;
             ip(&format!("-n {ns} addr add {}/24 dev {inner}", net.address(node)))?;
             ip(&format!("-n {ns} link set {inner} up"))?;
-            ip(&format!("-n {ns} route add default via 10.77.{node}.1"))?;
+            // The default of Linux, whatever the host uses. It fills the queue of a slow link.
+            ip(&format!("-n {ns} route add default via 10.77.{node}.1 congctl cubic"))?;
         }
         Ok(net)
     }
@@ -185,6 +187,17 @@ impl Net {
     /// Forwards these packets again.
     pub fn restore(&self, blackhole: &Blackhole) -> Result<()> {
         self.rules("del", blackhole)
+    }
+
+    /// Limits the traffic to a node, with the queue of an ordinary router. `None` removes the limit.
+    pub fn limit_rate(&self, node: u16, megabits_per_second: Option<u32>) -> Result<()> {
+        let device = format!("dev {}o root", self.name(node));
+        let change = match megabits_per_second {
+            Some(rate) => format!("add {device} tbf rate {rate}mbit burst 32kb latency 400ms"),
+            None => format!("del {device}"),
+        };
+        printed(Command::new("tc").args(["-n", &self.router(), "qdisc"]).args(change.split(' ')))
+            .map(drop)
     }
 
     fn rules(&self, verb: &str, blackhole: &Blackhole) -> Result<()> {

@@ -78,6 +78,20 @@ async fn only_a_leader_that_is_cut_off_is_replaced_early() -> Result<()> {
     supported_leader(&cluster).await?;
     ensure!(cluster.status().await?.epoch == epoch, "the leader has changed");
 
+    // The leader renews its lease through the other standby, if it cannot reach the leader of the Raft group.
+    let raft_leader = cluster.index(&cluster.status().await?.raft_leader)?;
+    let link = Blackhole::between(&net, node, u16::try_from(raft_leader + 1)?);
+    net.cut(&link)?;
+    wait_for("another member leads the Raft group", || async {
+        let now = cluster.status_of(leader).await?.raft_leader;
+        ensure!(cluster.index(&now)? != raft_leader, "{now} still leads it");
+        Ok(())
+    })
+    .await?;
+    net.restore(&link)?;
+    cluster.settle().await?;
+    ensure!(cluster.status().await?.epoch == epoch, "the leader has changed");
+
     use_default_time(&cluster).await?;
     net.isolate(node)?;
     let new = cluster.other_leader(leader).await?;

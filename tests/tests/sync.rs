@@ -3,10 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use howdah_rpc::control::RestartRequest;
 use howdah_tests::checks::{
     check_nothing_lost, start_writer, wait_for_ack_after, wait_for_acks_by,
 };
 use howdah_tests::cluster::PASSWORD;
+use howdah_tests::queries::{PREPARE, start_report, start_stuck_query};
 use howdah_tests::writer::longest_gap;
 use howdah_tests::{Ack, Cluster, Member, Options, ask, wait_for};
 use nix::sys::signal::Signal;
@@ -16,6 +18,9 @@ async fn in_strict_mode() -> Result<()> {
     let mut cluster = Cluster::healthy("sync-strict", Options::synchronous("quorum", true)).await?;
     ask!(
         cluster,
+        change_of_the_quorum_disconnects_no_standby,
+        report_does_not_delay_a_failover,
+        stuck_query_does_not_stop_writes,
         failures_and_changes_of_the_leader_lose_no_acknowledged_write,
         primary_suspended_beyond_its_lease_loses_no_acknowledged_write,
         without_standbys_writes_wait_only_in_strict_mode,
@@ -34,6 +39,56 @@ async fn without_strict_mode() -> Result<()> {
 async fn check_writes(cluster: &Cluster, acks: &[Ack]) -> Result<()> {
     ensure!(acks.len() > 50, "only {} writes were acknowledged", acks.len());
     check_nothing_lost(cluster, acks).await
+}
+
+async fn change_of_the_quorum_disconnects_no_standby(cluster: &Cluster) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let (staying, leaving) = ((leader + 1) % 3, (leader + 2) % 3);
+    let mut both = [staying, leaving];
+    both.sort_unstable();
+    cluster.wait_for_sync_standbys(&both).await?;
+    let receiver = cluster.members[staying].walreceiver()?;
+    for (is_fenced, standbys) in [(true, &[staying][..]), (false, &both)] {
+        cluster.fence_via(leader, &cluster.members[leaving].name, is_fenced).await?;
+        cluster.wait_for_sync_standbys(standbys).await?;
+    }
+    cluster.settle().await?;
+    ensure!(cluster.members[staying].walreceiver()? == receiver, "the standby was disconnected");
+    Ok(())
+}
+
+/// Whichever standby wins, writes wait for the replay of both, so the report must be ended.
+async fn report_does_not_delay_a_failover(cluster: &mut Cluster) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let held = (leader + 1) % 3;
+    cluster.members[leader].psql(PREPARE)?;
+    let mut report = start_report(&cluster.members[leader], &cluster.members[held]).await?;
+    let problem = cluster.wait_for_problem(held, "a query holds back the replay").await?;
+    ensure!(problem.contains("obstacle"), "the session is not named: {problem}");
+
+    cluster.members[leader].kill_processes();
+    cluster.other_leader(leader).await?;
+    let writer = start_writer(cluster, 60).await?;
+    ensure!(!report.0.wait()?.success(), "the report has ended normally");
+    let log = cluster.members[held].log();
+    ensure!(log.contains("terminating a session"), "Howdah has not ended the report: {log}");
+    cluster.start(leader)?;
+    cluster.settle().await?;
+    check_writes(cluster, &writer.finish().await).await
+}
+
+async fn stuck_query_does_not_stop_writes(cluster: &Cluster) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let writer = start_writer(cluster, 60).await?;
+    let _query = start_stuck_query(&cluster.members[leader], Duration::from_secs(300)).await?;
+    let request =
+        RestartRequest { member: cluster.members[leader].name.clone(), ..Default::default() };
+    cluster.restart(request).await?;
+    cluster.settle().await?;
+    let log = cluster.members[leader].log();
+    ensure!(log.contains("did not end for its shutdown"), "the kill is not explained: {log}");
+    wait_for_ack_after(&writer, Instant::now()).await?;
+    check_writes(cluster, &writer.finish().await).await
 }
 
 async fn failures_and_changes_of_the_leader_lose_no_acknowledged_write(

@@ -61,6 +61,12 @@ impl Cluster for KnownCluster {
         self.0.script_ended(script, result);
     }
 
+    fn record_kill(&self, why: String) {
+        let incident =
+            howdah_core::incident::Incident::Killed(howdah_core::reason::Diagnostic(why));
+        self.0.record_incident(incident, howdah_node::clock::wall());
+    }
+
     fn record_slot(&self, command: howdah_core::command::RecordSlot) {
         // The regular check repeats it, so it need not wait for a majority.
         if self.0.log.status().quorum {

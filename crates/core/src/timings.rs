@@ -178,7 +178,7 @@ pub struct Timings {
     pub probe_every: Duration,
     /// PostgreSQL is considered to hang if a new connection gets no answer for this time.
     pub probe_timeout: Duration,
-    /// The time limit for opening the session that runs a checkpoint before a shutdown.
+    /// The time limit for opening the session that runs a checkpoint, or prepares a switchover.
     pub checkpoint_login: Duration,
     /// How long a starting server may refuse logins while it can receive the repair of a role.
     pub login_with_upstream: Duration,
@@ -190,6 +190,10 @@ pub struct Timings {
     pub start_after_promotion: Duration,
     /// How long a standby may be unable to stream before its errors are taken to be permanent.
     pub streaming_errors: Duration,
+    /// Terminated sessions count as stuck if none of them has ended for this time.
+    pub sessions_end: Duration,
+    /// A query that holds back the replay is reported after this time.
+    pub replay_blocked: Duration,
     /// A promotion is reported as a problem after this time without progress.
     pub promotion_stuck: Duration,
     /// A promotion fails after this time without progress.
@@ -202,7 +206,7 @@ pub struct Timings {
     pub proxies_hold: Duration,
     /// The leader's PostgreSQL is killed if its shutdown makes no progress for this time.
     pub shutdown_progress: Duration,
-    /// How long the leader waits until the target has all WAL.
+    /// How long the leader waits until the target has all WAL, or for progress of its replay.
     pub target_catch_up: Duration,
     /// How long a proxy waits until the other proxies have ended their sessions with the old primary.
     pub old_sessions: Duration,
@@ -301,6 +305,8 @@ impl Timings {
             start_grace: ttl / 2,
             start_after_promotion: ttl / 2,
             streaming_errors: ttl * 3,
+            sessions_end: (ttl * 2 / 5).max(ms(2000)),
+            replay_blocked: ttl,
             promotion_stuck: ttl,
             promotion_failed: ttl * 3,
             switchover: ttl * 2,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use howdah_core::cascade::WalSource;
 use howdah_core::event::ReleaseReason;
+use howdah_core::member::checkpoints::{Checkpoints, Round, Running};
 use howdah_core::reason::Diagnostic;
 use howdah_core::sync::{CommitQuorum, Standby};
 use howdah_core::view::{
@@ -73,7 +74,12 @@ fn check_number_of_jobs(decision: &Decision) {
     let is_job = |action: &&Action| {
         !matches!(
             action,
-            Action::Renew { .. } | Action::Propose(_) | Action::Vote { .. } | Action::Kill
+            Action::Renew { .. }
+                | Action::Propose(_)
+                | Action::Vote { .. }
+                | Action::Kill
+                | Action::Checkpoint
+                | Action::UnblockReplay
         )
     };
     assert!(decision.actions.iter().filter(is_job).count() <= 1, "{:?}", decision.actions);
@@ -186,7 +192,7 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
         restart: draw.byte().is_multiple_of(8),
         primary_prepared: draw.flag(),
         guard_hangs: draw.flag(),
-        checkpointed: draw.flag(),
+        checkpoints: checkpoints(draw),
         sync_settled: draw.flag().then(|| situation.state.sync.generation()),
         may_write: draw.byte() == u8::MAX,
         lost_wal: draw.byte() == u8::MAX,
@@ -195,6 +201,26 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
         promoted_by_hand: draw.byte().is_multiple_of(8).then_some(Timeline(2)),
         useless_copies: (0..draw.byte() % 5).map(|_| instant(draw)).collect(),
         leader_is_full: draw.flag(),
+    }
+}
+
+fn checkpoints(draw: &mut Draw<'_>) -> Checkpoints {
+    let round = |draw: &mut Draw<'_>| Round {
+        began: instant(draw),
+        checkpoint_ended: instant(draw),
+        end: draw.flag().then(|| position(draw).lsn).ok_or(Diagnostic("it failed".into())),
+        replayed: (position(draw).lsn, instant(draw)),
+        took: draw.flag().then(|| std::time::Duration::from_millis(u64::from(draw.byte()) * 10)),
+    };
+    Checkpoints {
+        running: draw
+            .byte()
+            .is_multiple_of(4)
+            .then(|| Running { since: instant(draw), may_be_first: draw.flag() }),
+        has_first: draw.flag(),
+        is_needed_for_quorum: draw.byte().is_multiple_of(8),
+        failed_at: draw.byte().is_multiple_of(8).then(|| instant(draw)),
+        rounds: (0..draw.byte() % 4).map(|_| round(draw)).collect(),
     }
 }
 
@@ -228,12 +254,15 @@ fn server(draw: &mut Draw<'_>, situation: &Situation) -> PgView {
         4 => PgView::Hung,
         other => PgView::Running(RunningPg {
             replay: match other {
+                5 | 6 => Replay::Blocked,
                 7 => Replay::Held,
                 8 => Replay::NeedsRestart,
                 9 => Replay::WalDoesNotFit(Diagnostic("invalid record".into())),
                 _ => Replay::Continues,
             },
             replayed_by: Default::default(),
+            has_remote_apply: other == 5,
+            has_stuck_query: other == 6,
             stalled: false,
             has_unloaded_slot: other == 10,
             source: if other == 11 { WalSource::Archive } else { WalSource::Leader },

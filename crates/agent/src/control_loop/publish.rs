@@ -11,7 +11,7 @@ use howdah_core::report::{
     ProblemStore as _, ReplicationState, Reported, WalSender,
 };
 use howdah_core::view::{Job, PgView};
-use howdah_core::{ClusterState, Epoch, Lsn, Position, WallTime, cascade, level};
+use howdah_core::{ClusterState, Epoch, Position, WallTime, cascade, level};
 use howdah_node::{OwnLease, clock};
 use howdah_postgres::local::ServerDetails;
 use howdah_postgres::session::Replication;
@@ -33,7 +33,9 @@ impl ControlLoop {
             node_id: raft.node_id,
             state: match own.running && node.problems.has(Detector::Stalled) {
                 true => MemberState::Stalled,
-                false => MemberState::of(&local.pg, local.job, own.streaming_epoch.is_some()),
+                false => {
+                    MemberState::of(&local.pg, local.activity(), own.streaming_epoch.is_some())
+                }
             },
             reason: Reported::Known(member.decision().reason.clone()),
             problems: problems.map(Reported::Known).collect(),
@@ -49,7 +51,7 @@ impl ControlLoop {
                 .collect(),
             wal_senders: details.replication.into_iter().map(wal_sender).collect(),
             replication_state: seen.and_then(replication_state),
-            replay_lsn: seen.map(|seen| seen.replayed).filter(|lsn| *lsn != Lsn(0)),
+
             replay_lag_ms: details.replay_lag_ms,
             open_epoch: open_epoch(&local.pg).filter(|_| !member.is_suspended()),
             oldest_wal: postgres.data.oldest_wal(),

@@ -11,7 +11,8 @@ use howdah_core::member::host::{Answer, Event, Request, TaskId};
 use howdah_core::reason::Diagnostic;
 use howdah_node::{Proposer, clock};
 use howdah_postgres::actions::{
-    admit_clients, compare_wal, copy, follow, promise, promote, rebuild, start, stop, sync_standbys,
+    admit_clients, checkpoint, compare_wal, copy, end_sessions, follow, promise, promote, rebuild,
+    start, stop, sync_standbys,
 };
 use howdah_postgres::local::RequestError;
 use howdah_postgres::{failpoint, history};
@@ -75,7 +76,9 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
             return Err(RequestError::Unknown("the guard does not answer".into()));
         }
         Request::FindServer => return Ok(Answer::Server(postgres.server.find_postmaster().await?)),
-        Request::ShutDown { checkpoint } => return stop::shut_down(postgres, checkpoint).await,
+        Request::ShutDown { is_urgent } => return stop::shut_down(postgres, is_urgent).await,
+        Request::Checkpoint => return checkpoint::complete(postgres).await,
+        Request::UnblockReplay => return end_sessions::unblock_replay(postgres).await,
         Request::Kill => postgres.server.kill().await?,
         Request::EndWalReceiver { epoch } => {
             return promise::end_walreceiver(postgres, epoch).await;
@@ -122,9 +125,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::HandOver { epoch, to, must_stop } => {
             return hand_over::run(context, epoch, &to, must_stop).await;
         }
-        Request::Inspect { running } => {
-            return Ok(Answer::Data(postgres.inspect(running).await?));
-        }
+        Request::Inspect { running } => return postgres.inspect(running).await.map(Answer::Data),
         Request::RemoveOldData => copy::remove_old_data(postgres).await?,
     }
     Ok(Answer::Done)
@@ -164,6 +165,7 @@ fn log_failure(request: &Request, why: &RequestError) {
         Request::RemoveOldData => {
             tracing::warn!(%why, "cannot remove the data that a copy has replaced");
         }
+        Request::Checkpoint => tracing::warn!(%why, "the checkpoint has failed"),
         Request::Reload => {
             tracing::warn!(%why, "cannot make PostgreSQL read its configuration files");
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use howdah_core::operation::{Progress, WaitingFor};
 use howdah_core::report::ClusterView;
 use howdah_core::view::Job;
-use howdah_core::{Epoch, MemberName, Reason};
+use howdah_core::{Epoch, Event, MemberName, Reason};
 use howdah_node::Seen;
 
 use crate::runner::{Outcome, Run};
@@ -23,8 +23,15 @@ impl<'a> EventReporter<'a> {
 
     /// Returns whether there was a new event.
     pub fn report(&mut self, view: &ClusterView<'_>) -> bool {
+        self.report_if(view, |_| true)
+    }
+
+    /// Like [`Self::report`], for some of the events.
+    pub fn report_if(&mut self, view: &ClusterView<'_>, is_shown: impl Fn(&Event) -> bool) -> bool {
         let reported = self.last_index;
-        for event in view.state.events.iter().filter(|event| event.index > reported) {
+        for event in
+            view.state.events.iter().filter(|event| event.index > reported && is_shown(event))
+        {
             self.run.report(Progress::Event(Box::new(event.clone())));
             self.last_index = event.index;
         }
@@ -55,5 +62,11 @@ pub(super) async fn follow(
 /// Whether the leader completes a checkpoint or shuts down, which can take long.
 fn leader_is_busy(view: &ClusterView<'_>) -> bool {
     let reason = view.leader().and_then(|leader| view.recent_status(leader)?.reason.known());
-    matches!(reason, Some(Reason::Busy(Job::SwitchOver | Job::Stop | Job::Prepare)))
+    matches!(
+        reason,
+        Some(
+            Reason::Busy(Job::SwitchOver | Job::Stop | Job::Prepare)
+                | Reason::PreparesSwitchover(_)
+        )
+    )
 }

@@ -141,7 +141,7 @@ impl Control for ControlService {
     type SwitchoverStream = Steps;
     async fn switchover(&self, request: Request<SwitchoverRequest>) -> Answer<Steps> {
         if request.get_ref().dry_run {
-            return dry_run(switchover::checks(&self.0, request.get_ref()).await.0);
+            return dry_run(switchover::checks(&self.0, request.get_ref()).0);
         }
         self.start(request, |it| it)
     }

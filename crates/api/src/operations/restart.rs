@@ -5,10 +5,12 @@ use std::time::Duration;
 use howdah_core::operation::{Operation, OperationError, Step, Success, WaitingFor};
 use howdah_core::report::{ClusterView, MemberState, RestartConditions};
 
-use howdah_core::{MemberName, level};
+use howdah_core::incident::Incident;
+use howdah_core::{Event, EventDetail, MemberName, level};
 use howdah_node::Seen;
 use howdah_rpc::control::RestartRequest;
 
+use super::leader_change::EventReporter;
 use crate::runner::{Outcome, Perform, Run};
 
 impl Perform for RestartRequest {
@@ -39,13 +41,20 @@ impl Perform for RestartRequest {
             before.ok_or_else(|| OperationError::MemberUnreachable { member: member.clone() })?;
         let (started_at, failures) =
             (before.started_at.unwrap_or_default(), before.failure_count());
+        let mut events = EventReporter::new(run);
         run.node.request_restart(&member).await?;
         run.step(Step::RestartStarted { member: member.clone() });
         let limit = match self.timeout_ms {
             0 => run.node.state().settings.start_limit(false),
             ms => Duration::from_millis(ms),
         };
+        // The operator must learn if the restart was a kill, or has become a failover.
+        let is_surprise = |event: &Event| match &event.detail {
+            EventDetail::Incident(Incident::Killed(_)) => event.member == member,
+            other => matches!(other, EventDetail::LeaderElected { .. }),
+        };
         let look = |view: &ClusterView<'_>| {
+            events.report_if(view, is_surprise);
             let status = view.recent_status(&member);
             let result = status.and_then(|now| now.restart_result(started_at, failures));
             result.map_or(Seen::Nothing, Seen::Result)

@@ -1,10 +1,8 @@
 //! Changes the leader without losing a write.
 
-use std::time::Duration;
-
 use howdah_core::command::RequestSwitchover;
 use howdah_core::operation::{Check, Operation, OperationError, Step, Success};
-use howdah_core::report::{ClusterView, first_unmet, may_catch_up};
+use howdah_core::report::first_unmet;
 use howdah_core::{MemberName, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::control::SwitchoverRequest;
@@ -13,23 +11,18 @@ use howdah_rpc::convert::named;
 use super::leader_change;
 use crate::runner::{Outcome, Perform, Run};
 
-/// How long a switchover waits for a standby that lags, as all do for a moment after a WAL switch.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(3);
-
 /// The preconditions, and the candidate.
-pub(crate) async fn checks(
+pub(crate) fn checks(
     node: &NodeHandle,
     request: &SwitchoverRequest,
 ) -> (Vec<Check>, Option<MemberName>) {
     let (leader, candidate) = (named(&request.leader), named(&request.candidate));
-    let check = |view: &ClusterView<'_>| {
+    node.with_view(|view| {
         let (mut checks, chosen) = view.switchover_checks(leader.as_ref(), candidate.as_ref());
         let checked = chosen.as_ref().filter(|_| !request.allow_collation_change);
         checks.extend(checked.and_then(|name| view.collation_check(name)));
         (checks, chosen)
-    };
-    let settled = |view: &ClusterView<'_>| Some(check(view)).filter(|(it, _)| !may_catch_up(it));
-    node.wait_until(CATCH_UP_LIMIT, settled).await.unwrap_or_else(|| node.with_view(check))
+    })
 }
 
 impl Perform for SwitchoverRequest {
@@ -42,7 +35,7 @@ impl Perform for SwitchoverRequest {
     }
 
     async fn perform(self, run: &Run) -> Outcome {
-        let (checks, candidate) = checks(&run.node, &self).await;
+        let (checks, candidate) = checks(&run.node, &self);
         first_unmet(&checks).map_or(Ok(()), Err)?;
         let to = candidate.ok_or(OperationError::NoCandidate)?;
         let state = run.node.state();

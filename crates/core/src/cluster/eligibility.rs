@@ -105,9 +105,9 @@ pub enum Evidence<'a> {
     None,
     /// Its ballot. The former leader has written WAL up to `written`; `None` means that the lag is not limited.
     Ballot { ballot: &'a Ballot, written: Option<Lsn> },
-    /// Its last status, if that is recent, for a switchover from the leader of `epoch`, which has
-    /// written WAL up to `written`.
-    Switchover { status: Option<&'a PeerView>, epoch: Epoch, written: Lsn },
+    /// Its last status, if that is recent, for a switchover from the leader of `epoch`. Its lag is not limited, because the
+    /// leader lets it catch up.
+    Switchover { status: Option<&'a PeerView>, epoch: Epoch },
     /// Its last status, if that is recent, for a failover that an operator requests. The former leader has
     /// written WAL up to `written`; `None` means that the lag is not limited.
     Failover { status: Option<&'a PeerView>, written: Option<Lsn> },
@@ -143,7 +143,6 @@ impl<'a> Evidence<'a> {
                 R::StreamsFromLeader,
                 R::LeaderPassedBarrier,
                 R::IsSynchronous,
-                R::HasRecentWal,
             ],
             Self::Failover { .. } => &[
                 R::IsMember,
@@ -195,17 +194,32 @@ pub fn why_ineligible(
     requirements.copied().find_map(|one| one.unmet(state, member, evidence))
 }
 
-/// The best target of a switchover among the members that are ready: highest priority, then first name.
+/// PostgreSQL replays this much WAL in a fraction of a second.
+const BACKLOG_STEP_BYTES: u64 = 8 << 20;
+/// The status of two members is not from the same moment, so smaller differences mean nothing on a busy cluster.
+const LAG_STEP_BYTES: u64 = 64 << 20;
+
+/// The WAL that a standby has received but not replayed, rounded so that standbys which keep up are equal. It is at least 1
+/// if a query holds back the replay.
+pub fn backlog_steps(bytes: u64, is_blocked: bool) -> u64 {
+    (bytes / BACKLOG_STEP_BYTES).max(is_blocked.into())
+}
+
+/// The best target of a switchover from a leader whose WAL ends at `written`. `ready` returns the status of a member that can
+/// take over. The highest priority decides, then the permanent slots, then the least WAL to replay, and then the first name.
 pub fn preferred_candidate(
     state: &ClusterState,
-    is_ready: impl Fn(&MemberName) -> bool,
-    lacks_slot: impl Fn(&MemberName) -> bool,
+    written: Lsn,
+    ready: impl Fn(&MemberName) -> Option<PeerView>,
 ) -> Option<&MemberName> {
-    let ready =
-        state.members.iter().filter(|(name, _)| !state.changes_collation(name) && is_ready(name));
-    let best = ready
-        .min_by_key(|(name, member)| (Reverse(member.tags.failover_priority), lacks_slot(name)));
-    best.map(|(name, _)| name)
+    let same_collation = state.members.iter().filter(|(name, _)| !state.changes_collation(name));
+    let ranks = same_collation.filter_map(|(name, member)| {
+        let PeerView { replayed, position, facts, .. } = ready(name)?;
+        let lag = written.bytes_since(replayed.unwrap_or(position.lsn)) / LAG_STEP_BYTES;
+        let priority = Reverse(member.tags.failover_priority);
+        Some((priority, facts.lacks_slot, lag, facts.is_replay_blocked, name))
+    });
+    ranks.min().map(|(.., name)| name)
 }
 
 impl ClusterState {
@@ -260,7 +274,7 @@ impl Requirement {
                 (!follows).then_some(Ineligible::NotStreaming)
             }
             Self::StreamsFromLeader => {
-                let Evidence::Switchover { status: Some(status), epoch, .. } = evidence else {
+                let Evidence::Switchover { status: Some(status), epoch } = evidence else {
                     return None;
                 };
                 let streams = status.in_recovery && status.streaming_epoch == *epoch;
@@ -325,12 +339,12 @@ pub(crate) fn not_synchronous(
 /// How far the member is behind the former leader, if that is too far to lead.
 fn behind(state: &ClusterState, evidence: &Evidence<'_>) -> Option<Ineligible> {
     let (written, received) = match evidence {
-        Evidence::None => return None,
+        Evidence::None | Evidence::Switchover { .. } => return None,
         Evidence::Ballot { ballot, written } => {
             let reached = state.timelines.reach(ballot.position, &ballot.history)?;
             ((*written)?, reached.lsn)
         }
-        Evidence::Switchover { status, written, .. } => (*written, (*status)?.position.lsn),
+
         Evidence::Failover { status, written } | Evidence::Replacement { status, written } => {
             ((*written)?, (*status)?.position.lsn)
         }

@@ -332,6 +332,8 @@ pub enum ChosenBy {
     Operator { equals: usize },
     /// Highest `failover_priority`, then first name, among `equals` members with the same WAL.
     Priority { equals: usize },
+    /// Less WAL to replay than another of the `equals` members that have all of the winner's WAL. Feature level 4.
+    Replay { equals: usize },
 }
 
 /// Why a leader released its lease.

@@ -196,6 +196,14 @@ pub struct Ballot {
     /// After a promotion by hand: the end of the WAL that `position` leaves out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub written_to: Option<Lsn>,
+    /// How much the member must replay before it can be promoted; see [`backlog_steps`](crate::eligibility::backlog_steps).
+    #[serde(skip_serializing_if = "is_zero")]
+    pub backlog: u64,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+pub(crate) fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 levels!(struct Ballot { ineligible });
@@ -210,7 +218,9 @@ impl Ballot {
             (self.unknown_origin, self.restarted, self.other_collation) = (false, false, false);
             self.lacks_slot = false;
         }
-        self.written_to.take_if(|_| level < crate::level::V0_4_0);
+        if level < crate::level::V0_4_0 {
+            (self.written_to, self.backlog) = (None, 0);
+        }
     }
 }
 

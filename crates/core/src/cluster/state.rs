@@ -216,6 +216,13 @@ impl ClusterState {
         self.sync.record().is_some_and(|sync| sync.epoch != self.epoch())
     }
 
+    /// The previous leader, if the present epoch began with a switchover.
+    pub fn switched_over_from(&self) -> Option<&MemberName> {
+        let change =
+            self.changes.back().filter(|it| it.kind == crate::record::ChangeKind::Switchover);
+        change.filter(|it| it.epoch == self.epoch())?.from.as_ref()
+    }
+
     pub(crate) fn record_event(
         &mut self,
         index: u64,

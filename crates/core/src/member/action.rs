@@ -37,7 +37,7 @@ pub enum Action {
     Kill,
     /// Stop the local PostgreSQL with a fast shutdown.
     Stop,
-    /// Complete a checkpoint, and then stop PostgreSQL to start it again.
+    /// Stop PostgreSQL to start it again.
     StopToRestart,
     /// Start PostgreSQL as a standby without a source of WAL, unless recovery needs WAL that only the leader has.
     StartIsolated,
@@ -82,7 +82,11 @@ pub enum Action {
         epoch: Epoch,
         timeline: Timeline,
     },
-    /// Create roles and replication slots on a new primary, and complete a checkpoint.
+    /// Complete a checkpoint, while jobs can run.
+    Checkpoint,
+    /// End the queries that hold back the replay of this standby, while jobs can run.
+    UnblockReplay,
+    /// Create roles and replication slots on a new primary.
     PreparePrimary {
         epoch: Epoch,
     },
@@ -95,8 +99,8 @@ pub enum Action {
     AdmitClients {
         epoch: Epoch,
     },
-    /// Switch over: complete a checkpoint, make the proxies hold new connections, stop PostgreSQL, prove where its WAL
-    /// ends, and transfer the lease.
+    /// Switch over: make the proxies hold new connections, stop PostgreSQL, prove where its WAL ends, and transfer the
+    /// lease.
     SwitchOver {
         epoch: Epoch,
         to: MemberName,
@@ -162,6 +166,8 @@ impl std::fmt::Display for Action {
             Action::RecordTimeline { epoch, timeline } => {
                 write!(f, "record epoch={epoch} timeline={timeline}")
             }
+            Action::Checkpoint => f.write_str("checkpoint"),
+            Action::UnblockReplay => f.write_str("unblock the replay"),
             Action::PreparePrimary { epoch } => write!(f, "prepare primary epoch={epoch}"),
             Action::SetSynchronousStandbys { epoch, commits } => {
                 write!(f, "set synchronous standbys epoch={epoch} to {commits}")

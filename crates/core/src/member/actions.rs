@@ -41,6 +41,15 @@ impl Member {
                 let read = Step::Ask(Request::ReadHistory(timeline));
                 self.begin_proposal(ProposalKind::Timeline, [read, record]);
             }
+            Action::Checkpoint => {
+                if let Some(pid) = self.postgres.checkpoint_begins(self.now) {
+                    self.begin(Purpose::Checkpoint(pid), [Step::Ask(Request::Checkpoint)]);
+                }
+            }
+            Action::UnblockReplay if self.runs(Purpose::Unblock) => {}
+            Action::UnblockReplay => {
+                self.begin(Purpose::Unblock, [Step::Ask(Request::UnblockReplay)])
+            }
             Action::End => self.effects.push(Effect::End(End::Orderly)),
             other => self.begin_job(other),
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::host::{Answer, Effect, Request, Start, TaskId};
+use super::host::{Answer, Effect, PeerReport, Request, Start, TaskId};
 use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
@@ -70,6 +70,16 @@ impl Member {
         if let Request::Start(start) = &mut request {
             start.holds_lease = self.lease.view().armed.is_some();
             self.postgres.starting();
+        }
+        // A kill empties the unlogged tables, and gains nothing if no primary follows.
+        if let Request::ShutDown { is_urgent } = &mut request {
+            let is_successor = |report: &PeerReport| {
+                report.status.eligible
+                    && self.now.since(report.received_at) <= self.config.timings.status_recent
+            };
+            *is_urgent = !self.postgres.may_write()
+                || !self.must_stop()
+                || self.peers.values().any(is_successor);
         }
         if let Request::HandOver { must_stop, .. } = &mut request {
             *must_stop = self.must_stop();
@@ -261,6 +271,12 @@ impl Member {
                 self.postgres.promoted(epoch, *status, now);
             }
             (Request::PreparePrimary { .. }, _) => self.postgres.prepared(),
+            (Request::UnblockReplay, answer) => {
+                self.postgres.unblocked(!matches!(answer, Answer::StillRunning))
+            }
+            (_, Answer::NeedsCheckpoint(status)) => {
+                self.postgres.quorum_needs_checkpoint(*status, now)
+            }
             (Request::AdmitClients, _) => self.postgres.clients_admitted(),
             (Request::SetCommitQuorum { commits, .. }, Answer::CommitQuorum { since, status }) => {
                 self.postgres.quorum_proven(commits, since, *status, now);
@@ -289,6 +305,7 @@ impl Member {
                 (found.position, found.history) = (position, history)
             }
             Answer::History(history) => found.history = history,
+            Answer::Status(status) => found.position.lsn = status.received,
             Answer::HandedOver { end, ballot } => found.handed_over = Some((end, *ballot)),
             Answer::Data(data) => found.data = Some(data),
             Answer::Copied { wal_saved } => found.wal_saved = wal_saved,
@@ -404,6 +421,11 @@ impl Member {
             Purpose::Adoption(pid) if result.is_err() && self.postgres.pid() == Some(pid) => {
                 self.reload_adopted(pid, self.now + ADOPTION_PAUSE);
             }
+            Purpose::Checkpoint(pid) if self.postgres.pid() == Some(pid) => {
+                self.postgres.checkpoint_ended(result.map(|()| task.found.position.lsn), self.now);
+            }
+            // The next probe shows whether another attempt is needed.
+            Purpose::Unblock if result.is_err() => self.postgres.unblocked(true),
             Purpose::Group if result.is_err() => self.record_group(self.now + GROUP_PAUSE),
             Purpose::Restore => {
                 self.postgres.inspect = true;
@@ -411,6 +433,8 @@ impl Member {
             }
             Purpose::Group
             | Purpose::Adoption(_)
+            | Purpose::Checkpoint(_)
+            | Purpose::Unblock
             | Purpose::Deadline
             | Purpose::Record
             | Purpose::Floor

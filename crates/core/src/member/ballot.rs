@@ -2,9 +2,10 @@
 
 use super::Member;
 use super::task::Found;
-use crate::eligibility::Ineligible;
+use crate::eligibility::{Ineligible, backlog_steps};
 use crate::ids::{Epoch, Position};
 use crate::record::{Ballot, Verdict};
+use crate::view::Replay;
 
 impl Member {
     /// The ballot for the end of the WAL that a task has found.
@@ -35,6 +36,9 @@ impl Member {
             restarted: !self.evidence.has_caught_up,
             other_collation: self.state.changes_collation(&self.config.me),
             lacks_slot: self.server().is_some_and(|it| it.lacks_slot),
+            backlog: self.server().map_or(0, |it| {
+                backlog_steps(it.received.bytes_since(it.replayed), it.replay == Replay::Blocked)
+            }),
             written_to: (position != found.position).then_some(found.position.lsn),
         }
     }

@@ -179,6 +179,8 @@ pub struct ServerStatus {
     pub standbys: BTreeMap<Standby, Lsn>,
     /// What they have replayed; empty unless commits wait for the replay.
     pub replayed_by: BTreeMap<Standby, Lsn>,
+    /// See `RunningPg::has_remote_apply`.
+    pub has_remote_apply: bool,
     /// A volume of the data does not complete writes.
     pub stalled: bool,
     /// The files of a tablespace have disappeared since the server was started.
@@ -219,9 +221,13 @@ pub enum Request {
     FindServer,
     /// Shut the server down: `Answer::StillRunning` if it has not ended in time.
     ShutDown {
-        /// Complete a checkpoint first, so that the shutdown is shorter.
-        checkpoint: bool,
+        /// If a session does not end, the server is given up after moments.
+        is_urgent: bool,
     },
+    /// Complete a checkpoint: `Answer::Status`.
+    Checkpoint,
+    /// End the queries for which the replay is waiting: `Answer::StillRunning` if one of them does not end.
+    UnblockReplay,
     /// Kill all processes of the server, and prove that none is left.
     Kill,
     /// Prove that no WAL receiver is running, so that no WAL of epochs before this one is acknowledged.
@@ -277,11 +283,12 @@ pub enum Request {
         from: Timeline,
         timeline: Timeline,
     },
-    /// Create roles and replication slots, and complete a checkpoint.
+    /// Create roles and replication slots.
     PreparePrimary {
         epoch: Epoch,
     },
-    /// Set the synchronous standbys, and prove that every WAL sender uses the setting: `Answer::CommitQuorum`.
+    /// Set the synchronous standbys, and prove that every WAL sender uses the setting: `Answer::CommitQuorum` or
+    /// `Answer::NeedsCheckpoint`.
     SetCommitQuorum {
         epoch: Epoch,
         commits: CommitQuorum,
@@ -291,7 +298,7 @@ pub enum Request {
     HandOver {
         epoch: Epoch,
         to: MemberName,
-        /// PostgreSQL must stop anyway, so the switchover continues even if the shutdown takes long.
+        /// PostgreSQL must stop anyway, so the switchover continues even if a query does not end.
         must_stop: bool,
     },
     /// Find out what the data directory contains: `Answer::Data`.
@@ -370,6 +377,8 @@ pub enum Answer {
         since: Lsn,
         status: Box<ServerStatus>,
     },
+    /// The commit quorum is set, but commits may not wait for it until a checkpoint has begun.
+    NeedsCheckpoint(Box<ServerStatus>),
     HandedOver {
         /// The end of the shutdown checkpoint.
         end: Lsn,

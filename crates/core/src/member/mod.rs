@@ -9,6 +9,7 @@ mod actions;
 mod answers;
 mod ballot;
 pub mod cascade;
+pub mod checkpoints;
 mod copies;
 pub mod decide;
 mod evidence;
@@ -170,6 +171,7 @@ impl Member {
         if state.switchover.is_none() && !self.must_stop() {
             self.postgres.forget_failure(Job::SwitchOver);
         }
+        self.observe_rounds();
         self.decision = decide(&self.view(&state));
         if let Reason::GivesUpLease { epoch, reason } = &self.decision.reason {
             self.postgres.gives_up = Some((*epoch, reason.clone()));
@@ -261,6 +263,18 @@ impl Member {
     /// Whether PostgreSQL must be stopped, with or without a switchover.
     fn must_stop(&self) -> bool {
         self.stopping != Stopping::No || self.state.fenced.contains(&self.config.me)
+    }
+
+    /// Keeps the checkpoints that prepare a shutdown, and notes how far the candidate of a switchover has replayed them.
+    fn observe_rounds(&mut self) {
+        let pending = self.state.switchover.as_ref().filter(|it| it.from == self.config.me);
+        if pending.is_none() && !self.postgres.restart && !self.must_stop() {
+            self.postgres.checkpoints().rounds.clear();
+        }
+        let candidate = pending.and_then(|pending| self.peers.get(&pending.to));
+        if let Some(replayed) = candidate.and_then(|report| report.status.replayed) {
+            self.postgres.checkpoints().candidate_replayed(replayed, self.now);
+        }
     }
 
     fn seen_on_disk(&mut self, evidence: DiskEvidence) {

@@ -1,9 +1,11 @@
 //! What a member knows of its PostgreSQL and its data, from probes and from the answers to its requests.
 
+mod checkpoint;
 mod probe;
 
 use std::time::Duration;
 
+use super::checkpoints::Checkpoints;
 use super::copies::Copies;
 use super::host::{Adopted, ServerStatus, Upstream};
 use super::identity::Identity;
@@ -42,6 +44,9 @@ struct Server {
     /// When commits began to wait, because they require more synchronous standbys than are streaming.
     waits_since: Option<BootInstant>,
     restart_due: Option<BootInstant>,
+    checkpoints: Checkpoints,
+    /// A query has held back the replay, and did not end when it was terminated.
+    has_stuck_query: bool,
 }
 
 /// The state behind [`LocalView`], which describes the fields that both have.
@@ -65,7 +70,7 @@ pub(super) struct Postgres {
     pub reinit: bool,
     pub restart: bool,
     primary_prepared: bool,
-    checkpointed: bool,
+
     /// The data directory must be inspected.
     pub inspect: bool,
     /// When the last inspection ended.
@@ -104,7 +109,7 @@ impl Postgres {
             reinit: false,
             restart: false,
             primary_prepared: false,
-            checkpointed: false,
+
             inspect: true,
             inspected_at: now,
             inspect_again: None,
@@ -154,7 +159,6 @@ impl Postgres {
         self.inspect = true;
         self.inspect_again = None;
         self.primary_prepared = false;
-        self.checkpointed = false;
     }
 
     /// The guard reports that this server has ended.
@@ -234,6 +238,7 @@ impl Postgres {
     /// Called before the commit quorum is changed. If the change fails, it can still have taken effect, or do so later.
     pub fn quorum_unproven(&mut self, now: BootInstant) {
         self.server.proven_quorum = None;
+        self.server.checkpoints.is_needed_for_quorum = false;
         self.server.quorum_changed = now;
     }
 
@@ -264,9 +269,9 @@ impl Postgres {
         following.map(|(_, epoch)| *epoch).unwrap_or_default()
     }
 
-    /// Roles and slots were created, and a checkpoint was completed.
+    /// Roles and slots were created.
     pub fn prepared(&mut self) {
-        (self.primary_prepared, self.checkpointed) = (true, true);
+        self.primary_prepared = true;
     }
 
     /// A server is about to become the primary.
@@ -364,7 +369,7 @@ impl Postgres {
             restart: self.restart,
             restart_due: self.server.restart_due,
             primary_prepared: self.primary_prepared,
-            checkpointed: self.checkpointed,
+            checkpoints: self.server.checkpoints.clone(),
             sync_settled: self.sync_settled,
             guard_hangs: self.guard_hangs,
         }
@@ -393,6 +398,8 @@ impl Postgres {
             primary_epoch: server.primary_epoch,
             standbys: status.standbys.clone(),
             replayed_by: status.replayed_by.clone(),
+            has_remote_apply: status.has_remote_apply,
+            has_stuck_query: server.has_stuck_query,
             stalled: status.stalled,
             has_unloaded_slot: status.has_unloaded_slot,
             sync: SyncView {

@@ -50,6 +50,8 @@ pub enum Reason {
     /// PostgreSQL accepts writes, but not under a valid lease of this member.
     KillsWithoutLease,
     KillsUnresponsive,
+    /// See `RunningPg::has_stuck_query`.
+    KillsStuckQuery,
     EpochEndedByOperator(Epoch),
     StopsWithSwitchover(MemberName),
     StopsPostgres,
@@ -118,6 +120,10 @@ pub enum Reason {
     AdmitsClients,
     PreparesPrimary,
     SwitchesOver(MemberName),
+    /// A checkpoint and the candidate's replay shorten the switchover to this member.
+    PreparesSwitchover(MemberName),
+    /// See `Checkpoints::is_needed_for_quorum`.
+    QuorumAwaitsCheckpoint,
     SwitchoverCancelled {
         reason: CancelReason,
     },

@@ -11,8 +11,8 @@ use crate::operation::LocalRefusal;
 use crate::problem::WaitingCommits;
 use crate::reason::Reason;
 use crate::view::{
-    DataView, Failure, Job, LeaseView, LocalView, PeerData, PeerFacts, PeerView, PgView, Restart,
-    Stopping,
+    DataView, Failure, Job, LeaseView, LocalView, PeerData, PeerFacts, PeerView, PgView, Replay,
+    Restart, Stopping,
 };
 
 impl Member {
@@ -106,10 +106,11 @@ impl Member {
                 timeline: server.map_or(end.timeline, |server| server.timeline),
                 lsn: server.map_or(end.lsn, |server| server.received.max(end.lsn)),
             },
+            replayed: server.map(|server| server.replayed).filter(|lsn| lsn.0 > 0),
             data_id: local.data_id,
             eligible: running && !stopping && self.state.restrictions(me).permit_leading(),
             admits_clients: running && self.postgres.admits_clients() && !self.support.is_suspended,
-            checkpointed: local.checkpointed,
+            checkpointed: local.checkpoints.has_first,
             stopping,
             oldest_wal: None,
             commits_waited: self.waiting_commits().map(|(_, waited)| waited).unwrap_or_default(),
@@ -121,11 +122,12 @@ impl Member {
             facts: PeerFacts {
                 inspected_in: local.inspected_in.filter(|_| is_new),
                 candidacy: self.candidacy(&local),
-                restart: match local.job {
+                restart: match local.activity() {
                     Some(Job::Stop | Job::Restart | Job::Start) => Some(Restart::Begun),
                     _ => local.restart_due.map(|_| Restart::Due),
                 },
                 lacks_slot: server.is_some_and(|server| server.lacks_slot),
+                is_replay_blocked: server.is_some_and(|server| server.replay == Replay::Blocked),
             },
         }
     }
@@ -146,7 +148,11 @@ impl Member {
         let (state, me) = (&self.state, &self.config.me);
         let is_target = state.switchover.as_ref().is_some_and(|pending| pending.to == *me);
         let reason = &self.decision.reason;
+        let catches_up = state.barrier_pending()
+            && self.server().is_some_and(|it| it.in_recovery && it.replayed < it.received);
         is_target
+            || catches_up
+            || self.decision.actions.contains(&Action::UnblockReplay)
             || state.election.is_some()
             || matches!(reason, Reason::AwaitsFlush(_) | Reason::AwaitsStandbys)
     }

@@ -33,6 +33,10 @@ pub(super) enum Purpose {
     Group,
     /// Reloading an adopted server, with this process id: it may not have read the last configuration files yet.
     Adoption(i32),
+    /// A checkpoint of the server with this process id.
+    Checkpoint(i32),
+    /// Ending the queries that hold back the replay.
+    Unblock,
     /// Removing the data that a copy has replaced.
     Cleanup,
     /// Replacing the data by that of a restore.
@@ -132,14 +136,14 @@ pub(super) fn job(
     new_id: impl FnOnce() -> DataId,
 ) -> Option<(Job, Vec<Step>)> {
     use Step::{Ask, Record};
-    let stop = |checkpoint| [Ask(Request::FindServer), Ask(Request::ShutDown { checkpoint })];
+    let stop = [Ask(Request::FindServer), Ask(Request::ShutDown { is_urgent: true })];
     let start = |primary_epoch| Ask(Request::Start(Start { primary_epoch, ..Start::default() }));
     let promise = |epoch| Record(Change::Promise(epoch));
     let primary = Record(Change::Primary);
     Some(match action.clone() {
         Action::Kill => (Job::Kill, vec![Ask(Request::Kill)]),
-        Action::Stop => (Job::Stop, stop(false).into()),
-        Action::StopToRestart => (Job::Restart, stop(true).into()),
+        Action::Stop => (Job::Stop, stop.into()),
+        Action::StopToRestart => (Job::Restart, stop.into()),
         Action::StartIsolated => (Job::Start, vec![Ask(Request::FindMissingWal), start(None)]),
         Action::StartInPlace { epoch } => (Job::StartInPlace, vec![primary, start(Some(epoch))]),
         Action::Initdb { .. } => {
@@ -169,7 +173,7 @@ pub(super) fn job(
         }
         Action::Clone { source, epoch } => {
             let copy = [Ask(Request::Copy { source, epoch }), Step::UseCopy(new_id())];
-            (Job::Clone, stop(false).into_iter().chain(copy).collect())
+            (Job::Clone, stop.into_iter().chain(copy).collect())
         }
         Action::PreparePrimary { epoch } => {
             (Job::Prepare, vec![Ask(Request::PreparePrimary { epoch })])
@@ -189,6 +193,8 @@ pub(super) fn job(
         | Action::Propose(_)
         | Action::Vote { .. }
         | Action::RecordTimeline { .. }
+        | Action::Checkpoint
+        | Action::UnblockReplay
         | Action::End => return None,
     })
 }

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::checkpoints::Checkpoints;
 use crate::cascade::WalSource;
+use crate::eligibility::backlog_steps;
 use crate::event::ReleaseReason;
 use crate::ids::{
     BootInstant, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline,
@@ -131,13 +133,20 @@ pub struct LocalView {
     pub restart_due: Option<BootInstant>,
     /// The roles and replication slots were created since PostgreSQL became the primary.
     pub primary_prepared: bool,
-    /// A checkpoint was completed since the last promotion.
-    pub checkpointed: bool,
+    pub checkpoints: Checkpoints,
     /// The generation of the last change of the synchronous standbys that this process has recorded, if it
     /// has proposed none since. If it is the current generation, no other change is pending.
     pub sync_settled: Option<u64>,
     /// The guard does not answer, so PostgreSQL cannot be started.
     pub guard_hangs: bool,
+}
+
+impl LocalView {
+    /// The job, as others see it. A restart begins with a checkpoint, during which other jobs can run.
+    pub fn activity(&self) -> Option<Job> {
+        let prepares_restart = self.restart && matches!(self.pg, PgView::Running(_));
+        if prepares_restart { Some(Job::Restart) } else { self.job }
+    }
 }
 
 /// The contents of the data directory.
@@ -218,6 +227,10 @@ pub struct RunningPg {
     pub standbys: BTreeMap<Standby, Lsn>,
     /// On a primary whose commits wait for the replay: the positions up to which the standbys have replayed WAL.
     pub replayed_by: BTreeMap<Standby, Lsn>,
+    /// `synchronous_commit` is `remote_apply`, so commits wait for the replay.
+    pub has_remote_apply: bool,
+    /// The query that holds back the replay was terminated, but has not ended.
+    pub has_stuck_query: bool,
     /// A volume of the data does not complete writes.
     pub stalled: bool,
     /// A copy of a logical slot is on disk. PostgreSQL reads it only when it starts.
@@ -234,6 +247,8 @@ pub enum Replay {
     Continues,
     /// It is paused or delayed on purpose. PostgreSQL may not request more WAL until it continues.
     Held,
+    /// It waits for a query. WAL is still received, but a standby connects again only when it has replayed all WAL.
+    Blocked,
     /// The standby does not stream, but `restore_command` may provide the WAL that it lacks.
     FromArchive,
     /// The primary has higher values for `max_connections` or a similar limit, which only a restart can raise.
@@ -252,7 +267,7 @@ pub struct SyncView {
     pub proven_at: Option<Lsn>,
     /// When the last standby disconnected; `None` while one is connected.
     pub alone_since: Option<BootInstant>,
-    /// When this process changed the quorum last. The standbys then reconnect, because their WAL senders are ended.
+    /// When this process changed the quorum last. It can name standbys that are about to connect.
     pub changed: BootInstant,
 }
 
@@ -359,6 +374,8 @@ pub struct PeerView {
     pub streaming_epoch: Epoch,
     /// The end of its WAL.
     pub position: Position,
+    /// How far its running server has replayed this WAL.
+    pub replayed: Option<Lsn>,
     pub data_id: DataId,
     /// It can lead, as far as the member itself can determine.
     pub eligible: bool,
@@ -394,6 +411,9 @@ pub struct PeerFacts {
     pub lacks_slot: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restart: Option<Restart>,
+    /// See `Replay::Blocked`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_replay_blocked: bool,
 }
 
 impl PeerView {
@@ -408,6 +428,17 @@ impl PeerView {
     pub fn with_flushed(mut self, flushed: Option<Lsn>) -> Self {
         self.position.lsn = self.position.lsn.max(flushed.unwrap_or_default());
         self
+    }
+
+    /// The WAL that this standby has received, but not replayed.
+    pub fn backlog_bytes(&self) -> u64 {
+        let replayed = self.replayed.filter(|_| self.in_recovery);
+        replayed.map_or(0, |replayed| self.position.lsn.bytes_since(replayed))
+    }
+
+    /// Whether its replay would delay its promotion, or its connection to a new leader.
+    pub fn has_backlog(&self) -> bool {
+        backlog_steps(self.backlog_bytes(), self.facts.is_replay_blocked) > 0
     }
 
     /// The identity with which it connects to the leader.

@@ -241,6 +241,10 @@ impl Display for Choice {
             ChosenBy::Operator { equals } => {
                 write!(f, "an operator chose the winner among the {equals} members at {at}")
             }
+            ChosenBy::Replay { equals } => write!(
+                f,
+                "the winner had the least WAL to replay among the {equals} members that reach {at}"
+            ),
             ChosenBy::Priority { equals } => {
                 write!(
                     f,

@@ -17,6 +17,7 @@ mod rejection;
 mod report;
 mod slots;
 mod summary;
+mod switchover;
 mod units;
 
 pub use problem::{DEFINITIONS, Definition, ProblemCode, SeverityRule};

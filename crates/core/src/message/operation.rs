@@ -366,6 +366,7 @@ impl Display for Precondition {
             Self::NoBackupTask => "no backup or restore is running",
             Self::AllMembersStream => "all other members are running",
             Self::NoCommitAtRisk => "commits wait for a standby, or their loss is allowed",
+            Self::CatchUp => "the candidate catches up while clients still write",
             Self::PossibleLoss => "possible loss of data",
             Self::LogicalSlots => "logical slots",
             Self::SlotCopies => "copies of logical slots",
@@ -423,6 +424,14 @@ impl Display for Found {
             Self::Members(members) => f.write_str(&list(members)),
             Self::State(state) => f.write_str(state),
             Self::Ineligible(reason) => reason.fmt(f),
+            Self::Backlog { bytes, is_blocked } => {
+                let queries = if *is_blocked {
+                    "; the queries that hold back its replay are ended"
+                } else {
+                    ""
+                };
+                write!(f, "{} of WAL{queries}", super::size(*bytes))
+            }
             Self::Loss(loss) => loss.fmt(f),
             Self::LeftBehind(lost) => lost.fmt(f),
         }

@@ -37,6 +37,7 @@ impl Display for Reason {
             | Self::Retrying { .. }
             | Self::KillsWithoutLease
             | Self::KillsUnresponsive
+            | Self::KillsStuckQuery
             | Self::StopsWithSwitchover(_)
             | Self::StopsPostgres
             | Self::StopsAndReleases(_)
@@ -95,6 +96,7 @@ impl Display for Reason {
             | Self::RecordsElectionQuorum(_)
             | Self::AwaitsFlush(_)
             | Self::AwaitsStandbys
+            | Self::QuorumAwaitsCheckpoint
             | Self::BlocksWrites
             | Self::SwitchesToAsynchronous(_)
             | Self::PassesBarrier(_)
@@ -111,6 +113,7 @@ impl Display for Reason {
             | Self::AdmitsClients
             | Self::PreparesPrimary
             | Self::SwitchesOver(_)
+            | Self::PreparesSwitchover(_)
             | Self::SwitchoverCancelled { .. }
             | Self::ReclaimsLease(_)
             | Self::Leads(_) => leader(self, f),
@@ -126,6 +129,7 @@ fn local(reason: &Reason, f: &mut Formatter<'_>) -> Result {
             f.write_str("killing PostgreSQL: it accepts writes, but this member has no lease")
         }
         Reason::KillsUnresponsive => f.write_str("killing PostgreSQL: it does not respond"),
+Reason::KillsStuckQuery => f.write_str("killing PostgreSQL: writes wait for its replay, and the query that holds it back does not end"),
         Reason::StopsWithSwitchover(to) => write!(f, "stopping: switching over to {to}"),
         Reason::StopsPostgres => f.write_str("stopping PostgreSQL"),
         Reason::StopsAndReleases(epoch) => {
@@ -285,6 +289,7 @@ fn synchronous(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::AwaitsFlush(commits) => {
             write!(f, "waiting for {commits} to flush all earlier WAL")
         }
+Reason::QuorumAwaitsCheckpoint => f.write_str("completing a checkpoint, after which commits wait for the synchronous standbys"),
         Reason::AwaitsStandbys => f.write_str("waiting for a synchronous standby"),
         Reason::BlocksWrites => f.write_str(
             "writes are blocked: no synchronous standby is available, and synchronous_mode_strict is on",
@@ -332,6 +337,9 @@ fn leader(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::RecordsTimeline(timeline) => write!(f, "recording timeline {timeline}"),
         Reason::AdmitsClients => f.write_str("admitting clients"),
         Reason::PreparesPrimary => f.write_str("creating roles and replication slots"),
+        Reason::PreparesSwitchover(to) => {
+            write!(f, "preparing the switchover: completing a checkpoint, which {to} must replay")
+        }
         Reason::SwitchesOver(to) => write!(f, "switching over to {to}"),
         Reason::SwitchoverCancelled { reason } => write!(f, "cancelling the switchover: {reason}"),
         Reason::ReclaimsLease(from) => {

@@ -17,6 +17,9 @@ use crate::{Bootstrap, Ineligible, MemberName, Reason, WallTime};
 /// The usual time from the opening of an election until the winner accepts writes.
 const EARLY_ELECTION: Duration = Duration::from_millis(300);
 
+/// A cautious estimate of the speed of the replay.
+const REPLAY_BYTES_PER_SECOND: u64 = 50 << 20;
+
 const NO_WRITES: &str = "Not accepting writes";
 
 struct Writer<'a> {
@@ -191,9 +194,22 @@ impl Writer<'_> {
             (_, Some(bytes)) if bytes >= 1 << 16 => format!("{} of WAL may be lost", size(bytes)),
             _ => "the most recent writes may be lost".to_owned(),
         };
-        let time = duration(self.takeover_time());
+        // Each candidate can win, or be needed for the commits of the winner.
+        let backlog = |name| {
+            Some((self.view.recent_status(name)?.peer_view(Duration::ZERO).backlog_bytes(), name))
+        };
+        let (bytes, slowest) = candidates.iter().filter_map(backlog).max().unzip();
+        let bytes = bytes.unwrap_or_default();
+        let replay = Duration::from_secs(
+            bytes.saturating_add(REPLAY_BYTES_PER_SECOND / 2) / REPLAY_BYTES_PER_SECOND,
+        );
+        let time = duration(self.takeover_time() + replay);
+        let cause = slowest.filter(|_| !replay.is_zero());
+        let cause = cause
+            .map(|name| format!(", because {name} has {} of WAL to replay", size(bytes)))
+            .unwrap_or_default();
         format!(
-            "If {leader} fails now, {} takes over within about {time}; {loss}.",
+            "If {leader} fails now, {} takes over within about {time}{cause}; {loss}.",
             joined(candidates, "or")
         )
     }

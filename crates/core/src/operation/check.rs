@@ -34,6 +34,8 @@ pub enum Precondition {
     AllMembersStream,
     NoBackupTask,
     NoCommitAtRisk,
+    /// Not a condition: states what the candidate of a switchover replays first.
+    CatchUp,
     /// Not a condition: states what a failover may lose.
     PossibleLoss,
     /// Not a condition: names the logical slots that stay on the old leader.
@@ -59,6 +61,11 @@ pub enum Found {
     Members(Vec<MemberName>),
     State(String),
     Ineligible(Ineligible),
+    Backlog {
+        bytes: u64,
+        /// A query holds back the replay.
+        is_blocked: bool,
+    },
     Loss(PossibleLoss),
     LeftBehind(LeftBehind),
 }

@@ -34,7 +34,7 @@ pub use left_behind::{LeftBehind, UnloggedTables};
 pub(crate) use names::named;
 pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
 pub use outage_watch::{LocalEvidence, OpenOutage, OutageWatch};
-pub use preconditions::{first_unmet, may_catch_up, uncopied_slots};
+pub use preconditions::{first_unmet, uncopied_slots};
 pub use problem::{Detector, ProblemStore};
 pub use prospect::{Prospect, Takeover};
 pub use raft::{GroupNode, RaftStatus, Voters};

@@ -12,7 +12,7 @@ use crate::command::RecordOutage;
 use crate::ids::{BootInstant, WallTime, millis};
 use crate::journal::{OutageCause, Term};
 
-/// Commits wait for a shorter time whenever the synchronous standbys change.
+/// Commits can wait for a shorter time while one synchronous standby replaces another.
 const MIN_COMMIT_WAIT: Duration = Duration::from_millis(250);
 
 /// An outage that has not ended, as one member sees it.

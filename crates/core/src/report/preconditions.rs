@@ -2,7 +2,7 @@
 
 use super::{ClusterView, LeftBehind, MemberReport};
 use crate::MemberName;
-use crate::eligibility::{Evidence, Ineligible, Requirement, preferred_candidate};
+use crate::eligibility::{Evidence, Ineligible, Requirement, backlog_steps, preferred_candidate};
 use crate::journal::DrillKind;
 use crate::operation::{Check, Found, OperationError, PossibleLoss, Precondition, Unhealthy};
 use crate::protection::Protection;
@@ -31,13 +31,6 @@ fn all_met(checks: &[Check]) -> bool {
     checks.iter().all(|check| check.unmet.is_none())
 }
 
-/// Whether the lag of a standby may be the only obstacle.
-pub fn may_catch_up(checks: &[Check]) -> bool {
-    let by_lag = [Precondition::Candidate(Requirement::HasRecentWal), Precondition::HasCandidate];
-    let mut unmet = checks.iter().filter(|check| check.unmet.is_some());
-    !all_met(checks) && unmet.all(|check| by_lag.contains(&check.precondition))
-}
-
 impl ClusterView<'_> {
     /// The preconditions of a switchover, and its candidate. The operator may have named the leader and the candidate.
     pub fn switchover_checks(
@@ -60,13 +53,12 @@ impl ClusterView<'_> {
             OperationError::SwitchoverPending { from, to }
         });
         checks.push(check(Precondition::NoSwitchoverPending, Found::Nothing, pending));
-        let is_ready =
-            |name: &MemberName| Some(name) != leader && all_met(&self.switchover_candidate(name));
-        let lacks_slot = |name: &MemberName| {
-            self.recent_status(name).is_some_and(|status| status.peer_facts.lacks_slot)
+        let ready = |name: &MemberName| {
+            self.recent_peer(name)
+                .filter(|_| Some(name) != leader && all_met(&self.switchover_candidate(name)))
         };
-        let candidate =
-            named_candidate.or_else(|| preferred_candidate(self.state, is_ready, lacks_slot));
+        let written = self.leader_lsn().unwrap_or_default();
+        let candidate = named_candidate.or_else(|| preferred_candidate(self.state, written, ready));
         match candidate {
             Some(name) if Some(name) == leader => {
                 let unmet = Some(OperationError::IsLeader { member: name.clone() });
@@ -77,7 +69,10 @@ impl ClusterView<'_> {
                     unmet,
                 ));
             }
-            Some(name) => checks.extend(self.switchover_candidate(name)),
+            Some(name) => {
+                checks.extend(self.switchover_candidate(name));
+                checks.extend(self.catch_up(name));
+            }
             None => {
                 let unmet = Some(OperationError::NoCandidate);
                 checks.push(check(Precondition::HasCandidate, Found::Members(Vec::new()), unmet));
@@ -213,9 +208,16 @@ impl ClusterView<'_> {
 
     fn switchover_candidate(&self, candidate: &MemberName) -> Vec<Check> {
         let status = self.recent_peer(candidate);
-        let (epoch, written) = (self.state.epoch(), self.leader_lsn().unwrap_or_default());
-        let evidence = Evidence::Switchover { status: status.as_ref(), epoch, written };
+        let evidence = Evidence::Switchover { status: status.as_ref(), epoch: self.state.epoch() };
         self.candidate_checks(candidate, &evidence)
+    }
+
+    /// What the candidate must replay before writes stop, unless it keeps up with the leader.
+    fn catch_up(&self, candidate: &MemberName) -> Option<Check> {
+        let is_blocked = self.recent_peer(candidate)?.facts.is_replay_blocked;
+        let bytes = self.last_lag(candidate)?.replay_bytes;
+        let found = Found::Backlog { bytes, is_blocked };
+        (backlog_steps(bytes, is_blocked) > 0).then(|| check(Precondition::CatchUp, found, None))
     }
 
     fn failover_candidate(&self, candidate: &MemberName, allow_data_loss: bool) -> Vec<Check> {

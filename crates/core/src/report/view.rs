@@ -180,7 +180,11 @@ impl<'a> ClusterView<'a> {
         }
         let is_pending =
             state.switchover.is_some() || state.failover.is_some() || state.election.is_some();
-        (state.epoch() == epoch && !is_pending).then_some(Err(OperationError::LeaderUnchanged))
+        // A failed switchover can have ended PostgreSQL, and an election can then follow.
+        let status = self.last_status_of_leader();
+        let stays = status.is_some_and(MemberStatus::is_primary);
+        (state.epoch() == epoch && !is_pending && stays)
+            .then_some(Err(OperationError::LeaderUnchanged))
     }
 
     pub fn voters(&self) -> Voters {

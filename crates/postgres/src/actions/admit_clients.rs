@@ -1,10 +1,9 @@
-//! Admits clients, and prepares a primary: roles, replication slots, and a checkpoint.
+//! Admits clients, and prepares a primary: roles and replication slots.
 
 use std::time::Duration;
 
 use howdah_core::Epoch;
 
-use super::stop::CHECKPOINT_LIMIT;
 use crate::conf::hba::HbaMode;
 use crate::server::local::{LocalPostgres, RequestError};
 
@@ -34,9 +33,7 @@ pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Prepares the primary: `standby.signal`, roles, slots, and a checkpoint. After a promotion,
-/// pg_rewind on another member would find the old timeline in this server's control file until this
-/// checkpoint is complete.
+/// Prepares the primary: `standby.signal`, roles and slots.
 pub async fn prepare(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestError> {
     // A promotion removes this file.
     postgres.server.put_standby_signal().await?;
@@ -52,6 +49,6 @@ pub async fn prepare(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), Reque
         tracing::debug!(%why, "cannot create the replication slots");
     }
     tracing::debug!(%epoch, "roles and slots are set");
-    session.checkpoint_if_allowed(CHECKPOINT_LIMIT).await?;
+
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! The proof that clients are blocked is valid for this postmaster until clients are admitted
 //! again. A restarted agent repeats the proof.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::Epoch;
@@ -15,7 +16,7 @@ use crate::server::local::{LocalPostgres, Processes, RequestError};
 use crate::server::procs::{Children, Kind};
 use crate::server::session::Session;
 
-/// Time limit for a reload and the end of all older sessions.
+/// Time limit for a reload and the termination of all older sessions.
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
@@ -48,14 +49,19 @@ pub(super) async fn reload_and_end_sessions(
     let (session, own_pid) =
         session_after_reload(postgres, postmaster, before, None, deadline).await?;
     // A process list is not a snapshot of one moment, so a second one confirms it.
-    end_sessions(postgres, own_pid, deadline).await?;
-    Ok((session, end_sessions(postgres, own_pid, deadline).await?))
+    let mut terminated = BTreeSet::new();
+    end_sessions(postgres, own_pid, &mut terminated, deadline).await?;
+    Ok((session, end_sessions(postgres, own_pid, &mut terminated, deadline).await?))
 }
 
 /// Terminates the present sessions, except `own_pid` and that of the probes. Returns the last process list.
+///
+/// It does not wait for their end, which may never come. A session that has got the signal begins no further statement, and
+/// its present transaction is read-only, because it began during recovery.
 async fn end_sessions(
     postgres: &LocalPostgres,
     own_pid: i32,
+    terminated: &mut BTreeSet<i32>,
     deadline: tokio::time::Instant,
 ) -> Result<Processes, RequestError> {
     // Processes that are not in this list are forked later, and read the new file.
@@ -64,17 +70,27 @@ async fn end_sessions(
     // The session answers after the list was taken, so its id belongs to no client that is still running.
     let of_probes = postgres.sessions.kept_session().await.map(|(_, pid)| pid);
     old.retain(|pid| *pid != own_pid && Some(*pid) != of_probes);
-    while !old.is_empty() {
-        end_clients(postgres, &processes.children(), &old).await;
+    loop {
+        for pid in processes.children().clients().into_iter().filter(|pid| old.contains(pid)) {
+            // The process may already have ended; the next process list shows it.
+            if !terminated.contains(&pid)
+                && postgres.server.signal(pid, libc::SIGTERM, None).await.is_ok()
+            {
+                terminated.insert(pid);
+            }
+        }
+        old.retain(|pid| !terminated.contains(pid));
+        if old.is_empty() {
+            return Ok(processes);
+        }
         if tokio::time::Instant::now() >= deadline {
-            return Err(RequestError::Failed(format!("client sessions did not end: {old:?}")));
+            return Err(RequestError::Failed(format!("cannot terminate the processes {old:?}")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         processes = postgres.server.processes().await?;
         let left = possible_clients(&processes.children());
         old.retain(|pid| left.contains(pid));
     }
-    Ok(processes)
 }
 
 /// Reloads PostgreSQL's configuration, and opens a session whose process the postmaster has forked
@@ -116,12 +132,4 @@ async fn loaded_at(session: &Session) -> Result<(String, i32), RequestError> {
 /// Client sessions, and child processes without a title, which may become client sessions.
 fn possible_clients(children: &Children<'_>) -> Vec<i32> {
     [Kind::Client, Kind::Unnamed].map(|kind| children.pids(kind)).concat()
-}
-
-/// Terminates those of the `old` processes that have become client sessions.
-async fn end_clients(postgres: &LocalPostgres, children: &Children<'_>, old: &[i32]) {
-    for pid in children.clients().into_iter().filter(|pid| old.contains(pid)) {
-        // The process may already have ended; the next process list shows it.
-        let _ = postgres.server.signal(pid, libc::SIGTERM, None).await;
-    }
 }

@@ -6,8 +6,10 @@
 
 pub mod admit_clients;
 mod block_clients;
+pub mod checkpoint;
 pub mod compare_wal;
 pub mod copy;
+pub mod end_sessions;
 pub mod follow;
 pub mod promise;
 pub mod promote;
@@ -17,6 +19,7 @@ pub mod start;
 pub mod stop;
 pub mod sync_standbys;
 mod torn_record;
+mod wal_senders;
 
 use std::time::Duration;
 

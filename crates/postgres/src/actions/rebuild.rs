@@ -304,7 +304,7 @@ async fn stop_cleanly(postgres: &LocalPostgres) -> Result<(), RequestError> {
             return Err(why);
         }
     }
-    match stop::shut_down(postgres, false).await? {
+    match stop::shut_down(postgres, true).await? {
         Answer::StillRunning => postgres.server.kill().await,
         _ => Ok(()),
     }

@@ -1,7 +1,7 @@
 //! Stops PostgreSQL with a fast shutdown.
 //!
 //! The shutdown may take any time while its checkpoint makes progress. It does not wait for other programs that receive
-//! WAL, or for the archiver, because clients cannot write in the meantime.
+//! WAL, or for the archiver, or for a session that does not end, because clients cannot write in the meantime.
 
 use std::time::Duration;
 
@@ -10,40 +10,31 @@ use howdah_core::member::host::Answer;
 use nix::libc;
 use tokio::time::Instant;
 
+use super::end_sessions::Ending;
 use crate::conf::settings::parse_application_name;
 use crate::data::control::ControlData;
-use crate::server::local::{Activity, LocalPostgres, RequestError};
+use crate::server::local::{Activity, LocalPostgres, Processes, RequestError};
 use crate::server::procs::Kind;
 use crate::server::session::Session;
 
-/// Time limit for a checkpoint while clients can work.
-pub const CHECKPOINT_LIMIT: Duration = Duration::from_secs(3600);
 /// The time that the archiver and dispensable WAL senders get.
 const GRACE: Duration = Duration::from_millis(500);
 /// After `GRACE`, the server is examined at this interval.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Shuts the server down. With `checkpoint`, a checkpoint runs first, while clients can still work, so that the shutdown
-/// is shorter.
-pub async fn shut_down(postgres: &LocalPostgres, checkpoint: bool) -> Result<Answer, RequestError> {
-    let senders = async {
-        let limit = if checkpoint { postgres.timings().checkpoint_login } else { GRACE };
-        let session = postgres.sessions.session(limit).await?;
-        if checkpoint {
-            session.checkpoint_if_allowed(CHECKPOINT_LIMIT).await?;
-        }
-        other_walsenders(&session, |_| true).await
-    };
+/// Shuts the server down. Unless this `is_urgent`, a session that does not end gets as much time as any other obstacle.
+pub async fn shut_down(postgres: &LocalPostgres, is_urgent: bool) -> Result<Answer, RequestError> {
+    let senders =
+        async { other_walsenders(&postgres.sessions.any_session(GRACE).await?, |_| true).await };
     let dispensable = senders.await.unwrap_or_else(|why| {
         tracing::debug!(%why, "cannot prepare the shutdown");
         Vec::new()
     });
     let Some(pid) = postgres.server.find_postmaster().await? else { return Ok(Answer::Done) };
-    if stop(postgres, pid, dispensable, postgres.context.config.stop_timeout).await? {
-        return Ok(Answer::Done);
-    }
-    tracing::warn!("the shutdown of PostgreSQL makes no progress; killing it");
-    Ok(Answer::StillRunning)
+    let limit = postgres.context.config.stop_timeout;
+    let sessions_limit = if is_urgent { postgres.timings().sessions_end.min(limit) } else { limit };
+    let obstacle = stop(postgres, pid, dispensable, limit, sessions_limit).await?;
+    Ok(obstacle.map_or(Answer::Done, |_| Answer::StillRunning))
 }
 
 /// The WAL senders, except those of the members that need the last WAL.
@@ -58,14 +49,15 @@ pub async fn other_walsenders(
     Ok(senders.iter().map(|sender| sender.pid).collect())
 }
 
-/// Stops the postmaster `pid`, and ends the `dispensable` WAL senders after a moment. Returns false if the server has made
-/// no progress for `idle_limit`, and may still be running.
+/// Stops the postmaster `pid`, and ends the `dispensable` WAL senders after a moment. If the server makes no progress for
+/// `idle_limit`, or its sessions for `sessions_limit`, the caller must kill it. The reason is then recorded and returned.
 pub async fn stop(
     postgres: &LocalPostgres,
     pid: i32,
     dispensable: Vec<i32>,
     idle_limit: Duration,
-) -> Result<bool, RequestError> {
+    sessions_limit: Duration,
+) -> Result<Option<String>, RequestError> {
     if let Some(script) = &postgres.context.current_config().hooks.before_stop {
         let result = script.run(&[], idle_limit / 2).await;
         postgres.context.script_ended(
@@ -75,28 +67,60 @@ pub async fn stop(
     }
     postgres.server.signal(pid, libc::SIGINT, None).await?;
     postgres.writes.note_shutdown();
-    let (mut activity, mut due) = (Activity::new(), Instant::now() + GRACE);
+    let (mut activity, mut ending, mut sent) = (Activity::new(), Ending::new(), Vec::new());
+    let mut due = Instant::now() + GRACE;
     // If the guard does not answer, the server may still be running.
     while !postgres.server.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {
         if Instant::now() >= due {
             // After the first signal, a sender can block while it reports its end to a client that does not read.
-            let senders = postgres.server.processes().await.map(|all| all.children().walsenders());
+            let processes = postgres.server.processes().await.ok();
+            let senders = processes.as_ref().map(|all| all.children().walsenders());
             for sender in senders.iter().flatten().filter(|pid| dispensable.contains(pid)) {
                 // The process may already have ended.
                 let _ = postgres.server.signal(*sender, libc::SIGTERM, None).await;
             }
             if has_written_and_sent_all_wal(postgres).await {
                 tracing::info!("PostgreSQL is shut down; not waiting for its archiver");
-                return postgres.server.kill().await.map(|()| true);
+                return postgres.server.kill().await.map(|()| None);
             }
-            if !activity.observe(&postgres.server).await && activity.idle() >= idle_limit {
-                return Ok(false);
+            let is_idle =
+                !activity.observe(&postgres.server).await && activity.idle() >= idle_limit;
+            let stuck = processes
+                .and_then(|all| stuck_session(&all, &mut ending, &mut sent, sessions_limit));
+            if let Some(why) =
+                stuck.or_else(|| is_idle.then(|| "its shutdown made no progress".to_owned()))
+            {
+                tracing::warn!("killing PostgreSQL: {why}");
+                postgres.context.cluster.record_kill(why.clone());
+                return Ok(Some(why));
             }
             due = Instant::now() + INTERVAL;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    Ok(true)
+    Ok(None)
+}
+
+/// Names a session that keeps the shutdown from beginning. A kill would lose the WAL that is not sent yet, so the session is
+/// awaited while a WAL sender advances. `sent` has the previous titles of the senders, which show their positions.
+fn stuck_session(
+    processes: &Processes,
+    ending: &mut Ending,
+    sent: &mut Vec<String>,
+    limit: Duration,
+) -> Option<String> {
+    let children = processes.children();
+    let senders = children.walsenders();
+    let titles = children
+        .all()
+        .filter(|(it, _)| senders.contains(&it.pid) && it.title.contains(" streaming "));
+    let titles: Vec<String> = titles.map(|(it, _)| it.title.clone()).collect();
+    if std::mem::replace(sent, titles) != *sent {
+        *ending = Ending::new();
+    }
+    let is_stuck = ending.is_stuck(&children.clients(), limit);
+    let (process, _) = children.all().find(|(_, kind)| is_stuck && *kind == Kind::Client)?;
+    Some(format!("process {} did not end for its shutdown ({})", process.pid, process.title))
 }
 
 async fn has_written_and_sent_all_wal(postgres: &LocalPostgres) -> bool {

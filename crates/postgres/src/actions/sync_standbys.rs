@@ -5,14 +5,11 @@
 //! new quorum (rule S8). This requires three proofs:
 //!
 //! - The postmaster has read the setting: a session that was opened after the reload shows it.
-//! - No WAL sender releases commits by the previous setting. The existing WAL senders are
-//!   terminated, unless the previous setting could not release any commit. Their standbys reconnect
-//!   within milliseconds.
+//! - No WAL sender releases commits by a weaker setting; see [`wal_senders`](super::wal_senders).
 //! - Commits check for synchronous standbys at all. They test a flag that the checkpointer sets
 //!   when *it* reads the setting, which can be much later. Unless synchronous replication is off,
 //!   the server is therefore started with a setting that names a standby. If the setting was empty,
-//!   `set` waits for a checkpoint, because the checkpointer reads the configuration before it
-//!   begins one.
+//!   the proof needs a [checkpoint](super::checkpoint).
 //!
 //! If the agent is killed, the setting may be in force or not, and the next agent proves it again.
 //! A completed proof is saved for the next agent, see `server/local/settings_proof.rs`.
@@ -24,13 +21,12 @@ use howdah_core::sync::CommitQuorum;
 use howdah_core::{Epoch, Lsn};
 use nix::libc;
 
-use super::block_clients;
-use super::stop::CHECKPOINT_LIMIT;
-use crate::conf::settings::{parse_application_name, parse_sync_names, sync_names};
+use super::{block_clients, wal_senders};
+use crate::conf::settings::{parse_sync_names, sync_names};
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::session::Session;
 
-/// Time limit for the reload and the end of the existing WAL senders.
+/// Time limit for the reload.
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);
 /// How long `set` waits until the new quorum has flushed the commits that were acknowledged
 /// before. If this takes longer, later probes detect it.
@@ -44,32 +40,32 @@ pub async fn set(
     commit_quorum: CommitQuorum,
 ) -> Result<Answer, RequestError> {
     let postmaster = postgres.server.postmaster().await?;
-    let previous = current_setting(&postgres.sessions.any_session(RELOAD_LIMIT).await?).await?;
-    if parse_sync_names(&previous).is_some_and(|previous| previous.acks == 0) {
+    let mut previous = current_setting(&postgres.sessions.any_session(RELOAD_LIMIT).await?).await?;
+    let previous_quorum = parse_sync_names(&previous);
+    if previous_quorum.as_ref().is_some_and(|previous| previous.acks == 0) {
         // The setting was empty, perhaps because an operator changed it, and the checkpointer may have read it.
         postgres.proofs.set_sync_check_proven(0);
     }
-    let (mut role_settings, mode) = postgres.configuration.last_written();
-    let wanted = sync_names(&commit_quorum)?;
-    role_settings.synchronous_standby_names.clone_from(&wanted);
+    let proven =
+        postgres.proofs.proven_quorum(postmaster).filter(|it| Some(it) == previous_quorum.as_ref());
+    if wal_senders::may_require_too_few(proven.as_ref(), &commit_quorum) {
+        let blocked = CommitQuorum::blocked();
+        if let Err(why) = put_in_force(postgres, postmaster, epoch, &blocked, &previous).await {
+            // Commits must not wait until the next attempt. No sender has seen a weaker setting, so the proof still holds.
+            if let Some(before) = &proven {
+                write_setting(postgres, before)?;
+                postgres.server.signal(postmaster, libc::SIGHUP, Some(epoch)).await?;
+            }
+            return Err(why);
+        }
+        previous = sync_names(&blocked)?;
+    }
     postgres.proofs.forget_settings_proof()?;
-    postgres.configuration.write_files(role_settings, mode)?;
-    let session = session_with(postgres, postmaster, epoch, &wanted, previous != wanted).await?;
-    if commit_quorum.acks > 0 {
-        if !postgres.proofs.sync_check_proven(postmaster) {
-            session.checkpoint(CHECKPOINT_LIMIT).await?;
-            postgres.proofs.set_sync_check_proven(postmaster);
-        }
-        // With `acks == 0`, commits do not wait, so WAL senders release none.
-        let released_no_commit = parse_sync_names(&previous)
-            .is_some_and(|previous| previous.acks == 0 || previous.is_blocked());
-        // WAL senders are terminated even if the setting is unchanged: the agent that changed it
-        // may have been killed before this step.
-        if !released_no_commit {
-            // The checkpoint may have taken long.
-            let deadline = tokio::time::Instant::now() + RELOAD_LIMIT;
-            end_walsenders(postgres, epoch, &session, deadline).await?;
-        }
+    let session = put_in_force(postgres, postmaster, epoch, &commit_quorum, &previous).await?;
+    if commit_quorum.acks > 0 && !postgres.proofs.sync_check_proven(postmaster) {
+        return Ok(Answer::NeedsCheckpoint(Box::new(
+            postgres.probes.status_from(&session.probe().await?),
+        )));
     }
     let row = session.row("SELECT pg_current_wal_flush_lsn()").await?;
     let since: Lsn = row.value(0, "the flushed position")?;
@@ -77,6 +73,32 @@ pub async fn set(
     let session = postgres.sessions.any_session(RELOAD_LIMIT).await?;
     let status = until_flushed(postgres, &session, &commit_quorum, since).await?;
     Ok(Answer::CommitQuorum { since, status: Box::new(status) })
+}
+
+/// Writes the setting, and waits until the postmaster and the WAL senders show it. Returns a new session.
+async fn put_in_force(
+    postgres: &LocalPostgres,
+    postmaster: i32,
+    epoch: Epoch,
+    quorum: &CommitQuorum,
+    previous: &str,
+) -> Result<Session, RequestError> {
+    let wanted = write_setting(postgres, quorum)?;
+    let session = session_with(postgres, postmaster, epoch, &wanted, previous != wanted).await?;
+    // Without a quorum, commits do not wait, so WAL senders release none.
+    if quorum.acks > 0 {
+        wal_senders::until_they_use(postgres, epoch, quorum).await?;
+    }
+    Ok(session)
+}
+
+/// Returns the value of `synchronous_standby_names` that it has written.
+fn write_setting(postgres: &LocalPostgres, quorum: &CommitQuorum) -> Result<String, RequestError> {
+    let (mut role_settings, mode) = postgres.configuration.last_written();
+    let names = sync_names(quorum)?;
+    role_settings.synchronous_standby_names.clone_from(&names);
+    postgres.configuration.write_files(role_settings, mode)?;
+    Ok(names)
 }
 
 /// Reloads the configuration, and returns a new session that has the `wanted` setting. If the setting `has_changed`, that
@@ -107,42 +129,9 @@ async fn session_with(
 }
 
 /// The value of `synchronous_standby_names` that this session sees.
-async fn current_setting(session: &Session) -> Result<String, RequestError> {
+pub(super) async fn current_setting(session: &Session) -> Result<String, RequestError> {
     let row = session.row("SELECT current_setting('synchronous_standby_names')").await?;
     Ok(row.text(0, "synchronous_standby_names")?.to_owned())
-}
-
-/// Terminates every WAL sender that streams to a member. One that is still starting may not be
-/// listed, but reads the new setting before it receives the first acknowledgement. Those of base
-/// backups receive none.
-async fn end_walsenders(
-    postgres: &LocalPostgres,
-    epoch: Epoch,
-    session: &Session,
-    deadline: tokio::time::Instant,
-) -> Result<(), RequestError> {
-    let mut old = walsenders(session).await?;
-    for pid in &old {
-        // The process may already have ended; the next query shows it.
-        let _ = postgres.server.signal(*pid, libc::SIGTERM, Some(epoch)).await;
-    }
-    while !old.is_empty() {
-        if tokio::time::Instant::now() >= deadline {
-            return Err(RequestError::Failed(format!("WAL senders did not end: {old:?}")));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let left = walsenders(session).await?;
-        old.retain(|pid| left.contains(pid));
-    }
-    Ok(())
-}
-
-async fn walsenders(session: &Session) -> Result<Vec<i32>, RequestError> {
-    let probe = session.probe().await?;
-    let of_members = probe.replication.iter().filter(|sender| {
-        sender.state != "backup" && parse_application_name(&sender.application_name).is_some()
-    });
-    Ok(of_members.map(|sender| sender.pid).collect())
 }
 
 /// Waits for at most [`FLUSH_LIMIT`] until `commit_quorum` has flushed all WAL before `since`, and

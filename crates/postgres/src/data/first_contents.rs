@@ -97,7 +97,7 @@ impl FirstContents {
         let (user, database) =
             (&settings.roles.superuser, self.database.as_deref().unwrap_or("postgres"));
         let session = connect(settings).await?;
-        roles::set_password(&session, &Login { name: user, password }).await?;
+        roles::set_password(&session, &Login { name: user, password, is_generated: false }).await?;
         if session
             .query("SELECT FROM pg_database WHERE datname = $1", &[&database])
             .await?

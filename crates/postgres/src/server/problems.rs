@@ -8,6 +8,7 @@ mod archive;
 pub(crate) mod libraries;
 pub(crate) mod replication;
 mod server;
+mod settings;
 mod unlogged;
 mod volumes;
 mod watch;

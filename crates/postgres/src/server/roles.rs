@@ -5,6 +5,12 @@
 //! statistics view or the WAL: only SCRAM verifiers are sent, and the session does not log its
 //! statements.
 
+use std::num::NonZeroU32;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::{digest, hmac, pbkdf2};
+
 use crate::conf::passfile::Secret;
 use crate::server::session::{Session, SessionError, identifier, literal};
 use crate::versions;
@@ -31,6 +37,8 @@ const UNLIMITED: &str = "LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity'";
 pub struct Login<'a> {
     pub name: &'a str,
     pub password: Option<&'a Secret>,
+    /// Howdah has generated the password.
+    pub is_generated: bool,
 }
 
 /// Creates or updates both roles. Requires a superuser's session on the primary.
@@ -75,7 +83,7 @@ pub async fn fingerprint(session: &Session, names: [&str; 2]) -> Result<Secret, 
         REWIND_FUNCTIONS[0],
         names.map(literal).join(", ")
     );
-    Ok(Secret::new(session.row(&sql).await?.text(0, "the roles")?))
+    Ok(Secret::new(session.row(&session.repeated(&[&sql]).await?).await?.text(0, "the roles")?))
 }
 
 /// Creates or updates the role for monitoring. Requires a superuser's session on the primary.
@@ -102,8 +110,29 @@ async fn ensure(session: &Session, login: &Login<'_>, rights: &str) -> Result<()
     let verb = if rows.is_empty() { "CREATE" } else { "ALTER" };
     let mut sql = format!("{verb} ROLE {} {rights}", identifier(login.name));
     if let Some(password) = login.password {
-        let verifier = postgres_protocol::password::scram_sha_256(password.expose().as_bytes());
+        let verifier = match login.is_generated {
+            true => verifier_of_generated(password),
+            false => postgres_protocol::password::scram_sha_256(password.expose().as_bytes()),
+        };
         sql.push_str(&format!(" PASSWORD {}", literal(&verifier)));
     }
     session.execute(&sql).await
+}
+
+/// A verifier with one iteration (RFC 5802). Iterations only slow down guessing, which cannot succeed against 192 random
+/// bits, and they would delay the standby for whose login the writes wait after a promotion.
+fn verifier_of_generated(password: &Secret) -> String {
+    let (salt, mut salted): ([u8; 16], _) = (rand::random(), [0; 32]);
+    pbkdf2::derive(
+        pbkdf2::PBKDF2_HMAC_SHA256,
+        NonZeroU32::MIN,
+        &salt,
+        password.expose().as_bytes(),
+        &mut salted,
+    );
+    let key = |name: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), name);
+    let stored = digest::digest(&digest::SHA256, key(b"Client Key").as_ref());
+    let [salt, stored, server] =
+        [&salt[..], stored.as_ref(), key(b"Server Key").as_ref()].map(|it| STANDARD.encode(it));
+    format!("SCRAM-SHA-256$1:{salt}${stored}:{server}")
 }

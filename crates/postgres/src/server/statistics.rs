@@ -8,7 +8,7 @@ use howdah_core::problem::Volume;
 use howdah_core::report::{Load, Usage};
 
 use crate::server::local::LocalPostgres;
-use crate::server::session::{Session, SessionError, TextRow};
+use crate::server::session::{SessionError, TextRow};
 
 /// The number of slots and of databases that have their own samples.
 pub const MAX_LISTED: usize = 50;
@@ -97,9 +97,9 @@ const ACTIVITY: &str = "SELECT count(*) FILTER (WHERE state IS NULL OR state NOT
 FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name <> 'howdah'";
 
 const TOTALS: &str = "SELECT sum(xact_commit), sum(xact_rollback), sum(deadlocks), sum(temp_bytes), sum(tup_returned)
-FROM pg_stat_database;
-SELECT greatest(max(age(datfrozenxid)), 0), greatest(max(mxid_age(datminmxid)), 0) FROM pg_database;
-SELECT archived_count, failed_count, (SELECT coalesce(sum(size), 0) FROM pg_ls_waldir()) FROM pg_stat_archiver";
+FROM pg_stat_database";
+const AGES: &str = "SELECT greatest(max(age(datfrozenxid)), 0), greatest(max(mxid_age(datminmxid)), 0) FROM pg_database";
+const WAL: &str = "SELECT archived_count, failed_count, (SELECT coalesce(sum(size), 0) FROM pg_ls_waldir()) FROM pg_stat_archiver";
 
 const CHECKPOINTS: &str =
     "SELECT num_timed, num_requested, write_time::int8, sync_time::int8 FROM pg_stat_checkpointer";
@@ -147,9 +147,8 @@ pub(crate) async fn watch(postgres: &LocalPostgres) {
 }
 
 /// A server that the guard has not started may belong to another program.
-async fn open(postgres: &LocalPostgres, limit: Duration) -> Result<Session, SessionError> {
-    postgres.server.postmaster().await.map_err(|why| SessionError::Lost(why.to_string()))?;
-    postgres.sessions.session(limit).await
+async fn require_own_server(postgres: &LocalPostgres) -> Result<(), SessionError> {
+    postgres.server.postmaster().await.map(drop).map_err(|why| SessionError::Lost(why.to_string()))
 }
 
 fn numbers<const N: usize>(rows: &[TextRow]) -> Result<[u64; N], SessionError> {
@@ -167,8 +166,11 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
     let checkpoints =
         if postgres.install().major >= 17 { CHECKPOINTS } else { CHECKPOINTS_BEFORE_17 };
     let now = "SELECT (extract(epoch FROM now()) * 1000)::int8";
-    let sql = format!("{ACTIVITY}; {TOTALS}; {checkpoints}; {SLOTS} LIMIT {MAX_LISTED}; {now}");
-    let answers = open(postgres, QUERY_LIMIT).await?.rows(&sql).await?;
+    require_own_server(postgres).await?;
+    let (session, slots) =
+        (postgres.sessions.for_checks(QUERY_LIMIT).await?, format!("{SLOTS} LIMIT {MAX_LISTED}"));
+    let sql = session.repeated(&[ACTIVITY, TOTALS, AGES, WAL, checkpoints, &slots, now]).await?;
+    let answers = session.rows(&sql).await?;
     let [activity, totals, ages, wal, checkpoints, slots, now] = answers.as_slice() else {
         return Err(SessionError::Answer {
             what: "the statistics",
@@ -212,7 +214,8 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
 async fn read_sizes(postgres: &LocalPostgres) -> Result<Vec<(String, u64)>, SessionError> {
     // The size of a database that has just been dropped is NULL.
     let sql = "SELECT datname, coalesce(pg_database_size(oid), 0) FROM pg_database WHERE NOT datistemplate ORDER BY 2 DESC, 1";
-    let rows = open(postgres, SIZES_LIMIT).await?.rows(sql).await?;
+    require_own_server(postgres).await?;
+    let rows = postgres.sessions.session(SIZES_LIMIT).await?.rows(sql).await?;
     let mut sizes: Vec<(String, u64)> = Vec::new();
     for row in rows.iter().flatten() {
         let name = if sizes.len() < MAX_LISTED { row.text(0, "a database")? } else { "" };

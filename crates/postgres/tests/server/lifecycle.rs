@@ -61,7 +61,7 @@ async fn first_primary(dir: &TestDir) -> Server {
     assert_eq!(history::read_history(a.data(), Timeline(5)).unwrap().len(), 1);
 
     let secret = Secret::new(PASSWORD);
-    let login = |name| Login { name, password: Some(&secret) };
+    let login = |name| Login { name, password: Some(&secret), is_generated: name == "replicator" };
     for _ in 0..2 {
         let (replication, rewind) = (login("replicator"), login("rewinder"));
         let session = a.session().await;

@@ -329,11 +329,12 @@ impl World {
             other_collation: args.text("collation") == Some("other"),
             lacks_slot: args.text("slot") == Some("missing"),
             written_to: None,
+            backlog: args.number("backlog")?.unwrap_or(0),
         })
     }
 
     /// `vote n2 at=1@0/3000000 [fork=1@0/2000000] [ineligible=yes] [electable=no] [origin=unknown]
-    /// [collation=other] [slot=missing]`
+    /// [collation=other] [slot=missing] [backlog=STEPS]`
     fn vote(&mut self, args: &mut Args<'_>) -> Output {
         let member = args.member()?;
         let ballot = self.ballot(&member, args)?;

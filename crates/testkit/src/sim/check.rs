@@ -53,6 +53,8 @@ impl Sim {
                     | Action::Propose(_)
                     | Action::Follow { .. }
                     | Action::AdmitClients { .. }
+                    | Action::Checkpoint
+                    | Action::UnblockReplay
                     | Action::SetSynchronousStandbys { .. }
             )
         })?;

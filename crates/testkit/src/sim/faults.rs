@@ -5,9 +5,9 @@ use std::time::Duration;
 use howdah_core::command::{Failover, RequestSwitchover, SetFence, SetPause};
 use howdah_core::member::host::Event;
 use howdah_core::safety_rules::safety_rules;
-use howdah_core::{Command, DataId, Incarnation, MemberName, WallTime};
+use howdah_core::{BootInstant, Command, DataId, Incarnation, MemberName, WallTime};
 
-use super::host::{Disk, Machine};
+use super::host::{Disk, Machine, Report};
 use super::{STEP, Sim};
 
 /// The number of faults and operators' requests, some of which occur more often than others.
@@ -33,6 +33,13 @@ pub(crate) enum Fault {
     BlockedUdp,
     /// PostgreSQL remains connected, but receives no WAL.
     Lag,
+    /// The machine receives nothing, but its beats arrive.
+    InboundCut,
+    /// A query holds back the replay of a standby.
+    Report {
+        is_stuck: bool,
+    },
+    SlowCheckpoints,
     /// All its processes are suspended.
     Suspension,
     /// The identity file cannot be written.
@@ -61,9 +68,17 @@ impl Sim {
         if self.datagrams.is_some() && self.chance.once_in(150) {
             let fault = match self.chance.between(0, 4) {
                 0 | 1 => Fault::BlockedUdp,
+                2 => Fault::InboundCut,
                 _ => Fault::Isolation,
             };
             let (name, lasts) = (self.any_member(), self.steps(4, 30));
+            self.inject(&name, fault, lasts);
+        }
+        if self.chance.once_in(120) {
+            let is_stuck = self.chance.once_in(3);
+            let fault = [Fault::Report { is_stuck }, Fault::SlowCheckpoints]
+                [usize::from(self.chance.once_in(3))];
+            let (name, lasts) = (self.any_member(), self.steps(10, 300));
             self.inject(&name, fault, lasts);
         }
         if !self.chance.once_in(30) {
@@ -129,22 +144,17 @@ impl Sim {
                 machine.guard.hangs_until = until;
                 "its guard hangs"
             }
-            Fault::Isolation => {
-                machine.cut = (now, until);
-                "isolated"
+            Fault::Report { is_stuck } => {
+                let replayed = machine.disk.wal.end.lsn;
+                let standby =
+                    machine.server.as_mut().filter(|it| it.in_recovery && it.admits_clients());
+                let Some(standby) = standby else { return };
+                standby.report = Some(Report { replayed, until, is_stuck });
+                "a query holds back its replay"
             }
-
-            Fault::BlockedPort => {
-                machine.port_blocked_until = until;
-                "its PostgreSQL port is blocked"
-            }
-            Fault::BlockedSessions => {
-                machine.sessions_blocked_until = until;
-                "its agent cannot open a session"
-            }
-            Fault::BlockedUdp => {
-                machine.udp_blocked_until = until;
-                "UDP is blocked"
+            Fault::SlowCheckpoints => {
+                machine.checkpoints_until = until;
+                "its checkpoints are slow"
             }
             Fault::Lag => {
                 machine.lags_until = until;
@@ -162,7 +172,10 @@ impl Sim {
                 machine.tell(now, Event::Terminate { fast });
                 "shutdown requested"
             }
-            _ => return,
+            _ => {
+                let Some(what) = cut_off(machine, fault, now, until) else { return };
+                what
+            }
         };
         self.record(format!("{name}: {what}"));
     }
@@ -335,4 +348,37 @@ impl Sim {
             self.record(format!("{name}: its agent started"));
         }
     }
+}
+
+/// Injects a fault that blocks connections, and describes it. Returns `None` for other faults.
+fn cut_off(
+    machine: &mut Machine,
+    fault: Fault,
+    now: BootInstant,
+    until: BootInstant,
+) -> Option<&'static str> {
+    Some(match fault {
+        Fault::Isolation => {
+            machine.cut = (now, until);
+            "isolated"
+        }
+
+        Fault::BlockedPort => {
+            machine.port_blocked_until = until;
+            "its PostgreSQL port is blocked"
+        }
+        Fault::BlockedSessions => {
+            machine.sessions_blocked_until = until;
+            "its agent cannot open a session"
+        }
+        Fault::BlockedUdp => {
+            machine.udp_blocked_until = until;
+            "UDP is blocked"
+        }
+        Fault::InboundCut => {
+            (machine.cut, machine.deaf_until) = ((now, until), until);
+            "receives nothing"
+        }
+        _ => return None,
+    })
 }

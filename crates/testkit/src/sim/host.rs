@@ -65,6 +65,9 @@ pub(super) struct Server {
     pub files: Files,
     pub streaming: bool,
     pub replay: Replay,
+    pub report: Option<Report>,
+    /// Commits are known to check for synchronous standbys, because a checkpoint has run with the setting.
+    pub checks_standbys: bool,
     pub stalled: bool,
     pub has_unloaded_slot: bool,
     /// The server received more WAL from its old upstream after the member had decided to follow the new one. If this
@@ -86,6 +89,15 @@ pub(super) struct Server {
     pub primary_since: Position,
 }
 
+/// A query that holds back the replay of a standby. WAL still arrives, but a broken stream does not begin again.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Report {
+    pub replayed: Lsn,
+    pub until: BootInstant,
+    /// It ends only with the server.
+    pub is_stuck: bool,
+}
+
 impl Server {
     pub fn admits_clients(&self) -> bool {
         self.files.admits_clients
@@ -96,6 +108,7 @@ impl Server {
     pub fn read(&mut self, files: &Files, wal_end: Position) {
         if self.files.upstream != files.upstream {
             self.received_past_fork = files.known_end != wal_end;
+            self.streaming &= self.report.is_none();
         }
         self.files = files.clone();
     }
@@ -238,6 +251,10 @@ pub(super) struct Machine {
     pub rewinds_in: Epoch,
     /// Its next start of PostgreSQL takes this much longer.
     pub recovery: Duration,
+    /// Its checkpoints end no earlier than this.
+    pub checkpoints_until: BootInstant,
+    /// It receives no datagrams until this time, but the others receive its own.
+    pub deaf_until: BootInstant,
 }
 
 impl Machine {
@@ -391,8 +408,9 @@ impl Machine {
             timeline: self.disk.wal.end.timeline,
             history: self.disk.wal.history.clone(),
             received: self.disk.wal.end.lsn,
-            replayed: self.disk.wal.end.lsn,
-            replay: server.replay.clone(),
+            replayed: server.report.map_or(self.disk.wal.end.lsn, |report| report.replayed),
+            replay: if server.report.is_some() { Replay::Blocked } else { server.replay.clone() },
+            has_remote_apply: false,
             replayed_by: BTreeMap::new(),
             stalled: server.stalled,
             lacks_tablespace: false,
@@ -433,10 +451,15 @@ impl Machine {
         agent.inbox.push((now, Event::Probed(probe)));
     }
 
-    /// Updates `earlier`, and `steady_since`: the time since which the agent has been able to record the end of the WAL
+    /// Ends a report that is complete. Updates `earlier`, and `steady_since`: the time since which the agent has been able to record the end of the WAL
     /// on disk.
     pub fn observe(&mut self, now: BootInstant) {
-        let known = |server: &Server| !server.hung && (!server.in_recovery || server.streaming);
+        if let Some(server) = &mut self.server {
+            server.report.take_if(|report| now >= report.until);
+        }
+        let known = |server: &Server| {
+            !server.hung && server.report.is_none() && (!server.in_recovery || server.streaming)
+        };
         let undisturbed = self.agent.is_some() && !self.is_frozen(now) && now >= self.full_until;
         if !undisturbed || !self.server.as_ref().is_some_and(known) {
             self.steady_since = now;

@@ -379,7 +379,8 @@ impl Sim {
             }
             let cascades = matches!(upstream.source, WalSource::Standby(_));
             let serves = (source.serves(now) || cascades && source.is_reachable(now))
-                && !machine.is_cut(now);
+                && !machine.is_cut(now)
+                && (server.streaming || server.report.is_none());
             let (wal, known_epoch) =
                 (&source.disk.wal, source.server.as_ref().and_then(|server| server.primary_epoch));
             let streams = serves && machine.disk.wal.is_prefix_of(wal);

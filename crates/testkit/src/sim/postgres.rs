@@ -57,6 +57,7 @@ impl Sim {
             files: machine.disk.files.clone(),
             primary_epoch: start.primary_epoch,
             commits: if off { CommitQuorum::none() } else { CommitQuorum::blocked() },
+            checks_standbys: !off,
             primary_since: machine.disk.wal.end,
             ..Server::default()
         });
@@ -84,7 +85,7 @@ impl Sim {
         machine.disk.was_writable = true;
         (server.in_recovery, server.primary_epoch, server.promotes_at) = (false, epoch, None);
         (server.files.upstream, server.primary_since) = (None, machine.disk.wal.end);
-        server.streaming = false;
+        (server.streaming, server.report) = (false, None);
         Ok(Answer::Done)
     }
 

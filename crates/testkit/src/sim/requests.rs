@@ -41,7 +41,8 @@ fn requirements(request: &Request) -> (u64, u64, bool) {
         Request::Inspect { .. } | Request::UseCopy { .. } | Request::CompareWal { .. } => {
             (1, 3, false)
         }
-        Request::PreparePrimary { .. } => (2, 10, true),
+        Request::PreparePrimary { .. } | Request::Checkpoint => (1, 5, true),
+        Request::UnblockReplay => (1, 3, true),
         Request::SetCommitQuorum { .. } => (1, 4, true),
         Request::PrepareRewind { .. } => (5, 30, true),
         Request::Initdb | Request::Rewind { .. } => (5, 30, false),
@@ -108,6 +109,7 @@ impl Sim {
             }
             Request::EndWalReceiver { .. } => machine.disk.files.upstream = None,
             Request::Rewind { .. } => machine.disk.incomplete = true,
+            Request::Checkpoint => due = due.max(machine.checkpoints_until),
             Request::Start(_) => due = due + std::mem::take(&mut machine.recovery),
             _ => {}
         }
@@ -131,7 +133,14 @@ impl Sim {
                 let result = self.without_guard(name, &running.request);
                 self.reply(name, running.task, result);
             }
-            if hangs || now < running.due {
+            // A promotion waits for the replay.
+            let has_report = self.server(name).is_some_and(|it| it.report.is_some());
+            if hangs
+                || now < running.due
+                || has_report
+                    && matches!(running.request, Request::Promote { .. })
+                    && !running.answered
+            {
                 left.push(running);
                 continue;
             }
@@ -212,7 +221,7 @@ impl Sim {
                 let pid = machine.server.as_ref().map(|server| server.pid);
                 return Ok(Answer::Server(pid));
             }
-            Request::ShutDown { .. } if machine.server.as_ref().is_some_and(|one| one.hung) => {
+            Request::ShutDown { .. } if cannot_shut_down(machine) => {
                 return Ok(Answer::StillRunning);
             }
             Request::ShutDown { .. } => machine.shut_down(now, delay),
@@ -255,7 +264,7 @@ impl Sim {
 
     /// Carries out a request that only changes the running server.
     fn change_server(&mut self, name: &MemberName, request: &Request) -> Result {
-        // A new commit quorum ends the WAL senders. The status may be read before the standbys have reconnected.
+        // WAL senders that do not read a new commit quorum in time are ended.
         let sets_quorum = matches!(request, Request::SetCommitQuorum { .. });
         let reconnecting = sets_quorum && self.goes_wrong(2);
         let Some(machine) = self.machines.get_mut(name) else { return Ok(Answer::Done) };
@@ -264,13 +273,18 @@ impl Sim {
             return Err(refused("PostgreSQL is not running"));
         };
         let admitted = server.admits_clients();
-        // All requests except `PreparePrimary` reload the configuration.
-        if !matches!(request, Request::PreparePrimary { .. }) {
+        // The other requests reload the configuration.
+        if !matches!(
+            request,
+            Request::PreparePrimary { .. } | Request::Checkpoint | Request::UnblockReplay
+        ) {
             server.read(&machine.disk.files, wal_end);
         }
         match request {
             Request::EndWalReceiver { .. } => server.streaming = false,
             Request::SetCommitQuorum { commits, .. } => {
+                server.checks_standbys &= server.commits.acks > 0;
+                let is_proven = server.checks_standbys || commits.acks == 0;
                 (server.commits, server.altered) = (commits.clone(), false);
                 for sender in server.senders.values_mut() {
                     sender.commits = commits.clone();
@@ -279,9 +293,24 @@ impl Sim {
                     server.senders.clear();
                 }
                 let status = Box::new(machine.status().unwrap_or_default());
-                return Ok(Answer::CommitQuorum { since: wal_end.lsn, status });
+                return Ok(if is_proven {
+                    Answer::CommitQuorum { since: wal_end.lsn, status }
+                } else {
+                    Answer::NeedsCheckpoint(status)
+                });
             }
-            Request::BlockClients => return Ok(answer_with_end(machine)),
+            Request::Checkpoint => {
+                server.checks_standbys = server.commits.acks > 0;
+                return Ok(self.server_status(name));
+            }
+            Request::BlockClients | Request::UnblockReplay => {
+                server.report.take_if(|report| !report.is_stuck);
+                return Ok(match request {
+                    Request::BlockClients => answer_with_end(machine),
+                    _ if server.report.is_some() => Answer::StillRunning,
+                    _ => Answer::Done,
+                });
+            }
             _ => {}
         }
         if server.admits_clients() && !admitted {
@@ -325,6 +354,13 @@ impl Sim {
     pub(super) fn steps(&mut self, least: u64, most: u64) -> Duration {
         STEP * u32::try_from(self.chance.between(least, most)).unwrap_or(1)
     }
+}
+
+fn cannot_shut_down(machine: &Machine) -> bool {
+    machine
+        .server
+        .as_ref()
+        .is_some_and(|it| it.hung || it.report.is_some_and(|report| report.is_stuck))
 }
 
 pub(super) fn answer_with_end(machine: &Machine) -> Answer {

@@ -84,7 +84,9 @@ impl Sim {
         beat: Beat,
         answered_by: Option<Incarnation>,
     ) {
-        let is_lost = self.machines[from].loses_datagrams(self.now) || self.goes_wrong(8);
+        let sender = &self.machines[from];
+        let is_deaf = self.now < sender.deaf_until && !sender.is_outside && !sender.is_apart;
+        let is_lost = sender.loses_datagrams(self.now) && !is_deaf || self.goes_wrong(8);
         let delay = if self.goes_wrong(20) { self.steps(1, 30) } else { Duration::ZERO };
         let datagram =
             Datagram { from: from.clone(), to, arrives: self.now + delay, beat, answered_by };

@@ -197,7 +197,7 @@ impl Action {
     pub async fn propose(self, node: &NodeHandle) -> Response {
         let checks = match self.kind {
             Kind::Switchover => {
-                switchover::checks(node, &self.switchover()).await.0.iter().map(line).collect()
+                switchover::checks(node, &self.switchover()).0.iter().map(line).collect()
             }
             _ => node.with_view(|view| self.checks(node, view)),
         };

@@ -267,12 +267,28 @@ fn choice(state: &ClusterState, election: &Election, count: &Count, winner: &Mem
     let outside = |member: &MemberName| written_outside(state, election.ballots.get(member)?);
     let is_equal = |it: &Verdict| it.reach == position && outside(&it.member) == outside(winner);
     let equals = eligible.iter().filter(|it| is_equal(it)).count();
+    let rank = |member: &MemberName| {
+        election.ballots.get(member).map(|it| ((it.priority, it.lacks_slot), it.backlog))
+    };
+    let has_more_backlog = |other: &&Verdict| {
+        is_equal(other)
+            && rank(&other.member)
+                .zip(rank(winner))
+                .is_some_and(|(other, own)| other.0 == own.0 && other.1 > own.1)
+    };
+    let backlog = |member: &MemberName| election.ballots.get(member).map(|it| it.backlog);
+    let is_passed_over =
+        |other: &&Verdict| other.reach > position && backlog(&other.member) > backlog(winner);
     let by = if eligible.len() == 1 {
         ChosenBy::OnlyEligible
+    } else if eligible.iter().any(is_passed_over) {
+        ChosenBy::Replay { equals: eligible.iter().filter(|it| it.reach >= position).count() }
     } else if equals == 1 {
         ChosenBy::Position
     } else if election.preferred.as_ref() == Some(winner) {
         ChosenBy::Operator { equals }
+    } else if eligible.iter().any(has_more_backlog) {
+        ChosenBy::Replay { equals }
     } else {
         ChosenBy::Priority { equals }
     };

@@ -9,7 +9,7 @@ use crate::format1::HasTextForm;
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Nonce, Timeline, WallTime};
 use crate::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
 use crate::lineage::LogPosition;
-use crate::record::LeaseState;
+use crate::record::{LeaseState, is_zero};
 use crate::safety_rules::safety_rules;
 use crate::state::ClusterState;
 use crate::support::{Support, Terms};
@@ -105,11 +105,6 @@ impl Apply for Renew {
     fn brief(&self) -> String {
         format!("renew epoch={}", self.epoch)
     }
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 /// The holder gives its lease back. Its PostgreSQL is proven to be stopped or in recovery.

@@ -17,6 +17,9 @@ use crate::record::{Ballot, Election, OpenReason, Verdict};
 use crate::safety_rules::safety_rules;
 use crate::state::ClusterState;
 
+/// A member with more WAL than the winner must be rewound, so it is passed over only for this many steps of backlog.
+const BACKLOG_WORTH_A_REWIND: u64 = 8;
+
 /// The result of an election if it were closed now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Count {
@@ -164,9 +167,37 @@ impl Tally<'_> {
         (applies && is_later && !is_by_hand && !ballot.unknown_origin).then_some(ballot.position)
     }
 
+    /// A member that has the required position, and can accept writes much sooner than the one with the most WAL. What it
+    /// lacks was never acknowledged by the synchronous standbys.
+    fn faster_than(&self, best: &Verdict, required: Option<LogPosition>) -> Option<&Verdict> {
+        let Election { ballots, preferred, former, .. } = self.election;
+        let is_conclusive = matches!(self.protection, Protection::Quorum(_))
+            && self.state.recovery.is_none()
+            && ballots.values().all(|ballot| !ballot.restarted);
+        let (required, most) =
+            required.zip(best.reach).filter(|_| is_conclusive && preferred.is_none())?;
+        let slow = &ballots[&best.member];
+        let is_faster = |verdict: &&Verdict| {
+            let ballot = &ballots[&verdict.member];
+            let has_enough = self.shared(verdict).is_some_and(|own| {
+                own >= required
+                    && own.epoch == most.epoch
+                    && self.state.settings.permits_lag(most.lsn.bytes_since(own.lsn))
+            });
+            has_enough
+                && ballot.backlog.saturating_add(BACKLOG_WORTH_A_REWIND) <= slow.backlog
+                && ballot.priority >= slow.priority
+                && (slow.lacks_slot || !ballot.lacks_slot)
+                && former.as_ref() != Some(&verdict.member)
+        };
+        self.eligible()
+            .filter(is_faster)
+            .min_by_key(|it| (ballots[&it.member].backlog, Reverse(it.reach)))
+    }
+
     /// The eligible member with the most WAL. Among equals, the operator's choice wins, then a member other than a
     /// leader that has failed or that the operator has deposed, then the highest priority, then one that has the
-    /// permanent slots, then the first name.
+    /// permanent slots, then the one with the least WAL to replay, then the first name.
     fn winner(&self, required: Option<LogPosition>) -> Result<MemberName, Rejection> {
         let Election { preferred, former, reason, .. } = self.election;
         let best = self.eligible().max_by_key(|verdict| {
@@ -185,6 +216,7 @@ impl Tally<'_> {
                 !has_tag,
                 verdict.priority,
                 !self.election.ballots[&verdict.member].lacks_slot,
+                Reverse(self.election.ballots[&verdict.member].backlog),
                 Reverse(&verdict.member),
             )
         });
@@ -198,7 +230,7 @@ impl Tally<'_> {
             return Err(Rejection::PositionNotReached { member, required, why });
         }
         if best.reach >= required || self.beyond_log(best).is_some() {
-            return Ok(best.member.clone());
+            return Ok(self.faster_than(best, required).unwrap_or(best).member.clone());
         }
         let has_it = |one: &&Verdict| {
             one.reach >= required && !self.election.ballots[&one.member].unknown_origin

@@ -60,7 +60,8 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     }
     // In maintenance mode, there is normally no deadline. If one has passed nevertheless, the renewal continues the
     // mode, because outside it, a lease whose deadline has passed is never valid again.
-    // A suspension ends before the mode begins, because the guard takes the virtual address only under a deadline.
+    // A suspension ends before the mode begins, because a guard of version 0.3.0 takes the virtual address only under a
+    // deadline.
     let may_pause = record.paused || !view.support.is_late;
     let paused = expired || (may_pause && maintenance::should_pause(view, record));
     let support = support::terms(view, record).filter(|_| !paused);

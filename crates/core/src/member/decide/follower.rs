@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::{PAUSE_MAX, UPSTREAM_PATIENCE, restarts, source};
+use super::{PAUSE_MAX, UPSTREAM_PATIENCE, replay, restarts, source};
 use crate::action::{Action, Decision};
 use crate::cascade::WalSource;
 use crate::ids::{MemberName, Position};
@@ -113,24 +113,26 @@ fn stopped(view: &View<'_>, data: &ClusterData, leader: Option<&LeaderRecord>) -
 fn await_promotion(view: &View<'_>) -> Option<Decision> {
     let record = view.state.held()?;
     let until = view.local.pg_since + view.timings.start_after_promotion;
-    if view.state.timelines.recorded_by(record.epoch).is_some() || view.now >= until {
+    let returns = view.state.switched_over_from() == Some(&view.me) && is_needed(view, record);
+    if view.state.timelines.recorded_by(record.epoch).is_some() || view.now >= until || returns {
         return None;
     }
     Some(Decision::wait(Reason::AwaitsPromotion(record.holder.clone())).until(until))
 }
 
-/// For the same reason, the former leader waits for a moment while the new one can admit clients without it.
+/// Whether the first commits of the new leader would wait for this member.
+fn is_needed(view: &View<'_>, record: &LeaderRecord) -> bool {
+    let others = replay::prompt_standbys(view, Some(&record.holder)).count();
+    view.state.sync.record().is_some() && others < view.state.settings.sync_policy().count
+}
+
+/// To leave the CPU to a new leader, the former one waits for a moment while clients can be admitted without it.
 fn await_barrier(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
     let was_leader = view.state.changes.back()?.from.as_ref() == Some(&view.me);
     let until = view.local.pg_since + view.timings.window;
-    let can_follow = |name: &&MemberName| {
-        **name != record.holder && view.recent_peer(name).is_some_and(|it| it.eligible)
-    };
-    let standbys = view.state.members.iter().filter(|(_, it)| !it.tags.nosync).map(|it| it.0);
-    let is_needed = standbys.filter(can_follow).count() < view.state.settings.sync_policy().count;
     let is_ready = view.recent_peer(&record.holder)?.checkpointed;
     let is_synchronous = view.state.sync.record().is_some();
-    (was_leader && is_synchronous && !is_needed && !is_ready && view.now < until)
+    (was_leader && is_synchronous && !is_needed(view, record) && !is_ready && view.now < until)
         .then(|| Decision::wait(Reason::AwaitsPromotion(record.holder.clone())).until(until))
 }
 

@@ -7,17 +7,16 @@
 use std::time::Duration;
 
 use super::authority::{disk_lsn, promised};
-use super::{bootstrap, min_duration_of, shutdown, sync};
+use super::{bootstrap, min_duration_of, switchover, sync};
 use crate::action::{Action, Decision};
-use crate::command::{CancelSwitchover, Command, Release};
-use crate::eligibility::{Evidence, preferred_candidate, why_ineligible};
-use crate::event::{CancelReason, ReleaseReason};
+use crate::command::{Command, Release};
+use crate::eligibility::{Evidence, why_ineligible};
+use crate::event::ReleaseReason;
 use crate::ids::{Lsn, MemberName, WallTime};
 use crate::reason::Reason;
 use crate::record::LeaderRecord;
 use crate::safety_rules::safety_rules;
-use crate::text::clip;
-use crate::view::{ClusterData, DataView, Job, PeerView, PgView, RunningPg, View};
+use crate::view::{ClusterData, DataView, Job, PgView, RunningPg, View};
 
 /// If another member could lead, the lease is released after this number of failed restarts.
 const RESTARTS_WITH_CANDIDATE: u32 = 2;
@@ -144,7 +143,8 @@ fn why_not_restarted(
     }
     // Another member takes over at once only if this data can be rewound afterwards. Otherwise, all data would have to
     // be copied, which costs more than a slightly shorter outage gains.
-    let crashed = data.shutdown_end.is_none();
+    // A restart that an operator has requested can end with a kill, but has completed a checkpoint just before.
+    let crashed = data.shutdown_end.is_none() && !view.local.restart;
     if crashed && data.can_rewind && may_fail_over_at_once(view) {
         return Some(ReleaseReason::CrashedWithFailoverQuorum);
     }
@@ -210,9 +210,8 @@ fn serve(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
         let action = Action::RecordTimeline { epoch: record.epoch, timeline: pg.timeline };
         return Decision::act(action, Reason::RecordsTimeline(pg.timeline));
     }
-    let pending = view.state.switchover.as_ref();
-    if let Some(pending) = pending.filter(|pending| pending.epoch == record.epoch) {
-        return switch_over(view, record, pg, pending.to.clone());
+    if let Some(to) = switchover::pending(view, record) {
+        return switchover::requested(view, record, pg, to);
     }
     if !pg.admits_clients {
         if let Some(decision) = sync::before_clients(view, record, pg) {
@@ -220,8 +219,8 @@ fn serve(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
                 return decision;
             }
             // Clients wait for standbys. Some of them may have to be rewound or copied first, and need the roles, the
-            // slots and the checkpoint that `prepare` provides. During the checkpoint, no other job can run, so
-            // standbys that need no rewind or copy get some time to connect first.
+            // slots and the checkpoint that follows. These take CPU time, so standbys that need no rewind or copy get
+            // some time to connect first.
             let due = view.local.pg_since + view.timings.window;
             return if view.now >= due { prepare(view, record) } else { decision.until(due) };
         }
@@ -229,10 +228,18 @@ fn serve(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
             Decision::act(Action::AdmitClients { epoch: record.epoch }, Reason::AdmitsClients);
         return view.unless_failed(Job::AdmitClients, admit);
     }
-    if !view.local.primary_prepared {
-        return prepare(view, record);
+    let adjustment = sync::adjust(view, record, pg);
+    // Commits can be waiting for a change of the synchronous standbys.
+    let is_urgent = adjustment
+        .as_ref()
+        .is_some_and(|it| !it.actions.is_empty() || matches!(it.reason, Reason::Retrying { .. }));
+    if !view.local.primary_prepared && !is_urgent {
+        return adjustment
+            .and_then(|it| it.wake_at)
+            .into_iter()
+            .fold(prepare(view, record), Decision::until);
     }
-    let next = leave(view, record, pg).or_else(|| sync::adjust(view, record, pg));
+    let next = leave(view, record, pg).or(adjustment);
     next.unwrap_or_else(|| Decision::wait(Reason::Leads(record.epoch)))
 }
 
@@ -243,8 +250,9 @@ fn leave(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Option<Decis
     if !view.state.is_leaving(&view.me) || !has_run {
         return None;
     }
-    let to = best_candidate(view, record, pg).filter(|to| !view.state.is_leaving(to))?;
-    Some(shutdown::switch_over_to(view, record, to.clone(), Reason::SwitchesOver(to)))
+    let to =
+        switchover::best_candidate(view, record, pg).filter(|to| !view.state.is_leaving(to))?;
+    Some(switchover::begin(view, record, pg, to.clone(), Reason::SwitchesOver(to)))
 }
 
 fn prepare(view: &View<'_>, record: &LeaderRecord) -> Decision {
@@ -255,62 +263,8 @@ fn prepare(view: &View<'_>, record: &LeaderRecord) -> Decision {
 /// A switchover that has failed is cancelled before PostgreSQL is restarted: otherwise, it would stop PostgreSQL
 /// again.
 fn failed_switchover(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
-    view.state.switchover.as_ref().filter(|pending| pending.epoch == record.epoch)?;
-    Some(cancel(record.epoch, why_switchover_failed(view)?))
-}
-
-pub(super) fn why_switchover_failed(view: &View<'_>) -> Option<CancelReason> {
-    let failed = view.local.failed.as_ref().filter(|failed| failed.job == Job::SwitchOver)?;
-    let mut cause = failed.why.clone();
-    clip(&mut cause.0);
-    Some(CancelReason::HandoverFailed(cause))
-}
-
-/// Cancels the pending switchover.
-pub(super) fn cancel(epoch: crate::ids::Epoch, reason: CancelReason) -> Decision {
-    let shown = Reason::SwitchoverCancelled { reason: reason.clone() };
-    let command = Command::from(CancelSwitchover { epoch, reason, at: WallTime::default() });
-    Decision::act(Action::Propose(Box::new(command)), shown)
-}
-
-fn switch_over(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg, to: MemberName) -> Decision {
-    if let Some(reason) = why_not_ready(view, record, pg, &to) {
-        let reconnected = sync::reconnected_at(view, pg);
-        if view.now < reconnected {
-            return Decision::wait(Reason::AwaitsStandbys).until(reconnected);
-        }
-        return cancel(record.epoch, reason);
-    }
-    let action = Action::SwitchOver { epoch: record.epoch, to: to.clone() };
-    Decision::act(action, Reason::SwitchesOver(to))
-}
-
-/// Why `to` cannot take over now; `None` if it can.
-pub(super) fn why_not_ready(
-    view: &View<'_>,
-    record: &LeaderRecord,
-    pg: &RunningPg,
-    to: &MemberName,
-) -> Option<CancelReason> {
-    let flushed = |peer: &PeerView| pg.standbys.get(&peer.standby(to)).copied();
-    let status = view.recent_peer(to).map(|peer| peer.clone().with_flushed(flushed(peer)));
-    let (epoch, written) = (record.epoch, pg.received);
-    let evidence = Evidence::Switchover { status: status.as_ref(), epoch, written };
-    let reason = why_ineligible(view.state, to, &evidence)?;
-    Some(CancelReason::CandidateNotReady { candidate: to.clone(), reason })
-}
-
-/// The best target of a switchover.
-pub(super) fn best_candidate(
-    view: &View<'_>,
-    record: &LeaderRecord,
-    pg: &RunningPg,
-) -> Option<MemberName> {
-    let is_ready =
-        |name: &MemberName| *name != view.me && why_not_ready(view, record, pg, name).is_none();
-    let lacks_slot =
-        |name: &MemberName| view.recent_peer(name).is_some_and(|peer| peer.facts.lacks_slot);
-    preferred_candidate(view.state, is_ready, lacks_slot).cloned()
+    switchover::pending(view, record)?;
+    Some(switchover::cancel(record.epoch, switchover::why_failed(view)?))
 }
 
 /// Whether another member could lead while PostgreSQL is stopped here. No standby is streaming then, so only

@@ -6,8 +6,8 @@
 //! start PostgreSQL.
 
 use super::election::{self, Lapse};
-use super::holder::{best_candidate, why_not_ready};
-use super::{shutdown, sync};
+use super::switchover::{self, best_candidate, why_not_ready};
+use super::sync;
 use crate::action::{Action, Decision};
 use crate::command::{Command, Release};
 use crate::eligibility::Ineligible;
@@ -80,6 +80,8 @@ fn is_harmless(action: &Action) -> bool {
         | Action::Promise { .. }
         | Action::Follow { .. }
         | Action::RecordTimeline { .. }
+        | Action::Checkpoint
+        | Action::UnblockReplay
         | Action::PreparePrimary { .. }
         | Action::SetSynchronousStandbys { .. }
         | Action::AdmitClients { .. } => true,
@@ -97,10 +99,10 @@ fn is_harmless(action: &Action) -> bool {
     }
 }
 
-/// Stops PostgreSQL for a requested restart. The usual rules start it again.
+/// Stops PostgreSQL for a requested restart, after a checkpoint. The usual rules start it again.
 pub(super) fn restart(view: &View<'_>) -> Option<Decision> {
     let running = matches!(view.local.pg, PgView::Running(_));
-    (view.local.restart && running)
+    (view.local.restart && running && !view.local.checkpoints.rounds.is_empty())
         .then(|| Decision::act(Action::StopToRestart, Reason::RestartsOnRequest))
 }
 
@@ -118,10 +120,10 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
             let failed = view.failures(Job::SwitchOver) > 0;
             let pending = view.state.switchover.as_ref().map(|pending| pending.to.clone());
             let to = pending
-                .filter(|to| why_not_ready(view, record, pg, to).is_none())
+                .filter(|to| why_not_ready(view, record, to).is_none())
                 .or_else(|| best_candidate(view, record, pg));
             match to.filter(|_| !failed && !is_restoring) {
-                Some(to) => shutdown::switch_over_to(view, record, to, why_fenced(view)),
+                Some(to) => switchover::begin(view, record, pg, to, why_fenced(view)),
                 None => Decision::act(Action::Stop, why_fenced(view)),
             }
         }

@@ -3,20 +3,23 @@
 //! It returns a decision for every view. The rules are checked in the order of their importance: first a
 //! missing right to write, then a running job, then the needs of the cluster, then those of this member.
 //! No decision makes PostgreSQL writable without a lease that this process has renewed. Only one job runs at
-//! a time, but `Kill` can interrupt it.
+//! a time, but `Kill` can interrupt it. Renewals and checkpoints are not jobs, and can accompany any decision.
 
 mod authority;
 mod bootstrap;
+mod checkpoint;
 mod closing;
 mod election;
 mod follower;
 mod holder;
 mod interrupt;
 mod maintenance;
+mod replay;
 mod restarts;
 mod shutdown;
 mod source;
 mod support;
+mod switchover;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -25,6 +28,7 @@ use std::time::Duration;
 
 pub(crate) use bootstrap::newest_ancestors;
 pub(crate) use source::UPSTREAM_PATIENCE;
+pub(crate) use switchover::Unprepared;
 
 use crate::action::{Action, Decision};
 use crate::command::Command;
@@ -36,7 +40,9 @@ use crate::safety_rules::safety_rules;
 use crate::view::{DataView, Failure, Job, PeerView, PgView, Stopping, View};
 
 pub fn decide(view: &View<'_>) -> Decision {
-    let mut decision = maintenance::filter(view, decide_without_renewal(view));
+    let mut decision =
+        checkpoint::add_if_due(view, maintenance::filter(view, decide_without_renewal(view)));
+    decision.actions.extend(replay::must_unblock(view).then_some(Action::UnblockReplay));
     // A renewal can accompany any other action, so that the lease does not expire during a job that takes
     // minutes. The exceptions are the end of the agent, and a release: it contains the number of renewals,
     // so a further renewal would invalidate it.
@@ -58,7 +64,9 @@ pub fn decide(view: &View<'_>) -> Decision {
 }
 
 fn decide_without_renewal(view: &View<'_>) -> Decision {
-    if let Some(decision) = authority::kill_if_unsafe(view) {
+    if let Some(decision) =
+        authority::kill_if_unsafe(view).or_else(|| replay::kill_for_stuck_query(view))
+    {
         return decision;
     }
     if let Some(job) = view.local.job {

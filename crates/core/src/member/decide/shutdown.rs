@@ -1,10 +1,10 @@
 //! Shutdown: switch over if a candidate is ready, stop PostgreSQL, release the lease, end the agent.
 
-use super::holder::{best_candidate, cancel, why_not_ready, why_switchover_failed};
+use super::switchover;
 use crate::action::{Action, Decision};
-use crate::command::{Command, Release, RequestSwitchover};
+use crate::command::{Command, Release};
 use crate::event::ReleaseReason;
-use crate::ids::{MemberName, WallTime};
+use crate::ids::WallTime;
 use crate::reason::Reason;
 use crate::record::LeaderRecord;
 use crate::view::{PgView, RunningPg, Stopping, View};
@@ -14,7 +14,14 @@ const RELEASE_LIMIT: std::time::Duration = std::time::Duration::from_secs(1);
 
 pub(super) fn decide(view: &View<'_>) -> Decision {
     let lease = view.own_lease();
-    let switch_over_until = view.agent.stopping_since + view.timings.switchover;
+    // The time of the checkpoint does not count: the shutdown would need it, too, but without writes.
+    let checkpoints = &view.local.checkpoints;
+    let prepared = checkpoints
+        .running
+        .map(|_| view.now)
+        .or(checkpoints.rounds.last().map(|it| it.checkpoint_ended));
+    let switch_over_until =
+        view.agent.stopping_since.max(prepared.unwrap_or_default()) + view.timings.switchover;
     let may_switch_over = view.agent.stopping == Stopping::Orderly && view.now < switch_over_until;
     match (&view.local.pg, lease) {
         (PgView::Running(pg), Some(record)) if !pg.in_recovery && may_switch_over => {
@@ -40,47 +47,37 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
             let reason = Reason::StopsAndReleases(record.epoch);
             Decision::act(Action::Propose(Box::new(release)), reason).until(limit)
         }
-        (PgView::Stopped, None) => Decision::act(Action::End, Reason::Stopped),
+        (PgView::Stopped, None) => end(view),
     }
+}
+
+/// A supporter waits briefly until the leader no longer relies on it (rule F7). If the next one stopped, too, the leader's
+/// PostgreSQL would otherwise be suspended.
+fn end(view: &View<'_>) -> Decision {
+    let is_supporter =
+        view.state.support_terms().is_some_and(|it| it.names(&view.me, view.agent.incarnation));
+    let limit = view.agent.stopping_since + view.timings.window;
+    if is_supporter && view.now < limit {
+        return Decision::wait(Reason::Stopped).until(limit);
+    }
+    Decision::act(Action::End, Reason::Stopped)
 }
 
 /// Switches over to the member that an operator has chosen, or to the best candidate. A failed switchover is
 /// not repeated.
 fn switch_over(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
-    let failed = why_switchover_failed(view);
-    let pending = view.state.switchover.as_ref().filter(|s| s.epoch == record.epoch);
-    if let Some(to) = pending.map(|pending| pending.to.clone()) {
-        if let Some(why) = failed.or_else(|| why_not_ready(view, record, pg, &to)) {
-            return cancel(record.epoch, why);
+    let failed = switchover::why_failed(view);
+    let pending = switchover::pending(view, record);
+    if let Some(why) = pending
+        .and_then(|to| failed.clone().or_else(|| switchover::why_not_ready(view, record, to)))
+    {
+        return switchover::cancel(record.epoch, why);
+    }
+    let best = || switchover::best_candidate(view, record, pg).filter(|_| failed.is_none());
+    match pending.cloned().or_else(best) {
+        Some(to) => {
+            switchover::begin(view, record, pg, to.clone(), Reason::StopsWithSwitchover(to))
         }
-        let action = Action::SwitchOver { epoch: record.epoch, to: to.clone() };
-        return Decision::act(action, Reason::StopsWithSwitchover(to));
+        None => Decision::act(Action::Stop, Reason::StopsPostgres),
     }
-    let best = best_candidate(view, record, pg).filter(|_| failed.is_none());
-    let Some(to) = best else {
-        return Decision::act(Action::Stop, Reason::StopsPostgres);
-    };
-    let reason = Reason::StopsWithSwitchover(to.clone());
-    switch_over_to(view, record, to, reason)
-}
-
-/// Requests the switchover, or executes it if it is already pending.
-pub(super) fn switch_over_to(
-    view: &View<'_>,
-    record: &LeaderRecord,
-    to: MemberName,
-    reason: Reason,
-) -> Decision {
-    let pending = view.state.switchover.as_ref().filter(|s| s.epoch == record.epoch);
-    if pending.is_some_and(|pending| pending.to == to) {
-        let action = Action::SwitchOver { epoch: record.epoch, to };
-        return Decision::act(action, reason);
-    }
-    let command = Command::from(RequestSwitchover {
-        epoch: record.epoch,
-        from: view.me.clone(),
-        to,
-        at: WallTime::default(),
-    });
-    Decision::act(Action::Propose(Box::new(command)), reason)
 }

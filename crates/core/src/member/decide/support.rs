@@ -1,7 +1,8 @@
 //! Which supporters the leader names (rule F7). No choice made here is unsafe: a wrong one only causes a needless
 //! suspension, or a failover that waits for the lease.
 
-use super::holder;
+use super::{holder, sync};
+use crate::ids::MemberName;
 use crate::record::LeaderRecord;
 use crate::support::Terms;
 use crate::sync::choose::Mode;
@@ -18,7 +19,7 @@ pub(super) fn terms(view: &View<'_>, record: &LeaderRecord) -> Option<Terms> {
     }
     let present = state.support_terms();
     let supporters = state.possible_supporters().filter_map(|name| {
-        let incarnation = *report.answering.get(name)?;
+        let incarnation = *report.answering.get(name).filter(|_| !is_stopping(view, name))?;
         let is_named = present.is_some_and(|it| it.names(name, incarnation));
         (is_named || report.steady.contains(name)).then(|| (name.clone(), incarnation))
     });
@@ -32,18 +33,35 @@ pub(super) fn terms(view: &View<'_>, record: &LeaderRecord) -> Option<Terms> {
     (is_possible && wanted.answers_needed() > 0).then_some(wanted)
 }
 
-/// Whether a suspension is near. If this member stops, the others may do so, too, and the shutdown of PostgreSQL needs time.
+/// Whether a suspension is near. If one member stops, the others may do so, too, and the shutdown of PostgreSQL needs time.
 pub(super) fn must_end(view: &View<'_>) -> bool {
-    view.support.is_late
-        || (view.agent.stopping != Stopping::No && view.state.support_terms().is_some())
+    let stops = |terms: &Terms| {
+        view.agent.stopping != Stopping::No
+            || terms.supporters.keys().any(|name| is_stopping(view, name))
+    };
+    view.support.is_late || view.state.support_terms().is_some_and(stops)
 }
 
-/// Whether an election without this member could end soon.
+fn is_stopping(view: &View<'_>, name: &MemberName) -> bool {
+    view.recent_peer(name).is_some_and(|peer| peer.stopping)
+}
+
+/// Whether writes would continue soon after an election without this member.
 fn helps(view: &View<'_>, record: &LeaderRecord) -> bool {
     match view.state.settings.synchronous_mode {
         Mode::Off => holder::may_be_replaced(view, record),
-        Mode::On | Mode::Quorum => holder::may_fail_over_at_once(view),
+        Mode::On | Mode::Quorum => {
+            holder::may_fail_over_at_once(view) && successor_can_commit(view)
+        }
     }
+}
+
+/// In strict mode, the winner needs a synchronous standby of its own.
+fn successor_can_commit(view: &View<'_>) -> bool {
+    let is_standby = |name: &&MemberName| {
+        view.recent_peer(name).is_some_and(|it| it.eligible) && sync::may_be_synchronous(view, name)
+    };
+    !view.state.settings.is_strict() || view.state.members.keys().filter(is_standby).count() > 1
 }
 
 fn serves(view: &View<'_>) -> bool {

@@ -6,19 +6,19 @@
 //! quorum for which the lower one is sufficient (rule S8). If the agent is killed between two steps, the next
 //! agent continues from the state that it finds.
 
-use super::{holder, source};
+use super::{holder, replay, source};
 use crate::action::{Action, Decision};
 use crate::cascade::WalSource;
 use crate::command::{Barrier, ChangeSync, Command};
 use crate::event::{AsyncReason, ReleaseReason};
-use crate::ids::{BootInstant, Lsn, MemberName, WallTime};
+use crate::ids::{BootInstant, DataId, Lsn, MemberName, WallTime};
 use crate::reason::Reason;
 use crate::record::{LeaderRecord, Tags};
 use crate::safety_rules::safety_rules;
 use crate::state::{SyncRecord, SyncState};
 use crate::sync::choose::{Candidate, Mode, choose};
 use crate::sync::{CommitQuorum, Configured, ElectionQuorum, Recorded, Standby, Step, next};
-use crate::view::{Job, RunningPg, View};
+use crate::view::{Job, PgView, RunningPg, View};
 
 /// The next step before clients are admitted; `None` if they may be admitted now.
 pub(super) fn before_clients(
@@ -98,9 +98,9 @@ fn quorum_without_standbys(view: &View<'_>) -> CommitQuorum {
     if view.state.settings.is_strict() { CommitQuorum::blocked() } else { CommitQuorum::none() }
 }
 
-/// When the standbys have had enough time to reconnect after the last change of the commit quorum. Until then, a
+/// When the standbys have had enough time to connect after the last change of the commit quorum. Until then, a
 /// missing standby does not count as lost.
-pub(super) fn reconnected_at(view: &View<'_>, pg: &RunningPg) -> BootInstant {
+pub(super) fn connected_at(view: &View<'_>, pg: &RunningPg) -> BootInstant {
     pg.sync.changed + view.timings.window
 }
 
@@ -109,10 +109,10 @@ pub(super) fn reconnected_at(view: &View<'_>, pg: &RunningPg) -> BootInstant {
 /// ballot.
 fn leave_asynchronous(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Option<Decision> {
     let Some(wanted) = wanted(view, pg) else {
-        let reconnected = reconnected_at(view, pg);
+        let connected = connected_at(view, pg);
         let set = pg.sync.commits.as_ref().is_some_and(CommitQuorum::is_meaningful);
-        if set && view.now < reconnected {
-            return Some(Decision::wait(Reason::AwaitsStandbys).until(reconnected));
+        if set && view.now < connected {
+            return Some(Decision::wait(Reason::AwaitsStandbys).until(connected));
         }
         let alone = quorum_without_standbys(view);
         if pg.sync.commits.as_ref() != Some(&alone) {
@@ -295,6 +295,11 @@ fn change(
 }
 
 fn set(view: &View<'_>, record: &LeaderRecord, commits: CommitQuorum) -> Decision {
+    let is_set =
+        matches!(&view.local.pg, PgView::Running(pg) if pg.sync.commits.as_ref() == Some(&commits));
+    if is_set && view.local.checkpoints.is_needed_for_quorum {
+        return Decision::wait(Reason::QuorumAwaitsCheckpoint);
+    }
     let reason = Reason::SetsSynchronousStandbys(commits.clone());
     let action = Action::SetSynchronousStandbys { epoch: record.epoch, commits };
     view.unless_failed(Job::Sync, Decision::act(action, reason))
@@ -320,7 +325,7 @@ fn wanted(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
         .collect();
     let present = current_quorum(view, pg);
     let chosen = choose_preferring_direct(view, pg, &candidates, &present)?;
-    // After a start and after a change of the quorum, the standbys connect one after the other. As long as enough of
+    // After a start and after a promotion, the standbys connect one after the other. As long as enough of
     // them are connected, the quorum is kept, so that it does not change with each connection.
     let connecting_since = view.local.pg_since.max(pg.sync.changed);
     let may_connect = view.now.since(connecting_since) < view.timings.standbys_reconnect;
@@ -334,17 +339,28 @@ fn wanted(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
 /// Whether the settings and the tags still permit this quorum.
 fn is_permitted(view: &View<'_>, quorum: &CommitQuorum) -> bool {
     let policy = view.state.settings.sync_policy();
-    let is_excluded = |standby: &Standby| {
-        let member = view.state.members.get(&standby.member);
-        member.is_some_and(|it| !candidate(view, &it.tags, standby.clone(), Lsn(0)).is_permitted())
+    let is_excluded = |Standby { member, .. }: &Standby| {
+        view.state.members.contains_key(member) && !may_be_synchronous(view, member)
     };
     let awaited = if policy.mode == Mode::On { quorum.standbys.len() } else { quorum.acks };
     awaited <= policy.count && !quorum.standbys.iter().any(is_excluded)
 }
 
+/// Whether the operator lets commits wait for this member.
+pub(super) fn may_be_synchronous(view: &View<'_>, name: &MemberName) -> bool {
+    let standby = Standby { member: name.clone(), data_id: DataId::default() };
+    view.state
+        .members
+        .get(name)
+        .is_some_and(|it| candidate(view, &it.tags, standby, Lsn(0)).is_permitted())
+}
+
 /// The quorum of the standbys that will connect soon, according to their last status. It can be set while they
 /// are connecting. A standby that does not connect is replaced when others are connected.
 fn expected(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
+    let are_too_few =
+        replay::prompt_standbys(view, None).count() < view.state.settings.sync_policy().count;
+    let returning = replay::returning_leader(view).filter(|_| are_too_few);
     let candidates: Vec<Candidate> = view
         .state
         .members
@@ -353,8 +369,14 @@ fn expected(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
         .filter_map(|(name, member)| {
             let peer = view.recent_peer(name)?;
             let will_follow = peer.running && peer.in_recovery && peer.eligible && !peer.stopping;
-            will_follow
-                .then(|| candidate(view, &member.tags, peer.standby(name), peer.position.lsn))
+            // A standby connects when it has replayed its WAL.
+            let reached = if peer.has_backlog() {
+                peer.replayed.unwrap_or_default()
+            } else {
+                peer.position.lsn
+            };
+            (will_follow || returning == Some(name))
+                .then(|| candidate(view, &member.tags, peer.standby(name), reached))
         })
         .collect();
     choose_preferring_direct(view, pg, &candidates, &CommitQuorum::none())

@@ -43,8 +43,8 @@ impl Postgres {
         {
             (status.timeline, status.history) = (end.timeline, data.history.clone());
         }
-        // A WAL sender that was terminated because of a new setting returns within a moment. A single probe without a
-        // stream is therefore not treated as a loss of the stream, which would prevent a switchover.
+        // A standby whose connection has ended usually returns within a moment. A single probe without a stream is
+        // therefore not treated as a loss of the stream, which would prevent a switchover.
         let before = self.server.status.take();
         let streamed = before.as_ref().is_some_and(|before| before.streaming);
         let lost = status.in_recovery && streamed && !status.streaming;
@@ -94,12 +94,25 @@ impl Postgres {
         server.waits_since = waits.then(|| server.waits_since.unwrap_or(now));
         let needs_restart =
             status.replay == Replay::NeedsRestart || status.has_unloaded_slot && status.streaming;
+        server.has_stuck_query &= status.replay == Replay::Blocked;
         server.restart_due = needs_restart.then(|| server.restart_due.unwrap_or(now));
         // If the setting has changed, even manually, the earlier proof is no longer valid.
         let same =
             |(quorum, _): &(CommitQuorum, Lsn)| status.commit_quorum.as_ref() == Some(quorum);
         server.proven_quorum = server.proven_quorum.take().filter(same);
         server.status = Some(status);
+    }
+
+    /// Called after an attempt to end the queries that hold back the replay.
+    pub fn unblocked(&mut self, have_ended: bool) {
+        let Some(status) = self.server.status.as_mut().filter(|it| it.replay == Replay::Blocked)
+        else {
+            return;
+        };
+        self.server.has_stuck_query = !have_ended;
+        if have_ended {
+            status.replay = Replay::Continues;
+        }
     }
 
     /// Why commits are waiting, and for how long.

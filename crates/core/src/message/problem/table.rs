@@ -367,6 +367,12 @@ problems! {
             "the replay of WAL is paused, so a failover to this member takes longer",
             "run `SELECT pg_wal_replay_resume()` on it"
         }
+        /// Howdah ends the query when writes wait for this standby, but the replay of the waiting WAL then takes time.
+        ReplayBlocked = "replay_blocked", Warning, Problem::ReplayBlocked(session) => {
+            "a query holds back the replay of WAL, so a failover takes longer: {session}",
+            "end that session with `pg_terminate_backend`, lower `max_standby_streaming_delay`, or run long queries on a \
+             standby with the tag `nofailover`"
+        }
         /// Too few synchronous standbys are streaming. To continue without one, set `synchronous_mode_strict` to `false`.
         CommitsWait = "commits_wait", Error, Problem::CommitsWait(waiting) => {
             let reason = waiting.reason();

@@ -54,6 +54,8 @@ pub enum Problem {
     Backup(BackupProblem),
     ArchiveNotReplayed(Diagnostic),
     ReplayPaused,
+    /// The session that holds back the replay.
+    ReplayBlocked(Diagnostic),
     NotArchived {
         file: String,
         cause: Diagnostic,
@@ -280,6 +282,7 @@ pub enum Detector {
     Superuser,
     NotStreaming,
     ReplayPaused,
+    ReplayBlocked,
     SlotRetainsWal,
     SlotLost,
     LogicalSlot,

@@ -106,6 +106,13 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
     if matches!(now.upstream, Upstream::Follow(_)) && !user.contains_key("wal_receiver_timeout") {
         line(&mut main, "wal_receiver_timeout", MEMBER_TIMEOUT)?;
     }
+    // The standby would otherwise write a segment of zeros before the first WAL of the new timeline.
+    if matches!(now.upstream, Upstream::Follow(_))
+        && settings.is_awaited
+        && !user.contains_key("wal_init_zero")
+    {
+        line(&mut main, "wal_init_zero", "off")?;
+    }
     let mut forced: Vec<_> = forced.into_iter().map(|(name, _)| name).collect();
     if let Some(slots) = &settings.awaited_slots {
         line(&mut main, "synchronized_standby_slots", slots)?;

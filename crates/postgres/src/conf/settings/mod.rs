@@ -104,6 +104,8 @@ pub struct PgSettings {
     pub requires_tls: bool,
     /// The value of `synchronized_standby_slots`, if Howdah sets it.
     pub awaited_slots: Option<String>,
+    /// A new leader admits clients only when a standby has flushed its timeline.
+    pub is_awaited: bool,
     /// The database that the agent uses while its own ones are closed.
     pub spare_database: Option<String>,
 }

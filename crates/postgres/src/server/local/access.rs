@@ -80,6 +80,7 @@ impl Configuration {
             requires_tls: state.feature_level >= howdah_core::level::V0_3_0
                 && tls::is_required(&pg.connection_options),
             awaited_slots: None,
+            is_awaited: false,
             spare_database: self.sessions.spare_database(),
         }
     }

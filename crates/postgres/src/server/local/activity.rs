@@ -1,8 +1,10 @@
-//! Finds out whether a server that accepts no sessions makes progress with its recovery or its shutdown.
+//! Finds out whether a server that does not answer makes progress: with its recovery, its shutdown, or a flood of clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use howdah_guard::children_of;
+use nix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
 use super::Server;
@@ -24,16 +26,14 @@ struct Sample {
 
 impl Sample {
     fn read(pid: i32, title: &str) -> Option<Self> {
-        let read = |name| std::fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
-        let (stat, status) = (read("stat")?, read("status")?);
-        // The name in parentheses can contain spaces. The state follows it, and then the numbers.
-        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+        let (fields, status) =
+            (stat(pid)?, std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?);
         let switches = status.lines().filter_map(|line| Some(line.split_once("ctxt_switches:")?.1));
-        let counters = fields.get(11..13)?.iter().copied().chain(switches);
+        let counters = fields.get(11..13)?.iter().map(String::as_str).chain(switches);
         let name = title.split_whitespace().next_back().filter(|name| name.len() == 24);
         Some(Self {
             runs: counters.filter_map(|text| text.trim().parse::<u64>().ok()).sum(),
-            sleeps: fields.first() == Some(&"S"),
+            sleeps: fields.first().is_some_and(|state| state == "S"),
             segment: name.and_then(|name| u64::from_str_radix(name.get(8..)?, 16).ok()),
             has_run: false,
         })
@@ -46,6 +46,40 @@ impl Sample {
             !self.sleeps && !before.sleeps || kind == Kind::Checkpointer && before.has_run;
         self.has_run && is_busy || before.segment.is_some() && self.segment > before.segment
     }
+}
+
+/// The fields of `/proc/PID/stat` from the state on. The name before it is in parentheses, and can contain spaces.
+fn stat(pid: i32) -> Option<Vec<String>> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    Some(stat.rsplit_once(") ")?.1.split(' ').map(str::to_owned).collect())
+}
+
+/// The state of a process, such as `R` if it runs or waits for a CPU; `None` if it has ended.
+pub(crate) fn state(pid: i32) -> Option<char> {
+    stat(pid)?.first()?.chars().next().filter(|state| !matches!(state, 'Z' | 'X'))
+}
+
+/// Whether a postmaster that has not answered within `limit` is only slow: it has started a process in this time, or waits for
+/// a CPU. One that hangs does neither.
+pub(super) async fn is_overloaded(postmaster: i32, limit: Duration) -> bool {
+    const OBSERVATION: Duration = Duration::from_millis(100);
+    let ticks = |pid, field: usize| stat(pid)?.get(field)?.parse::<u64>().ok();
+    // Children are listed in the order of their start. Linux counts times in hundredths of a second.
+    let started = children_of(postmaster).into_iter().rev().find_map(|child| ticks(child, 19));
+    let uptime = clock_gettime(ClockId::CLOCK_BOOTTIME).ok().map(Duration::from);
+    let age =
+        uptime.zip(started).map(|(now, at)| now.saturating_sub(Duration::from_millis(at * 10)));
+    if age.is_some_and(|age| age < limit) {
+        return true;
+    }
+    if state(postmaster) != Some('R') {
+        return false;
+    }
+    // A process in an endless loop has this state, too, but it uses the CPU.
+    let used = || Some(ticks(postmaster, 11)? + ticks(postmaster, 12)?);
+    let before = used();
+    tokio::time::sleep(OBSERVATION).await;
+    before.zip(used()).is_some_and(|(before, after)| after <= before + 1)
 }
 
 pub(crate) struct Activity {

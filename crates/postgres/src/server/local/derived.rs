@@ -16,7 +16,13 @@ use crate::versions;
 const SYNC: &str = "sync_replication_slots";
 
 /// What was derived when the files were written.
-pub(super) type Derived = (BTreeMap<String, String>, Option<String>);
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Derived {
+    parameters: BTreeMap<String, String>,
+    pub awaited_slots: Option<String>,
+    /// See `PgSettings::is_awaited`.
+    pub is_awaited: bool,
+}
 
 /// Only the synchronization can drop a standby's copy of a slot, so it continues after the last one was removed.
 fn may_have_copies(state: &ClusterState) -> bool {
@@ -90,7 +96,13 @@ impl Configuration {
 
     pub(super) fn derived(&self, sync_names: &str) -> Derived {
         let configured = self.parameters();
-        (self.derived_parameters(&configured), self.awaited_slots(&configured, sync_names))
+        let state = self.context.state();
+        let follows = state.held().is_some_and(|record| record.holder != self.context.config.name);
+        Derived {
+            parameters: self.derived_parameters(&configured),
+            awaited_slots: self.awaited_slots(&configured, sync_names),
+            is_awaited: follows && state.barrier_pending(),
+        }
     }
 
     /// Writes the files again if a derived value has changed.

@@ -129,7 +129,8 @@ impl Configuration {
         self.take_over_files()?;
         let derived = self.derived(&role_settings.synchronous_standby_names);
         let mut settings = self.settings();
-        settings.awaited_slots.clone_from(&derived.1);
+        settings.awaited_slots.clone_from(&derived.awaited_slots);
+        settings.is_awaited = derived.is_awaited;
         let config = self.context.current_config();
         // Lines in `bootstrap.dcs` take precedence over the data's own. If the cluster has other lines than this
         // member's `bootstrap`, they can be from there.

@@ -26,8 +26,11 @@ impl LocalPostgres {
             return Ok(());
         }
         self.roles.set_roles(&state, state.epoch()).await?;
-        let superuser =
-            Login { name: &config.superuser, password: config.superuser_password.as_ref() };
+        let superuser = Login {
+            name: &config.superuser,
+            password: config.superuser_password.as_ref(),
+            is_generated: false,
+        };
         roles::set_password(&session, &superuser).await?;
         if let Some(script) = &config.hooks.post_bootstrap {
             let (role_settings, mode) = self.configuration.last_written();

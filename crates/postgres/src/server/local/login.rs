@@ -23,12 +23,14 @@ pub struct Sessions {
     pub(super) needs_spare: AtomicBool,
     /// The session that the probes keep open.
     kept_session: Mutex<Option<Session>>,
+    /// See [`Self::for_checks`].
+    check_session: Mutex<Option<Session>>,
 }
 
 impl Sessions {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        let (account, needs_spare, kept_session) = Default::default();
-        Self { context, account, needs_spare, kept_session }
+        let (account, needs_spare, kept_session, check_session) = Default::default();
+        Self { context, account, needs_spare, kept_session, check_session }
     }
 
     /// Offers the session of the probes to other tasks, or withdraws it.
@@ -84,6 +86,24 @@ impl Sessions {
         Err(refusal.unwrap_or(SessionError::Lost("no account can log in".to_owned())))
     }
 
+    /// The session of the regular checks, which stays open, because a new one would have to load the catalogs again. The probes
+    /// have their own: a check can wait for a lock or a disk.
+    pub(crate) async fn for_checks(&self, limit: Duration) -> Result<Session, SessionError> {
+        if let Some(session) = lock(&self.check_session).clone().filter(|it| !it.is_closed()) {
+            return Ok(session);
+        }
+        let session = self.session(limit).await?;
+        // A session in another database would prevent CREATE DATABASE or DROP DATABASE.
+        let may_stay = session.is_superuser && session.database == DATABASES[0];
+        *lock(&self.check_session) = may_stay.then(|| session.clone());
+        Ok(session)
+    }
+
+    /// Called when a check has failed, because its session may hang.
+    pub(crate) fn close_check_session(&self) {
+        *lock(&self.check_session) = None;
+    }
+
     /// Lets the next session try the superuser again, if the last one could not use it.
     pub(crate) fn retry_superuser(&self) {
         if self.account.load(Ordering::Relaxed) >= DATABASES.len() {
@@ -115,7 +135,7 @@ impl Sessions {
     }
 
     /// A session for short statements that change no setting. It can be older than the last reload.
-    pub(crate) async fn any_session(&self, limit: Duration) -> Result<Session, SessionError> {
+    pub async fn any_session(&self, limit: Duration) -> Result<Session, SessionError> {
         match self.kept_session().await {
             Some((session, _)) => Ok(session.with_timeout(limit)),
             None => self.session(limit).await,

@@ -9,7 +9,7 @@ use howdah_core::member::host::ServerStatus;
 use howdah_core::reason::Diagnostic;
 use howdah_core::sync::Standby;
 use howdah_core::view::Replay;
-use howdah_core::{Lsn, Problem, Timeline};
+use howdah_core::{BootInstant, Lsn, Problem, Timeline};
 use howdah_guard::clock::boot_now;
 use tokio::sync::Notify;
 
@@ -58,6 +58,8 @@ pub(super) struct State {
     /// For a standby without a WAL receiver: the last position for which the timeline was read from
     /// the WAL, and the result.
     timeline_read_at: Mutex<Option<(Lsn, Option<Timeline>)>>,
+    /// Since when a query has held back the replay.
+    blocked_since: Mutex<Option<BootInstant>>,
     pub probe_often: AtomicBool,
     /// Wakes `watch_disk` after a failed probe.
     pub read_disk_now: Notify,
@@ -69,15 +71,22 @@ impl Probes {
         lock(&self.state.details).flushed.take()
     }
 
-    /// Probes the server with a new session, and returns the session if it works.
+    /// Opens a session, probes the server, and returns the session that works. The `kept` one is preferred, because its
+    /// queries are prepared.
     pub(super) async fn open_and_probe(
         &self,
         limit: Duration,
+        kept: Option<&Session>,
     ) -> (Option<Session>, Result<ServerStatus, NoStatus>) {
         let mut opened = false;
         let probed = async {
             let session = self.sessions.session(limit).await?;
             opened = true;
+            if let Some(kept) = kept.filter(|kept| kept.is_superuser == session.is_superuser)
+                && let Ok(seen) = self.read_status(kept).await
+            {
+                return Ok((kept.clone(), seen));
+            }
             let seen = self.read_status(&session).await?;
             Ok((session, seen))
         };
@@ -130,7 +139,11 @@ impl Probes {
         if !probe.in_recovery {
             self.report_slots(self.slots.maintain_slots(session, &probe).await);
         }
+        let is_blocked = self.is_replay_blocked(session, &probe).await?;
         let mut seen = self.status_from(&probe);
+        if is_blocked {
+            seen.replay = Replay::Blocked;
+        }
         self.correct_timeline(&probe, &mut seen).await;
         self.writes.note_writes(session, &probe, &seen).await;
         self.diagnosis.server_is_ready();
@@ -143,6 +156,29 @@ impl Probes {
             seen.replay = Replay::NeedsRestart;
         }
         Ok(seen)
+    }
+
+    /// Finds out whether a query holds back the replay, if that has not advanced since the last probe. Such a query is reported
+    /// if this member may have to take over.
+    async fn is_replay_blocked(
+        &self,
+        session: &Session,
+        probe: &Probe,
+    ) -> Result<bool, SessionError> {
+        let has_stopped = probe.receive_lsn > probe.replay_lsn
+            && lock(&self.state.details).replayed == probe.replay_lsn;
+        let blocker = match has_stopped && !probe.replay_paused && !probe.replay_delayed {
+            true => session.replay_blockers().await?.into_iter().next(),
+            false => None,
+        };
+        let (mut since, now) = (lock(&self.state.blocked_since), boot_now());
+        *since = blocker.as_ref().map(|_| since.unwrap_or(now));
+        let is_reported = since
+            .is_some_and(|at| now.since(at) >= self.context.timings().replay_blocked)
+            && self.context.state().restrictions(&self.context.config.name).permit_leading();
+        let named = blocker.filter(|_| is_reported).map(|it| Diagnostic(it.to_string()));
+        self.context.problems.set(Detector::ReplayBlocked, named.map(Problem::ReplayBlocked));
+        Ok(since.is_some())
     }
 
     /// Reports if no place was left for a slot. Other errors pass, or are reported as those of the probe.
@@ -226,7 +262,7 @@ impl Probes {
         }
         let does_not_fit = self.diagnosis.wal_does_not_fit().filter(|_| !streams);
         let is_held = probe.replay_paused || probe.replay_delayed;
-        let waits_for_replay = !probe.in_recovery && self.commits_wait_for_replay();
+        let has_remote_apply = self.commits_wait_for_replay();
         ServerStatus {
             replay: if is_held {
                 Replay::Held
@@ -235,7 +271,8 @@ impl Probes {
             } else {
                 does_not_fit.map_or(Replay::Continues, Replay::WalDoesNotFit)
             },
-            replayed_by: if waits_for_replay {
+            has_remote_apply,
+            replayed_by: if has_remote_apply && !probe.in_recovery {
                 streaming(probe, |sender| sender.replay)
             } else {
                 BTreeMap::new()

@@ -26,6 +26,10 @@ struct RolesSet {
     monitoring: Option<Role>,
 }
 
+fn login<'a>(role: &'a Role, password: &'a Secret) -> Login<'a> {
+    Login { name: &role.username, password: Some(password), is_generated: role.password.is_none() }
+}
+
 pub struct Roles {
     context: Arc<Context>,
     sessions: Arc<Sessions>,
@@ -102,14 +106,17 @@ impl Roles {
         if !session.is_superuser {
             return Err(RequestError::Refused("the superuser cannot log in".into()));
         }
-        let login = |name, password| Login { name, password: Some(password) };
-        let replication = login(&names.replication.username, &wanted.replication);
-        let rewind = login(&names.rewind.username, &wanted.rewind);
+        let (replication, rewind) =
+            (login(&names.replication, &wanted.replication), login(&names.rewind, &wanted.rewind));
         roles::ensure_roles(&session, self.context.install().major, &replication, &rewind).await?;
         // A failure here must not delay the admission of clients.
         let mut failed = None;
         if let Some(role) = &names.monitoring {
-            let login = Login { name: &role.username, password: role.password.as_ref() };
+            let login = Login {
+                name: &role.username,
+                password: role.password.as_ref(),
+                is_generated: false,
+            };
             failed = roles::ensure_monitoring(&session, &login).await.err().map(|why| {
                 Problem::MonitoringRole {
                     role: role.username.clone(),
@@ -138,9 +145,9 @@ impl Roles {
                 "the roles for replication and pg_rewind were changed outside Howdah; setting them again (to change \
                  their passwords, use `howdah rotate-passwords` or the configuration)"
             );
-            let login = |name, password| Login { name, password: Some(password) };
-            let replication = login(&self.context.config.replication.username, &set.replication);
-            let rewind = login(&self.context.config.rewind.username, &set.rewind);
+            let names = self.context.current_config();
+            let (replication, rewind) =
+                (login(&names.replication, &set.replication), login(&names.rewind, &set.rewind));
             roles::ensure_roles(session, self.context.install().major, &replication, &rewind)
                 .await?;
             *fingerprint = self.fingerprint_of_roles(session).await?;

@@ -1,15 +1,14 @@
 //! Remembers for the next agent which commit quorum is proven to be in force, in a small file
 //! beside the data directory.
 //!
-//! The file is removed before `synchronous_standby_names` is changed, and written after the new
+//! The file is removed before another quorum can release commits, and written after the new
 //! setting is proven, so that it never states more than was proven. It contains the identity of the
 //! postmaster, and is ignored if another postmaster is running. If it is missing or damaged, the
-//! next agent proves the setting again, which interrupts the standbys' streams for some
-//! milliseconds. It is not flushed to disk, because it is useless after the postmaster has ended.
+//! next agent proves the setting again. It is not flushed to disk, because it is useless after the postmaster has ended.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 
 use howdah_core::Lsn;
 use howdah_core::sync::CommitQuorum;
@@ -73,13 +72,20 @@ pub struct Proofs {
     context: Arc<Context>,
     /// The postmaster whose commits check for synchronous standbys; 0: none. See `actions/sync_standbys.rs`.
     sync_check_proven: AtomicI32,
+    /// How often that proof was revoked.
+    revocations: AtomicU32,
     /// The postmaster that has no client sessions; 0: none.
     clients_blocked: AtomicI32,
 }
 
 impl Proofs {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        Self { context, sync_check_proven: AtomicI32::new(0), clients_blocked: AtomicI32::new(0) }
+        Self {
+            context,
+            sync_check_proven: AtomicI32::new(0),
+            revocations: AtomicU32::new(0),
+            clients_blocked: AtomicI32::new(0),
+        }
     }
 
     /// Whether commits of this postmaster are proven to check for synchronous standbys.
@@ -90,6 +96,17 @@ impl Proofs {
     /// Records that commits of this postmaster check for synchronous standbys; 0: of no postmaster.
     pub fn set_sync_check_proven(&self, postmaster: i32) {
         self.sync_check_proven.store(postmaster, Ordering::Relaxed);
+        self.revocations.fetch_add(u32::from(postmaster == 0), Ordering::Relaxed);
+    }
+
+    /// A checkpoint proves nothing if this number changes while it runs.
+    pub(crate) fn sync_check_revocations(&self) -> u32 {
+        self.revocations.load(Ordering::Relaxed)
+    }
+
+    /// The commit quorum that is proven to be in force.
+    pub(crate) fn proven_quorum(&self, postmaster: i32) -> Option<CommitQuorum> {
+        load(&self.context.data_dir(), postmaster).map(|(quorum, _)| quorum)
     }
 
     /// Called before `synchronous_standby_names` is changed.

@@ -26,7 +26,7 @@ impl Sessions {
                     (SELECT min(datname::text) FROM pg_database WHERE datname IN ({own})
                      HAVING NOT bool_or(datallowconn) AND NOT pg_is_in_recovery())"
         );
-        let row = session.row(&sql).await?;
+        let row = session.row(&session.repeated(&[&sql]).await?).await?;
         if let Some(spare) = row.maybe::<String>(0, "a spare database")? {
             files::write_if_changed(&self.context.data_dir().join(FILE), spare.as_bytes(), 0o600)?;
         }

@@ -115,7 +115,7 @@ impl LocalPostgres {
             self.timings().login_without_upstream
         };
         loop {
-            let (_, result) = self.probes.open_and_probe(PROBE_LIMIT).await;
+            let (_, result) = self.probes.open_and_probe(PROBE_LIMIT, None).await;
             let postmaster = self.server.find_postmaster().await;
             // The answer can be that of a server which was started by hand.
             match (result, postmaster) {

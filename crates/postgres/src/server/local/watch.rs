@@ -3,9 +3,9 @@
 //! The probes check two things. A new connection shows whether the postmaster
 //! still accepts connections, because existing sessions continue to work when it hangs. A query in
 //! a session that is kept open reads the server's status, because opening a session costs
-//! PostgreSQL much more than the query. Every [`SESSION_LIFETIME`], and after a failed probe, the
-//! session is opened again, because only a new session shows a lock on a catalog or a lack of
-//! connections. The steps of a failover borrow this session, because a new one would take longer than
+//! PostgreSQL much more than the query. Every [`LOGIN_INTERVAL`], and after a failed probe,
+//! another session is opened, because only a new one shows a lock on a catalog or a lack of
+//! connections. The steps of a failover borrow the kept session, because a new one would take longer than
 //! most of them.
 
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use tokio::time::Instant;
 
+use super::activity::is_overloaded;
 use super::probe::NoStatus;
 use super::{Activity, Probes};
 use crate::server::session::{DATABASES, Session, SessionError};
@@ -30,26 +31,26 @@ const WAITING_PAUSE: Duration = Duration::from_millis(100);
 /// Each further failed probe extends the pause by `SHORT_PAUSE`, up to this many times, because
 /// PostgreSQL logs failed connections.
 const MAX_PAUSE_FACTOR: u32 = 16;
-/// A session is kept open for this time.
-const SESSION_LIFETIME: Duration = Duration::from_secs(10);
+const LOGIN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The session that is kept open for probes.
 struct KeptSession {
     session: Session,
     postmaster: i32,
-    opened: Instant,
+    /// When a login was last tried.
+    logged_in: Instant,
     /// When the postmaster last accepted a connection.
     accepted: Instant,
 }
 
 impl KeptSession {
-    fn is_old(&self) -> bool {
-        self.opened.elapsed() >= SESSION_LIFETIME
+    fn needs_login(&self) -> bool {
+        self.logged_in.elapsed() >= LOGIN_INTERVAL
     }
 
     /// While this holds, the guard need not be asked for the postmaster: it starts no other one before this one has ended.
     fn is_current(&self) -> bool {
-        !self.is_old() && kill(Pid::from_raw(self.postmaster), None).is_ok()
+        !self.needs_login() && kill(Pid::from_raw(self.postmaster), None).is_ok()
     }
 }
 
@@ -72,6 +73,9 @@ impl Probes {
                 let result =
                     match self.probe_with_kept_session(postmaster.pid, &mut kept, limit).await {
                         Ok(seen) => ProbeResult::Answer(Box::new(seen)),
+                        Err(NoStatus::NoResponse) if is_overloaded(postmaster.pid, limit).await => {
+                            ProbeResult::Alive
+                        }
                         Err(NoStatus::NoResponse) => ProbeResult::NoResponse,
                         // Its clients can work, and a restart would only stop them.
                         Err(NoStatus::LoginRefused(_)) if postmaster.authority.is_some() => {
@@ -127,7 +131,7 @@ impl Probes {
         limit: Duration,
     ) -> Result<ServerStatus, NoStatus> {
         let mut old = kept.take().filter(|kept| kept.postmaster == postmaster);
-        if let Some(old) = old.take_if(|kept| !kept.is_old()) {
+        if let Some(old) = old.take_if(|kept| !kept.needs_login()) {
             // Each connection starts a process, which costs more than the rest of the probe.
             let is_due = old.accepted.elapsed() >= self.context.timings().probe_every * 3;
             let accepts =
@@ -148,7 +152,8 @@ impl Probes {
         }
         // The connection must be free if the server has no other one.
         self.sessions.lend(None);
-        let (mut session, mut result) = self.open_and_probe(limit).await;
+        let (mut session, mut result) =
+            self.open_and_probe(limit, old.as_ref().map(|old| &old.session)).await;
         // The status must remain current while PostgreSQL accepts no new session.
         if let (Err(NoStatus::Alive | NoStatus::LoginRefused(_)), Some(old)) = (&result, old)
             && let Ok(seen) = self.read_status(&old.session).await
@@ -160,9 +165,13 @@ impl Probes {
         }
         // A session in template1 prevents CREATE DATABASE.
         let session = session.filter(|session| session.database == DATABASES[0]);
-        let opened = Instant::now();
-        *kept =
-            session.map(|session| KeptSession { session, postmaster, opened, accepted: opened });
+        let now = Instant::now();
+        *kept = session.map(|session| KeptSession {
+            session,
+            postmaster,
+            logged_in: now,
+            accepted: now,
+        });
         result
     }
 

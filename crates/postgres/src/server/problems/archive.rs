@@ -22,7 +22,7 @@ pub(super) async fn failure(session: &Session) -> Result<Option<Problem>, Reques
                WHERE (current_setting('archive_mode') = 'always' OR current_setting('archive_mode') = 'on' \
                AND NOT pg_is_in_recovery()) AND last_failed_time \
                > coalesce(last_archived_time, '-infinity')";
-    let rows = session.query(sql, &[]).await?;
+    let rows = session.query(&session.repeated(&[sql]).await?, &[]).await?;
     let Some(row) = rows.first() else { return Ok(None) };
     let text = |index| row.try_get::<_, String>(index).unwrap_or_default();
     let count = row.try_get::<_, i64>(1).unwrap_or_default();

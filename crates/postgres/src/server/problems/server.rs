@@ -18,7 +18,7 @@ pub(super) async fn connections(session: &Session) -> Result<Option<Problem>, Re
                - current_setting('superuser_reserved_connections')::int8 \
                - coalesce(current_setting('reserved_connections', true), '0')::int8 \
                FROM pg_stat_activity WHERE backend_type = 'client backend'";
-    let rows = session.query(sql, &[]).await?;
+    let rows = session.query(&session.repeated(&[sql]).await?, &[]).await?;
     let number = |index| rows.first().and_then(|row| row.try_get::<_, i64>(index).ok());
     let (Some(clients), Some(taken), Some(allowed)) = (number(0), number(1), number(2)) else {
         return Ok(None);
@@ -47,7 +47,7 @@ pub(super) async fn sync_commit_overrides(
                FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
                WHERE s.subenabled AND lower(s.subsynccommit) NOT IN ('on', 'remote_apply', 'true', 'yes', '1') \
                AND current_setting('synchronous_standby_names') <> '' ORDER BY 4 NULLS FIRST, 1, 2";
-    let rows = session.query(sql, &[]).await?;
+    let rows = session.query(&session.repeated(&[sql]).await?, &[]).await?;
     let overrides = rows.iter().map(|row| SyncCommitOverride {
         role: row.try_get(0).ok().flatten(),
         database: row.try_get(1).ok().flatten(),

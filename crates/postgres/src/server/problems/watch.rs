@@ -8,6 +8,7 @@ use howdah_guard::clock::next_tick;
 use tokio::time::{sleep_until, timeout_at};
 
 use super::libraries::Libraries;
+use super::settings::Settings;
 use super::{Detector, archive, replication, server, unlogged, volumes, writes};
 use crate::data::datadir::Marker;
 use crate::server::local::{LocalPostgres, RequestError};
@@ -20,7 +21,7 @@ const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
-const OF_RUNNING_SERVER: [Detector; 18] = [
+const OF_RUNNING_SERVER: [Detector; 19] = [
     Detector::SettingsOverridden,
     Detector::SlotDefinition,
     Detector::Wraparound,
@@ -34,6 +35,7 @@ const OF_RUNNING_SERVER: [Detector; 18] = [
     Detector::FileErrors,
     Detector::NotStreaming,
     Detector::ReplayPaused,
+    Detector::ReplayBlocked,
     Detector::Slots,
     Detector::SlotRetainsWal,
     Detector::SlotLost,
@@ -41,13 +43,22 @@ const OF_RUNNING_SERVER: [Detector; 18] = [
     Detector::PermanentSlot,
 ];
 
+/// What one check leaves for the next.
+#[derive(Default)]
+struct Memory {
+    not_streaming_since: Option<LogEnd>,
+    settings: Settings,
+}
+
 /// Runs until the process ends. The parts that can hang for long do not delay the others.
 pub async fn watch(postgres: Arc<LocalPostgres>) {
     let checks = async {
-        let (mut not_streaming_since, mut woken) = (None, postgres.context.check_now.subscribe());
+        let (mut memory, mut woken) = (Memory::default(), postgres.context.check_now.subscribe());
         loop {
-            check(&postgres, &mut not_streaming_since).await;
-            let _ = timeout_at(next_tick(INTERVAL).into(), woken.changed()).await;
+            check(&postgres, &mut memory).await;
+            if timeout_at(next_tick(INTERVAL).into(), woken.changed()).await.is_ok() {
+                memory.settings = Settings::default();
+            }
         }
     };
     let writes = async {
@@ -89,18 +100,21 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
     tokio::join!(checks, writes, archiving, logical_slots, libraries, statistics, unlogged);
 }
 
-async fn check(postgres: &LocalPostgres, not_streaming_since: &mut Option<LogEnd>) {
+async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
     volumes::check(postgres).await;
     let (mut primary, mut unguarded) = (false, false);
     match postgres.server.postmaster().await {
         Ok(_) => {
-            primary = log_failure(check_server(postgres, not_streaming_since).await) == Some(true)
+            let checked = check_server(postgres, memory)
+                .await
+                .inspect_err(|_| postgres.sessions.close_check_session());
+            primary = log_failure(checked) == Some(true);
         }
         Err(RequestError::NotRunning) => {
             OF_RUNNING_SERVER
                 .into_iter()
                 .for_each(|detector| postgres.context.problems.set(detector, None));
-            *not_streaming_since = None;
+            *memory = Memory::default();
             unguarded = has_unguarded_server(postgres).await;
         }
         Err(_) => {}
@@ -117,7 +131,7 @@ async fn check(postgres: &LocalPostgres, not_streaming_since: &mut Option<LogEnd
     postgres.data.set_oldest_wal(oldest);
 }
 
-fn log_failure<T>(result: Result<T, RequestError>) -> Option<T> {
+pub(super) fn log_failure<T>(result: Result<T, RequestError>) -> Option<T> {
     result.inspect_err(|why| tracing::debug!(%why, "a regular check has failed")).ok()
 }
 
@@ -132,12 +146,9 @@ async fn has_unguarded_server(postgres: &LocalPostgres) -> bool {
 
 /// Sets the problems that a session can find, and repairs what Howdah controls. A check that fails leaves its problem as
 /// it is. Returns whether the server is a primary.
-async fn check_server(
-    postgres: &LocalPostgres,
-    not_streaming_since: &mut Option<LogEnd>,
-) -> Result<bool, RequestError> {
+async fn check_server(postgres: &LocalPostgres, memory: &mut Memory) -> Result<bool, RequestError> {
     postgres.sessions.retry_superuser();
-    let session = &postgres.sessions.session(QUERY_TIMEOUT).await?;
+    let session = &postgres.sessions.for_checks(QUERY_TIMEOUT).await?;
     let probe = &session.probe().await?;
     let primary = !probe.in_recovery;
     let set = |detector, found| {
@@ -148,17 +159,10 @@ async fn check_server(
     let overrides = if primary { server::sync_commit_overrides(session).await } else { Ok(None) };
     set(Detector::SyncCommitBypassed, overrides);
     set(Detector::Wraparound, if primary { writes::wraparound(session).await } else { Ok(None) });
-    let read_only =
-        if primary { writes::read_only_default(postgres, session).await } else { Ok(None) };
-    set(Detector::ReadOnlyDefault, read_only);
     let is_primary = postgres.probes.details().replayed.is_none();
     log_failure(postgres.configuration.update_derived(is_primary).await);
-    log_failure(postgres.configuration.restore_parameters(session, primary).await);
-    set(Detector::SettingsOverridden, postgres.configuration.overridden_settings(session).await);
-    set(Detector::FileErrors, server::file_errors(session).await);
-    log_failure(postgres.configuration.update_pending_restart(session).await.map_err(Into::into));
-    log_failure(postgres.configuration.check_access_rules(session).await);
-    replication::check_stream(postgres, probe, not_streaming_since).await;
+    log_failure(memory.settings.check(postgres, session, primary).await);
+    replication::check_stream(postgres, probe, &mut memory.not_streaming_since).await;
     log_failure(postgres.configuration.choose_wal_source(probe).await);
     let followed = postgres.slots.follow_slots(session, probe).await;
     if !primary {

@@ -4,6 +4,8 @@
 //! standbys, so that no setting of a role, no lock and no disconnected standby can block the agent.
 //! Each call ends within its time limit, and its error shows whether the server is alive.
 
+mod backends;
+mod prepared;
 mod probe;
 mod text_row;
 
@@ -22,6 +24,7 @@ use tokio_postgres::{Client, Config, Connection, NoTls, Row, SimpleQueryMessage,
 
 use crate::versions;
 
+pub use backends::Backend;
 pub use probe::{Probe, Replication, Slot, WalReceiver};
 pub use text_row::TextRow;
 
@@ -35,6 +38,11 @@ const PINNED: &str = "-c search_path=pg_catalog -c synchronous_commit=local -c j
 /// Further settings that only a superuser may change. Ordinary event triggers do not fire for a replica.
 const PINNED_BY_SUPERUSER: &str =
     "-c session_preload_libraries= -c session_replication_role=replica";
+
+/// Keeps the agent's statements out of PostgreSQL's log and statistics. The probes alone would write thousands of lines an hour.
+const QUIET: &str = "-c log_statement=none -c log_min_duration_statement=-1 -c log_min_duration_sample=-1 \
+    -c log_transaction_sample_rate=0 -c log_duration=off -c log_disconnections=off -c pgaudit.log=none \
+    -c auto_explain.log_min_duration=-1 -c pg_stat_statements.track=none";
 
 /// The databases to which Howdah connects, in this order. Users may drop or close any one of them.
 pub const DATABASES: [&str; 2] = ["postgres", "template1"];
@@ -164,6 +172,7 @@ pub struct Session {
     timeout: Duration,
     pub database: &'static str,
     pub is_superuser: bool,
+    statements: Arc<prepared::Statements>,
     /// Dropped with the session. [`drive`] then has `CLOSE_LIMIT` to close the connection.
     _open: Arc<oneshot::Sender<()>>,
 }
@@ -212,7 +221,7 @@ pub(crate) async fn connect_to_database(
         .host_path(socket_dir)
         .port(port)
         .user(account.user)
-        .options(account.settings())
+        .options(account.settings() + if account.is_superuser { QUIET } else { "" })
         .dbname(database);
     let session = connect_with(config, account.database, NoTls, timeout).await?;
     Ok(Session { is_superuser: account.is_superuser, ..session })
@@ -286,12 +295,23 @@ impl Session {
         let (open, ended) = oneshot::channel();
         tokio::spawn(drive(connection, ended));
         let (client, _open) = (Arc::new(client), Arc::new(open));
-        Self { client, timeout, database: DATABASES[0], is_superuser: false, _open }
+        Self {
+            client,
+            timeout,
+            database: DATABASES[0],
+            is_superuser: false,
+            statements: Arc::default(),
+            _open,
+        }
     }
 
     /// The same connection, with another time limit for the answers. The server keeps its `statement_timeout`.
     pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.client.is_closed()
     }
 
     async fn limited<T>(

@@ -172,7 +172,7 @@ const WRONG_ROLE: &str = "55000";
 
 /// Sends all queries in one message, because each round trip wakes the agent and a backend.
 pub(super) async fn probe(session: &Session) -> Result<Probe, SessionError> {
-    let sql = [SERVER, RECEIVER, SENDERS, SLOTS].join("; ");
+    let sql = session.repeated(&[SERVER, RECEIVER, SENDERS, SLOTS]).await?;
     let answers = match session.rows(&sql).await {
         // The server was promoted after the query had read its role, which happens only once.
         Err(SessionError::Statement { code, .. }) if code == WRONG_ROLE => session.rows(&sql).await,

@@ -1,0 +1,33 @@
+//! When a member requests a checkpoint. The module `switchover` decides on those before a switchover.
+
+use std::time::Duration;
+
+use crate::action::{Action, Decision};
+use crate::view::{PgView, Stopping, View};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Adds a checkpoint to the decision, if one is due.
+pub(super) fn add_if_due(view: &View<'_>, mut decision: Decision) -> Decision {
+    let (local, checkpoints) = (&view.local, &view.local.checkpoints);
+    // It shortens the shutdown.
+    let precedes_restart = local.restart && checkpoints.rounds.is_empty();
+    // Rewinds and copies wait for the first one.
+    let is_awaited =
+        local.primary_prepared && !checkpoints.has_first || checkpoints.is_needed_for_quorum;
+    let is_possible = matches!(local.pg, PgView::Running(_))
+        && view.agent.stopping == Stopping::No
+        && local.job.is_none_or(|job| job.is_short())
+        && checkpoints.running.is_none()
+        && !decision.actions.contains(&Action::Checkpoint);
+    if !is_possible || !(precedes_restart || is_awaited) {
+        return decision;
+    }
+    match checkpoints.failed_at.map(|at| at + RETRY_PAUSE).filter(|again| view.now < *again) {
+        Some(again) => decision.until(again),
+        None => {
+            decision.actions.push(Action::Checkpoint);
+            decision
+        }
+    }
+}

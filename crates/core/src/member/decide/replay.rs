@@ -1,0 +1,85 @@
+//! Queries that hold back the replay of a standby.
+//!
+//! A standby is promoted, or connects to a leader, only after it has replayed all its WAL. Such a query is therefore ended
+//! when writes wait for this standby, and not otherwise.
+
+use super::sync;
+use crate::action::{Action, Decision};
+use crate::ids::MemberName;
+use crate::reason::Reason;
+use crate::view::{Job, PgView, Replay, RunningPg, View};
+
+fn blocked<'v>(view: &'v View<'_>) -> Option<&'v RunningPg> {
+    match &view.local.pg {
+        PgView::Running(pg) if pg.in_recovery && pg.replay == Replay::Blocked => Some(pg),
+        _ => None,
+    }
+}
+
+/// The candidate of a switchover loses its sessions anyway.
+pub(super) fn must_unblock(view: &View<'_>) -> bool {
+    let is_candidate = view.state.switchover.as_ref().is_some_and(|it| it.to == view.me);
+    blocked(view).is_some_and(|pg| !pg.has_stuck_query && (is_candidate || writes_wait(view, pg)))
+}
+
+/// A query that reacts to no signal ends only with the server.
+pub(super) fn kill_for_stuck_query(view: &View<'_>) -> Option<Decision> {
+    let pg = blocked(view).filter(|pg| pg.has_stuck_query && view.local.job != Some(Job::Kill))?;
+    writes_wait(view, pg).then(|| Decision::act(Action::Kill, Reason::KillsStuckQuery))
+}
+
+/// Whether writes wait for the replay of this standby.
+fn writes_wait(view: &View<'_>, pg: &RunningPg) -> bool {
+    let state = view.state;
+    if view.own_lease().is_some() {
+        return true;
+    }
+    if !state.may_be_synchronous() || !sync::may_be_synchronous(view, &view.me) {
+        return false;
+    }
+    let count = state.settings.sync_policy().count;
+    if let Some(open) = &state.election {
+        // One of the others becomes the leader.
+        return prompt_standbys(view, open.former.as_ref()).count() <= count;
+    }
+    let Some(record) = state.held() else { return false };
+    if pg.streaming && pg.following.as_ref().is_some_and(|(_, epoch)| *epoch == record.epoch) {
+        return pg.has_remote_apply && must_apply(view);
+    }
+    let leader = view.recent_peer(&record.holder);
+    let has_stopped = leader
+        .is_some_and(|it| it.in_recovery || !it.admits_clients || !it.commits_waited.is_zero());
+    let others = prompt_standbys(view, Some(&record.holder)).count()
+        + usize::from(returning_leader(view).is_some());
+    has_stopped && (others < count || view.now.since(view.local.pg_since) >= view.timings.window)
+}
+
+/// Whether too few other synchronous standbys can apply a commit.
+fn must_apply(view: &View<'_>) -> bool {
+    let Some(sync) = view.state.sync.record() else { return false };
+    let commits = sync.elections.commit_quorum();
+    let names = || commits.standbys.iter().map(|standby| &standby.member);
+    let applies = |name: &&MemberName| {
+        view.recent_peer(name).is_some_and(|it| it.running && !it.facts.is_replay_blocked)
+    };
+    names().any(|name| *name == view.me) && names().filter(applies).count() < commits.acks
+}
+
+/// The other standbys, apart from `except`, that could acknowledge the commits of a new leader at once.
+pub(super) fn prompt_standbys<'v>(
+    view: &'v View<'_>,
+    except: Option<&'v MemberName>,
+) -> impl Iterator<Item = &'v MemberName> {
+    view.state.members.keys().filter(move |name| {
+        let status = view.recent_peer(name).filter(|_| **name != view.me && Some(*name) != except);
+        status.is_some_and(|it| it.eligible && it.in_recovery && !it.has_backlog())
+            && sync::may_be_synchronous(view, name)
+    })
+}
+
+/// The source of the last switchover, until its PostgreSQL runs as a standby. It has no WAL to replay or to rewind.
+pub(super) fn returning_leader<'a>(view: &View<'a>) -> Option<&'a MemberName> {
+    let name = view.state.switched_over_from()?;
+    let returns = view.recent_peer(name).is_some_and(|it| !it.running && !it.stopping);
+    (returns && sync::may_be_synchronous(view, name)).then_some(name)
+}

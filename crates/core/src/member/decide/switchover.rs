@@ -1,0 +1,195 @@
+//! The leader's decisions about a switchover: who can take over, and when the writes stop.
+//!
+//! While clients still write, the leader completes a checkpoint, and waits until the candidate has replayed it. It repeats
+//! this while these rounds get shorter, because the last one predicts the outage.
+
+use std::time::Duration;
+
+use super::sync;
+use crate::action::{Action, Decision};
+use crate::command::{CancelSwitchover, Command, RequestSwitchover};
+use crate::eligibility::{Evidence, preferred_candidate, why_ineligible};
+use crate::event::CancelReason;
+use crate::ids::{BootInstant, Epoch, MemberName, WallTime};
+use crate::member::checkpoints::Round;
+use crate::reason::{Diagnostic, Reason};
+use crate::record::LeaderRecord;
+use crate::text::clip;
+use crate::view::{Job, RunningPg, Stopping, View};
+
+/// After a round of this length, another one would gain nothing.
+const SHORT_ROUND: Duration = Duration::from_millis(200);
+/// The switchover is refused if the rounds remain longer than this.
+const LONGEST_ROUND: Duration = Duration::from_secs(1);
+/// It is not refused before this number of rounds.
+const MIN_ROUNDS: usize = 3;
+
+/// Why the writes are not stopped for a switchover.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Unprepared {
+    CheckpointFailed(Diagnostic),
+    ReplayStopped { candidate: MemberName, time: Duration },
+    TooSlow { candidate: MemberName, took: Duration },
+}
+
+enum Next {
+    Checkpoint,
+    /// For the running checkpoint, or until this time for the candidate.
+    Wait(Option<BootInstant>),
+    HandOver,
+    Refuse(Unprepared),
+}
+
+/// The candidate of the pending switchover.
+pub(super) fn pending<'a>(view: &View<'a>, record: &LeaderRecord) -> Option<&'a MemberName> {
+    view.state.switchover.as_ref().filter(|it| it.epoch == record.epoch).map(|it| &it.to)
+}
+
+/// Carries out the switchover that an operator has requested, or cancels it.
+pub(super) fn requested(
+    view: &View<'_>,
+    record: &LeaderRecord,
+    pg: &RunningPg,
+    to: &MemberName,
+) -> Decision {
+    let Some(reason) = why_not_ready(view, record, to) else {
+        return advance(view, record, pg, to, Reason::SwitchesOver(to.clone()));
+    };
+    let connected = sync::connected_at(view, pg);
+    if view.now < connected {
+        return Decision::wait(Reason::AwaitsStandbys).until(connected);
+    }
+    cancel(record.epoch, reason)
+}
+
+/// Requests a switchover, or carries it out if it is already pending.
+pub(super) fn begin(
+    view: &View<'_>,
+    record: &LeaderRecord,
+    pg: &RunningPg,
+    to: MemberName,
+    reason: Reason,
+) -> Decision {
+    if pending(view, record) == Some(&to) {
+        return advance(view, record, pg, &to, reason);
+    }
+    let (epoch, from, at) = (record.epoch, view.me.clone(), WallTime::default());
+    let command = Command::from(RequestSwitchover { epoch, from, to, at });
+    Decision::act(Action::Propose(Box::new(command)), reason)
+}
+
+fn advance(
+    view: &View<'_>,
+    record: &LeaderRecord,
+    pg: &RunningPg,
+    to: &MemberName,
+    reason: Reason,
+) -> Decision {
+    let prepares = Reason::PreparesSwitchover(to.clone());
+    let preparation = match next(view, to) {
+        Next::HandOver => {
+            return Decision::act(
+                Action::SwitchOver { epoch: record.epoch, to: to.clone() },
+                reason,
+            );
+        }
+        Next::Refuse(_) if must_stop(view) => {
+            return Decision::act(Action::Stop, Reason::StopsPostgres);
+        }
+        Next::Refuse(why) => return cancel(record.epoch, failure(Diagnostic(why.to_string()))),
+        Next::Checkpoint => Decision::act(Action::Checkpoint, prepares),
+        Next::Wait(wake_at) => Decision { wake_at, ..Decision::wait(prepares) },
+    };
+    // Clients still write, so a synchronous standby that fails must be replaced.
+    let may_adjust = pg.admits_clients && view.authorised(record);
+    match may_adjust.then(|| sync::adjust(view, record, pg)).flatten() {
+        Some(urgent) if !urgent.actions.is_empty() => urgent,
+        Some(Decision { wake_at: Some(at), .. }) => preparation.until(at),
+        _ => preparation,
+    }
+}
+
+fn must_stop(view: &View<'_>) -> bool {
+    view.agent.stopping != Stopping::No || view.state.fenced.contains(&view.me)
+}
+
+fn next(view: &View<'_>, to: &MemberName) -> Next {
+    let checkpoints = &view.local.checkpoints;
+    let rounds = &checkpoints.rounds;
+    let (Some(first), Some(last), None) = (rounds.first(), rounds.last(), checkpoints.running)
+    else {
+        return if checkpoints.running.is_some() { Next::Wait(None) } else { Next::Checkpoint };
+    };
+    let Some(took) = last.took else { return await_replay(view, last, to) };
+    let previous = rounds.iter().rev().nth(1).and_then(|round| round.took);
+    let is_shorter = previous.is_none_or(|previous| took <= previous / 4 * 3);
+    let has_tried =
+        rounds.len() >= MIN_ROUNDS && view.now.since(first.began) >= view.timings.switchover;
+    if must_stop(view) || took <= SHORT_ROUND || took <= LONGEST_ROUND && !is_shorter {
+        Next::HandOver
+    } else if is_shorter || !has_tried {
+        Next::Checkpoint
+    } else {
+        Next::Refuse(Unprepared::TooSlow { candidate: to.clone(), took })
+    }
+}
+
+/// The candidate is awaited while it makes progress. A leader that must stop waits for a limited time, and then only needs a
+/// candidate that has received the WAL.
+fn await_replay(view: &View<'_>, round: &Round, to: &MemberName) -> Next {
+    let end = match &round.end {
+        Ok(end) => *end,
+        Err(_) if must_stop(view) => return Next::HandOver,
+        Err(cause) => return Next::Refuse(Unprepared::CheckpointFailed(cause.clone())),
+    };
+    let time = view.timings.target_catch_up;
+    let limit = if must_stop(view) { round.checkpoint_ended } else { round.replayed.1 } + time;
+    if view.now < limit {
+        Next::Wait(Some(limit))
+    } else if must_stop(view) && view.recent_peer(to).is_some_and(|it| it.position.lsn >= end) {
+        Next::HandOver
+    } else {
+        Next::Refuse(Unprepared::ReplayStopped { candidate: to.clone(), time })
+    }
+}
+
+fn failure(mut cause: Diagnostic) -> CancelReason {
+    clip(&mut cause.0);
+    CancelReason::HandoverFailed(cause)
+}
+
+pub(super) fn why_failed(view: &View<'_>) -> Option<CancelReason> {
+    let failed = view.local.failed.as_ref().filter(|failed| failed.job == Job::SwitchOver)?;
+    Some(failure(failed.why.clone()))
+}
+
+/// Cancels the pending switchover.
+pub(super) fn cancel(epoch: Epoch, reason: CancelReason) -> Decision {
+    let shown = Reason::SwitchoverCancelled { reason: reason.clone() };
+    let command = Command::from(CancelSwitchover { epoch, reason, at: WallTime::default() });
+    Decision::act(Action::Propose(Box::new(command)), shown)
+}
+
+/// Why `to` cannot take over now; `None` if it can.
+pub(super) fn why_not_ready(
+    view: &View<'_>,
+    record: &LeaderRecord,
+    to: &MemberName,
+) -> Option<CancelReason> {
+    let evidence = Evidence::Switchover { status: view.recent_peer(to), epoch: record.epoch };
+    let reason = why_ineligible(view.state, to, &evidence)?;
+    Some(CancelReason::CandidateNotReady { candidate: to.clone(), reason })
+}
+
+/// The best target of a switchover.
+pub(super) fn best_candidate(
+    view: &View<'_>,
+    record: &LeaderRecord,
+    pg: &RunningPg,
+) -> Option<MemberName> {
+    let ready = |name: &MemberName| {
+        let is_ready = *name != view.me && why_not_ready(view, record, name).is_none();
+        view.recent_peer(name).filter(|_| is_ready).cloned()
+    };
+    preferred_candidate(view.state, pg.received, ready).cloned()
+}

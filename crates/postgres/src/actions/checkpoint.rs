@@ -1,0 +1,47 @@
+//! Completes a checkpoint.
+
+use std::time::Duration;
+
+use howdah_core::member::host::Answer;
+
+use super::sync_standbys::current_setting;
+use crate::server::local::{Activity, LocalPostgres, RequestError};
+
+const LIMIT: Duration = Duration::from_secs(3600);
+const OBSERVATION_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns the status afterwards. The checkpointer reads the configuration before it begins, so this can also prove that
+/// commits check for synchronous standbys.
+pub async fn complete(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
+    let (postmaster, revocations) =
+        (postgres.server.postmaster().await?, postgres.proofs.sync_check_revocations());
+    let session = postgres.sessions.session(postgres.timings().checkpoint_login).await?;
+    let is_proof = !postgres.proofs.sync_check_proven(postmaster)
+        && !current_setting(&session).await?.is_empty();
+    let checkpoint = async {
+        if is_proof {
+            session.checkpoint(LIMIT).await
+        } else {
+            session.checkpoint_if_allowed(LIMIT).await
+        }
+    };
+    tokio::select! {
+        completed = checkpoint => completed?,
+        why = until_stuck(postgres) => return Err(why),
+    }
+    let probe = session.probe().await?;
+    let is_still_set = !probe.synchronous_standby_names.is_empty()
+        && postgres.proofs.sync_check_revocations() == revocations;
+    if is_proof && is_still_set {
+        postgres.proofs.set_sync_check_proven(postmaster);
+    }
+    Ok(Answer::Status(Box::new(postgres.probes.status_from(&probe))))
+}
+
+async fn until_stuck(postgres: &LocalPostgres) -> RequestError {
+    let (limit, mut activity) = (postgres.context.config.stop_timeout, Activity::new());
+    while activity.observe(&postgres.server).await || activity.idle() < limit {
+        tokio::time::sleep(OBSERVATION_INTERVAL).await;
+    }
+    RequestError::Failed(format!("the checkpointer has made no progress for {} s", limit.as_secs()))
+}

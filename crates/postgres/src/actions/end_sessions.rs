@@ -1,0 +1,91 @@
+//! Ends client sessions. One may never end: extensions, procedural languages and connections to other servers can ignore
+//! signals.
+
+use std::time::Duration;
+
+use howdah_core::member::host::Answer;
+use nix::libc;
+use tokio::time::{Instant, sleep};
+
+use crate::server::local::{LocalPostgres, RequestError, process_state};
+use crate::server::session::{Backend, Session};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
+
+/// Observes terminated processes while they end.
+pub(super) struct Ending {
+    left: usize,
+    progressed: Instant,
+}
+
+impl Ending {
+    pub fn new() -> Self {
+        Self { left: usize::MAX, progressed: Instant::now() }
+    }
+
+    /// Whether none of the remaining processes has ended, or has used a disk, for `limit`.
+    pub fn is_stuck(&mut self, left: &[i32], limit: Duration) -> bool {
+        let has_shrunk = std::mem::replace(&mut self.left, left.len()) > left.len();
+        if has_shrunk || left.iter().any(|pid| process_state(*pid) == Some('D')) {
+            self.progressed = Instant::now();
+        }
+        !left.is_empty() && self.progressed.elapsed() >= limit
+    }
+}
+
+/// Terminates these sessions, and returns one that does not end.
+async fn terminate(
+    postgres: &LocalPostgres,
+    mut sessions: Vec<Backend>,
+) -> Result<Option<Backend>, RequestError> {
+    for session in &sessions {
+        tracing::info!(%session, "terminating a session");
+        match postgres.server.signal(session.pid, libc::SIGTERM, None).await {
+            Err(why) if process_state(session.pid).is_some() => return Err(why),
+            _ => {}
+        }
+    }
+    let (timings, began, mut ending) = (postgres.timings(), Instant::now(), Ending::new());
+    loop {
+        sessions.retain(|session| process_state(session.pid).is_some());
+        let left: Vec<i32> = sessions.iter().map(|session| session.pid).collect();
+        if left.is_empty()
+            || ending.is_stuck(&left, timings.sessions_end)
+            || began.elapsed() >= timings.shutdown_progress
+        {
+            return Ok(sessions.pop());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Ends the long queries of a primary before its shutdown, which cannot be taken back. Refuses if one does not end.
+pub async fn end_long_queries(
+    postgres: &LocalPostgres,
+    session: &Session,
+) -> Result<(), RequestError> {
+    let Some(stuck) = terminate(postgres, session.long_queries().await?).await? else {
+        return Ok(());
+    };
+    Err(RequestError::Refused(format!(
+        "{stuck} does not end, so PostgreSQL cannot shut down; `howdah failover` kills it"
+    )))
+}
+
+/// Ends the sessions for which the replay is waiting.
+pub async fn unblock_replay(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
+    let session = postgres.sessions.any_session(postgres.timings().probe_timeout).await?;
+    let blockers = session.replay_blockers().await?;
+    if blockers.is_empty() {
+        return Ok(Answer::Done);
+    }
+    if let Some(stuck) = terminate(postgres, blockers).await? {
+        tracing::warn!(session = %stuck, "a session holds back the replay, and does not end");
+        return Ok(Answer::StillRunning);
+    }
+    // The startup process sleeps for up to a second between its attempts. Any signal wakes it.
+    if let Some(startup) = postgres.server.processes().await?.children().startup() {
+        postgres.server.signal(startup, libc::SIGUSR1, None).await?;
+    }
+    Ok(Answer::Done)
+}
