@@ -198,6 +198,7 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
         machines: &machines,
         disks: disks.as_ref(),
         copies: None,
+        epoch: None,
         has_consumer,
     };
     let results = test_system(&plan, &kinds, &mut environment, clients, dir).await?;

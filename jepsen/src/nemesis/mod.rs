@@ -2,6 +2,7 @@
 //! does this the nemesis.
 
 mod administrator;
+mod busy;
 mod cut;
 mod data;
 mod membership;
@@ -133,6 +134,14 @@ pub enum Nemesis {
     ManySessions,
     /// Long queries on a standby.
     LongReads,
+    /// A report on a standby holds back its replay.
+    Report,
+    /// The leader's machine fails during such a report.
+    ReportAndFailover,
+    /// A switchover from or to the member begins while a query on it reacts to no signal.
+    StuckQuery,
+    /// An import fills the links from the leader to the standbys.
+    SaturatedLink,
     /// A member crashes while it takes a backup.
     RunnerKilled,
     /// The server of the store for backups is killed again and again.
@@ -179,6 +188,8 @@ pub struct Environment<'a> {
     pub disks: Option<&'a Disks>,
     /// The number of copies before the last fault, if that fault must not cause one.
     pub copies: Option<usize>,
+    /// The epoch before the last fault, if that fault must not change it.
+    pub epoch: Option<u64>,
     /// The cluster has a logical slot, and has recovered only when each member could continue it.
     pub has_consumer: bool,
 }
@@ -226,6 +237,13 @@ impl System for Environment<'_> {
             self.copies.is_none_or(|before| before == self.cluster.copies()),
             "a member has copied the data without need"
         );
+        if let Some(before) = self.epoch {
+            ensure!(
+                self.cluster.status_of(leader).await?.epoch == before,
+                "the leader has lost its lease, although it could reach a majority:\n{}",
+                self.cluster.howdah(&["explain"])?
+            );
+        }
         Ok(leader)
     }
 
@@ -249,6 +267,9 @@ impl System for Environment<'_> {
         };
         // A second fault can interrupt a rewind.
         self.copies = (!fault.may_cause_copy() && second.is_none()).then(|| self.cluster.copies());
+        let before = self.cluster.status_of(self.cluster.leader().await?).await?;
+        let keeps_leader = fault.must_cause_no_failover(before.leader == names[index]);
+        self.epoch = (keeps_leader && second.is_none()).then_some(before.epoch);
         let Some((second, net)) = second else {
             return fault.inject(self, index, length, rng).await.map(|()| None);
         };
@@ -312,9 +333,7 @@ impl Nemesis {
             Self::FsyncSlow | Self::FsyncFails | Self::WritesTorn if !disks => {
                 Some("library that replaces fsync; run `cargo build -p howdah-test-shim`")
             }
-            _ if (self.is_network_fault() || self.isolates_for_command()) && !net => {
-                Some("network namespaces, which need root")
-            }
+            _ if self.changes_network() && !net => Some("network namespaces, which need root"),
             Self::DiskFull
             | Self::LogFull
             | Self::DiskHung
@@ -336,10 +355,13 @@ impl Nemesis {
             | Self::Reinit
             | Self::CopyInterrupted
             | Self::PromotedByHand
-            | Self::LongReads => Target::Standby,
+            | Self::LongReads
+            | Self::Report
+            | Self::ReportAndFailover => Target::Standby,
             Self::NewLeaderFails
             | Self::RolesChanged
             | Self::DatabaseClosed
+            | Self::SaturatedLink
             | Self::MajorityLost => Target::Leader,
             _ => Target::AnyMember,
         }
@@ -350,8 +372,36 @@ impl Nemesis {
         matches!(self, Self::PromotedByHand | Self::AgentAndGuardStopped)
     }
 
-    fn isolates_for_command(self) -> bool {
-        matches!(self, Self::StrayRecovered | Self::AdoptedAlone)
+    fn changes_network(self) -> bool {
+        self.is_network_fault()
+            || matches!(self, Self::StrayRecovered | Self::AdoptedAlone | Self::SaturatedLink)
+    }
+
+    /// Whether the leader remains healthy and reaches a majority, so that it must keep its lease.
+    fn must_cause_no_failover(self, is_on_leader: bool) -> bool {
+        match self {
+            Self::LinkCut
+            | Self::BeatsCut
+            | Self::SaturatedLink
+            | Self::Report
+            | Self::LongReads
+            | Self::ManySessions
+            | Self::Checkpoints
+            | Self::Cancel
+            | Self::WitnessKilled => true,
+            Self::Member(Fault::Switchover) => false,
+            Self::Member(_)
+            | Self::DiskFull
+            | Self::LogFull
+            | Self::DiskHung
+            | Self::LogHung
+            | Self::PowerLost
+            | Self::FsyncSlow
+            | Self::FsyncFails
+            | Self::GuardStopped
+            | Self::AgentAndGuardStopped => !is_on_leader,
+            _ => self.is_network_fault() && !is_on_leader,
+        }
     }
 
     /// Whether a member is missing from the cluster for a while.
@@ -447,6 +497,9 @@ impl Nemesis {
             }
             Self::RunnerKilled => backups::kill_runner(environment.cluster, index, length).await,
             Self::StoreKilled => backups::kill_store(environment.cluster, length).await,
+            Self::Report | Self::ReportAndFailover | Self::StuckQuery | Self::SaturatedLink => {
+                busy::inject(self, environment, index, length).await
+            }
             Self::Removed
             | Self::RemovedWhileDown
             | Self::RemovalInterrupted
