@@ -17,7 +17,11 @@ pub struct Howdah<const POOLED: bool> {
 
 impl<const POOLED: bool> System for Howdah<POOLED> {
     const NAME: &str = if POOLED { "Howdah behind PgBouncer" } else { "Howdah, default" };
+    const BUSY_NAME: Option<&str> = if POOLED { None } else { Some("Howdah, busy") };
     const FAULTS: &[Fault] = if POOLED { &[Fault::Switchover] } else { &Fault::ALL };
+
+    /// After two silent leaders, the third would get twice the time (rule F8).
+    const FAULTS_PER_CLUSTER: usize = 4;
 
     async fn start(net: &Net) -> Result<Self> {
         let mut cluster = Cluster::in_network("compare", Options::of_new_cluster(), net)?;

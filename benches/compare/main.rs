@@ -2,12 +2,14 @@
 //!
 //! Each system has three servers in network namespaces, of which one standby confirms each commit. Each of the `RUNS` (5)
 //! creates a cluster, and injects each fault once. `SYSTEMS` and `FAULTS` select those whose names contain one of their
-//! words. The exit code is 1 if Howdah loses a write, has two primaries, does not recover, or exceeds a limit.
+//! words, such as `Howdah,default`. Howdah and Patroni are also measured under load, as "busy". The exit code is 1 if Howdah loses a write, has two
+//! primaries, does not recover, or exceeds a limit.
 
 mod auto_failover;
 mod by_hand;
 mod client;
 mod howdah;
+mod load;
 mod patroni;
 mod report;
 mod system;
@@ -25,12 +27,21 @@ use crate::system::System;
 use crate::trial::Run;
 
 fn is_selected(variable: &str, name: &str) -> bool {
-    std::env::var(variable).map_or(true, |it| it.split_whitespace().any(|word| name.contains(word)))
+    std::env::var(variable)
+        .map_or(true, |it| it.split_whitespace().any(|word| name.replace(' ', "").contains(word)))
+}
+
+fn measure<S: System>(runs: u32, results: &mut Results) {
+    measure_variant::<S>(S::NAME, runs, results);
+    if let Some(name) = S::BUSY_NAME {
+        // A busy cluster needs the machine for itself, so runs that mostly wait for timers would take very long.
+        measure_variant::<S>(name, if S::RUNS_SIDE_BY_SIDE { 1 } else { runs }, results);
+    }
 }
 
 /// Each run has a thread, because the thread enters the network of its clients.
-fn measure<S: System>(runs: u32, results: &mut Results) {
-    if !is_selected("SYSTEMS", S::NAME) {
+fn measure_variant<S: System>(name: &'static str, runs: u32, results: &mut Results) {
+    if !is_selected("SYSTEMS", name) {
         return;
     }
     let mut faults = S::FAULTS.to_vec();
@@ -40,16 +51,18 @@ fn measure<S: System>(runs: u32, results: &mut Results) {
     for together in numbers.chunks(if S::RUNS_SIDE_BY_SIDE { 5 } else { 1 }) {
         std::thread::scope(|scope| {
             let start = |number: &u32| {
-                let run = Run { phase: f64::from(*number) / f64::from(runs), machine };
+                let phase = f64::from(*number) / f64::from(runs);
+                let run = Run { phase, is_busy: name != S::NAME, machine };
                 scope.spawn(move || {
                     let mut outcomes = Vec::new();
-                    (run.inject::<S>(faults, &mut outcomes), outcomes)
+                    let mut parts = faults.chunks(S::FAULTS_PER_CLUSTER);
+                    (parts.try_for_each(|part| run.inject::<S>(part, &mut outcomes)), outcomes)
                 })
             };
             for thread in together.iter().map(start).collect::<Vec<_>>() {
                 let (result, outcomes) = thread.join().unwrap_or_else(|it| resume_unwind(it));
-                let result = result.inspect_err(|why| eprintln!("{}: {why:#}", S::NAME));
-                results.add(S::NAME, outcomes, result.is_ok());
+                let result = result.inspect_err(|why| eprintln!("{name}: {why:#}"));
+                results.add(name, outcomes, result.is_ok());
             }
         });
     }

@@ -17,6 +17,7 @@ pub struct Patroni<const FASTEST: bool> {
 
 impl<const FASTEST: bool> System for Patroni<FASTEST> {
     const NAME: &str = if FASTEST { "Patroni, fastest" } else { "Patroni, default" };
+    const BUSY_NAME: Option<&str> = if FASTEST { None } else { Some("Patroni, busy") };
     const PERIOD: Duration = Duration::from_secs(if FASTEST { 1 } else { 10 });
     const RUNS_SIDE_BY_SIDE: bool = true;
 
@@ -61,6 +62,10 @@ impl<const FASTEST: bool> System for Patroni<FASTEST> {
 
     fn pids(&self, server: usize) -> Vec<i32> {
         self.patroni.nodes[server].all_pids()
+    }
+
+    fn administer(&self, server: usize, sql: &str) -> Result<String> {
+        self.patroni.nodes[server].psql(sql)
     }
 
     fn restart(&mut self, server: usize) -> Result<()> {

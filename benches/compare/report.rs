@@ -27,6 +27,11 @@ const LIMITS: [(Fault, &str, Limit); 5] = [
     (Fault::Silence, Patroni::<false>::NAME, limit!(SILENCE, 1.5)),
 ];
 
+/// Under load, an outage may be this many times as long as in the idle variant.
+const BUSY_FACTOR: f64 = 2.0;
+/// A longer pause after the end of an outage is a second outage.
+const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+
 #[derive(Default)]
 pub struct Results {
     outcomes: Vec<(&'static str, Outcome)>,
@@ -71,6 +76,10 @@ impl Results {
             };
             row(fault.name(), &|system| self.outage(system, fault).map(text).unwrap_or_default());
         }
+        row("longest further pause", &|system| {
+            let longest = self.of(system).map(|it| it.second_outage).max();
+            format!("{:.2}", longest.unwrap_or_default().as_secs_f64())
+        });
         row("lost writes", &|system| {
             self.of(system).map(|it| it.lost_writes).sum::<usize>().to_string()
         });
@@ -84,6 +93,8 @@ impl Results {
     /// Prints the ratios, and returns whether all limits are met. A limit is skipped if one of its systems was not selected.
     pub fn check_limits(&self) -> bool {
         let (howdah, pooled) = (Howdah::<false>::NAME, Howdah::<true>::NAME);
+        let busy = Howdah::<false>::BUSY_NAME.unwrap_or_default();
+        let own = || self.of(howdah).chain(self.of(pooled)).chain(self.of(busy));
         let mut all_are_met = true;
         for (fault, other, limit) in LIMITS {
             let outages = self.outage(howdah, fault).zip(self.outage(other, fault));
@@ -96,15 +107,25 @@ impl Results {
             println!("{text}: {}", if is_met { "met" } else { "MISSED" });
             all_are_met &= is_met;
         };
+        for fault in Fault::ALL {
+            if let Some(((busy, _), (idle, _))) =
+                self.outage(busy, fault).zip(self.outage(howdah, fault))
+            {
+                let factor = busy.div_duration_f64(idle);
+                let text = format!(
+                    "{}, busy relative to idle: {factor:.2}; at most {BUSY_FACTOR}",
+                    fault.name()
+                );
+                report(text, factor <= BUSY_FACTOR);
+            }
+        }
+        report("no second outage".to_owned(), own().all(|it| it.second_outage <= LONGEST_PAUSE));
         report(
             "each run recovers".to_owned(),
-            self.failed_runs(howdah) + self.failed_runs(pooled) == 0,
+            [howdah, pooled, busy].iter().all(|it| self.failed_runs(it) == 0),
         );
         let is_safe = |it: &Outcome| it.lost_writes == 0 && it.two_primaries.is_zero();
-        report(
-            "no lost write, and never two primaries".to_owned(),
-            self.of(howdah).chain(self.of(pooled)).all(is_safe),
-        );
+        report("no lost write, and never two primaries".to_owned(), own().all(is_safe));
         if let Some(errors) = self.of(pooled).map(|it| it.errors).reduce(|sum, it| sum + it) {
             report(format!("{errors} errors behind PgBouncer; none"), errors == 0);
         }

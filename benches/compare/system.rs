@@ -49,7 +49,11 @@ impl Fault {
 /// A running cluster. Its processes end when it is dropped. Servers are identified by their index.
 pub trait System: Sized {
     const NAME: &str;
+    /// Its name in the busy variant, if it has one.
+    const BUSY_NAME: Option<&str> = None;
     const FAULTS: &[Fault] = &Fault::ALL;
+    /// After this number of faults, a run continues with a new cluster.
+    const FAULTS_PER_CLUSTER: usize = Fault::ALL.len();
     /// The interval of its regular checks. The faults of the runs are spread over it.
     const PERIOD: Duration = Duration::from_secs(1);
     /// Its failovers consist of waiting for timers, so the clusters of several runs can wait at the same time.
@@ -76,6 +80,11 @@ pub trait System: Sized {
 
     /// All processes on the server's machine.
     fn pids(&self, server: usize) -> Vec<i32>;
+
+    /// Runs a statement as superuser. Only the busy variant needs this.
+    fn administer(&self, server: usize, sql: &str) -> Result<String> {
+        self.cluster().members[server].psql(sql)
+    }
 
     /// Starts the processes again after they were killed.
     fn restart(&mut self, _server: usize) -> Result<()> {

@@ -6,21 +6,26 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::net::Net;
-use howdah_tests::wait_up_to;
+use howdah_tests::{Member, wait_up_to};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::client::{Answer, Client, Work};
+use crate::load;
 use crate::system::{Fault, LIMIT, System};
 
 /// An outage is over when writes have continued for this time.
 const STEADY: Duration = Duration::from_millis(1500);
+/// The busy variant looks for a second outage during this time.
+const AFTER_OUTAGE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Outcome {
     pub fault: Fault,
     /// The longest time without an acknowledged write.
     pub outage: Duration,
+    /// The next longest one after the fault.
+    pub second_outage: Duration,
     pub lost_writes: usize,
     /// For how long the old primary answered reads or local commits after the new one's first commit.
     pub two_primaries: Duration,
@@ -31,6 +36,7 @@ pub struct Outcome {
 pub struct Run<'a> {
     /// From 0 to 1: when the faults occur within the system's period.
     pub phase: f64,
+    pub is_busy: bool,
     /// Short outages are measured while no other run does anything.
     pub machine: &'a RwLock<()>,
 }
@@ -47,6 +53,9 @@ impl Run<'_> {
         let starting = self.machine.read();
         let net = Net::new(3)?;
         let mut system = Box::pin(S::start(&net)).await?;
+        if self.is_busy {
+            load::prepare(&system, &net).await?;
+        }
         drop(starting);
         for fault in faults.iter().copied() {
             let recovering = self.machine.read();
@@ -56,9 +65,13 @@ impl Run<'_> {
             let is_short = matches!(fault, Fault::Switchover | Fault::Crash);
             let lock =
                 (is_short.then(|| self.machine.write()), (!is_short).then(|| self.machine.read()));
-            let outcome = trial(&system, &net, primary, fault).await.context(fault.name())?;
+            let outcome =
+                trial(&system, &net, primary, fault, self.is_busy).await.context(fault.name())?;
             drop(lock);
-            eprintln!("{}: {outcome:.3?}", S::NAME);
+            eprintln!(
+                "{}: {outcome:.3?}",
+                S::BUSY_NAME.filter(|_| self.is_busy).unwrap_or(S::NAME)
+            );
             outcomes.push(outcome);
             if matches!(fault, Fault::Isolation | Fault::Silence) {
                 net.heal(node(primary)?)?;
@@ -82,7 +95,13 @@ fn answers_of(clients: &[Client]) -> Vec<Answer> {
     answers
 }
 
-async fn trial<S: System>(system: &S, net: &Net, primary: usize, fault: Fault) -> Result<Outcome> {
+async fn trial<S: System>(
+    system: &S,
+    net: &Net,
+    primary: usize,
+    fault: Fault,
+    is_busy: bool,
+) -> Result<Outcome> {
     let old = &system.cluster().members[primary];
     let start = |address| Client::start(net.name(Net::CLIENTS), address, Work::Write);
     let writers: Vec<Client> = system.addresses(primary).into_iter().map(start).collect();
@@ -97,22 +116,32 @@ async fn trial<S: System>(system: &S, net: &Net, primary: usize, fault: Fault) -
         Ok(())
     })
     .await?;
+    let _load = if is_busy { Some(load::start(system, net, primary).await?) } else { None };
     let began = inject(system, net, primary, fault).await?;
-    let answers = wait_up_to("writes continue", LIMIT, || async {
+    let continued_for = |time: Duration| {
         let answers = answers_of(&writers);
-        let (_, end) = longest_gap(&answers, began).context("no write since the fault")?;
+        let (_, end) = gaps(&answers, began).pop().context("no write since the fault")?;
         let last = answers.last().context("no write")?;
-        ensure!(
-            last.received >= end + STEADY && (last.port != old.pg_port || fault == Fault::Crash)
-        );
+        // After a crash, the same server may continue. Its old sessions can still get answers for a moment.
+        let has_restarted = fault == Fault::Crash && end > began + Duration::from_millis(100);
+        ensure!(last.received >= end + time && (last.port != old.pg_port || has_restarted));
         Ok(answers)
-    })
-    .await?;
+    };
+    let answers = if is_busy {
+        let first =
+            wait_up_to("a write", LIMIT, || async { continued_for(Duration::ZERO) }).await?;
+        let _pgbench = load::start_pgbench(system, net, last_primary(system, &first)?)?;
+        wait_up_to("writes continue", LIMIT, || async { continued_for(AFTER_OUTAGE) }).await?
+    } else {
+        wait_up_to("writes continue", LIMIT, || async { continued_for(STEADY) }).await?
+    };
+    let mut outages = gaps(&answers, began).into_iter().rev().map(|(length, _)| length);
     let first_of_new = answers.iter().find(|it| it.port != old.pg_port);
     let overlap = first_of_new.zip(answers_of(&local).pop());
     Ok(Outcome {
         fault,
-        outage: longest_gap(&answers, began).map(|(gap, _)| gap).unwrap_or_default(),
+        outage: outages.next().unwrap_or_default(),
+        second_outage: outages.next().unwrap_or_default(),
         lost_writes: lost_writes(system, &answers)?,
         two_primaries: overlap.map(|(new, old)| old.received - new.received).unwrap_or_default(),
         errors: writers.iter().map(Client::errors).sum(),
@@ -141,19 +170,23 @@ async fn inject<S: System>(system: &S, net: &Net, primary: usize, fault: Fault) 
     Ok(began)
 }
 
-/// The longest time between two answers that ends after `began`, and its end.
-fn longest_gap(answers: &[Answer], began: Instant) -> Option<(Duration, Instant)> {
-    let gaps =
+/// The times between two answers that end after `began`, with their ends. The longest one is the last.
+fn gaps(answers: &[Answer], began: Instant) -> Vec<(Duration, Instant)> {
+    let all =
         answers.windows(2).map(|pair| (pair[1].received - pair[0].received, pair[1].received));
-    gaps.filter(|(_, end)| *end > began).max()
+    let mut gaps: Vec<_> = all.filter(|(_, end)| *end > began).collect();
+    gaps.sort_unstable();
+    gaps
+}
+
+fn last_primary<'a, S: System>(system: &'a S, answers: &[Answer]) -> Result<&'a Member> {
+    let port = answers.last().map(|answer| answer.port);
+    let primary = system.cluster().members.iter().find(|it| Some(it.pg_port) == port);
+    primary.context("no server has this port")
 }
 
 fn lost_writes<S: System>(system: &S, answers: &[Answer]) -> Result<usize> {
-    let port = answers.last().map(|answer| answer.port);
-    let primary = system.cluster().members.iter().find(|it| Some(it.pg_port) == port);
-    let rows = primary
-        .context("no server has this port")?
-        .psql_as_client("postgres", "SELECT id FROM t")?;
+    let rows = last_primary(system, answers)?.psql_as_client("postgres", "SELECT id FROM t")?;
     let present = rows.lines().map(str::parse).collect::<Result<BTreeSet<i64>, _>>()?;
     Ok(answers.iter().filter(|answer| !present.contains(&answer.id)).count())
 }

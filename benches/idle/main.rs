@@ -1,8 +1,9 @@
 //! Measures the resource usage of an idle cluster: `make idle`.
 //!
 //! Measures the memory (PSS), the CPU time, the disk writes and the log lines of agent and guard in a demo with three members
-//! and quorum commit, and for comparison those of PostgreSQL. Three nodes of etcd and Patroni are then measured in the same
-//! way, with their default timings. The exit code is 1 if Howdah exceeds a limit.
+//! and quorum commit, and those of PostgreSQL. Three nodes of etcd and Patroni are then measured in the same way, with their
+//! default timings. The CPU time includes PostgreSQL's, because it answers the probes. The exit code is 1 if Howdah exceeds
+//! a limit.
 //!
 //! `IDLE_SECONDS` (600) sets the duration of each measurement.
 
@@ -20,7 +21,7 @@ use howdah_benches::{is_started_by_cargo_bench, limit, number_from_env};
 /// After this time, the first base backups and checkpoints of a new cluster are complete.
 const SETTLE: Duration = Duration::from_secs(20);
 
-type Figure = fn(&Usage) -> f64;
+type Figure = fn(&Node) -> f64;
 
 // The recorded ratios to etcd and Patroni.
 const MEMORY: f64 = 0.248;
@@ -29,9 +30,13 @@ const DISK_WRITES: f64 = 9.1;
 
 /// Memory hardly varies between runs. The disk writes of etcd and Patroni do, but the recorded ratio is at the upper end.
 const LIMITS: [(&str, Figure, Limit); 3] = [
-    ("memory", |it| it.pss_mib, limit!(MEMORY, 1.2)),
-    ("CPU time", |it| it.cpu_percent, limit!(CPU_TIME, 1.5)),
-    ("disk writes", |it| it.written_kb_per_second, limit!(DISK_WRITES, 1.5)),
+    ("memory", |node| node.sum(|it| it.pss_mib), limit!(MEMORY, 1.2)),
+    (
+        "CPU time",
+        |node| node.sum(|it| it.cpu_percent) + node.postgres.cpu_percent,
+        limit!(CPU_TIME, 1.5),
+    ),
+    ("disk writes", |node| node.sum(|it| it.written_kb_per_second), limit!(DISK_WRITES, 1.5)),
 ];
 const MAX_LINES_PER_MINUTE: f64 = 1.0;
 
@@ -43,6 +48,13 @@ struct Node {
     parts: Vec<(&'static str, Usage)>,
     postgres: Usage,
     log_lines_per_minute: Option<f64>,
+}
+
+impl Node {
+    /// The sum of the parts, without PostgreSQL.
+    fn sum(&self, figure: fn(&Usage) -> f64) -> f64 {
+        self.parts.iter().map(|(_, usage)| figure(usage)).sum()
+    }
 }
 
 fn print(title: &str, nodes: &[Node]) {
@@ -62,10 +74,8 @@ fn print(title: &str, nodes: &[Node]) {
     }
 }
 
-/// The mean of the nodes, without PostgreSQL.
 fn mean(nodes: &[Node], figure: Figure) -> f64 {
-    let parts = nodes.iter().flat_map(|node| &node.parts);
-    parts.map(|(_, usage)| figure(usage)).sum::<f64>() / nodes.len().max(1) as f64
+    nodes.iter().map(figure).sum::<f64>() / nodes.len().max(1) as f64
 }
 
 fn main() -> Result<ExitCode> {
