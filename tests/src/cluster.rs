@@ -241,8 +241,8 @@ impl Cluster {
         Err(last)
     }
 
-    /// Waits until the leader accepts writes, and returns its index. Commits wait for a moment even in a healthy
-    /// cluster, when it changes its synchronous standbys.
+    /// Waits until the leader accepts writes, and returns its index. Commits can wait for a moment even in a
+    /// healthy cluster, while one synchronous standby replaces another.
     pub async fn leader(&self) -> Result<usize> {
         wait_for("a leader accepts writes", || self.writable_leader()).await
     }

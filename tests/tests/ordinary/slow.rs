@@ -86,7 +86,7 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is
         .err()
         .context("the switchover succeeded")?;
     disks.set_delay(old, Duration::ZERO)?;
-    ensure!(text.to_string().contains("checkpoints take"), "{text}");
+    ensure!(text.to_string().contains("a checkpoint and its replay"), "{text}");
     ensure!(process(primary, "checkpointer")? == checkpointer, "PostgreSQL was stopped");
 
     let last = primary.psql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
@@ -106,7 +106,9 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is
 
 #[tokio::test]
 async fn switchover_that_waits_long_for_a_checkpoint_is_not_reported_as_failed() -> Result<()> {
-    let options = Options::default();
+    let mut options = Options::default();
+    // A checkpoint without progress fails after this time.
+    options.env.insert("HOWDAH_STOP_TIMEOUT".to_owned(), "120s".to_owned());
     // The command gives up after 6 × ttl, unless the leader works on the switchover.
     let longer_than_the_limit = Duration::from_secs(options.ttl * 6 + 1);
     let cluster = Cluster::healthy("patient", options).await?;
