@@ -99,6 +99,15 @@ async fn only_a_leader_that_is_cut_off_is_replaced_early() -> Result<()> {
     net.heal(node)?;
     ensure!(cluster.settle().await? == new, "the leader has changed again");
     was_elected_early(&cluster)?;
+
+    // This leader can still send beats and renewals, but receives nothing.
+    let (deaf, inbound) =
+        (supported_leader(&cluster).await?, Blackhole::towards(&net, u16::try_from(new + 1)?));
+    net.cut(&inbound)?;
+    wait_for_acks_by(&writer, cluster.other_leader(deaf).await?, 20).await?;
+    net.restore(&inbound)?;
+    cluster.settle().await?;
+    was_elected_early(&cluster)?;
     check_single_writer(&writer.finish().await)?;
     cluster.check_logs()
 }

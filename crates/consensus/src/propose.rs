@@ -104,11 +104,19 @@ pub(crate) async fn propose_here(
     }
 }
 
+/// Whether this is a renewal without the present supporters (rule F7). It is sent only after the Raft leader has answered a
+/// greeting. A leader that can send but not receive would otherwise prevent the early election that replaces it.
+fn ends_support(core: &NodeCore, command: &Command) -> bool {
+    matches!(command, Command::Renew(renewal) if renewal.support.is_none())
+        && core.applied.borrow().state.support_terms().is_some()
+}
+
 async fn forward(
     core: &NodeCore,
     (leader, address): (u64, String),
     logged: &Logged,
     limit: Duration,
+    greets_first: bool,
 ) -> Result<ProposeAnswer, ProposeError> {
     let mut client = match core.context.client(&address) {
         Ok(client) => client,
@@ -116,8 +124,15 @@ async fn forward(
     };
     let mut request = tonic::Request::new(core.context.envelope(leader, logged.json().to_vec()));
     request.set_timeout(limit);
+    let greeting = greets_first.then(|| core.context.introduction());
     // The call continues if the caller stops waiting.
-    let call = tokio::spawn(async move { client.propose(request).await });
+    let call = tokio::spawn(async move {
+        if let Some(greeting) = greeting {
+            let answer = tokio::time::timeout(limit, client.hello(greeting)).await;
+            answer.map_err(|_| tonic::Status::deadline_exceeded("no answer to a greeting"))??;
+        }
+        client.propose(request).await
+    });
     match call.await.unwrap_or_else(|why| Err(tonic::Status::internal(why.to_string()))) {
         Ok(answer) => {
             let payload = answer.into_inner().payload;
@@ -180,7 +195,7 @@ pub(crate) async fn propose(
                 };
                 tokio::select! {
                     biased;
-                    answer = forward(core, leader, &logged, limit) => answer?,
+                    answer = forward(core, leader, &logged, limit, ends_support(core, command)) => answer?,
                     () = sleep_until(deadline) => return Err(ProposeError::Unknown(UnknownCause::NoResponse)),
                     () = replaced, if is_renewal => return Err(ProposeError::Unknown(UnknownCause::NoResponse)),
                 }
