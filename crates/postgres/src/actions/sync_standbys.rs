@@ -5,7 +5,7 @@
 //! new quorum (rule S8). This requires three proofs:
 //!
 //! - The postmaster has read the setting: a session that was opened after the reload shows it.
-//! - No WAL sender releases commits by a weaker setting; see [`wal_senders`](super::wal_senders).
+//! - No WAL sender releases commits by a weaker setting; see [`wal_senders`].
 //! - Commits check for synchronous standbys at all. They test a flag that the checkpointer sets
 //!   when *it* reads the setting, which can be much later. Unless synchronous replication is off,
 //!   the server is therefore started with a setting that names a standby. If the setting was empty,
