@@ -99,8 +99,10 @@ async fn only_a_leader_that_is_cut_off_is_replaced_early() -> Result<()> {
     net.heal(node)?;
     ensure!(cluster.settle().await? == new, "the leader has changed again");
     was_elected_early(&cluster)?;
+    check_single_writer(&writer.finish().await)?;
 
     // This leader can still send beats and renewals, but receives nothing.
+    let writer = start_writer(&cluster, 50).await?;
     let (deaf, inbound) =
         (supported_leader(&cluster).await?, Blackhole::towards(&net, u16::try_from(new + 1)?));
     net.cut(&inbound)?;
