@@ -12,7 +12,7 @@ use crate::system::{Fault, System};
 use crate::trial::Outcome;
 
 // The recorded ratios of the median outages.
-const SWITCHOVER: f64 = 2.0;
+const SWITCHOVER: f64 = 1.33;
 const CRASH: f64 = 1.0 / 18.0;
 const ISOLATION: f64 = 1.0 / 26.0;
 const SILENCE: f64 = 1.0 / 29.0;

@@ -25,7 +25,7 @@ type Figure = fn(&Node) -> f64;
 
 // The recorded ratios to etcd and Patroni.
 const MEMORY: f64 = 0.248;
-const CPU_TIME: f64 = 0.67;
+const CPU_TIME: f64 = 0.62;
 const DISK_WRITES: f64 = 9.1;
 
 /// Memory hardly varies between runs. The disk writes of etcd and Patroni do, but the recorded ratio is at the upper end.
