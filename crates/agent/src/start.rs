@@ -294,7 +294,16 @@ async fn start_node(
     served.map_err(|why| StartError::Other(why.to_string()))?;
     node.start();
     node.tasks.spawn("installed program", node.clone(), program::watch);
+    node.tasks.spawn("memory", (), |()| release_free_memory());
     Ok(())
+}
+
+async fn release_free_memory() {
+    const INTERVAL: Duration = Duration::from_secs(30);
+    loop {
+        tokio::time::sleep_until(howdah_node::clock::next_tick(INTERVAL)).await;
+        howdah_guard::heap::release_free_pages();
+    }
 }
 
 async fn close_log(node: &NodeHandle) {

@@ -39,6 +39,8 @@ pub(super) fn prepare(options: GuardOptions, command: AgentCommand) -> Result<Gu
     let target = options.drop_to.as_ref().filter(|_| root);
     let cgroup = make_cgroup(options.use_cgroup, target);
     let postgres_env = protect_from_oom();
+    // Before the memory is shared with child processes, and locked.
+    crate::heap::release_free_pages();
     log::fork_writer(|| drop_privileges(target))
         .or_else(system("start the process that writes its log"))?;
     let vip_process = match &options.vip {
