@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use howdah_core::{MemberName, level};
 use howdah_node::{LocalCommand, NodeHandle, clock};
-use howdah_rpc::access::ConnectionInfo;
+use howdah_rpc::access::Caller;
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer::peer_server::Peer;
 use howdah_rpc::peer::{
@@ -52,12 +52,12 @@ impl Peer for PeerService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<peer::Status, Status>> + Send>>;
 
     async fn watch(&self, request: Request<WatchRequest>) -> Answer<Self::WatchStream> {
-        let from = request.extensions().get::<ConnectionInfo>().and_then(|info| info.caller.from);
+        let from = request.extensions().get::<Caller>().and_then(|caller| caller.from);
         let (request, node) = (request.into_inner(), self.0.clone());
         self.check_cluster(&request.scope)?;
         let mut messages = StatusSender::new(&request);
         if let Some(from) = from.filter(|_| request.member.len() <= MAX_NAME_BYTES) {
-            node.statuses.record_source(MemberName(request.member), from.ip().to_canonical());
+            node.statuses.record_source(MemberName(request.member), from.ip());
         }
         let (sender, receiver) = tokio::sync::mpsc::channel(4);
         let mut own = node.statuses.own_changes();
