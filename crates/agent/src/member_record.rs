@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use howdah_core::command::{SetSecrets, UpsertMember, UpsertWitness};
 use howdah_core::report::Detector;
-use howdah_core::{ClusterId, ClusterState, Command, Member, Problem, Rejection, Tags};
+use howdah_core::{ClusterId, ClusterState, Command, Member, MemberName, Problem, Rejection, Tags};
 use howdah_node::{NodeHandle, NotApplied, Proposer, clock, secrets};
 use howdah_postgres::local::LocalPostgres;
 use tokio::sync::watch;
@@ -67,7 +67,7 @@ fn next_command(
     let known = state.members.get(&name);
     member.postgres_address = node.config.postgresql.connect_address.to_string();
     member.postgres_major = postgres.install().major;
-    member.tags = with_findings(member.tags, known.map(|it| &it.tags), postgres);
+    member.tags = with_findings(member.tags, (state, &name), postgres);
     if state.is_leaving(&name) {
         member.tags = member.tags.leaving();
     }
@@ -78,13 +78,18 @@ fn next_command(
 }
 
 /// Adds the tags that follow from what the server shows. While that is not known, they stay as they are recorded.
-fn with_findings(mut tags: Tags, recorded: Option<&Tags>, postgres: &LocalPostgres) -> Tags {
+fn with_findings(
+    mut tags: Tags,
+    (state, me): (&ClusterState, &MemberName),
+    postgres: &LocalPostgres,
+) -> Tags {
+    let recorded = state.members.get(me).map(|member| &member.tags);
     if postgres.probes.details().is_delayed.unwrap_or(recorded.is_some_and(Tags::is_delayed)) {
         tags = tags.delayed();
     }
     let has_other_collation = *postgres.checks.has_other_collation.borrow();
     if has_other_collation.unwrap_or(recorded.is_some_and(Tags::has_other_collation)) {
-        tags = tags.with_other_collation();
+        tags = tags.with_other_collation(state.leader_has_other_collation());
     }
     tags
 }

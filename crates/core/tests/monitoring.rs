@@ -56,11 +56,24 @@ fn the_summary_gives_the_reason_for_which_an_election_would_refuse_a_standby() {
     let mut it = Situation::healthy();
     it.state.members.entry("n2".into()).and_modify(|member| member.tags.nofailover = true);
     it.state.members.entry("n3".into()).and_modify(|member| {
-        member.tags = member.tags.clone().with_other_collation();
+        member.tags = member.tags.clone().with_other_collation(false);
     });
     let details = it.overview().summary.details;
     assert_eq!(details[0], "n2 has the tag nofailover.");
     assert!(details[1].starts_with("n3 cannot lead: it sorts text differently"), "{details:?}");
+}
+
+#[test]
+fn a_standby_with_another_collation_serves_readers_only_if_the_leader_differs_too() {
+    for (differing, serves) in [(&["n2"][..], false), (&["n1", "n2"], true)] {
+        let mut state = Situation::healthy().state;
+        for name in differing {
+            let leader_differs = state.leader_has_other_collation();
+            let member = state.members.get_mut(&(*name).into()).unwrap();
+            member.tags = member.tags.clone().with_other_collation(leader_differs);
+        }
+        assert_eq!(state.members[&"n2".into()].tags.noloadbalance, !serves);
+    }
 }
 
 #[test]

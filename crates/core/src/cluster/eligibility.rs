@@ -235,9 +235,15 @@ impl ClusterState {
 
     /// Whether this member sorts text differently than the indexes assume, although the last leader does not.
     pub fn changes_collation(&self, member: &MemberName) -> bool {
-        let differs =
-            |name| self.members.get(name).is_some_and(|record| record.tags.has_other_collation());
-        differs(member) && !self.leader.as_ref().is_some_and(|record| differs(&record.holder))
+        self.has_other_collation(member) && !self.leader_has_other_collation()
+    }
+
+    pub fn leader_has_other_collation(&self) -> bool {
+        self.leader.as_ref().is_some_and(|record| self.has_other_collation(&record.holder))
+    }
+
+    fn has_other_collation(&self, member: &MemberName) -> bool {
+        self.members.get(member).is_some_and(|record| record.tags.has_other_collation())
     }
 }
 

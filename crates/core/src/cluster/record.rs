@@ -68,11 +68,12 @@ impl Tags {
         self.other.get(OTHER_COLLATION).is_some_and(|value| value == "true")
     }
 
-    /// The tags of such a member. It serves no readers, because a search in an index could miss rows.
+    /// The tags of such a member. It serves no readers, because a search in an index could miss rows, unless the leader
+    /// differs, too: clients would then gain nothing.
     #[must_use]
-    pub fn with_other_collation(mut self) -> Self {
+    pub fn with_other_collation(mut self, leader_differs: bool) -> Self {
         self.other.insert(OTHER_COLLATION.to_owned(), "true".to_owned());
-        Self { noloadbalance: true, ..self }
+        Self { noloadbalance: self.noloadbalance || !leader_differs, ..self }
     }
 }
 
