@@ -38,7 +38,7 @@ impl Sessions {
         *lock(&self.kept_session) = session;
     }
 
-    /// Called when a server has started.
+    /// Lets the next session try the first account.
     pub(super) fn forget_account(&self) {
         self.account.store(0, Ordering::Relaxed);
     }
@@ -63,7 +63,13 @@ impl Sessions {
             let Some(account) = accounts.get(nth) else { continue };
             match session::connect(&config.socket_dir, config.port, *account, limit).await {
                 Ok(session) => {
-                    self.account.store(nth, Ordering::Relaxed);
+                    // This must not undo `leave_first_database`, if that was called during the login.
+                    let _ = self.account.compare_exchange(
+                        last,
+                        nth,
+                        Ordering::Relaxed,
+                        Ordering::Relaxed,
+                    );
                     self.needs_spare.store(false, Ordering::Relaxed);
                     if session.is_superuser || refusal.is_some() {
                         let cause = refusal.filter(|_| !session.is_superuser);
@@ -94,7 +100,8 @@ impl Sessions {
         }
         let session = self.session(limit).await?;
         // A session in another database would prevent CREATE DATABASE or DROP DATABASE.
-        let may_stay = session.is_superuser && session.database == DATABASES[0];
+        let may_stay =
+            session.is_superuser && session.database == DATABASES[0] && self.uses_first_database();
         *lock(&self.check_session) = may_stay.then(|| session.clone());
         Ok(session)
     }
@@ -102,6 +109,37 @@ impl Sessions {
     /// Called when a check has failed, because its session may hang.
     pub(crate) fn close_check_session(&self) {
         *lock(&self.check_session) = None;
+    }
+
+    /// Lets a statement drop, rename or copy the first database, as the output of `pg_dumpall --clean` does. PostgreSQL waits
+    /// 5 s for the other sessions to leave it.
+    pub(super) fn leave_first_database(&self) {
+        let index = self.account.load(Ordering::Relaxed);
+        self.account.store(index - index % DATABASES.len() + 1, Ordering::Relaxed);
+        self.close_check_session();
+        self.lend(None);
+        self.context.probe_soon();
+    }
+
+    /// Whether sessions may stay open. One in the second database would prevent `CREATE DATABASE`.
+    pub(super) fn uses_first_database(&self) -> bool {
+        self.account.load(Ordering::Relaxed).is_multiple_of(DATABASES.len())
+    }
+
+    /// Uses the first database again, if it exists and no statement has locked it. `session` is in another one.
+    pub(super) async fn return_to_first_database(
+        &self,
+        session: &Session,
+    ) -> Result<(), SessionError> {
+        let sql = format!(
+            "SELECT EXISTS (SELECT FROM pg_database d WHERE datname = {} AND datallowconn AND datconnlimit <> -2
+                            AND NOT EXISTS (SELECT FROM pg_locks WHERE classid = 'pg_database'::regclass AND objid = d.oid))",
+            session::literal(DATABASES[0])
+        );
+        if session.row(&sql).await?.flag(0, "a database")? {
+            self.forget_account();
+        }
+        Ok(())
     }
 
     /// Lets the next session try the superuser again, if the last one could not use it.

@@ -19,6 +19,9 @@ fn is_plain(name: &str) -> bool {
 impl Sessions {
     /// Records a spare database. On a primary, opens one of the agent's databases if all are closed.
     pub(crate) async fn keep_way_in(&self, session: &Session) -> Result<(), RequestError> {
+        if !self.uses_first_database() && session.is_superuser {
+            self.return_to_first_database(session).await?;
+        }
         let own = DATABASES.map(literal).join(", ");
         let sql = format!(
             "SELECT (SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2

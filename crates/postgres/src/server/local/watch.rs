@@ -130,7 +130,8 @@ impl Probes {
         kept: &mut Option<KeptSession>,
         limit: Duration,
     ) -> Result<ServerStatus, NoStatus> {
-        let mut old = kept.take().filter(|kept| kept.postmaster == postmaster);
+        let may_stay = self.sessions.uses_first_database();
+        let mut old = kept.take().filter(|kept| kept.postmaster == postmaster && may_stay);
         if let Some(old) = old.take_if(|kept| !kept.needs_login()) {
             // Each connection starts a process, which costs more than the rest of the probe.
             let is_due = old.accepted.elapsed() >= self.context.timings().probe_every * 3;
