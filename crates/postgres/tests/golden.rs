@@ -152,6 +152,8 @@ fn hba_file_for_each_mode() {
     golden("open_default_hba.conf", &render_hba(HbaMode::Open, &settings).unwrap());
     settings.hba = vec!["hostssl all all 0.0.0.0/0 scram-sha-256".into(), "# mine".into()];
     golden("open_hba.conf", &render_hba(HbaMode::Open, &settings).unwrap());
+    let readers = HbaMode::Readers { has_maps: true };
+    assert_eq!(HbaMode::of(&render_hba(readers, &settings).unwrap()), readers);
     let blocked = render_hba(HbaMode::ClientsBlocked, &settings).unwrap();
     assert!(
         !blocked.contains("hostssl"),
@@ -224,7 +226,9 @@ fn ident_file_and_arguments() {
     let mut settings = settings();
     settings.ident = vec!["mymap alice bob".into()];
     golden("ident.conf", &render_ident(HbaMode::Open, &settings).unwrap());
-    assert!(!render_ident(HbaMode::ClientsBlocked, &settings).unwrap().contains("mymap"));
+    for at_start in [HbaMode::ClientsBlocked, HbaMode::Readers { has_maps: false }] {
+        assert!(!render_ident(at_start, &settings).unwrap().contains("mymap"));
+    }
     golden("arguments.txt", &(postmaster_args(&settings).join("\n") + "\n"));
 }
 

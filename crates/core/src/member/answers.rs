@@ -69,6 +69,7 @@ impl Member {
     fn ask(&mut self, id: TaskId, mut request: Request) {
         if let Request::Start(start) = &mut request {
             start.holds_lease = self.lease.view().armed.is_some();
+            start.access = self.access_at(start);
             self.postgres.starting();
         }
         // A kill empties the unlogged tables, and gains nothing if no primary follows.

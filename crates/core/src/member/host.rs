@@ -318,6 +318,19 @@ pub struct Start {
     /// This member holds the lease, so the guard keeps its deadline. Otherwise, the deadline of an earlier lease is
     /// removed, because it would end the new server.
     pub holds_lease: bool,
+    pub access: Access,
+}
+
+/// Who can connect to a server from its start until clients are admitted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Access {
+    /// The agent and the other members. Clients are rejected, and libpq does not try its next host after that.
+    #[default]
+    Members,
+    /// Also clients, who can read. One that needs the primary finds a standby, and tries its next host.
+    Readers,
+    /// Only the agent and a local superuser. The server has no TCP port, so each client tries its next host.
+    Local,
 }
 
 /// The leader that a standby follows.

@@ -2,12 +2,15 @@
 
 use howdah_core::member::host::Upstream;
 
+use crate::conf::hba::HbaMode;
 use crate::conf::settings::{self, Dynamic, Follow, application_name};
 use crate::server::local::{LocalPostgres, RequestError};
 
 /// Changes the upstream server of the running standby.
 pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(), RequestError> {
-    let (_, mode) = postgres.configuration.last_written();
+    // The data was compared with the leader's, so clients may read it.
+    let (_, before) = postgres.configuration.last_written();
+    let mode = if before == HbaMode::Open { before } else { HbaMode::Readers { has_maps: true } };
     postgres.diagnosis.set_wal_does_not_fit(None);
     postgres.configuration.write_files(settings(postgres, upstream)?, mode)?;
     postgres.server.reload().await

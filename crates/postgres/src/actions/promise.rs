@@ -64,8 +64,8 @@ async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestErro
             && record.holder == postgres.context.config.name
             && record.renewals == 0
     });
-    let serves_clients = mode == HbaMode::Open && !has_lease;
-    let mode = if serves_clients { HbaMode::Open } else { HbaMode::ClientsBlocked };
+    let serves_clients = mode.lets_clients_in() && !has_lease;
+    let mode = if serves_clients { mode } else { HbaMode::ClientsBlocked };
     postgres.configuration.write_files(role_settings.promised(), mode)?;
     let postmaster = postgres.server.postmaster().await?;
     // The proof that clients are blocked needs the session of the previous check.

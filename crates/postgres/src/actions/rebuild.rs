@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_core::member::Origin;
-use howdah_core::member::host::{Answer, ServerStatus};
+use howdah_core::member::host::{Access, Answer, ServerStatus};
 use howdah_core::{Epoch, MemberName, Position, Timeline};
 
 use super::start::{self, isolation};
@@ -294,8 +294,9 @@ async fn stop_cleanly(postgres: &LocalPostgres) -> Result<(), RequestError> {
     if !running {
         let (end, _) = postgres.data.disk_end(&control).await?;
         // The replay must reach the end now, even on a standby that is delayed on purpose.
-        let pid =
-            postgres.start(None, false, isolation(), &["--recovery_min_apply_delay=0"]).await?;
+        let pid = postgres
+            .start(None, false, (isolation(), Access::Local), &["--recovery_min_apply_delay=0"])
+            .await?;
         let has_replayed =
             |seen: &ServerStatus| seen.in_recovery && seen.replayed.max(seen.received) >= end.lsn;
         let replayed = postgres.wait_until_ready(pid, has_replayed).await;

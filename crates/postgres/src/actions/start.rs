@@ -6,6 +6,7 @@ use howdah_core::member::host::{Answer, Start};
 use howdah_core::{Lsn, MemberName};
 
 use super::{follow, torn_record, until_epoch_ends};
+use crate::conf::hba::HbaMode;
 use crate::conf::settings::{Dynamic, TargetTimeline};
 use crate::data::control::ControlData;
 use crate::data::datadir::Marker;
@@ -32,7 +33,9 @@ pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, Req
         tracing::warn!(%why, "cannot check the WAL for an incomplete record");
     }
     let Some(upstream) = start.upstream else {
-        let pid = postgres.start(primary_epoch, start.holds_lease, isolation(), &[]).await?;
+        let pid = postgres
+            .start(primary_epoch, start.holds_lease, (isolation(), start.access), &[])
+            .await?;
         wait_for_start(postgres, pid, primary_epoch.is_none()).await?;
         if primary_epoch.is_some() {
             // The guard removed standby.signal for this start. The server has started, so the file
@@ -43,7 +46,7 @@ pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, Req
     };
     let required = required_wal(postgres).await?;
     let pid = postgres
-        .start(None, start.holds_lease, follow::settings(postgres, &upstream)?, &[])
+        .start(None, start.holds_lease, (follow::settings(postgres, &upstream)?, start.access), &[])
         .await?;
     let wal_unavailable = async {
         match &required {
@@ -129,5 +132,13 @@ async fn wait_for_start(
     pid: i32,
     in_recovery: bool,
 ) -> Result<(), RequestError> {
-    postgres.wait_until_ready(pid, |status| status.in_recovery == in_recovery).await
+    postgres.wait_until_ready(pid, |status| status.in_recovery == in_recovery).await?;
+    // From now on, PostgreSQL keeps Howdah's map if it refuses one of the user's.
+    if let (role_settings, HbaMode::Readers { has_maps: false }) =
+        postgres.configuration.last_written()
+    {
+        postgres.configuration.write_files(role_settings, HbaMode::Readers { has_maps: true })?;
+        postgres.server.reload().await?;
+    }
+    Ok(())
 }

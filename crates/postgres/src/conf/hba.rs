@@ -29,6 +29,9 @@ host all all all reject
 host replication all all reject
 ";
 
+/// The last line of the HBA file of a standby that is not known to have a source of WAL.
+const READERS_LINE: &str = "# Clients can read, but this standby is not offered to them yet.\n";
+
 /// All addresses from which another machine can connect. The file has no way to say "not loopback".
 const OTHER_MACHINES: [&str; 10] = [
     "0.0.0.0/2",
@@ -50,8 +53,32 @@ pub enum HbaMode {
     ClientsBlocked,
     /// In addition the clients on this machine that the user's lines admit, for `post_bootstrap`.
     LocalOnly,
+    /// Like `Open`, on a standby that does not count as admitting clients yet. A client that looks for the primary can then
+    /// find out that this is not the one.
+    Readers {
+        /// See [`render_ident`].
+        has_maps: bool,
+    },
     /// In addition all clients that the user's lines admit.
     Open,
+}
+
+impl HbaMode {
+    /// The mode of an HBA file that Howdah has written. `LocalOnly` counts as blocked.
+    pub fn of(text: &str) -> Self {
+        if text.ends_with(BLOCKING_LINES) {
+            Self::ClientsBlocked
+        } else if text.ends_with(READERS_LINE) {
+            Self::Readers { has_maps: true }
+        } else {
+            Self::Open
+        }
+    }
+
+    /// Whether the user's lines decide about all clients.
+    pub fn lets_clients_in(self) -> bool {
+        matches!(self, Self::Readers { .. } | Self::Open)
+    }
 }
 
 /// Renders the HBA file. Fails if a value cannot be written safely.
@@ -91,19 +118,16 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
             put(single_line("postgresql.pg_hba", line)?.to_owned());
         }
     }
-    if mode != HbaMode::Open {
-        BLOCKING_LINES.lines().for_each(|line| put(line.to_owned()));
-    }
+    text += match mode {
+        HbaMode::ClientsBlocked | HbaMode::LocalOnly => BLOCKING_LINES,
+        HbaMode::Readers { .. } => READERS_LINE,
+        HbaMode::Open => "",
+    };
     Ok(text)
 }
 
-/// Whether this HBA file, which Howdah has written, blocks clients. Lines of the user can also reject some of them.
-pub fn blocks_clients(text: &str) -> bool {
-    text.ends_with(BLOCKING_LINES)
-}
-
-/// Renders the ident file. Its map `howdah` lets the operating system user log in as the agent's roles. While clients are
-/// blocked, it has no lines of the user: PostgreSQL would start without any map if it refused one of them.
+/// Renders the ident file. Its map `howdah` lets the operating system user log in as the agent's roles. For a start, it has
+/// no lines of the user: PostgreSQL would start without any map if it refused one of them.
 pub fn render_ident(mode: HbaMode, settings: &PgSettings) -> Result<String, SettingsError> {
     settings.check()?;
     let os_user = single_line("operating system user", &settings.os_user)?;
@@ -118,7 +142,8 @@ pub fn render_ident(mode: HbaMode, settings: &PgSettings) -> Result<String, Sett
     for role in [&settings.roles.superuser, &settings.roles.replication] {
         writeln!(text, "howdah \"{os_user}\" \"{role}\"").expect("writing to a string cannot fail");
     }
-    for line in settings.ident.iter().filter(|_| mode != HbaMode::ClientsBlocked) {
+    let has_maps = !matches!(mode, HbaMode::ClientsBlocked | HbaMode::Readers { has_maps: false });
+    for line in settings.ident.iter().filter(|_| has_maps) {
         let line = single_line("postgresql.pg_ident", line)?;
         writeln!(text, "{line}").expect("writing to a string cannot fail");
     }
@@ -150,7 +175,7 @@ mod tests {
     #[test]
     fn reject_lines_of_the_user_do_not_mean_that_clients_are_blocked() {
         let users = "host all all 10.0.0.0/8 scram-sha-256\nhost all all all reject\n";
-        assert!(!blocks_clients(users));
-        assert!(blocks_clients(&format!("{users}{BLOCKING_LINES}")));
+        assert_eq!(HbaMode::of(users), HbaMode::Open);
+        assert_eq!(HbaMode::of(&format!("{users}{BLOCKING_LINES}")), HbaMode::ClientsBlocked);
     }
 }

@@ -70,9 +70,9 @@ impl Configuration {
         self.sync_names_known.store(are_known, Ordering::Relaxed);
     }
 
-    /// Called if the HBA file of an earlier agent admits clients.
-    pub(super) fn adopt_open_hba(&self) {
-        lock(&self.last_written).1 = HbaMode::Open;
+    /// Called with the mode of the HBA file that an earlier agent has written.
+    pub(super) fn adopt_hba_mode(&self, mode: HbaMode) {
+        lock(&self.last_written).1 = mode;
     }
 
     /// Called when a server has started.

@@ -9,6 +9,7 @@ use howdah_core::view::{ClusterData, DataView};
 use howdah_core::{HistoryEntry, Position};
 
 use super::{LocalPostgres, RequestError, settings_proof};
+use crate::conf::hba::{HBA_FILE, HbaMode};
 use crate::data::control::{ClusterControlState, ControlData, ControlError};
 use crate::data::datadir::{self, DataDir, Marker};
 use crate::data::{layout, swap};
@@ -30,11 +31,10 @@ impl LocalPostgres {
         self.configuration.set_sync_names_known(postmaster.is_none());
         self.diagnosis.begin_diagnosis();
         self.configuration.judge_parameters().await?;
-        let hba = std::fs::read_to_string(self.data_dir().join(crate::conf::hba::HBA_FILE));
-        let admits_clients = hba.is_ok_and(|text| !crate::conf::hba::blocks_clients(&text));
-        if admits_clients {
-            self.configuration.adopt_open_hba();
-        }
+        let hba = std::fs::read_to_string(self.data_dir().join(HBA_FILE));
+        let mode = hba.map_or(HbaMode::ClientsBlocked, |text| HbaMode::of(&text));
+        self.configuration.adopt_hba_mode(mode);
+        let admits_clients = mode == HbaMode::Open;
         let server = postmaster.map(|postmaster| {
             let proven_quorum = settings_proof::load(&self.data_dir(), postmaster.pid);
             if proven_quorum.as_ref().is_some_and(|(quorum, _)| quorum.acks > 0) {

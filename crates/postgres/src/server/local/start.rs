@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_core::Epoch;
-use howdah_core::member::host::ServerStatus;
+use howdah_core::member::host::{Access, ServerStatus};
 use howdah_guard::wire::{Reply, Request, StartPostgres};
 use tokio::time::Instant;
 
@@ -36,7 +36,7 @@ impl LocalPostgres {
         &self,
         authority: Option<Epoch>,
         holds_lease: bool,
-        role_settings: Dynamic,
+        (role_settings, access): (Dynamic, Access),
         more_args: &[&str],
     ) -> Result<i32, RequestError> {
         let data_dir = self.data_dir();
@@ -63,14 +63,20 @@ impl LocalPostgres {
         self.configuration.set_sync_names_known(true);
         let synchronous_standby_names = self.configuration.initial_sync_names()?;
         let checks_standbys = !synchronous_standby_names.is_empty();
-        self.configuration.write_files(
-            Dynamic { synchronous_standby_names, ..role_settings },
-            HbaMode::ClientsBlocked,
-        )?;
+        // Rule S9: a primary always starts without clients.
+        let has_readers = access == Access::Readers && authority.is_none();
+        let mode = if has_readers {
+            HbaMode::Readers { has_maps: false }
+        } else {
+            HbaMode::ClientsBlocked
+        };
+        self.configuration
+            .write_files(Dynamic { synchronous_standby_names, ..role_settings }, mode)?;
         let settings = self.configuration.settings();
         prepare::remove_socket_lock(&settings)?;
         let mut args = args::postmaster_args(&settings);
         args.extend(more_args.iter().map(|arg| (*arg).to_owned()));
+        args.extend((access == Access::Local).then(|| "--listen_addresses=".to_owned()));
         if authority.is_none() {
             let control = ControlData::read(self.context.install(), &data_dir).await?;
             args.extend(limits::raising_args(self.context.install(), &args, &control).await);
@@ -91,7 +97,7 @@ impl LocalPostgres {
                 self.configuration.forget_pending_restart();
                 self.data.forget_segment_size();
                 self.sessions.forget_account();
-                self.proofs.set_clients_blocked(pid);
+                self.proofs.set_clients_blocked(if has_readers { 0 } else { pid });
                 // The server reads the setting before it accepts connections.
                 self.proofs.set_sync_check_proven(if checks_standbys { pid } else { 0 });
                 Ok(pid)
