@@ -2,7 +2,7 @@
 //! Witnesses do the same.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,15 +149,24 @@ async fn resolve(
     // A socket for IPv6 can also send to IPv4.
     let is_usable =
         |address: &SocketAddr| address.is_ipv4() || node.config.raft.bind_addr.is_ipv6();
+    let has_both = node.config.raft.bind_addr.ip() == Ipv6Addr::UNSPECIFIED;
     let peers = members.into_iter().map(|(name, member)| {
         let address = &member.control_address;
         let lookup = lookups.entry(address.clone()).or_insert_with(|| Lookup::new(address)).clone();
         async move {
             let found = lookup.addresses_promptly(LOOKUP_LIMIT).await.ok()?;
-            Some((name.clone(), (member.node_id, found.into_iter().find(is_usable)?)))
+            // A member whose name has both kinds of addresses may listen only with IPv4.
+            let usable = found.into_iter().filter(is_usable);
+            let address = usable.min_by_key(|it| !(has_both && it.is_ipv4() && has_route(*it)))?;
+            Some((name.clone(), (member.node_id, address)))
         }
     });
     futures::future::join_all(peers).await.into_iter().flatten().collect()
+}
+
+/// Whether this machine can send to an address of IPv4. This sends nothing.
+fn has_route(to: SocketAddr) -> bool {
+    UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| socket.connect(to)).is_ok()
 }
 
 /// The possible supporters whose agents run, but whose guards do not answer. In maintenance mode, no beats are sent.

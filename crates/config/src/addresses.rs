@@ -166,8 +166,8 @@ pub(super) fn parse_connect_address(
 
 /// Parses an address to listen on, and reports an invalid one.
 pub(super) fn listen_address(section: &Section<'_>, key: &str, text: &str) -> Option<SocketAddr> {
-    let address =
-        host_port(text).and_then(|at| Some(SocketAddr::new(listen_ip(&at.host)?, at.port)));
+    let ip = |host: &str| if host == "*" { Some(all_addresses(section)) } else { listen_ip(host) };
+    let address = host_port(text).and_then(|at| Some(SocketAddr::new(ip(&at.host)?, at.port)));
     if address.is_none() {
         let what = format!("invalid listen address `{text}`");
         section.error(key, what, remedy(text, "write IP:PORT; `*` means all addresses"));
@@ -176,8 +176,15 @@ pub(super) fn listen_address(section: &Section<'_>, key: &str, text: &str) -> Op
 }
 
 /// The default address to listen on, for a member with this address.
-pub(super) fn bind_for(own: &HostPort) -> SocketAddr {
-    SocketAddr::new(listen_ip(&own.host).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), own.port)
+pub(super) fn bind_for(section: &Section<'_>, own: &HostPort) -> SocketAddr {
+    SocketAddr::new(listen_ip(&own.host).unwrap_or(all_addresses(section)), own.port)
+}
+
+fn all_addresses(section: &Section<'_>) -> IpAddr {
+    match section.report.has_both_families {
+        true => Ipv6Addr::UNSPECIFIED.into(),
+        false => Ipv4Addr::UNSPECIFIED.into(),
+    }
 }
 
 #[cfg(test)]

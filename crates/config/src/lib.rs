@@ -240,7 +240,7 @@ impl Config {
     /// # Errors
     /// `ConfigError` with all errors if the configuration is invalid.
     pub fn load(path: &Path) -> Result<(Config, Vec<Warning>), ConfigError> {
-        Self::from_sources(&Sources::read(path)?)
+        Self::from_sources(&Sources::for_listening(path)?)
     }
 
     /// Reads a configuration from a string. `file` is used in messages. `mode` is needed to check whether other users

@@ -27,6 +27,7 @@ pub(super) fn check(config: &Config, running: bool) -> (Vec<Finding>, Vec<Warnin
         network.postgresql();
     }
     network.own_addresses();
+    network.families();
     network.aliases();
     network.partners();
     (network.errors, network.warnings)
@@ -137,6 +138,43 @@ impl Network<'_> {
                     self.warn(key, what, "correct it, unless network address translation is used");
                 }
                 Ok(_) => {}
+            }
+        }
+    }
+
+    /// `0.0.0.0` does not include the addresses of IPv6.
+    fn families(&mut self) {
+        let Config { raft, postgresql, restapi, proxy, .. } = self.config;
+        let is_ipv4 = |at: &SocketAddr| at.ip() == Ipv4Addr::UNSPECIFIED;
+        let of_postgres = postgresql.connect_address.to_string();
+        let mut ports = vec![
+            ("raft.bind_addr".to_owned(), is_ipv4(&raft.bind_addr), &raft.self_addr),
+            (
+                "restapi.listen".to_owned(),
+                is_ipv4(&restapi.listen) && restapi.listen_name.is_none(),
+                &restapi.connect_address,
+            ),
+            ("postgresql.listen".to_owned(), postgresql.listen_hosts == ["0.0.0.0"], &of_postgres),
+        ];
+        let of_proxy = proxy.listen.iter();
+        ports.extend(
+            of_proxy
+                .map(|(kind, at)| (format!("proxy.{}", kind.name()), is_ipv4(at), &of_postgres)),
+        );
+        for (key, _, address) in ports.into_iter().filter(|(_, is_ipv4, _)| *is_ipv4) {
+            if resolve(address).is_ok_and(|found| found.iter().all(SocketAddr::is_ipv6)) {
+                let what = format!(
+                    "listens only with IPv4, but the host of `{address}` has no such address"
+                );
+                let remedy = "write `*` instead of `0.0.0.0`, in quotes".to_owned();
+                // Clients can use another name than the members do.
+                let is_for_members =
+                    ["raft.bind_addr", "postgresql.listen"].contains(&key.as_str());
+                if is_for_members {
+                    self.error(&key, what, remedy)
+                } else {
+                    self.warn(&key, what, &remedy)
+                }
             }
         }
     }

@@ -124,7 +124,7 @@ fn raft(top: &Section<'_>) -> RaftConfig {
     section.list("members");
     let self_addr: String = section.value("self_addr");
     let own = parse_connect_address(&section, "self_addr", &self_addr);
-    let bind_addr = section.get("bind_addr").or(own.as_ref().map(bind_for));
+    let bind_addr = section.get("bind_addr").or(own.as_ref().map(|own| bind_for(&section, own)));
     RaftConfig {
         data_dir: section.value("data_dir"),
         bind_addr: section

@@ -73,6 +73,8 @@ pub struct Sources {
     pub container: Container,
     /// The configuration is that of `howdah proxy`, which is not one of the members.
     pub is_for_proxy: bool,
+    /// One socket can listen on all addresses of IPv4 and IPv6. Otherwise, `*` means those of IPv4.
+    pub has_both_families: bool,
 }
 
 impl Sources {
@@ -98,6 +100,16 @@ impl Sources {
             .map(|it| it.trim().to_owned());
         sources.take_variables(std::env::vars_os());
         Ok(sources)
+    }
+
+    /// Like [`Self::read`], and also asks the kernel on which addresses a port can listen.
+    ///
+    /// # Errors
+    /// If something cannot be read.
+    pub fn for_listening(path: &Path) -> Result<Self, ConfigError> {
+        let socket = socket2::Socket::new(socket2::Domain::IPV6, socket2::Type::STREAM, None);
+        let has_both_families = matches!(socket.and_then(|it| it.only_v6()), Ok(false));
+        Ok(Self { has_both_families, ..Self::read(path)? })
     }
 
     /// Stores the environment.
@@ -194,6 +206,7 @@ impl Sources {
         let modes = self.files.iter().map(|file| (Arc::from(file.path.as_path()), file.mode));
         let mut report = Report::new(self.named.clone(), modes.collect());
         report.container = self.container;
+        report.has_both_families = self.has_both_families;
         report
     }
 }

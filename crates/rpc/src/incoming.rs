@@ -99,6 +99,11 @@ pub fn incoming(
     ReceiverStream::new(receiver)
 }
 
+/// A port for both families of addresses shows those of IPv4 in the form of IPv6.
+pub fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
 async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>, sender: Sender) {
     loop {
         let accepted = tokio::select! {
@@ -106,7 +111,7 @@ async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>, sender: Sender) 
             () = sender.closed() => return,
         };
         let (stream, from) = match accepted {
-            Ok(accepted) => accepted,
+            Ok((stream, from)) => (stream, canonical(from)),
             Err(error) => {
                 acceptor.log.warn(&format!("cannot accept a connection: {error}"));
                 tokio::time::sleep(RETRY_DELAY).await;

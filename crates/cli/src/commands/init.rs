@@ -230,9 +230,18 @@ fn configurations(args: &InitArgs, members: &[MemberArg]) -> Vec<String> {
     members.iter().map(|member| yaml(args, members, member, &tail)).collect()
 }
 
+/// What a member with this host listens on. A name can have addresses of IPv4, of IPv6, or both.
+pub(super) fn all_addresses_for(host: &str) -> &'static str {
+    match host.parse() {
+        Ok(IpAddr::V4(_)) => "0.0.0.0",
+        Ok(IpAddr::V6(_)) => "::",
+        Err(_) => "*",
+    }
+}
+
 fn yaml(args: &InitArgs, members: &[MemberArg], member: &MemberArg, tail: &str) -> String {
     let host_port = |host: &str, port| HostPort { host: host.to_owned(), port }.to_string();
-    let wildcard = if member.host.contains(':') { "::" } else { "0.0.0.0" };
+    let wildcard = all_addresses_for(&member.host);
     let at = |port| Address {
         listen: host_port(wildcard, port),
         connect: host_port(&member.host, port),

@@ -31,7 +31,8 @@ pub(super) async fn run(global: &Global, args: &AgentArgs) -> Result<u8, Failure
 }
 
 pub(super) fn load(global: &Global) -> Result<(SeparateProxyConfig, Vec<Warning>), Failure> {
-    let loaded = Sources::read(&config_file(global)).and_then(SeparateProxyConfig::from_sources);
+    let loaded =
+        Sources::for_listening(&config_file(global)).and_then(SeparateProxyConfig::from_sources);
     loaded.map_err(|error| Failure::Usage(error.to_string()))
 }
 

@@ -69,7 +69,11 @@ async fn ask(global: &Global) -> Result<Option<String>, Failure> {
         }
         (Err(why), Err(_)) => Err(Failure::Usage(why.to_string())),
         (_, proxy) => {
-            let address = proxy?.0.rest_listen;
+            let mut address = proxy?.0.rest_listen;
+            // A container can have IPv6 without its loopback address.
+            if address.ip().is_unspecified() {
+                address.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
+            }
             let view = timeout(HTTP_LIMIT, get_ready(address)).await.ok().flatten();
             Ok(view.map_or(Some(format!("Howdah does not answer at {address}")), |it| {
                 it.not_ready_because

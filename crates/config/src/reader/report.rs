@@ -42,6 +42,8 @@ pub(crate) struct Report {
     pub(crate) has_unknown_parameter: Cell<bool>,
     pub(crate) origin: Cell<Origin>,
     pub(crate) container: Container,
+    /// See `Sources::has_both_families`.
+    pub(crate) has_both_families: bool,
 }
 
 impl Report {

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::{FileArgs, FilesView};
 use crate::args::Global;
+use crate::commands::init::all_addresses_for;
 use crate::commands::init::{self, CONFIG, MemberArg, PKI, TLS, install};
 use crate::failure::Failure;
 
@@ -244,7 +245,7 @@ fn remove(document: &mut Value, section: &str, key: &str) {
 fn moved(address: &str, new: &str, listens: bool) -> String {
     let Some(old) = howdah_config::HostList::parse(address) else { return address.to_owned() };
     let replaced = |host: &String| match host.parse::<IpAddr>() {
-        Ok(ip) if listens && ip.is_unspecified() && new.contains(':') => "::".to_owned(),
+        Ok(IpAddr::V4(ip)) if listens && ip.is_unspecified() => all_addresses_for(new).to_owned(),
         Ok(ip) if listens && ip.is_unspecified() => host.clone(),
         _ if listens && ["*", "localhost", "127.0.0.1", "::1"].contains(&host.as_str()) => {
             host.clone()
@@ -268,6 +269,7 @@ mod tests {
             ("db1", "fd00::4", false, "[fd00::4]"),
             ("0.0.0.0:5432", "10.0.0.4", true, "0.0.0.0:5432"),
             ("0.0.0.0:5432", "fd00::4", true, "[::]:5432"),
+            ("0.0.0.0:5432", "db4", true, "*:5432"),
             ("127.0.0.1,10.0.0.1:5432", "10.0.0.4", true, "127.0.0.1,10.0.0.4:5432"),
             ("*:5432", "10.0.0.4", true, "*:5432"),
         ] {
