@@ -131,7 +131,7 @@ impl Member {
              raft:\n  data_dir: {raft}\n  self_addr: {host}:{control}\n  \
              bind_addr: {host}:{control}\n  partner_addrs: [{partners}]\n\
              restapi:\n  {{ listen: '{host}:{rest}', connect_address: '{host}:{rest}', authentication:\n    {{ username: {user}, password_file: {tls}/rest.password }}{more} }}\n\
-             proxy: {{ read_write: '{host}:{write}', read_only: '{host}:{read}', threads: 1{proxy} }}\n\
+             proxy: {{ read_write: '{host}:{write}', read_only: '{host}:{read}', threads: 1, allowlist: [{net}]{proxy} }}\n\
              postgresql:\n  listen: {host}:{pg}\n  connect_address: {host}:{pg}\n  \
              data_dir: {data}\n  bin_dir: {bin}\n  parameters:\n{small}{parameters}\
              bootstrap:\n  dcs: {{ {settings} }}\n  pg_hba:\n    - host all tester {net} scram-sha-256\n\
@@ -309,6 +309,22 @@ impl Member {
             self.host, self.pg_port
         );
         command.args(["-XqAt", "-d", &dsn, "-c", sql]).env("PGPASSWORD", crate::cluster::PASSWORD);
+        command
+    }
+
+    /// pgbench as the role `tester` over TCP, in the network of the calling thread.
+    pub fn pgbench_command(&self) -> Command {
+        let mut command = self.test_env.postgres_command("pgbench");
+        command.args([
+            "-h",
+            &self.host,
+            "-p",
+            &self.pg_port.to_string(),
+            "-U",
+            "tester",
+            "postgres",
+        ]);
+        command.env("PGPASSWORD", crate::cluster::PASSWORD);
         command
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::context::Context;
 use crate::pgbouncer::PgBouncers;
-use crate::{agent_check, proxy_control, vip};
+use crate::{agent_check, proxy_access, proxy_control, vip};
 
 pub struct ClientAccess {
     proxy: Option<Arc<Proxy>>,
@@ -54,6 +54,9 @@ impl ClientAccess {
         }
         if let Some(proxy) = &self.proxy {
             context.metrics.set_proxy(proxy.clone());
+            let input = (context.clone(), proxy.clone());
+            tasks
+                .spawn("proxy access", input, |(context, proxy)| proxy_access::run(context, proxy));
         }
         let (topologies, topology) = watch::channel(Topology::default());
         let input = (node.clone(), self.proxy.clone(), pgbouncers, topologies);

@@ -37,9 +37,14 @@ pub async fn run(
     let mut handing_over_since = None;
     loop {
         let own_lease = *lease.borrow_and_update();
-        let (topology, now) = node.with_view(|view| {
+        let (topology, now, cut_off_at) = node.with_view(|view| {
             record_times.take_in(view.state.leader.as_ref(), view.now);
-            (topology::create(view, &node.config.proxy, own_lease, &record_times), view.now)
+            let cut_off_at = record_times.take_in_contact(view);
+            (
+                topology::create(view, &node.config.proxy, own_lease, &record_times),
+                view.now,
+                cut_off_at,
+            )
         });
         topologies.send_replace(topology.clone());
         if let Some(proxy) = &proxy {
@@ -61,11 +66,11 @@ pub async fn run(
         let has_old_sessions = proxy.as_ref().is_some_and(|proxy| proxy.has_old_sessions());
         let holds_clients = handing_over && !clients_log_in && pgbouncers_have_paused;
         report_progress(&node, &topology, has_old_sessions, holds_clients);
-        // The topology also changes when the lease expires, and when the time limit for sessions
-        // with the old primary has passed.
+        // The topology also changes when the lease expires, when the time limit for sessions
+        // with the old primary has passed, and when this member counts as cut off.
         let lease_end = topology.leader.as_ref().and_then(|leader| leader.until);
         let old_sessions_end = record_times.begun + old_sessions_limit(&node.state());
-        let times = [Some(old_sessions_end), lease_end].into_iter().flatten();
+        let times = [Some(old_sessions_end), lease_end, cut_off_at].into_iter().flatten();
         let next = times.filter(|at| *at > now).map(|at| at.since(now)).min();
         let interval =
             if clients_log_in { LOGIN_CHECK_INTERVAL } else { next.unwrap_or(Duration::MAX) };

@@ -1,6 +1,6 @@
 //! Reloads the configuration file, after SIGHUP or a command.
 //!
-//! Tags, scripts, PostgreSQL parameters, the lines for pg_hba.conf and pg_ident.conf, the passwords for
+//! Tags, scripts, the proxy's permitted networks, PostgreSQL parameters, the lines for pg_hba.conf and pg_ident.conf, the passwords for
 //! replication and rewinding, and the role for monitoring take effect immediately, except
 //! parameters for which PostgreSQL must be restarted. Changes in `bootstrap` have no effect on an
 //! existing cluster, and are reported as ignored. Other changes are reported, and take effect when
@@ -54,6 +54,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
     };
     let mut config = (*old).clone();
     config.tags = new.tags;
+    config.proxy.allowlist = new.proxy.allowlist;
     config.postgresql.parameters = new.postgresql.parameters;
     config.postgresql.hooks = new.postgresql.hooks;
     config.postgresql.pg_hba = new.postgresql.pg_hba;
@@ -96,6 +97,9 @@ fn reloadable_changes(old: &Config, new: &Config) -> Vec<String> {
         .filter(|name| before.get(*name) != after.get(*name))
         .map(|name| format!("postgresql.parameters.{name}"))
         .collect();
+    if old.proxy.allowlist != new.proxy.allowlist {
+        keys.push("proxy.allowlist".into());
+    }
     if old.postgresql.pg_hba != new.postgresql.pg_hba {
         keys.push("postgresql.pg_hba".into());
     }

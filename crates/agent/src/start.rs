@@ -332,6 +332,7 @@ fn start_tasks(
         member_record::run(it.node.clone(), Some(it.postgres.clone()))
     });
     tasks.spawn("last commit", context.clone(), crate::last_commit::run);
+    tasks.spawn("orphaned sessions", context.clone(), crate::orphans::run);
     tasks.spawn("passwords", context.clone(), passwords::run);
     tasks.spawn("cluster-wide settings", context.clone(), settings::run);
     if context.node.config.log.with_postgresql {

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch, WallTime};
-use howdah_proxy::{ListenerStatus, Proxy};
+use howdah_proxy::{ListenerStatus, Proxy, SessionStatus};
 use parking_lot::Mutex;
 
 /// In milliseconds.
@@ -127,6 +127,10 @@ impl Metrics {
 
     pub fn proxy_ports(&self) -> Vec<ListenerStatus> {
         self.proxy.get().map(|proxy| proxy.status()).unwrap_or_default()
+    }
+
+    pub fn proxy_sessions(&self) -> Vec<SessionStatus> {
+        self.proxy.get().map(|proxy| proxy.sessions()).unwrap_or_default()
     }
 
     /// The number of changes of each kind.

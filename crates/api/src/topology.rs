@@ -9,7 +9,10 @@ use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch, LeaderRecord, Me
 use howdah_node::OwnLease;
 use howdah_proxy::route::{Backend, Leader, ReadExclusion, Topology};
 
-/// When the leader record changed, on this member's clock.
+/// The Raft group elects a leader within this time, and a new agent finds it.
+const RAFT_ELECTION: Duration = Duration::from_secs(1);
+
+/// When the leader record and the contact with a majority changed, on this member's clock.
 #[derive(Clone, Debug)]
 pub struct RecordTimes {
     pub epoch: Epoch,
@@ -18,11 +21,26 @@ pub struct RecordTimes {
     renewed: BootInstant,
     /// When the epoch last changed.
     pub begun: BootInstant,
+    /// Since when this member has had no contact with a majority, although the others could have one.
+    alone_since: Option<BootInstant>,
 }
 
 impl RecordTimes {
     pub fn new(now: BootInstant) -> Self {
-        Self { epoch: Epoch(0), renewals: 0, renewed: now, begun: now }
+        Self { epoch: Epoch(0), renewals: 0, renewed: now, begun: now, alone_since: None }
+    }
+
+    /// Records when the contact with a majority was lost. Returns when this member counts as cut off.
+    pub fn take_in_contact(&mut self, view: &ClusterView<'_>) -> Option<BootInstant> {
+        let voters = view.voters();
+        // Of two voters, the other one has no majority either.
+        let is_alone = !voters.has_quorum && voters.total > 2;
+        self.alone_since = is_alone.then(|| self.alone_since.unwrap_or(view.now));
+        self.cut_off_at()
+    }
+
+    fn cut_off_at(&self) -> Option<BootInstant> {
+        self.alone_since.map(|since| since + RAFT_ELECTION)
     }
 
     /// Records the time if the leader record has changed.
@@ -65,7 +83,8 @@ pub fn create(
     };
     let members = state.members.keys().map(|name| backend(view, config, name)).collect();
     let zone = zone(state, view.me);
-    Topology { leader, why_none, members, primary_reads: config.primary_reads, zone }
+    let is_cut_off = record_times.cut_off_at().is_some_and(|at| at <= view.now);
+    Topology { leader, why_none, members, primary_reads: config.primary_reads, zone, is_cut_off }
 }
 
 fn leader(

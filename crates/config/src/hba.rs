@@ -6,6 +6,7 @@
 
 mod address;
 mod method;
+mod through_proxy;
 mod tokens;
 
 use tokens::{fields, joined};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use howdah_core::options::proxy::{Kind, Limits, Options, PrimaryReads};
+use howdah_core::options::proxy::{Kind, Limits, Network, Options, PrimaryReads};
 
 use super::reader::{Section, defaults};
 
@@ -13,6 +13,8 @@ use super::reader::{Section, defaults};
 pub struct ProxyConfig {
     pub listen: BTreeMap<Kind, SocketAddr>,
     pub limits: Limits,
+    /// The networks from which clients may connect. Empty: all.
+    pub allowlist: Vec<Network>,
     /// `None` means one per core, but at most four.
     pub threads: Option<usize>,
     /// How long a stop keeps the ports open.
@@ -37,8 +39,9 @@ impl ProxyConfig {
     /// Returns the options for the crate `howdah-proxy`.
     pub fn options(&self) -> Options {
         let cores = || std::thread::available_parallelism().map_or(1, |cores| cores.get().min(4));
-        let (listen, limits) = (self.listen.clone(), self.limits);
-        Options { listen, limits, threads: self.threads.unwrap_or_else(cores) }
+        let (listen, limits, allowlist) =
+            (self.listen.clone(), self.limits, self.allowlist.clone());
+        Options { listen, limits, allowlist, threads: self.threads.unwrap_or_else(cores) }
     }
 }
 
@@ -64,7 +67,9 @@ pub(super) fn read(top: &Section<'_>) -> ProxyConfig {
             idle_timeout,
             accept_proxy_protocol: section.value("accept_proxy_protocol"),
             send_proxy_protocol: section.value("send_proxy_protocol"),
+            read_affinity: section.value("read_affinity"),
         },
+        allowlist: allowlist(&section),
         threads: threads.map(|count| section.resolved("threads", count.min(64))),
         stop_delay: section.value("stop_delay"),
         drain_timeout: section.value("drain_timeout"),
@@ -76,4 +81,35 @@ pub(super) fn read(top: &Section<'_>) -> ProxyConfig {
         },
         agent_check: port("agent_check"),
     }
+}
+
+fn allowlist(section: &Section<'_>) -> Vec<Network> {
+    const KEY: &str = "allowlist";
+    let (entries, mut networks) = (section.list(KEY), Vec::new());
+    for (text, place) in &entries {
+        match Network::parse(text) {
+            Some(network) => networks.push(network),
+            None => {
+                let remedy = "write an IP address, or a network such as 10.0.0.0/24";
+                section.report.error(
+                    place,
+                    &section.path(KEY),
+                    format!("invalid entry `{text}`"),
+                    remedy,
+                );
+            }
+        }
+    }
+    if entries.is_empty() {
+        section.resolved(KEY, "all");
+        // A template whose variable is missing must not open the ports to everyone.
+        if section.has(KEY) {
+            section.error(
+                KEY,
+                "is empty",
+                "list the clients' networks, or remove the key to permit all",
+            );
+        }
+    }
+    networks
 }

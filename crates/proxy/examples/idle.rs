@@ -41,9 +41,10 @@ fn run_proxy() -> Result<(), AnyError> {
         idle_timeout: None,
         accept_proxy_protocol: false,
         send_proxy_protocol: false,
+        read_affinity: true,
     };
     let listen = BTreeMap::from([(Kind::Write, free_port)]);
-    let proxy = Proxy::open(&Options { listen, limits, threads: 2 })?;
+    let proxy = Proxy::open(&Options { listen, limits, allowlist: Vec::new(), threads: 2 })?;
     let leader = Leader {
         name: "n1".into(),
         address: address.trim().to_owned(),

@@ -16,14 +16,13 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// Forwards a request, and returns when each server has processed it or failed to answer. The caller
 /// then closes the client's connection, which is the only answer that the client gets.
 pub async fn forward(listener: &Listener, request: &[u8]) {
-    for address in listener.addresses() {
-        let forwarded = async {
-            let mut server = listener.connector.connect(&address).await?;
-            server.write_all(request).await?;
-            // PostgreSQL closes the connection after it has sent a signal to the backend.
-            server.read(&mut [0]).await
-        };
-        // An unreachable server has nothing to cancel.
-        let _ = tokio::time::timeout(LIMIT, forwarded).await;
-    }
+    let to_one = async |address: String| {
+        let mut server = listener.connector.connect(&address).await?;
+        server.write_all(request).await?;
+        // PostgreSQL closes the connection after it has sent a signal to the backend.
+        server.read(&mut [0]).await
+    };
+    // An unreachable server has nothing to cancel, and must not delay the request to the others.
+    let all = futures::future::join_all(listener.addresses().into_iter().map(to_one));
+    let _ = tokio::time::timeout(LIMIT, all).await;
 }

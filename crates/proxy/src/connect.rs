@@ -48,12 +48,23 @@ impl Connector {
             self.lookups.lock().unwrap_or_else(PoisonError::into_inner).get(server).cloned();
         let lookup = known.map_or_else(|| Lookup::new(server), |(lookup, _)| lookup);
         let addresses = lookup.addresses_promptly(CONNECT_TIMEOUT).await?;
-        let connected =
-            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&*addresses)).await;
-        let stream = connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        let stream = connect_to(&addresses).await?;
         prepare(&stream)?;
         Ok(stream)
     }
+}
+
+/// Whether the machine of HOST:PORT does not answer a connection. One that refuses it does answer.
+pub async fn is_silent(server: &str) -> bool {
+    use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+    let Ok(addresses) = Lookup::new(server).addresses(CONNECT_TIMEOUT).await else { return false };
+    let error = connect_to(&addresses).await.err();
+    error.is_some_and(|it| matches!(it.kind(), TimedOut | HostUnreachable | NetworkUnreachable))
+}
+
+async fn connect_to(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(addresses)).await;
+    connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
 /// Disables the delay of small packets, and enables the detection of unreachable peers.

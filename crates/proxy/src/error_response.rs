@@ -17,6 +17,8 @@ pub struct ErrorResponse {
 pub const CANNOT_CONNECT_NOW: &str = "57P03";
 /// SQLSTATE too_many_connections.
 pub const TOO_MANY_CONNECTIONS: &str = "53300";
+/// SQLSTATE invalid_authorization_specification, with which `pg_hba.conf` rejects clients.
+pub const NOT_AUTHORIZED: &str = "28000";
 /// SQLSTATE protocol_violation.
 pub const PROTOCOL_VIOLATION: &str = "08P01";
 /// SQLSTATE transaction_resolution_unknown.

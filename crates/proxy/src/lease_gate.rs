@@ -35,7 +35,7 @@ pub struct LeaseGate {
 #[derive(Debug, Default)]
 struct Sessions {
     last_number: u64,
-    /// Sessions that [`LeaseGate::close`] has not aborted.
+    /// Sessions that were not aborted.
     open: BTreeMap<u64, AbortHandle>,
     /// Number of sessions that have not ended yet.
     alive: usize,
@@ -80,6 +80,11 @@ impl LeaseGate {
     /// Closes the gate permanently and ends its sessions. Returns their number.
     pub fn close(&self) -> usize {
         self.until.store(CLOSED, Ordering::SeqCst);
+        self.end_sessions()
+    }
+
+    /// Ends the present sessions, and returns their number.
+    pub fn end_sessions(&self) -> usize {
         let open = std::mem::take(&mut self.lock().open);
         for session in open.values() {
             session.abort();

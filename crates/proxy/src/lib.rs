@@ -11,6 +11,8 @@
 //! The state is only in memory. When the agent ends, its proxy and all sessions end with it, and
 //! clients can use the proxy of another member.
 
+mod activity;
+mod admission;
 mod cancel;
 mod connect;
 pub mod counters;
@@ -25,21 +27,27 @@ mod relay;
 pub mod response_filter;
 pub mod route;
 mod session;
+mod sessions;
+mod silent_standbys;
 mod startup;
 mod threads;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use admission::Admission;
 use connect::Connector;
+pub use connect::is_silent;
 pub use counters::Counts;
-pub use howdah_core::options::proxy::{Kind, Limits, Options};
+pub use howdah_core::options::proxy::{Kind, Limits, Network, Options};
 use howdah_core::{Epoch, MemberName};
 use lease_gate::LeaseGate;
 use listener::{Listener, RoutingState};
 use route::{ReadExclusion, Routes, Topology, Write, routes};
+use silent_standbys::SilentStandbys;
 use threads::Threads;
 use tokio::sync::watch;
 
@@ -68,12 +76,25 @@ pub struct ListenerStatus {
     pub counts: Counts,
 }
 
+/// One session, for operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionStatus {
+    pub port: Kind,
+    pub client: SocketAddr,
+    pub server: MemberName,
+    /// The address that PostgreSQL takes for the client's.
+    pub source: SocketAddr,
+    pub age: Duration,
+}
+
 /// The proxy of one member. Dropping it ends all sessions.
 #[derive(Debug)]
 pub struct Proxy {
     listeners: Vec<(SocketAddr, Arc<Listener>)>,
     threads: Threads,
     connector: Arc<Connector>,
+    admission: Arc<Admission>,
+    silent_standbys: SilentStandbys,
     routing: watch::Sender<Arc<RoutingState>>,
     /// Gates that were closed, and whose sessions may not all have ended.
     closed_gates: Mutex<Vec<Arc<LeaseGate>>>,
@@ -88,9 +109,15 @@ impl Proxy {
             write: Write::Wait("this member has just started".into()),
             read: Vec::new(),
             why_no_read: "this member has just started".into(),
+            lagging: Vec::new(),
             any: Vec::new(),
+            is_cut_off: false,
         };
-        let routing = RoutingState { routes: nowhere, primary: None, standbys: BTreeMap::new() };
+        let standbys = BTreeMap::new();
+        let routing =
+            RoutingState { routes: nowhere, primary: None, standbys, primary_address: None };
+        let admission = Arc::<Admission>::default();
+        admission.set_allowlist(&options.allowlist);
         let routing = watch::Sender::new(Arc::new(routing));
         let threads = Threads::start(options.threads).map_err(OpenError::Threads)?;
         let (mut listeners, connector) = (Vec::new(), Arc::<Connector>::default());
@@ -98,7 +125,7 @@ impl Proxy {
             let listener = Arc::new(Listener::new(
                 *kind,
                 options.limits,
-                connector.clone(),
+                (connector.clone(), admission.clone()),
                 routing.subscribe(),
             ));
             let bound = threads
@@ -111,10 +138,22 @@ impl Proxy {
             listeners,
             threads,
             connector,
+            admission,
+            silent_standbys: SilentStandbys::default(),
             routing,
             closed_gates: Mutex::default(),
             old_sessions_ended,
         })
+    }
+
+    /// Replaces the networks from which clients may connect. Open sessions continue.
+    pub fn set_allowlist(&self, allowlist: &[Network]) {
+        self.admission.set_allowlist(allowlist);
+    }
+
+    /// Sets the certificate with which the proxy sends its own errors to clients that request TLS.
+    pub fn set_certificate(&self, certificate: Option<&rustls::ServerConfig>) {
+        self.admission.set_certificate(certificate);
     }
 
     /// Applies a new topology: resets sessions that are no longer permitted, and wakes waiting
@@ -125,15 +164,18 @@ impl Proxy {
         let current = self.routing.borrow().clone();
         let primary = self.primary_gate(current.primary.as_ref(), topology);
         let standbys = self.standby_gates(&current.standbys, topology);
+        self.silent_standbys.update(&topology.members, &standbys, &self.threads);
         let routes = routes(topology);
+        let primary_address = topology.leader.as_ref().map(|leader| leader.address.clone());
         self.routing.send_if_modified(|routing| {
             let same = routing.routes == routes
+                && routing.primary_address == primary_address
                 && routing.standbys.len() == standbys.len()
                 && routing.primary.as_ref().map(|gate| gate.epoch())
                     == primary.as_ref().map(|gate| gate.epoch())
                 && routing.standbys.iter().zip(&standbys).all(|((_, a), (_, b))| Arc::ptr_eq(a, b));
             if !same {
-                *routing = Arc::new(RoutingState { routes, primary, standbys });
+                *routing = Arc::new(RoutingState { routes, primary, standbys, primary_address });
             }
             !same
         });
@@ -220,11 +262,25 @@ impl Proxy {
             kind: listener.kind,
             address: *address,
             connections: listener.connections(),
-            sessions: listener.sessions(),
+            sessions: listener.sessions().all().len(),
             waiting: listener.waiting(),
             counts: self.threads.counts(listener.kind),
         };
         self.listeners.iter().map(status).collect()
+    }
+
+    pub fn sessions(&self) -> Vec<SessionStatus> {
+        let mut all = Vec::new();
+        for (_, listener) in &self.listeners {
+            all.extend(listener.sessions().all().map(|session| SessionStatus {
+                port: listener.kind,
+                client: session.client,
+                server: session.server.clone(),
+                source: session.source,
+                age: session.activity.age(),
+            }));
+        }
+        all
     }
 
     /// Accepts no more connections.
@@ -238,12 +294,12 @@ impl Proxy {
         self.stop_accepting();
         let deadline = tokio::time::Instant::now() + limit;
         let sessions =
-            || self.listeners.iter().map(|(_, listener)| listener.sessions()).sum::<usize>();
+            || self.listeners.iter().map(|(_, it)| it.sessions().all().len()).sum::<usize>();
         while sessions() > 0 && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         for (_, listener) in &self.listeners {
-            listener.end_sessions();
+            listener.sessions().all().for_each(|session| session.handle.abort());
         }
     }
 

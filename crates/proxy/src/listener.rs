@@ -1,11 +1,11 @@
 //! One port of the proxy: its current routes, its waiting connections and its sessions.
 //!
 //! Waiting connections get a server in the order in which they arrived, [`CONCURRENT_CONNECTS`] at
-//! a time. At most `hold_limit` connections wait, for at most `hold_timeout`. Then they get an
-//! error with the reason.
+//! a time.
 
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::hash::{BuildHasher as _, RandomState};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -13,16 +13,15 @@ use std::time::Duration;
 use howdah_core::MemberName;
 use howdah_core::options::proxy::{Kind, Limits};
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
-use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use tokio::sync::{Semaphore, watch};
 
-use crate::connect::{self, Connector};
-use crate::counters::Counters;
+use crate::admission::Admission;
+use crate::connect::Connector;
 use crate::error_response::{CANNOT_CONNECT_NOW, ErrorResponse};
 use crate::lease_gate::LeaseGate;
-use crate::relay::SessionActivity;
 use crate::route::{Candidate, Routes, Write};
+use crate::sessions::{Fitness, Sessions};
+use crate::waiting::{Client, Wait};
 
 /// How many connections try to reach a server at the same time. The others wait in a queue.
 const CONCURRENT_CONNECTS: usize = 16;
@@ -37,6 +36,8 @@ pub struct RoutingState {
     pub primary: Option<Arc<LeaseGate>>,
     /// The gates of all other members.
     pub standbys: BTreeMap<MemberName, Arc<LeaseGate>>,
+    /// HOST:PORT of the primary, also while new connections wait.
+    pub primary_address: Option<String>,
 }
 
 /// The server for a connection.
@@ -46,6 +47,8 @@ pub struct Target {
     /// HOST:PORT.
     pub address: String,
     pub gate: Arc<LeaseGate>,
+    /// False if it was chosen only because the client has a session there.
+    pub is_preferred: bool,
 }
 
 /// A connection to a server, until its session is registered.
@@ -78,30 +81,18 @@ pub struct Listener {
     pub kind: Kind,
     pub limits: Limits,
     pub connector: Arc<Connector>,
+    pub admission: Arc<Admission>,
     routing: watch::Receiver<Arc<RoutingState>>,
-    connect_slots: Semaphore,
-    waiting: AtomicUsize,
+    pub connect_slots: Semaphore,
+    pub waiting: AtomicUsize,
     /// Connections to servers whose sessions are not registered yet.
     starting: AtomicUsize,
     connections: AtomicUsize,
+    /// Connections from outside the permitted networks, which must not use up `max_connections`.
+    strangers: AtomicUsize,
     sessions: Mutex<Sessions>,
-}
-
-#[derive(Debug, Default)]
-struct Sessions {
-    last_number: u64,
-    open: BTreeMap<u64, Session>,
-    /// Number of sessions by server.
-    by_server: BTreeMap<MemberName, usize>,
-}
-
-#[derive(Debug)]
-struct Session {
-    server: MemberName,
-    handle: AbortHandle,
-    activity: Arc<SessionActivity>,
-    /// How many checks in a row have found no data.
-    idle_rounds: u32,
+    /// Decides between equal servers. Otherwise, all proxies would choose the same one for their first client.
+    order: RandomState,
 }
 
 /// Counts one item until dropped.
@@ -109,7 +100,7 @@ struct Session {
 pub struct Counted<'a>(&'a AtomicUsize);
 
 impl<'a> Counted<'a> {
-    fn one(counter: &'a AtomicUsize) -> Self {
+    pub fn one(counter: &'a AtomicUsize) -> Self {
         counter.fetch_add(1, Ordering::SeqCst);
         Self(counter)
     }
@@ -125,26 +116,34 @@ impl Listener {
     pub fn new(
         kind: Kind,
         limits: Limits,
-        connector: Arc<Connector>,
+        (connector, admission): (Arc<Connector>, Arc<Admission>),
         routing: watch::Receiver<Arc<RoutingState>>,
     ) -> Self {
         Self {
             kind,
             limits,
             connector,
+            admission,
             routing,
             connect_slots: Semaphore::new(CONCURRENT_CONNECTS),
             waiting: AtomicUsize::new(0),
             starting: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
+            strangers: AtomicUsize::new(0),
             sessions: Mutex::default(),
+            order: RandomState::new(),
         }
     }
 
-    /// Counts a new connection. Returns the number of connections including this one.
-    pub fn count_connection(&self) -> (Counted<'_>, usize) {
-        let counted = Counted::one(&self.connections);
-        (counted, self.connections.load(Ordering::SeqCst))
+    /// Counts a new connection. Returns the number of such connections including this one.
+    pub fn count_connection(&self, is_permitted: bool) -> (Counted<'_>, usize) {
+        let counter = if is_permitted { &self.connections } else { &self.strangers };
+        (Counted::one(counter), counter.load(Ordering::SeqCst))
+    }
+
+    /// Whether the sessions of a client use the same server.
+    pub fn has_affinity(&self) -> bool {
+        self.limits.read_affinity && self.kind != Kind::Write
     }
 
     pub fn connections(&self) -> usize {
@@ -157,24 +156,18 @@ impl Listener {
     }
 
     /// Connects to a server for `client`. Waits while there is none.
-    pub async fn connect(
-        &self,
-        client: &TcpStream,
-        since: Instant,
-        counters: &Counters,
-    ) -> Result<Server<'_>, NoServer> {
-        let deadline = since + self.limits.hold_timeout;
-        let mut wait = Wait { listener: self, deadline, client, counters, counted: None };
+    pub async fn connect(&self, client: Client<'_>) -> Result<Server<'_>, NoServer> {
+        let mut wait = Wait::new(self, client);
         let _slot = wait.acquire_slot().await?;
         let (mut routing, mut avoid) = (self.routing.clone(), Vec::new());
         loop {
             let current = routing.borrow_and_update().clone();
-            let why = match self.target(&current, &avoid) {
+            let why = match self.target(&current, client.address, &avoid) {
                 Ok(target) => {
                     let connected = tokio::select! {
                         connected = self.connector.connect(&target.address) => connected,
                         // The route has changed, and the previous server may never answer.
-                        () = target_changed(&mut routing, &target) => continue,
+                        () = self.target_changed(&target) => continue,
                     };
                     match connected {
                         Ok(stream) => {
@@ -196,6 +189,11 @@ impl Listener {
                 }
                 Err(why) => why,
             };
+            // The client's next host may serve it at once.
+            if current.routes.is_cut_off && client.can_read_error {
+                let hint = "This member is cut off from the others. Connect to another one.".into();
+                return Err(NoServer::Rejected(ErrorResponse { hint, ..self.unavailable(&why) }));
+            }
             let server_failed = !avoid.is_empty();
             wait.wait_for(&why, async {
                 tokio::select! {
@@ -209,15 +207,8 @@ impl Listener {
 
     /// Waits before the next attempt after a server has rejected the client. Fails after
     /// `hold_timeout`.
-    pub async fn wait_before_retry(
-        &self,
-        client: &TcpStream,
-        since: Instant,
-        counters: &Counters,
-        why: &str,
-    ) -> Result<(), NoServer> {
-        let deadline = since + self.limits.hold_timeout;
-        let mut wait = Wait { listener: self, deadline, client, counters, counted: None };
+    pub async fn wait_before_retry(&self, client: Client<'_>, why: &str) -> Result<(), NoServer> {
+        let mut wait = Wait::new(self, client);
         let mut routing = self.routing.clone();
         routing.mark_unchanged();
         wait.wait_for(why, async {
@@ -234,128 +225,99 @@ impl Listener {
         leads_to(&self.routing.borrow(), target)
     }
 
+    /// Waits until connections may no longer use this server.
+    pub async fn target_changed(&self, target: &Target) {
+        // An error is impossible: the sender lives as long as the listeners.
+        let _ = self.routing.clone().wait_for(|routing| !leads_to(routing, target)).await;
+    }
+
     /// Whether the server can commit transactions.
     pub fn is_primary(&self, target: &Target) -> bool {
         let routing = self.routing.borrow();
         routing.primary.as_ref().is_some_and(|gate| Arc::ptr_eq(gate, &target.gate))
     }
 
-    /// Selects a server according to the routes. If there are several, servers in this member's
-    /// zone are preferred, and among these the one with the fewest sessions. The servers in `avoid`
-    /// are used only if there is no other.
-    fn target(&self, routing: &RoutingState, avoid: &[MemberName]) -> Result<Target, String> {
-        let with_gate = |candidate: &Candidate| {
-            let gate = routing.gate(&candidate.name)?;
-            let (name, address) = (candidate.name.clone(), candidate.address.clone());
-            Some(Target { name, address, gate })
-        };
+    /// Selects a server according to the routes.
+    fn target(
+        &self,
+        routing: &RoutingState,
+        client: IpAddr,
+        avoid: &[MemberName],
+    ) -> Result<Target, String> {
+        let routes = &routing.routes;
         match self.kind {
-            Kind::Write => match (&routing.routes.write, &routing.primary) {
+            Kind::Write => match (&routes.write, &routing.primary) {
                 (Write::To(primary), Some(gate)) if gate.epoch() == primary.epoch => Ok(Target {
                     name: primary.name.clone(),
                     address: primary.address.clone(),
                     gate: gate.clone(),
+                    is_preferred: true,
                 }),
                 (Write::Wait(why), _) => Err(why.clone()),
                 (Write::To(_), _) => Err("the leader is changing".into()),
             },
             Kind::Read => self
-                .least_busy(routing, &routing.routes.read, avoid)
-                .and_then(with_gate)
-                .ok_or_else(|| match routing.routes.why_no_read.as_str() {
+                .choose(routing, (&routes.read, &routes.lagging), client, avoid)
+                .ok_or_else(|| match routes.why_no_read.as_str() {
                     "" => "the leader is changing".to_owned(),
                     why => why.to_owned(),
                 }),
             Kind::Any => self
-                .least_busy(routing, &routing.routes.any, avoid)
-                .and_then(with_gate)
+                .choose(routing, (&routes.any, &[]), client, avoid)
                 .ok_or_else(|| "no member is reachable".into()),
         }
+    }
+
+    /// Chooses the server of the client's other sessions. Otherwise, candidates in this member's zone are preferred, and
+    /// among these the one with the fewest sessions. Those in `avoid` are used only if there is no other.
+    fn choose(
+        &self,
+        routing: &RoutingState,
+        (candidates, lagging): (&[Candidate], &[Candidate]),
+        client: IpAddr,
+        avoid: &[MemberName],
+    ) -> Option<Target> {
+        let sessions = self.sessions();
+        // A new leader has no gate while sessions with the previous one are ending.
+        let usable = || candidates.iter().filter(|it| routing.gate(&it.name).is_some());
+        let rank = |it: &Candidate| (avoid.contains(&it.name), !it.same_zone);
+        let best = usable().min_by_key(|it| {
+            (rank(it), sessions.count_on(&it.name), self.order.hash_one(&it.name))
+        });
+        let named = |name: &MemberName| usable().chain(lagging).find(|it| it.name == *name);
+        let fitness = |name: &MemberName| match named(name) {
+            Some(it) if !lagging.contains(it) && Some(rank(it)) == best.map(rank) => {
+                Fitness::Preferred
+            }
+            Some(_) if !avoid.contains(name) => Fitness::Tolerated,
+            _ => Fitness::Unusable,
+        };
+        let Candidate { name, address, .. } =
+            sessions.server_of(client, fitness).and_then(named).or(best)?;
+        let (gate, is_preferred) = (routing.gate(name)?, fitness(name) == Fitness::Preferred);
+        Some(Target { name: name.clone(), address: address.clone(), gate, is_preferred })
     }
 
     /// The addresses to which this port forwards cancel requests.
     pub fn addresses(&self) -> Vec<String> {
         let routing = self.routing.borrow();
-        match (self.kind, &routing.routes.write) {
-            (Kind::Write, Write::To(primary)) => vec![primary.address.clone()],
-            (Kind::Write, Write::Wait(_)) => Vec::new(),
-            (Kind::Read | Kind::Any, _) => {
-                routing.routes.any.iter().map(|candidate| candidate.address.clone()).collect()
-            }
-        }
+        let standbys = routing.routes.any.iter().filter(|it| {
+            self.kind != Kind::Write && Some(&it.address) != routing.primary_address.as_ref()
+        });
+        standbys.map(|it| &it.address).chain(&routing.primary_address).cloned().collect()
     }
 
-    /// Ignores servers without a gate: a new leader has none while sessions with the previous one are ending.
-    fn least_busy<'a>(
-        &self,
-        routing: &RoutingState,
-        candidates: &'a [Candidate],
-        avoid: &[MemberName],
-    ) -> Option<&'a Candidate> {
-        let sessions = self.lock();
-        let load = |name: &MemberName| sessions.by_server.get(name).copied().unwrap_or(0);
-        let usable = candidates.iter().filter(|candidate| routing.gate(&candidate.name).is_some());
-        usable.min_by_key(|candidate| {
-            let avoided = avoid.contains(&candidate.name);
-            (avoided, !candidate.same_zone, load(&candidate.name))
-        })
-    }
-
-    pub fn register(
-        &self,
-        server: MemberName,
-        handle: AbortHandle,
-        activity: Arc<SessionActivity>,
-    ) -> u64 {
-        let mut sessions = self.lock();
-        sessions.last_number += 1;
-        let number = sessions.last_number;
-        *sessions.by_server.entry(server.clone()).or_default() += 1;
-        sessions.open.insert(number, Session { server, handle, activity, idle_rounds: 0 });
-        number
-    }
-
-    pub fn unregister(&self, number: u64) {
-        let mut sessions = self.lock();
-        let Some(session) = sessions.open.remove(&number) else { return };
-        if let Some(count) = sessions.by_server.get_mut(&session.server) {
-            *count -= 1;
-        }
-    }
-
-    pub fn sessions(&self) -> usize {
-        self.lock().open.len()
+    pub fn sessions(&self) -> MutexGuard<'_, Sessions> {
+        self.sessions.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Whether a server is currently accepting or authenticating a client.
     pub fn has_starting_sessions(&self) -> bool {
         self.starting.load(Ordering::SeqCst) > 0
-            || self.lock().open.values().any(|session| session.activity.is_starting())
+            || self.sessions().all().any(|session| session.activity.is_starting())
     }
 
-    pub fn end_sessions(&self) {
-        for session in self.lock().open.values() {
-            session.handle.abort();
-        }
-    }
-
-    /// Ends sessions without any data for `idle_timeout`. Must be called `rounds` times during each
-    /// `idle_timeout`.
-    pub fn end_idle_sessions(&self, rounds: u32) {
-        for session in self.lock().open.values_mut() {
-            let transferred = session.activity.transferred.swap(false, Ordering::Relaxed);
-            session.idle_rounds = if transferred { 0 } else { session.idle_rounds + 1 };
-            if session.idle_rounds >= rounds {
-                session.handle.abort();
-            }
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Sessions> {
-        self.sessions.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    fn unavailable(&self, why: &str) -> ErrorResponse {
+    pub fn unavailable(&self, why: &str) -> ErrorResponse {
         let message = match self.kind {
             Kind::Write => "no primary is available",
             Kind::Read => "no standby is available",
@@ -378,71 +340,5 @@ fn leads_to(routing: &RoutingState, target: &Target) -> bool {
         return matches!(routing.routes.write, Write::To(_));
     }
     routing.standbys.values().any(is_target)
-}
-
-/// Waits until connections may no longer use `target`.
-async fn target_changed(routing: &mut watch::Receiver<Arc<RoutingState>>, target: &Target) {
-    // An error is impossible: the sender lives as long as the listeners.
-    let _ = routing.wait_for(|routing| !leads_to(routing, target)).await;
-}
-
-/// The waiting time of one connection.
-struct Wait<'a> {
-    listener: &'a Listener,
-    deadline: Instant,
-    client: &'a TcpStream,
-    counters: &'a Counters,
-    /// Counts the connection in `Listener::waiting`, from the first wait.
-    counted: Option<Counted<'a>>,
-}
-
-impl<'a> Wait<'a> {
-    /// Waits for permission to connect to a server.
-    async fn acquire_slot(&mut self) -> Result<SemaphorePermit<'a>, NoServer> {
-        let listener = self.listener;
-        if let Ok(slot) = listener.connect_slots.try_acquire() {
-            return Ok(slot);
-        }
-        let mut slot = None;
-        self.wait_for("other connections are ahead in the queue", async {
-            slot = listener.connect_slots.acquire().await.ok();
-        })
-        .await?;
-        // The semaphore is never closed.
-        slot.ok_or(NoServer::ClientGone)
-    }
-
-    /// Waits for `event`. Fails if a limit is exceeded or the client disconnects. `why` is the reason
-    /// for waiting, which becomes part of the client's error.
-    async fn wait_for(
-        &mut self,
-        why: &str,
-        event: impl Future<Output = ()>,
-    ) -> Result<(), NoServer> {
-        let listener = self.listener;
-        if self.counted.is_none() {
-            let counted = Counted::one(&listener.waiting);
-            if listener.waiting() > listener.limits.hold_limit {
-                let mut refusal = listener.unavailable(why);
-                refusal.hint = format!(
-                    "{} connections are already waiting (proxy.hold_limit).",
-                    listener.limits.hold_limit
-                );
-                return Err(NoServer::Rejected(refusal));
-            }
-            self.counted = Some(counted);
-            self.counters.wait();
-        }
-        tokio::select! {
-            biased;
-            () = event => Ok(()),
-            () = connect::closed(self.client) => Err(NoServer::ClientGone),
-            () = tokio::time::sleep_until(self.deadline) => {
-                let mut refusal = listener.unavailable(why);
-                let seconds = listener.limits.hold_timeout.as_secs_f64();
-                refusal.hint = format!("Timed out after {seconds} s (proxy.hold_timeout).");
-                Err(NoServer::Rejected(refusal))
-            }
-        }
-    }
+        && routing.routes.any.iter().any(|candidate| candidate.name == target.name)
 }

@@ -64,6 +64,11 @@ pub fn parse_startup(bytes: &[u8]) -> Result<Option<(StartupRequest, usize)>, In
     if fits { Ok(Some((kind, length as usize))) } else { Err(InvalidStartup::Length(length)) }
 }
 
+/// Whether this request for encryption is for TLS, and not for GSSAPI.
+pub fn requests_tls(bytes: &[u8]) -> bool {
+    read_u32(bytes, 4) == Some(SSL)
+}
+
 fn is_http(bytes: &[u8]) -> bool {
     [&b"GET "[..], b"HEAD", b"POST", b"OPTI", b"PUT ", b"PRI "].iter().any(|m| bytes.starts_with(m))
 }

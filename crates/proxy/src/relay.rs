@@ -12,14 +12,15 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 
+use crate::activity::SessionActivity;
 use crate::counters::Counters;
 use crate::lease_gate::LeaseGate;
 use crate::response_filter::{ResponseFilter, Verdict};
@@ -31,34 +32,6 @@ thread_local! {
     /// Shared by all sessions of a thread: its contents are forwarded or copied before the next
     /// session is polled.
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK]);
-}
-
-/// The state of a session that the listener needs.
-#[derive(Debug)]
-pub struct SessionActivity {
-    /// Set with each chunk. The listener resets it to detect idle sessions.
-    pub transferred: AtomicBool,
-    /// Whether the server was ready for a query at least once.
-    ready: AtomicBool,
-    /// Whether the proxy reads the server's messages, which show when the server is ready.
-    readable: bool,
-    /// When the relay of the session began, usually during the client's login.
-    since: Instant,
-}
-
-impl SessionActivity {
-    pub fn new(readable: bool) -> Self {
-        let (transferred, ready) = (AtomicBool::new(true), AtomicBool::new(false));
-        Self { transferred, ready, readable, since: Instant::now() }
-    }
-
-    /// Whether the client is still logging in. If the proxy does not read the server's messages, it
-    /// assumes that a login takes the typical time.
-    pub fn is_starting(&self) -> bool {
-        const TYPICAL: Duration = Duration::from_millis(200);
-        let may_be_starting = self.readable || self.since.elapsed() < TYPICAL;
-        may_be_starting && !self.ready.load(Ordering::Relaxed)
-    }
 }
 
 pub struct Relay {
@@ -128,7 +101,7 @@ impl Relay {
 
     /// Forwards data until the server or the filter ends the session, a connection fails, or the
     /// lease expires. `first` is data from the server that the client has not received yet.
-    pub async fn run(mut self, first: Vec<u8>) -> Ended {
+    pub async fn run(&mut self, first: Vec<u8>) -> Ended {
         let (mut up, mut down) = (Direction::default(), Direction::default());
         if !first.is_empty() {
             self.counters.bytes_down(first.len());
@@ -155,7 +128,7 @@ impl Relay {
             let (mut server_reads, mut server_writes) = self.server.split();
             let (activity, counters) = (&self.activity, &self.counters);
             let mut upwards = |chunk: &[u8]| {
-                activity.transferred.store(true, Ordering::Relaxed);
+                activity.client_has_sent();
                 counters.bytes_up(chunk.len());
                 Inspection::Pass
             };
@@ -165,7 +138,7 @@ impl Relay {
             }
             let (gate, filter) = (&self.gate, &mut self.filter);
             let mut downwards = |chunk: &[u8]| {
-                activity.transferred.store(true, Ordering::Relaxed);
+                activity.server_has_sent();
                 counters.bytes_down(chunk.len());
                 inspect(gate, filter.as_mut(), activity, counters, chunk)
             };

@@ -21,6 +21,8 @@ pub struct Topology {
     pub primary_reads: PrimaryReads,
     /// The zone of this member; may be empty.
     pub zone: String,
+    /// This member has no contact with a majority, which the other members may have. Their proxies could then serve a client.
+    pub is_cut_off: bool,
 }
 
 /// The holder of the lease.
@@ -90,8 +92,12 @@ pub struct Routes {
     pub read: Vec<Candidate>,
     /// Why `read` is empty; otherwise empty.
     pub why_no_read: String,
+    /// Standbys that are missing in `read` only because of their lag.
+    pub lagging: Vec<Candidate>,
     /// Members for the any port, those of this member's zone first.
     pub any: Vec<Candidate>,
+    /// See [`Topology::is_cut_off`].
+    pub is_cut_off: bool,
 }
 
 /// The route of the read-write port.
@@ -149,7 +155,10 @@ pub fn routes(topology: &Topology) -> Routes {
         list.sort_by(|a, b| b.same_zone.cmp(&a.same_zone).then_with(|| a.name.cmp(&b.name)));
     }
     let why_no_read = if read.is_empty() { why_no_read(&topology.members) } else { String::new() };
-    Routes { write: write(topology), read, why_no_read, any }
+    let lags = |backend: &&Backend| backend.read_exclusion == Some(ReadExclusion::Behind);
+    let lagging = topology.members.iter().filter(lags).map(candidate).collect();
+    let is_cut_off = topology.is_cut_off;
+    Routes { write: write(topology), read, why_no_read, lagging, any, is_cut_off }
 }
 
 fn write(topology: &Topology) -> Write {

@@ -7,15 +7,16 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use howdah_core::MemberName;
 use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
 
+use crate::activity::SessionActivity;
 use crate::counters::Counters;
 use crate::error_response::{ErrorResponse, TOO_MANY_CONNECTIONS};
 use crate::lease_gate::LeaseGate;
-use crate::listener::{Listener, Server};
-use crate::relay::{Ended, Relay, SessionActivity};
+use crate::listener::{Counted, Listener, Server};
+use crate::relay::{Ended, Relay};
+use crate::sessions::Session;
 use crate::startup::{self, ClientStartup};
 
 /// This many connections above the limit get an error message. Further ones are closed without one.
@@ -30,33 +31,62 @@ pub async fn serve(
     handle: AbortHandle,
 ) {
     counters.accept();
-    let (_counted, count) = listener.count_connection();
-    let limit = listener.limits.max_connections;
-    let refusal = (count > limit).then(|| ErrorResponse {
-        hint: format!("This port already has {limit} connections (proxy.max_connections)."),
-        ..ErrorResponse::new(TOO_MANY_CONNECTIONS, "sorry, too many clients already")
-    });
-    if count > limit + MAX_ANSWERED {
-        counters.refuse();
-        return;
-    }
     // Allocated on the heap, so that this memory is free during the session.
-    let started = Box::pin(startup::open(&listener, &counters, client, peer, refusal)).await;
-    let Some(ClientStartup { client, server, filter, first }) = started else { return };
-    let Server { stream: server, target, starting } = server;
-    let activity = Arc::new(SessionActivity::new(filter.is_some()));
-    let registration =
-        Registration::new(&listener, target.name, target.gate.clone(), handle, &activity);
-    let Some(_registration) = registration else {
-        counters.reset();
-        return;
-    };
-    drop(starting);
-    counters.begin();
-    let relay = Relay::new(client, server, target.gate, filter, activity, counters.clone());
+    let begun = Box::pin(begin(&listener, &counters, client, peer, handle)).await;
+    let Some((_registration, mut relay, first)) = begun else { return };
     if relay.run(first).await == Ended::LeaseExpired {
         counters.reset();
     }
+}
+
+/// Finds a server, and registers the session. The last result is data from the server that the client has not received yet.
+async fn begin<'a>(
+    listener: &'a Listener,
+    counters: &'a Arc<Counters>,
+    client: TcpStream,
+    peer: SocketAddr,
+    handle: AbortHandle,
+) -> Option<(Registration<'a>, Relay, Vec<u8>)> {
+    let forbidden = listener.admission.refusal(peer.ip());
+    let (counted, count) = listener.count_connection(forbidden.is_none());
+    let limit = if forbidden.is_none() { listener.limits.max_connections } else { 0 };
+    if count > limit + MAX_ANSWERED {
+        counters.refuse();
+        return None;
+    }
+    let refusal = forbidden.or_else(|| {
+        (count > limit).then(|| ErrorResponse {
+            hint: format!("This port already has {limit} connections (proxy.max_connections)."),
+            ..ErrorResponse::new(TOO_MANY_CONNECTIONS, "sorry, too many clients already")
+        })
+    });
+    let ClientStartup { client, peer, server, filter, first } =
+        startup::open(listener, counters, client, peer, refusal).await?;
+    let Server { stream: server, target, starting } = server;
+    let source = server.local_addr().ok()?;
+    let Some(gate_entry) = target.gate.register(handle.clone()) else {
+        counters.reset();
+        return None;
+    };
+    tracing::debug!(port = listener.kind.name(), "client {peer} is {source} on {}", target.name);
+    let activity = Arc::new(SessionActivity::new(filter.is_some(), listener.has_affinity()));
+    let session = Session {
+        server: target.name,
+        client: peer,
+        source,
+        handle,
+        activity: activity.clone(),
+        was_preferred: target.is_preferred,
+        idle_rounds: 0,
+    };
+    let listener_entry = listener.sessions().add(session, listener.has_affinity());
+    let gate = target.gate.clone();
+    let registration =
+        Registration { listener, gate, listener_entry, gate_entry, _counted: counted };
+    drop(starting);
+    counters.begin();
+    let relay = Relay::new(client, server, target.gate, filter, activity, counters.clone());
+    Some((registration, relay, first))
 }
 
 /// A session's registrations with its listener and its gate, until dropped.
@@ -65,25 +95,12 @@ struct Registration<'a> {
     gate: Arc<LeaseGate>,
     listener_entry: u64,
     gate_entry: u64,
-}
-
-impl<'a> Registration<'a> {
-    fn new(
-        listener: &'a Listener,
-        server: MemberName,
-        gate: Arc<LeaseGate>,
-        handle: AbortHandle,
-        activity: &Arc<SessionActivity>,
-    ) -> Option<Self> {
-        let gate_entry = gate.register(handle.clone())?;
-        let listener_entry = listener.register(server, handle, activity.clone());
-        Some(Self { listener, gate, listener_entry, gate_entry })
-    }
+    _counted: Counted<'a>,
 }
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.listener.unregister(self.listener_entry);
+        self.listener.sessions().remove(self.listener_entry);
         self.gate.unregister(self.gate_entry);
     }
 }

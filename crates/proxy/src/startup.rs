@@ -8,12 +8,13 @@
 //!
 //! Before there is a server, the proxy stores less than 2 * [`packet::LONGEST`] bytes of a client.
 //! [`PACKET_TIMEOUT`] and `hold_timeout` limit how long a client can stay in this phase. A rejected
-//! client gets an error of PostgreSQL's protocol, unless it has begun to encrypt.
+//! client gets an error of PostgreSQL's protocol; see [`admission`] for those that require TLS.
 
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use howdah_rpc::incoming::canonical;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -24,7 +25,8 @@ use crate::error_response::{self, CANNOT_CONNECT_NOW, ErrorResponse, PROTOCOL_VI
 use crate::listener::{Listener, NoServer, Server, Target};
 use crate::packet::{self, StartupRequest};
 use crate::response_filter::ResponseFilter;
-use crate::{cancel, connect, header};
+use crate::waiting::Client;
+use crate::{admission, cancel, connect, header};
 
 /// How long a client may take for each packet. PostgreSQL's own authentication_timeout is one
 /// minute.
@@ -43,6 +45,8 @@ const ANSWER_MAX: usize = 8192;
 /// the error.
 pub struct ClientStartup<'a> {
     pub client: TcpStream,
+    /// The client's address, from its PROXY header if it has one.
+    pub peer: SocketAddr,
     pub server: Server<'a>,
     /// `None` if the session is encrypted, or uses a standby through the read-only port.
     pub filter: Option<ResponseFilter>,
@@ -93,12 +97,14 @@ enum Encryption {
 impl<'a> StartupHandshake<'a> {
     async fn run(
         mut self,
-        refusal: Option<ErrorResponse>,
+        mut refusal: Option<ErrorResponse>,
     ) -> io::Result<Option<ClientStartup<'a>>> {
         connect::prepare(&self.client)?;
         if self.listener.limits.accept_proxy_protocol {
             let (source, more) = header::read(&mut self.client, PACKET_TIMEOUT).await?;
             (self.peer, self.received) = (source.unwrap_or(self.peer), more);
+            self.peer = canonical(self.peer);
+            refusal = refusal.or_else(|| self.listener.admission.refusal(self.peer.ip()));
         }
         if let Some(refusal) = refusal {
             self.refuse(&refusal).await?;
@@ -159,7 +165,32 @@ impl<'a> StartupHandshake<'a> {
         if !self.listener.limits.send_proxy_protocol {
             return Ok(Vec::new());
         }
-        header::encode(self.peer, self.client.local_addr()?)
+        header::encode(self.peer, canonical(self.client.local_addr()?))
+    }
+
+    fn waiting_client(&self) -> Client<'_> {
+        let is_plain =
+            matches!(packet::parse_startup(&self.received), Ok(Some((StartupRequest::Startup, _))));
+        Client {
+            stream: &self.client,
+            address: self.peer.ip(),
+            since: self.since,
+            can_read_error: is_plain || self.listener.admission.certificate().is_some(),
+            counters: self.counters,
+        }
+    }
+
+    /// Waits for a server's answer. `false`: it has failed, or may never answer because it is no longer in the routes.
+    async fn has_answered<T>(
+        &self,
+        target: &Target,
+        asked: impl Future<Output = io::Result<T>>,
+    ) -> bool {
+        tokio::select! {
+            biased;
+            answer = timeout(ANSWER_TIMEOUT, asked) => matches!(answer, Ok(Ok(_))),
+            () = self.listener.target_changed(target) => false,
+        }
     }
 
     /// Returns the server that was already found, or finds one. `None`: the client was rejected.
@@ -167,7 +198,7 @@ impl<'a> StartupHandshake<'a> {
         if let Some(server) = self.server.take() {
             return Ok(Some(server));
         }
-        match self.listener.connect(&self.client, self.since, self.counters).await {
+        match self.listener.connect(self.waiting_client()).await {
             Ok(mut server) => {
                 server.stream.write_all(&self.header()?).await?;
                 Ok(Some(server))
@@ -191,7 +222,7 @@ impl<'a> StartupHandshake<'a> {
                 server.stream.write_all(&self.received[..8]).await?;
                 server.stream.read_exact(&mut answer).await
             };
-            if !matches!(timeout(ANSWER_TIMEOUT, asked).await, Ok(Ok(_))) {
+            if !self.has_answered(&server.target, asked).await {
                 let target = server.into_target();
                 if let Some(refusal) = self.prepare_retry(&target, NO_ANSWER).await? {
                     self.refuse(&refusal).await?;
@@ -210,8 +241,8 @@ impl<'a> StartupHandshake<'a> {
     async fn encrypted(mut self) -> io::Result<Option<ClientStartup<'a>>> {
         let Some(mut server) = self.server().await? else { return Ok(None) };
         server.stream.write_all(&self.received).await?;
-        let (client, first) = (self.client, Vec::new());
-        Ok(Some(ClientStartup { client, server, filter: None, first }))
+        let (client, peer, first) = (self.client, self.peer, Vec::new());
+        Ok(Some(ClientStartup { client, peer, server, filter: None, first }))
     }
 
     /// Begins a session without encryption, after checking the server's first answer.
@@ -223,9 +254,9 @@ impl<'a> StartupHandshake<'a> {
                 server.stream.write_all(&self.received).await?;
                 first_answer(&mut server.stream, &mut first).await
             };
-            let why = match timeout(ANSWER_TIMEOUT, asked).await {
-                Ok(Ok(())) => self.temporary_rejection(&first, &server.target).await,
-                _ => Some(NO_ANSWER.to_owned()),
+            let why = match self.has_answered(&server.target, asked).await {
+                true => self.temporary_rejection(&first, &server.target).await,
+                false => Some(NO_ANSWER.to_owned()),
             };
             let Some(why) = why else {
                 // Only sessions that can commit need the filter. On the read-only port, these are the sessions with the
@@ -233,7 +264,8 @@ impl<'a> StartupHandshake<'a> {
                 let can_commit =
                     self.listener.kind != Kind::Read || self.listener.is_primary(&server.target);
                 let filter = can_commit.then(ResponseFilter::default);
-                return Ok(Some(ClientStartup { client: self.client, server, filter, first }));
+                let (client, peer) = (self.client, self.peer);
+                return Ok(Some(ClientStartup { client, peer, server, filter, first }));
             };
             let target = server.into_target();
             if let Some(refusal) = self.prepare_retry(&target, &why).await? {
@@ -271,25 +303,38 @@ impl<'a> StartupHandshake<'a> {
     ) -> io::Result<Option<ErrorResponse>> {
         self.counters.retry();
         let why = format!("{} at {}: {why}", target.name, target.address);
-        match self.listener.wait_before_retry(&self.client, self.since, self.counters, &why).await {
+        match self.listener.wait_before_retry(self.waiting_client(), &why).await {
             Ok(()) => Ok(None),
             Err(NoServer::Rejected(refusal)) => Ok(Some(refusal)),
             Err(NoServer::ClientGone) => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
 
-    /// Sends an error to the client. If the client requests encryption first, the proxy declines
-    /// it, because the client could not read the error otherwise.
+    /// Sends an error to the client. Without a certificate, the proxy declines a request for TLS.
     async fn refuse(&mut self, refusal: &ErrorResponse) -> io::Result<()> {
         self.counters.refuse();
+        let certificate = self.listener.admission.certificate();
         let reply = async {
             loop {
-                match self.packet().await? {
-                    Ok((StartupRequest::Encrypt, length)) => {
+                match (self.packet().await?, &certificate) {
+                    (Ok((StartupRequest::Encrypt, length)), _) => {
+                        let encrypts =
+                            certificate.is_some() && packet::requests_tls(&self.received);
                         self.received.drain(..length);
-                        self.client.write_all(b"N").await?;
+                        self.client.write_all(if encrypts { b"S" } else { b"N" }).await?;
                     }
-                    Ok((StartupRequest::Startup, _)) => {
+                    (Ok((StartupRequest::Tls, _)), Some(certificate)) => {
+                        let (client, certificate) = (&mut self.client, certificate.clone());
+                        let refused = admission::refuse_encrypted(
+                            client,
+                            &self.received,
+                            certificate,
+                            refusal,
+                        );
+                        // Boxed, because each waiting connection would otherwise reserve its memory.
+                        return Box::pin(refused).await;
+                    }
+                    (Ok((StartupRequest::Startup, _)), _) => {
                         return self.client.write_all(&refusal.fatal()).await;
                     }
                     _ => return Ok(()),

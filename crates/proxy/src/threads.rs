@@ -11,10 +11,12 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use howdah_rpc::incoming::canonical;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
+use tokio::task::AbortHandle;
 
 use crate::Kind;
 use crate::counters::{Counters, Counts};
@@ -74,6 +76,10 @@ impl Threads {
             }
         });
         Ok(bound)
+    }
+
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        self.threads[0].handle.spawn(task).abort_handle()
     }
 
     pub fn stop_accepting(&self) {
@@ -179,7 +185,7 @@ async fn accept(socket: &TcpListener, listener: &Arc<Listener>, threads: &Arc<[T
             else {
                 return;
             };
-            session::serve(listener, counters, client, peer, handle).await;
+            session::serve(listener, counters, client, canonical(peer), handle).await;
         });
         // The task waits for this handle.
         let _ = send_handle.send(task.abort_handle());
@@ -209,7 +215,7 @@ fn concerns_one_connection(error: &io::Error) -> bool {
 async fn end_idle_sessions(listener: Arc<Listener>, limit: Duration) {
     loop {
         tokio::time::sleep(limit / IDLE_CHECKS).await;
-        listener.end_idle_sessions(IDLE_CHECKS);
+        listener.sessions().end_idle(IDLE_CHECKS);
     }
 }
 

@@ -31,6 +31,10 @@ metadata: {{- include "howdah.metadata" (list $ (print "-" $suffix)) | nindent 2
   annotations: {{ toJson $.Values.service.annotations }}
 spec:
   type: {{ $.Values.service.type }}
+  {{- if has $suffix (list "ro" "r") }}
+  # The further connections of a client, such as those of `pg_dump --jobs`, must reach the same server.
+  sessionAffinity: ClientIP
+  {{- end }}
   selector:
     {{- include "howdah.selector" $ | nindent 4 }}
     app.kubernetes.io/component: server

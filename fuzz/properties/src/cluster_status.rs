@@ -19,13 +19,14 @@ use crate::parts;
 use crate::situation::{NOW, Situation};
 
 /// Paths that are requested, with and without parameters.
-const PATHS: [&str; 27] = [
+const PATHS: [&str; 28] = [
     "patroni",
     "cluster",
     "history",
     "config",
     "events",
     "explain",
+    "sessions",
     "metrics",
     "failsafe",
     "",

@@ -14,7 +14,7 @@ mod health;
 pub(crate) mod metrics;
 mod restrictions;
 pub mod serve;
-mod shapes;
+pub(crate) mod shapes;
 mod ui;
 
 use std::collections::BTreeMap;
@@ -192,6 +192,7 @@ pub(crate) fn respond_to_get(
         "config" => Answer::json(200, howdah_config::cluster::to_json(view.state)),
         "events" => shapes::events(view.state, query),
         "explain" => shapes::explain(view, query),
+        "sessions" => shapes::sessions(&counters.proxy_sessions()),
         "metrics" => Answer::metrics(metrics::render(view, scope, counters, statistics)),
         "failsafe" => {
             Answer::error(502, "failsafe mode is off", "it is not needed without an external store")

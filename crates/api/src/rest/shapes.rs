@@ -9,10 +9,26 @@ use howdah_core::report::{
 use howdah_core::sync::choose::Mode;
 use howdah_core::{ChangeKind, ClusterState, Epoch, MemberName, message};
 use howdah_node::clock::rfc3339;
+use howdah_proxy::SessionStatus;
 use serde_json::{Value, json};
 
 use super::answer::Answer;
 use crate::metrics::LocalFacts;
+
+/// The sessions of a proxy. `client_addr` and `client_port` have the values of these columns in `pg_stat_activity`.
+pub(crate) fn sessions(sessions: &[SessionStatus]) -> Answer {
+    let one = |session: &SessionStatus| {
+        json!({
+            "client": session.client.to_string(),
+            "port": session.port.name(),
+            "server": session.server,
+            "client_addr": session.source.ip().to_string(),
+            "client_port": session.source.port(),
+            "seconds": session.age.as_secs(),
+        })
+    };
+    Answer::json(200, sessions.iter().map(one).collect())
+}
 
 /// This member, as in Patroni's `GET /patroni`.
 pub(super) fn member(view: &ClusterView<'_>, local: LocalFacts) -> Value {

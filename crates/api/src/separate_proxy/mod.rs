@@ -9,14 +9,14 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::routing::get;
+use axum::{Extension, Router};
 use howdah_config::SeparateProxyConfig;
 use howdah_core::text::plain;
 use howdah_node::clock;
 use howdah_proxy::Proxy;
 use howdah_proxy::route::{Topology, Write, routes};
-use howdah_rpc::access::Access;
+use howdah_rpc::access::{Access, Caller};
 use howdah_rpc::channel;
 use howdah_rpc::control::RoutesRequest;
 use howdah_rpc::control::control_client::ControlClient;
@@ -86,10 +86,20 @@ fn router(
     });
     let (scope, name) = (config.scope.clone(), config.name.clone());
     let why_not = move || answers.borrow().why_not_ready(clock::boot()).map(str::to_owned);
+    let (of_sessions, is_public) = (proxy.clone(), config.has_public_page);
+    let sessions = move |Extension(caller): Extension<Caller>| {
+        ready(match is_public || caller.from.is_some_and(|from| from.ip().is_loopback()) {
+            true => rest::shapes::sessions(&of_sessions.sessions()),
+            false => {
+                Answer::error(403, "the sessions are not public", "ask on the proxy's machine")
+            }
+        })
+    };
     let page = move || rest::metrics::of_proxy(&scope, &name, &proxy.status());
     Router::new()
         .route("/ready", get(move || ready(Answer::readiness(why_not()))))
         .route("/metrics", get(move || ready(Answer::metrics(page()))))
+        .route("/sessions", get(sessions))
         .fallback(move |request| web_page.clone().answer(request))
 }
 

@@ -186,7 +186,7 @@ async fn findings(
     file: &Path,
     args: &CheckArgs,
 ) -> Result<Vec<Finding>, ConfigError> {
-    let sources = Sources { ask_postgres: !args.only_static, ..Sources::read(file)? };
+    let sources = Sources { ask_postgres: !args.only_static, ..Sources::for_listening(file)? };
     let (config, mut findings) = match Config::from_sources(&sources) {
         Ok(read) => read,
         Err(ConfigError::Invalid { findings, warnings, .. }) => {
@@ -194,6 +194,9 @@ async fn findings(
         }
         Err(error) => return Err(error),
     };
+    let mut of_access = Vec::from_iter(config.check_proxy_access(!args.only_static));
+    sources.locate(&mut of_access);
+    findings.extend(of_access);
     if !args.only_static {
         let (errors, warnings) = config.check_network(args.running);
         let mut of_machine = [config.check(), errors, warnings].concat();

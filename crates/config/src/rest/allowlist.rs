@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use howdah_core::options::proxy::Network;
+
 use crate::addresses::is_host;
 use crate::reader::Section;
 
@@ -13,35 +15,19 @@ pub struct Allowlist {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Allowed {
-    /// An address, and the number of its leading bits that count.
-    Network(IpAddr, u32),
+    Network(Network),
     Name(String),
 }
 
 impl Allowed {
     fn parse(text: &str) -> Option<Self> {
-        let (host, bits) =
-            text.split_once('/').map_or((text, None), |(host, bits)| (host, Some(bits)));
-        let Ok(address) = host.parse::<IpAddr>() else {
-            return (is_host(text) && text != "*").then(|| Self::Name(text.to_owned()));
-        };
-        let all = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.map_or(Some(all), |bits| bits.parse().ok()).filter(|bits| *bits <= all)?;
-        Some(Self::Network(address, bits))
+        let name = || (is_host(text) && text != "*").then(|| Self::Name(text.to_owned()));
+        Network::parse(text).map(Self::Network).or_else(name)
     }
 
     /// Whether this is a network that contains the client.
     pub fn contains(&self, client: IpAddr) -> bool {
-        let Self::Network(address, bits) = self else { return false };
-        match (address, client.to_canonical()) {
-            (IpAddr::V4(one), IpAddr::V4(other)) => {
-                (one.to_bits() ^ other.to_bits()).leading_zeros() >= *bits
-            }
-            (IpAddr::V6(one), IpAddr::V6(other)) => {
-                (one.to_bits() ^ other.to_bits()).leading_zeros() >= *bits
-            }
-            _ => false,
-        }
+        matches!(self, Self::Network(network) if network.contains(client))
     }
 }
 

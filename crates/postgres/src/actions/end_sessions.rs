@@ -1,6 +1,7 @@
 //! Ends client sessions. One may never end: extensions, procedural languages and connections to other servers can ignore
 //! signals.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use howdah_core::member::host::Answer;
@@ -88,4 +89,24 @@ pub async fn unblock_replay(postgres: &LocalPostgres) -> Result<Answer, RequestE
         postgres.server.signal(startup, libc::SIGUSR1, None).await?;
     }
     Ok(Answer::Done)
+}
+
+/// Ends the sessions from a failed machine that hold locks for which others wait. PostgreSQL would keep them until TCP gives
+/// up. `has_failed` is asked only if there are such sessions.
+pub async fn end_orphans(
+    postgres: &LocalPostgres,
+    machine: IpAddr,
+    has_failed: impl Future<Output = bool>,
+) -> Result<(), RequestError> {
+    let session = postgres.sessions.any_session(postgres.timings().probe_timeout).await?;
+    if session.idle_blockers(machine).await?.is_empty() || !has_failed.await {
+        return Ok(());
+    }
+    // Further sessions from that machine can have waited for the same locks.
+    loop {
+        let orphans = session.idle_blockers(machine).await?;
+        if orphans.is_empty() || terminate(postgres, orphans).await?.is_some() {
+            return Ok(());
+        }
+    }
 }

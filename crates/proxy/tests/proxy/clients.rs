@@ -50,9 +50,11 @@ async fn slow_client_slows_down_only_its_own_session() {
 async fn cancel_requests_are_forwarded_unchanged() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (proxy, write, _) = proxy(limits());
-    proxy.update(&topology(1, &[("n1", listener.local_addr().unwrap())]));
+    let mut present = topology(1, &[("n1", listener.local_addr().unwrap())]);
     // The length of the secret key depends on the version of the protocol.
-    for key_length in [4, 32] {
+    for (key_length, handing_over) in [(4, false), (32, true)] {
+        present.leader.as_mut().unwrap().handing_over = handing_over;
+        proxy.update(&present);
         let mut request = (12 + key_length as u32).to_be_bytes().to_vec();
         request.extend(80_877_102u32.to_be_bytes());
         request.extend(vec![9; 4 + key_length]);

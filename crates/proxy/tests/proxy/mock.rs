@@ -147,7 +147,16 @@ async fn encrypt(mut stream: TcpStream) -> std::io::Result<()> {
 
 /// A client that has sent its startup packet.
 pub async fn client(proxy: SocketAddr) -> TcpStream {
-    let mut stream = TcpStream::connect(proxy).await.unwrap();
+    client_from(1, proxy).await
+}
+
+/// Like [`client`], from the address 127.0.0.`host`.
+pub async fn client_from(host: u8, proxy: SocketAddr) -> TcpStream {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    if host != 1 {
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+    }
+    let mut stream = socket.connect(proxy).await.unwrap();
     stream.write_all(&startup()).await.unwrap();
     stream
 }
@@ -213,14 +222,20 @@ pub fn limits() -> Limits {
         idle_timeout: None,
         accept_proxy_protocol: false,
         send_proxy_protocol: false,
+        read_affinity: true,
     }
+}
+
+pub fn without_affinity() -> Limits {
+    Limits { read_affinity: false, ..limits() }
 }
 
 /// A proxy with a read-write port and a read-only port. Returns their addresses.
 pub fn proxy(limits: Limits) -> (Proxy, SocketAddr, SocketAddr) {
     let free_port = SocketAddr::from(([127, 0, 0, 1], 0));
     let listen = BTreeMap::from([(Kind::Write, free_port), (Kind::Read, free_port)]);
-    let proxy = Proxy::open(&Options { listen, limits, threads: 2 }).unwrap();
+    let proxy =
+        Proxy::open(&Options { listen, limits, allowlist: Vec::new(), threads: 2 }).unwrap();
     let at =
         |kind| proxy.status().into_iter().find(|listener| listener.kind == kind).unwrap().address;
     let (write, read) = (at(Kind::Write), at(Kind::Read));

@@ -16,7 +16,7 @@ async fn writes_go_to_the_primary_and_reads_to_the_least_busy_standby() {
         server("n2", Behavior::Echo).await,
         server("n3", Behavior::Echo).await,
     );
-    let (proxy, write, read) = proxy(limits());
+    let (proxy, write, read) = proxy(without_affinity());
     proxy.update(&topology(1, &[("n1", a.address), ("n2", b.address), ("n3", c.address)]));
     let writer = accepted_client(write, "n1").await;
     let mut readers = Vec::new();
@@ -198,7 +198,12 @@ async fn any_port_prefers_members_of_the_same_zone() {
     );
     let free_port = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
     let listen = [(Kind::Any, free_port), (Kind::Read, free_port)].into();
-    let options = howdah_proxy::Options { listen, limits: limits(), threads: 1 };
+    let options = howdah_proxy::Options {
+        listen,
+        limits: without_affinity(),
+        allowlist: Vec::new(),
+        threads: 1,
+    };
     let proxy = howdah_proxy::Proxy::open(&options).unwrap();
     let at =
         |kind| proxy.status().into_iter().find(|listener| listener.kind == kind).unwrap().address;

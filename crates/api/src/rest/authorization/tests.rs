@@ -164,7 +164,9 @@ fn request_kind_depends_on_method_and_path() {
         assert_eq!(of(Method::OPTIONS, path), RequestKind::Health, "{path}");
         assert_eq!(of(Method::POST, path), RequestKind::Command, "{path}");
     }
-    for path in ["patroni", "cluster", "history", "config", "events", "explain", "no-such-path"] {
+    for path in
+        ["patroni", "cluster", "history", "config", "events", "explain", "sessions", "no-such-path"]
+    {
         assert_eq!(of(Method::HEAD, path), RequestKind::Read, "{path}");
     }
     assert_eq!(of(Method::GET, "metrics"), RequestKind::Metrics);

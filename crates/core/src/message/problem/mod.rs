@@ -91,6 +91,12 @@ impl SeverityRule {
 }
 
 impl Problem {
+    /// The message and the remedy, for a problem that concerns no particular member.
+    pub fn texts(&self) -> (String, String) {
+        let Description { what, remedy, .. } = describe(self, "MEMBER");
+        (what, remedy)
+    }
+
     /// The message and the remedy in one line, for the member with this name.
     pub fn text(&self, member: &str) -> String {
         let Description { what, remedy, .. } = describe(self, member);

@@ -342,6 +342,12 @@ problems! {
             "howdah cannot open a session, so this member cannot take over ({cause})",
             "make sure that the roles in postgresql.authentication exist, may log in, and can connect to a database"
         }
+        /// PostgreSQL sees the member's address instead of the client's. See [Permitted networks](proxy.md#permitted-networks).
+        ProxyWidensAccess = "proxy_widens_access", Warning, Problem::ProxyWidensAccess(line) => {
+            "through the proxy, the pg_hba line `{line}` applies to clients that PostgreSQL would reject or authenticate \
+             differently",
+            "set proxy.allowlist to the networks to which this line is meant to apply, and run `howdah reload`"
+        }
         /// Without enough answers, there are no [early elections](early-elections.md).
         BeatsUnanswered = "beats_unanswered", Error, Problem::BeatsUnanswered(members) => {
             let members = list(members);

@@ -156,6 +156,8 @@ pub enum Problem {
     ReadOnlyDefault(String),
     NotificationsFail(Diagnostic),
     PodsNotLabeled(Diagnostic),
+    /// The first fields of a line of `pg_hba`.
+    ProxyWidensAccess(Diagnostic),
     TwoSides {
         stopped: Side,
         running: Side,
@@ -339,6 +341,7 @@ pub enum Detector {
     ReadOnlyDefault,
     Notifications,
     PodLabels,
+    ProxyAccess,
     /// The background task with this name.
     Task(String),
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use howdah_core::ClusterState;
 use howdah_pki::Paths;
+use howdah_pki::foreign::ServerFiles;
 use howdah_pki::tls_store::Loaded;
 
 use super::{Configuration, RequestError, lock};
@@ -104,6 +105,15 @@ impl Configuration {
         Some(kept.unwrap_or_else(|| {
             crate::data::modes::with_private_key(paths, &self.context.config.data_dir)
         }))
+    }
+
+    /// The files with which PostgreSQL identifies itself to clients, as far as Howdah's settings name them.
+    pub fn certificate_files(&self) -> Option<ServerFiles> {
+        let PgSettings { tls, parameters, data_dir, .. } = self.settings();
+        let file = |name: &str| parameters.get(name).map(|path| data_dir.join(path));
+        let of_user = || file("ssl_cert_file").zip(file("ssl_key_file"));
+        let (cert, key) = tls.map(|paths| (paths.cert, paths.key)).or_else(of_user)?;
+        Some(ServerFiles { cert, key, clients: None })
     }
 
     /// While the member's files are invalid, gives the server a copy of the `last_valid` ones. It would otherwise read the

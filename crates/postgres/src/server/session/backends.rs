@@ -1,6 +1,7 @@
 //! Finds the client sessions that keep the server from going on.
 
 use std::fmt::{self, Display, Formatter};
+use std::net::IpAddr;
 
 use howdah_core::text::clip;
 
@@ -55,6 +56,11 @@ const LONG_QUERIES: &str = "SELECT pid, usename, datname, application_name FROM 
 WHERE backend_type = 'client backend' AND state = 'active' AND wait_event IS DISTINCT FROM 'SyncRep'
   AND query_start < now() - interval '500 ms'";
 
+/// An idle session cannot begin a commit if its client is gone, so its termination makes none visible.
+const IDLE_BLOCKERS: &str = "SELECT pid, usename, datname, application_name FROM pg_stat_activity
+WHERE backend_type = 'client backend' AND state LIKE 'idle%' AND query_start < now() - interval '2 s'
+  AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity WHERE wait_event_type = 'Lock')";
+
 impl Session {
     /// The sessions for which the replay of a standby is waiting.
     pub async fn replay_blockers(&self) -> Result<Vec<Backend>, SessionError> {
@@ -63,6 +69,12 @@ impl Session {
             rows.truncate(1);
         }
         rows.iter().map(Backend::of).collect()
+    }
+
+    /// The sessions from this address for which others wait, although they have sent no statement for a while.
+    pub async fn idle_blockers(&self, client: IpAddr) -> Result<Vec<Backend>, SessionError> {
+        let sql = format!("{IDLE_BLOCKERS} AND client_addr = '{}'", client.to_canonical());
+        self.rows(&sql).await?.iter().flatten().map(Backend::of).collect()
     }
 
     /// The sessions whose statement has been running for a while.
