@@ -23,7 +23,9 @@ pub use backup::{BackupCommand, RestoreArgs, RunnerArgs};
 pub use config::{CheckArgs, ConfigCommand, EditConfigArgs, ImportArgs, ReviewArgs};
 pub use external_proxies::{HaproxyArgs, HaproxyCommand, PgbouncerArgs, PgbouncerCommand};
 pub use init::InitArgs;
-pub use operate::{DsnArgs, DsnFormat, PsqlArgs, Role, ScheduledKind, TargetArgs, When};
+pub use operate::{
+    DsnArgs, DsnFormat, ProxyAddress, PsqlArgs, Role, ScheduledKind, TargetArgs, When,
+};
 pub use pki::{
     CertificateRole, PkiCaArgs, PkiCommand, PkiInitArgs, PkiIssueArgs, PkiRenewArgs, PkiStatusArgs,
     days,

@@ -197,7 +197,7 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
         "howdah member list" => (one, json(&[member::list::MemberView::default()])),
         "howdah recover" => (one, json(&recover::RecoverView::default())),
         "howdah apply" => (one, json(&apply::ApplyView::default())),
-        "howdah dsn" => (one, json(&DsnView { dsn: "host=10.0.0.1,10.0.0.2 ...".into() })),
+        "howdah dsn" => (one, json(&DsnView { dsn: "host=10.0.0.1,...".into(), warning: None })),
         "howdah doctor" => {
             let problem = ProblemView {
                 code: "fenced".into(),

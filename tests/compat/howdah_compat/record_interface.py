@@ -55,6 +55,7 @@ OTHER_COMMAND_LINES = [
 OPTION_SAMPLES = {
     "<HOST:PORT>": "127.0.0.1:1",
     "<PORT>": "5000",
+    "<[HOST:]PORT>": "5000",
     "<SECONDS>": "2",
     "<DAYS>": "30",
     "<MEMBERS>": "3",

@@ -64,10 +64,27 @@ pub enum DsnFormat {
     /// postgresql://... for libpq and pgx.
     #[value(alias = "pgx")]
     Uri,
+    /// postgresql+psycopg://... for SQLAlchemy.
+    Sqlalchemy,
     /// jdbc:postgresql://...
     Jdbc,
     /// Host=...;Port=... for .NET.
     Npgsql,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProxyAddress {
+    /// `None`: all members.
+    pub host: Option<String>,
+    pub port: u16,
+}
+
+fn proxy_address(text: &str) -> Result<ProxyAddress, &'static str> {
+    let of_members = text.parse().ok().map(|port| ProxyAddress { host: None, port });
+    let single = howdah_config::HostPort::parse(text)
+        .filter(|at| howdah_config::is_host(&at.host) && at.host != "*")
+        .map(|at| ProxyAddress { host: Some(at.host), port: at.port });
+    of_members.or(single).ok_or("write a port, such as 5000, or HOST:PORT")
 }
 
 #[derive(Debug, Args)]
@@ -78,9 +95,10 @@ pub struct TargetArgs {
     /// Connect to this member, whatever its role
     #[arg(short, long)]
     pub member: Option<String>,
-    /// Connect through the members' proxies on this port (`proxy.read_write` or `proxy.read_only` in their configurations)
-    #[arg(long, alias = "door", value_name = "PORT", conflicts_with = "member")]
-    pub proxy: Option<u16>,
+    /// Connect through the members' proxies on this port (`proxy.read_write` or `proxy.read_only` in their configurations),
+    /// or through one proxy, such as `howdah proxy` at 127.0.0.1:5000
+    #[arg(long, alias = "door", value_name = "[HOST:]PORT", conflicts_with = "member", value_parser = proxy_address)]
+    pub proxy: Option<ProxyAddress>,
     /// Database
     #[arg(short, long, default_value = "postgres")]
     pub dbname: String,
@@ -102,6 +120,9 @@ pub struct DsnArgs {
     /// Format of the connection string
     #[arg(long, value_enum, default_value_t)]
     pub format: DsnFormat,
+    /// Omit `tcp_user_timeout`, which would end a large COPY or a restore if the server reads nothing for some seconds
+    #[arg(long)]
+    pub bulk_load: bool,
 }
 
 #[derive(Debug, Args)]

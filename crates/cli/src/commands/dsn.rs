@@ -1,6 +1,8 @@
 //! `howdah dsn`: prints a connection string for the right member.
 
+use std::io::{IsTerminal as _, Write as _};
 use std::net::IpAddr;
+use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 
 use howdah_config::{Config, default_path};
@@ -9,24 +11,43 @@ use howdah_pki::Paths;
 use serde::Serialize;
 
 use super::act::members_exist;
-use crate::args::{DsnArgs, Global, Role, TargetArgs};
+use crate::args::{DsnArgs, Global, ProxyAddress, Role, TargetArgs};
 use crate::client;
 use crate::failure::{DONE, Failure};
 use crate::output;
-use crate::output::dsn::{self, Limits, Target, Verification};
+use crate::output::dsn::{self, Limits, Route, Target, Verification, advice};
 
 /// The output for programs.
 #[derive(Debug, Serialize)]
 pub struct DsnView {
     pub dsn: String,
+    /// What the driver cannot do with this string, and the setup that can.
+    pub warning: Option<String>,
 }
 
 pub(super) async fn run(global: &Global, args: &DsnArgs) -> Result<u8, Failure> {
     let status = client::reach(&client::endpoints(global)?).await?.status;
-    let dsn = dsn::render(args.format, &target(global, &status, &args.target)?);
-    let view = DsnView { dsn };
+    let mut target = target(global, &status, &args.target)?;
+    target.limits_sending = !args.bulk_load;
+    let (dsn, warning) = (dsn::render(args.format, &target), advice::warning(args.format, &target));
+    let view = DsnView { dsn, warning };
     output::print(&output::render(global.output, &view, || format!("{}\n", view.dsn))?)?;
+    let is_read_by_person = std::io::stdout().is_terminal();
+    let remark = match view.warning {
+        Some(warning) => Some(format!("warning: {warning}")),
+        None => advice::note(&target).filter(|_| is_read_by_person).map(|it| format!("note: {it}")),
+    };
+    if let Some(remark) = remark.filter(|_| is_read_by_person || !is_stderr_in_stdout()) {
+        // If stderr is closed, the remark is lost.
+        let _ = writeln!(std::io::stderr(), "howdah: {remark}");
+    }
     Ok(DONE)
+}
+
+/// A script that captures both, as with `$(howdah dsn 2>&1)`, would take a remark for a part of the string.
+fn is_stderr_in_stdout() -> bool {
+    let file = |fd| nix::sys::stat::fstat(fd).ok().map(|it| (it.st_dev, it.st_ino));
+    file(std::io::stdout().as_fd()) == file(std::io::stderr().as_fd())
 }
 
 pub(super) fn target(
@@ -44,21 +65,29 @@ pub(super) fn target(
     if hosts.is_empty() {
         return Err(Failure::Refused("the cluster has no members yet".to_owned()));
     }
-    if let Some(proxy_port) = args.proxy {
-        for (_, port) in &mut hosts {
-            *port = proxy_port.to_string();
-        }
+    let mut route = Route::Direct;
+    if let Some(ProxyAddress { host, port }) = &args.proxy {
+        let names =
+            host.clone().map_or_else(|| hosts.drain(..).map(|it| it.0).collect(), |it| vec![it]);
+        hosts = names.into_iter().map(|name| (name, port.to_string())).collect();
+        let is_local = |host: &str| {
+            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        };
+        route =
+            if host.as_deref().is_some_and(is_local) { Route::LocalProxy } else { Route::Proxy };
     }
     // --member selects the server whatever its role, and a proxy finds the right server itself.
     let ignores_role = args.member.is_some() || args.proxy.is_some();
     let role = if ignores_role { Role::Any } else { args.role };
     Ok(Target {
         hosts,
+        route,
         role,
         dbname: args.dbname.clone(),
         username: args.username.clone(),
         verification: verification(global, status, args),
         limits: Limits::of(status.ttl_ms, status.synchrony.is_some()),
+        limits_sending: false,
     })
 }
 

@@ -212,7 +212,7 @@ pub enum Command {
     Import(ImportArgs),
     /// Print a connection string that finds the right member, even after a failover
     #[command(
-        after_long_help = "Examples:\n  howdah dsn\n  howdah dsn --role replica --format jdbc\n  howdah dsn --proxy 5000      # through the members' proxies"
+        after_long_help = "Examples:\n  howdah dsn\n  howdah dsn --role replica --format jdbc\n  howdah dsn --proxy 5000      # through the members' proxies\n  howdah dsn --proxy 127.0.0.1:5000 --format jdbc      # through `howdah proxy` on the application's machine"
     )]
     Dsn(DsnArgs),
     /// Run psql on the right member
@@ -386,7 +386,7 @@ mod tests {
         for option in ["--proxy", "--door"] {
             let cli = Cli::try_parse_from(["howdah", "dsn", option, "5000"]).unwrap();
             let Command::Dsn(args) = cli.command else { panic!("another command") };
-            assert_eq!(args.target.proxy, Some(5000));
+            assert_eq!(args.target.proxy.map(|it| (it.host, it.port)), Some((None, 5000)));
         }
     }
 

@@ -1,5 +1,9 @@
 //! Connection strings with all members, in the formats of several drivers.
 
+pub mod advice;
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use howdah_config::HostPort;
@@ -12,6 +16,7 @@ use crate::args::{DsnFormat, Role};
 pub struct Target {
     /// Host and port of each server.
     pub hosts: Vec<(String, String)>,
+    pub route: Route,
     /// The role of the server to connect to.
     pub role: Role,
     pub dbname: String,
@@ -19,10 +24,67 @@ pub struct Target {
     pub username: String,
     pub verification: Option<Verification>,
     pub limits: Limits,
+    /// A session also ends if its data is not acknowledged in time. Linux cannot tell that from a server that stops
+    /// reading a large load, for example while it waits for a lock.
+    pub limits_sending: bool,
 }
 
-/// When the client gives up a machine that has disappeared. `tcp_user_timeout` is not among these limits, because it would
-/// also end a load that waits for a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    Direct,
+    Proxy,
+    /// A proxy on the client's machine cannot fall silent, and ends the sessions with a server that does.
+    LocalProxy,
+}
+
+/// A client waits for a proxy on its own machine for longer than the default of `proxy.hold_timeout`.
+const LOCAL_CONNECT_S: u64 = 35;
+
+impl Target {
+    fn connect_s(&self) -> u64 {
+        if self.route == Route::LocalProxy { LOCAL_CONNECT_S } else { self.limits.connect_s }
+    }
+
+    /// Whether each host is as good as the first. A failed machine then affects only a part of a pool's connections.
+    fn can_be_spread(&self) -> bool {
+        self.hosts.len() > 1 && self.route == Route::Proxy
+    }
+
+    /// The hosts and the ports, each separated by commas.
+    fn lists(&self) -> (String, String) {
+        let (hosts, ports): (Vec<&str>, Vec<&str>) =
+            self.hosts.iter().map(|(host, port)| (host.as_str(), port.as_str())).unzip();
+        (hosts.join(","), ports.join(","))
+    }
+
+    /// libpq's parameters after those for hosts, database and role.
+    fn libpq_options(&self) -> Vec<(&'static str, String)> {
+        let mut options = Vec::new();
+        options.extend(session_attrs(self.role).map(|it| ("target_session_attrs", it.to_owned())));
+        if let Some(it) = &self.verification {
+            options.extend([
+                ("sslmode", it.sslmode().to_owned()),
+                ("sslrootcert", it.ca_file.clone()),
+            ]);
+        }
+        let mut limits = vec![("connect_timeout", self.connect_s())];
+        if self.route != Route::LocalProxy {
+            let Limits { keepalive_s, keepalive_count, .. } = self.limits;
+            limits.extend([
+                ("keepalives_idle", keepalive_s),
+                ("keepalives_interval", keepalive_s),
+                ("keepalives_count", keepalive_count),
+            ]);
+            limits.extend(
+                self.limits_sending.then(|| ("tcp_user_timeout", self.limits.user_timeout_ms())),
+            );
+        }
+        options.extend(limits.into_iter().map(|(name, value)| (name, value.to_string())));
+        options
+    }
+}
+
+/// When the client gives up a machine that has disappeared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     connect_s: u64,
@@ -38,6 +100,17 @@ impl Limits {
         let (connect_s, keepalive_count) = if is_synchronous { (2, 2) } else { (3, 4) };
         let timings = Timings::new(Profile::default(), Duration::from_millis(ttl_ms));
         Self { connect_s, keepalive_s: timings.client_keepalive.as_secs(), keepalive_count }
+    }
+
+    /// With `tcp_user_timeout`, Linux ignores the count, and gives up at the first keep-alive message that is due after that
+    /// time. This value lets it send as many as without.
+    fn user_timeout_ms(self) -> u64 {
+        self.keepalive_s * self.keepalive_count * 1000 + 100
+    }
+
+    /// After this time, libpq has given up a machine, and has passed over it with a new connection.
+    fn recovery_s(self) -> u64 {
+        self.keepalive_s * (self.keepalive_count + 1) + self.connect_s
     }
 }
 
@@ -70,6 +143,7 @@ pub fn render(format: DsnFormat, target: &Target) -> String {
     match format {
         DsnFormat::Libpq => libpq(target),
         DsnFormat::Uri => uri(target),
+        DsnFormat::Sqlalchemy => sqlalchemy(target),
         DsnFormat::Jdbc => jdbc(target),
         DsnFormat::Npgsql => npgsql(target),
     }
@@ -94,28 +168,34 @@ fn quoted(value: &str) -> String {
 }
 
 fn libpq(target: &Target) -> String {
-    let (hosts, ports): (Vec<&str>, Vec<&str>) =
-        target.hosts.iter().map(|(host, port)| (host.as_str(), port.as_str())).unzip();
-    let mut text = format!(
-        "host={} port={} dbname={}",
-        quoted(&hosts.join(",")),
-        ports.join(","),
-        quoted(&target.dbname)
-    );
+    let (hosts, ports) = target.lists();
+    let mut text =
+        format!("host={} port={ports} dbname={}", quoted(&hosts), quoted(&target.dbname));
     if !target.username.is_empty() {
         text += &format!(" user={}", quoted(&target.username));
     }
-    if let Some(attrs) = session_attrs(target.role) {
-        text += &format!(" target_session_attrs={attrs}");
+    text.extend(
+        target.libpq_options().iter().map(|(name, value)| format!(" {name}={}", quoted(value))),
+    );
+    text
+}
+
+/// SQLAlchemy accepts several hosts only as parameters. Before version 2.1, it does not decode the path, so the database is a
+/// parameter, too.
+fn sqlalchemy(target: &Target) -> String {
+    let (hosts, ports) = target.lists();
+    let mut text = format!(
+        "postgresql+psycopg://?host={}&port={ports}&dbname={}",
+        hosts.replace('%', "%25"),
+        encoded(&target.dbname)
+    );
+    if !target.username.is_empty() {
+        text += &format!("&user={}", encoded(&target.username));
     }
-    if let Some(it) = &target.verification {
-        text += &format!(" sslmode={} sslrootcert={}", it.sslmode(), quoted(&it.ca_file));
-    }
-    let Limits { connect_s, keepalive_s, keepalive_count } = target.limits;
-    format!(
-        "{text} connect_timeout={connect_s} keepalives_idle={keepalive_s} keepalives_interval={keepalive_s} \
-         keepalives_count={keepalive_count}"
-    )
+    text.extend(
+        target.libpq_options().iter().map(|(name, value)| format!("&{name}={}", encoded(value))),
+    );
+    text
 }
 
 /// Percent-encodes characters that are special in a URI.
@@ -145,7 +225,7 @@ fn uri(target: &Target) -> String {
     };
     let mut text = format!("postgresql://{user}{}/{}", hosts.join(","), encoded(&target.dbname));
     // Drivers without libpq would pass its keep-alive parameters to the server, which rejects them.
-    text += &format!("?connect_timeout={}", target.limits.connect_s);
+    text += &format!("?connect_timeout={}", target.connect_s());
     if let Some(attrs) = session_attrs(target.role) {
         text += &format!("&target_session_attrs={attrs}");
     }
@@ -164,8 +244,13 @@ fn jdbc(target: &Target) -> String {
         "jdbc:postgresql://{}/{}?targetServerType={server}&connectTimeout={}&tcpKeepAlive=true",
         hosts.join(","),
         encoded(&target.dbname),
-        target.limits.connect_s
+        target.connect_s()
     );
+    // `connectTimeout` does not apply to a suspended server, or to a proxy that holds the connection.
+    text += &format!("&sslResponseTimeout={}", target.connect_s() * 1000);
+    if target.can_be_spread() {
+        text += "&loadBalanceHosts=true";
+    }
     if !target.username.is_empty() {
         text += &format!("&user={}", encoded(&target.username));
     }
@@ -203,106 +288,15 @@ fn npgsql(target: &Target) -> String {
         let mode = if it.checks_host { "VerifyFull" } else { "VerifyCA" };
         text += &format!(";SSL Mode={mode};Root Certificate={}", quote(&it.ca_file));
     }
-    let Limits { connect_s, keepalive_s, .. } = target.limits;
-    format!(
-        "{text};Timeout={connect_s};TCP Keepalive=true;TCP Keepalive Time={keepalive_s};TCP Keepalive Interval={keepalive_s}"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn target(role: Role) -> Target {
-        let hosts = ["10.0.0.1:5432", "[fe80::2]:5433"].map(host_and_port).to_vec();
-        let limits = Limits::of(5000, true);
-        Target {
-            hosts,
-            role,
-            dbname: "a b".into(),
-            username: "o'x".into(),
-            verification: None,
-            limits,
-        }
+    if target.can_be_spread() {
+        text += ";Load Balance Hosts=true";
     }
-
-    #[test]
-    fn clients_of_a_patient_cluster_are_patient() {
-        let target = Target { limits: Limits::of(30_000, false), ..target(Role::Any) };
-        let expected =
-            "connect_timeout=3 keepalives_idle=6 keepalives_interval=6 keepalives_count=4";
-        assert!(render(DsnFormat::Libpq, &target).ends_with(expected));
+    text += &format!(";Timeout={}", target.connect_s());
+    if target.route != Route::LocalProxy {
+        let seconds = target.limits.keepalive_s;
+        text += &format!(
+            ";TCP Keepalive=true;TCP Keepalive Time={seconds};TCP Keepalive Interval={seconds}"
+        );
     }
-
-    #[test]
-    fn each_format_names_the_ca() {
-        let verification = Some(Verification { ca_file: "/a b;.crt".into(), checks_host: true });
-        let target = Target { verification, ..target(Role::Any) };
-        for (format, expected) in [
-            (DsnFormat::Libpq, " sslmode=verify-full sslrootcert='/a b;.crt' "),
-            (DsnFormat::Uri, "&sslmode=verify-full&sslrootcert=%2Fa%20b%3B.crt"),
-            (DsnFormat::Jdbc, "&sslmode=verify-full&sslrootcert=%2Fa%20b%3B.crt"),
-            (DsnFormat::Npgsql, ";SSL Mode=VerifyFull;Root Certificate=\"/a b;.crt\";"),
-        ] {
-            assert!(render(format, &target).contains(expected), "{}", render(format, &target));
-        }
-    }
-
-    #[test]
-    fn each_format_quotes_special_characters() {
-        let cases = [
-            (
-                DsnFormat::Libpq,
-                "host=10.0.0.1,fe80::2 port=5432,5433 dbname='a b' user='o\\'x' \
-                 target_session_attrs=read-write connect_timeout=2 keepalives_idle=1 \
-                 keepalives_interval=1 keepalives_count=2",
-            ),
-            (
-                DsnFormat::Uri,
-                "postgresql://o%27x@10.0.0.1:5432,[fe80::2]:5433/a%20b?connect_timeout=2\
-                 &target_session_attrs=read-write",
-            ),
-            (
-                DsnFormat::Jdbc,
-                "jdbc:postgresql://10.0.0.1:5432,[fe80::2]:5433/a%20b?targetServerType=primary\
-                 &connectTimeout=2&tcpKeepAlive=true&user=o%27x",
-            ),
-            (
-                DsnFormat::Npgsql,
-                "Host=10.0.0.1:5432,[fe80::2]:5433;Database=a b;Username=\"o'x\";\
-                 Target Session Attributes=Primary;Timeout=2;TCP Keepalive=true;TCP Keepalive Time=1;\
-                 TCP Keepalive Interval=1",
-            ),
-        ];
-        for (format, wanted) in cases {
-            assert_eq!(render(format, &target(Role::Primary)), wanted);
-        }
-    }
-
-    #[test]
-    fn npgsql_gets_no_role_for_a_single_host_and_quotes_for_outer_spaces() {
-        let hosts = vec![host_and_port("[::1]:5433")];
-        let target = Target {
-            hosts,
-            role: Role::Primary,
-            dbname: " a".into(),
-            username: "b ".into(),
-            ..target(Role::Any)
-        };
-        let wanted = "Host=[::1]:5433;Database=\" a\";Username=\"b \";Timeout=";
-        assert!(render(DsnFormat::Npgsql, &target).starts_with(wanted));
-    }
-
-    #[test]
-    fn the_zone_of_an_address_is_encoded_in_a_uri() {
-        let target =
-            Target { hosts: vec![host_and_port("[fe80::1%eth0]:5432")], ..target(Role::Any) };
-        assert!(render(DsnFormat::Uri, &target).contains("@[fe80::1%25eth0]:5432/"));
-    }
-
-    #[test]
-    fn any_role_needs_no_session_attribute() {
-        assert!(!render(DsnFormat::Libpq, &target(Role::Any)).contains("target_session"));
-        assert!(render(DsnFormat::Uri, &target(Role::Replica)).contains("prefer-standby"));
-    }
+    text
 }
