@@ -67,8 +67,9 @@ compat: build ## check the compatibility with earlier versions; PARTS selects so
 
 # The lints use no features, so that they compile the code of a release, which the tests do not.
 # With --examples, rustdoc selects the same features of the dependencies as clippy, and can use its results.
-lint: ## run rustfmt, clippy, rustdoc, shellcheck, ESLint and tsc, and check the terms of the glossary
-	@tools/needs build shellcheck javascript
+lint: ## run rustfmt, clippy, rustdoc, shellcheck and the linters of other languages, and check the terms of the glossary
+	@tools/needs build shellcheck javascript pools
+	tests/pools/lint
 	NODE_PATH=/usr/share/nodejs:/usr/lib/nodejs eslint --format unix crates/api/src/ui/ui.js
 	tsc --noEmit --strict --allowJs --checkJs --target es2017 crates/api/src/ui/ui.js
 	git grep -nE '^#!.*[/ ](ba)?sh$$' | sed -n 's/:1:.*//p' | xargs shellcheck --severity=warning

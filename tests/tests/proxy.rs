@@ -38,6 +38,9 @@ async fn clients_reach_the_primary() -> Result<()> {
     ask!(
         cluster,
         each_proxy_routes_writes_to_the_primary_and_reads_to_standbys,
+        crate::programs::a_parallel_dump_works_through_the_read_only_port,
+        crate::programs::the_address_of_a_client_is_known_and_can_be_rejected,
+        crate::programs::the_first_database_can_be_dropped_and_created_again,
         cancelled_wait_for_standbys_is_not_reported_as_success,
         new_connections_wait_during_a_switchover,
         no_client_reaches_the_old_primary_after_a_failover
@@ -49,14 +52,13 @@ async fn each_proxy_routes_writes_to_the_primary_and_reads_to_standbys(
     cluster: &Cluster,
 ) -> Result<()> {
     let leader = cluster.leader().await?;
-    let mut readers = BTreeSet::new();
     for index in 0..cluster.members.len() {
         let writer = session(&read_write_config(cluster, index)).await?;
         let sql = "SELECT current_setting('port'), pg_is_in_recovery()";
         let row = writer.query_one(sql, &[]).await?;
         let (port, standby): (String, bool) = (row.get(0), row.get(1));
         ensure!(port == cluster.members[leader].pg_port.to_string() && !standby, "{port}");
-        // The proxy selects the standby with the fewest sessions, so two sessions use both standbys.
+        let mut readers = BTreeSet::new();
         let config = read_only_config(cluster, index);
         let (first, second) = (session(&config).await?, session(&config).await?);
         for reader in [&first, &second] {
@@ -68,8 +70,8 @@ async fn each_proxy_routes_writes_to_the_primary_and_reads_to_standbys(
             );
             readers.insert(port);
         }
+        ensure!(readers.len() == 1, "the sessions of one client went to {readers:?}");
     }
-    ensure!(readers.len() == 2, "reads went to {readers:?} instead of both standbys");
     Ok(())
 }
 

@@ -45,12 +45,13 @@ install_axe() {
   rm -r target/axe/python
 }
 
-install_compat() {
+# install_requirements DIRECTORY FILE
+install_requirements() {
   begin_directory "$1"
   python3 -m venv "$1"
-  "$1/bin/pip" install --quiet --disable-pip-version-check --requirement tests/compat/requirements.txt
+  "$1/bin/pip" install --quiet --disable-pip-version-check --requirement "$2"
   # The copy tells which packages are installed.
-  cp tests/compat/requirements.txt "$1/"
+  cp "$2" "$1/"
 }
 
 # Uses the system's Python, because user postgres must be able to run it.

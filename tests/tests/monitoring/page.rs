@@ -1,10 +1,9 @@
 //! The web page in Chromium.
 
 use std::collections::BTreeSet;
-use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::process::KillOnDrop;
+use howdah_tests::separate_proxy::SeparateProxy;
 use howdah_tests::test_env::TestEnv;
 use howdah_tests::{Cluster, Options};
 use nix::sys::signal::Signal;
@@ -111,16 +110,10 @@ async fn only_operators_act(
     browser.shows(".visitor", "Sign in").await.map(drop)
 }
 
-fn start_proxy(cluster: &Cluster) -> Result<(KillOnDrop, String)> {
-    let (member, port) = (&cluster.members[0], cluster.test_env.port + 61);
-    let mut command = std::process::Command::new(&cluster.test_env.howdah);
-    command.arg("proxy").arg("-c").arg(member.dir.join("howdah.yml")).stderr(Stdio::null());
-    for (key, port) in
-        [("RESTAPI_LISTEN", port), ("PROXY_READ_WRITE", port + 1), ("PROXY_READ_ONLY", port + 2)]
-    {
-        command.env(format!("HOWDAH_{key}"), format!("127.0.0.1:{port}"));
-    }
-    Ok((KillOnDrop(command.spawn()?), format!("http://127.0.0.1:{port}/ui/")))
+fn start_proxy(cluster: &Cluster) -> Result<(SeparateProxy, String)> {
+    let proxy = SeparateProxy::start(cluster)?;
+    let page = format!("http://127.0.0.1:{}/ui/", proxy.rest_port);
+    Ok((proxy, page))
 }
 
 #[tokio::test]

@@ -1,0 +1,33 @@
+"""The example for SQLAlchemy in docs/applications.md."""
+
+import sys
+import time
+
+import workload
+from sqlalchemy import create_engine, text
+from sqlalchemy.exc import OperationalError
+
+url = sys.argv[1]
+engine = create_engine(url, pool_size=5, pool_pre_ping=True)
+
+
+def write(row: int) -> None:
+    deadline = time.monotonic() + 60
+    while True:
+        try:
+            with engine.begin() as connection:
+                insert = text("INSERT INTO t VALUES (:row) ON CONFLICT DO NOTHING")
+                connection.execute(insert, {"row": row})
+            return
+        except OperationalError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.05)
+
+
+def sleep(seconds: int) -> None:
+    with engine.begin() as connection:
+        connection.execute(text("SELECT pg_sleep(:seconds)"), {"seconds": seconds})
+
+
+workload.run(write, sleep)

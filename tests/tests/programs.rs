@@ -1,0 +1,78 @@
+//! PostgreSQL's own programs as clients. These are questions for the cluster of `proxy`.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use howdah_tests::cluster::{PASSWORD, printed};
+use howdah_tests::proxy_clients::{read_write_config, session};
+use howdah_tests::{Cluster, rest, wait_for};
+
+/// A program that connects to this port of the first member, with TLS if the server has it.
+fn through_proxy(cluster: &Cluster, program: &str, port: u16) -> Result<Command> {
+    let dsn = cluster.howdah(&["dsn", "-U", "tester", "--proxy", &format!("127.0.0.1:{port}")])?;
+    let mut command = Command::new(cluster.test_env.bin_dir.join(program));
+    command.args(["-d", &dsn]).env("PGPASSWORD", PASSWORD);
+    Ok(command)
+}
+
+pub(crate) async fn a_parallel_dump_works_through_the_read_only_port(
+    cluster: &Cluster,
+) -> Result<()> {
+    let mut dump = through_proxy(cluster, "pg_dump", cluster.members[0].read_port)?;
+    dump.args(["--format=directory", "--jobs=3", "--file"]).arg(cluster.test_env.dir.join("dump"));
+    printed(&mut dump).map(drop)
+}
+
+pub(crate) async fn the_address_of_a_client_is_known_and_can_be_rejected(
+    cluster: &Cluster,
+) -> Result<()> {
+    let (member, open) = (&cluster.members[0], session(&read_write_config(cluster, 0)).await?);
+    let seen: i32 = open.query_one("SELECT inet_client_port()", &[]).await?.get(0);
+    let (_, body) = rest::send(member, None, rest::get("/sessions")).await?;
+    let sessions: serde_json::Value = serde_json::from_str(&body)?;
+    let found = sessions.as_array().into_iter().flatten().find(|it| it["client_port"] == seen);
+    let client = found.and_then(|it| it["client"].as_str()).context(sessions.to_string())?;
+    ensure!(client.starts_with("127.0.0.1:") && !client.ends_with(&format!(":{seen}")), "{client}");
+
+    let file = member.dir.join("howdah.yml");
+    let before = std::fs::read_to_string(&file)?;
+    let reload = |text: &str| {
+        std::fs::write(&file, text)?;
+        cluster.howdah(&["reload", &member.name])
+    };
+    let connect = || printed(through_proxy(cluster, "psql", member.write_port)?.args(["-Xc", ""]));
+    reload(&before.replace("allowlist: [127.0.0.1/32]", "allowlist: [10.0.0.0/8]"))?;
+    wait_for("the proxy rejects the client", || async {
+        let error = connect().err().context("it has connected")?.to_string();
+        ensure!(error.contains("Add its network to proxy.allowlist"), "{error}");
+        Ok(())
+    })
+    .await?;
+    open.batch_execute("SELECT 1").await?;
+    reload(&before)?;
+    wait_for("the proxy admits the client", || async { connect().map(drop) }).await
+}
+
+/// The output of `pg_dumpall --clean` has these statements, and psql would continue after an error.
+pub(crate) async fn the_first_database_can_be_dropped_and_created_again(
+    cluster: &Cluster,
+) -> Result<()> {
+    let leader = &cluster.members[cluster.leader().await?];
+    let mut psql = leader.psql_command("\\connect template1");
+    for statement in [
+        "CREATE DATABASE copy TEMPLATE postgres",
+        "DROP DATABASE postgres",
+        "CREATE DATABASE postgres TEMPLATE copy",
+        "DROP DATABASE copy",
+    ] {
+        psql.args(["-c", statement]);
+    }
+    printed(&mut psql)?;
+    wait_for("the agent has its sessions in the new database", || async {
+        let sql = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'howdah' AND datname = 'postgres' \
+                   AND backend_start < now() - interval '1 s'";
+        ensure!(leader.psql(sql)? != "0", "it has none");
+        Ok(())
+    })
+    .await
+}
