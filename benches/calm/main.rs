@@ -4,18 +4,17 @@
 //! `SEED` selects the disturbances. The exit code is 1 if the leader changes, or if a client gets an error.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use howdah_benches::{is_started_by_cargo_bench, number_from_env};
 use howdah_tests::checks::supported_leader;
-use howdah_tests::cluster::{PASSWORD, printed};
+use howdah_tests::cluster::printed;
 use howdah_tests::fault::suspend;
 use howdah_tests::net::{self, Blackhole, Net};
 use howdah_tests::process::{KillOnDrop, tree_pids};
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Member, Options};
+use howdah_tests::{Cluster, Options};
 use nix::sys::signal::Signal;
 use tokio::time::sleep;
 
@@ -54,21 +53,6 @@ async fn disturb(cluster: &Cluster, net: &Net, index: usize, how: Disturbance) -
     }
 }
 
-fn pgbench(cluster: &Cluster, primary: &Member) -> Command {
-    let mut command = cluster.test_env.postgres_command("pgbench");
-    command.args([
-        "-h",
-        &primary.host,
-        "-p",
-        &primary.pg_port.to_string(),
-        "-U",
-        "tester",
-        "postgres",
-    ]);
-    command.env("PGPASSWORD", PASSWORD);
-    command
-}
-
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     if !is_started_by_cargo_bench() {
@@ -81,12 +65,12 @@ async fn main() -> Result<()> {
     let leader = supported_leader(&cluster).await?;
     let (primary, epoch) = (&cluster.members[leader], cluster.status().await?.epoch);
     primary.psql("GRANT ALL ON SCHEMA public TO tester")?;
-    printed(pgbench(&cluster, primary).args(["-i", "-s", "5"]))?;
+    printed(primary.pgbench_command().args(["-i", "-s", "5"]))?;
     for _ in 0..std::thread::available_parallelism()?.get() {
         std::thread::spawn(|| (0..u64::MAX).for_each(|it| _ = std::hint::black_box(it)));
     }
     let mut load = KillOnDrop(
-        pgbench(&cluster, primary).args(["-c", "8", "-T", &seconds.to_string()]).spawn()?,
+        primary.pgbench_command().args(["-c", "8", "-T", &seconds.to_string()]).spawn()?,
     );
     let (began, mut rng, mut counts) = (Instant::now(), SeededRng(seed), BTreeMap::new());
     while load.0.try_wait()?.is_none() {

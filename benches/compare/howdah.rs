@@ -1,13 +1,14 @@
-//! Howdah, with the settings of `howdah init`. One client uses the proxy of a standby.
+//! Howdah, with the settings of `howdah init`. One client uses the proxy of a standby, and the application uses `howdah proxy`.
 
 use anyhow::{Context, Result};
 use howdah_tests::checks::supported_leader;
 use howdah_tests::net::Net;
 use howdah_tests::process::tree_pids;
+use howdah_tests::separate_proxy::SeparateProxy;
 use howdah_tests::{Cluster, Options, Pgbouncer, pgbouncer};
 
 use crate::client::Address;
-use crate::system::{Fault, System};
+use crate::system::{Fault, Router, System};
 
 /// With `POOLED`, PgBouncer is between the client and the proxy.
 pub struct Howdah<const POOLED: bool> {
@@ -54,6 +55,16 @@ impl<const POOLED: bool> System for Howdah<POOLED> {
         let standby = &self.cluster.members[(primary + 2) % 3];
         let pooled = self.pgbouncer.as_ref().map(|it| ("127.0.0.1".to_owned(), it.port));
         vec![pooled.unwrap_or((standby.host.clone(), standby.write_port))]
+    }
+
+    fn start_router(&self) -> Result<Option<Router>> {
+        if POOLED {
+            return Ok(None);
+        }
+        let proxy = SeparateProxy::start(&self.cluster)?;
+        let address = format!("127.0.0.1:{}", proxy.write_port);
+        let dsn = self.cluster.howdah(&["dsn", "-U", "tester", "--proxy", &address])?;
+        Ok(Some(Router { _program: Box::new(proxy), dsn }))
     }
 
     async fn switch_over(&self, _: usize, to: usize) -> Result<()> {

@@ -1,13 +1,13 @@
-//! Patroni with etcd, in quorum mode.
+//! Patroni with etcd, in quorum mode. The application uses HAProxy.
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use howdah_tests::net::Net;
-use howdah_tests::{Cluster, Options, wait_up_to};
+use howdah_tests::{Cluster, Haproxy, Options, wait_up_to};
 use serde_json::json;
 
-use crate::system::{LIMIT, System, create_table};
+use crate::system::{LIMIT, Router, System, create_table};
 
 /// With `FASTEST`, it has the shortest timers that Patroni accepts.
 pub struct Patroni<const FASTEST: bool> {
@@ -48,6 +48,15 @@ impl<const FASTEST: bool> System for Patroni<FASTEST> {
             Ok(leader)
         })
         .await
+    }
+
+    fn start_router(&self) -> Result<Option<Router>> {
+        let haproxy = Haproxy::start(&self.cluster, None)?.context("HAProxy is not installed")?;
+        let dsn = format!(
+            "host=127.0.0.1 port={} dbname=postgres user=tester connect_timeout=2",
+            haproxy.write
+        );
+        Ok(Some(Router { _program: Box::new(haproxy), dsn }))
     }
 
     async fn switch_over(&self, from: usize, to: usize) -> Result<()> {

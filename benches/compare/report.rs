@@ -29,6 +29,8 @@ const LIMITS: [(Fault, &str, Limit); 5] = [
 
 /// Under load, an outage may be this many times as long as in the idle variant.
 const BUSY_FACTOR: f64 = 2.0;
+/// An application with a pool may write again this much later than a single client.
+const APPLICATION_DELAY: Duration = Duration::from_secs(1);
 /// A longer pause after the end of an outage is a second outage.
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
@@ -55,8 +57,21 @@ impl Results {
 
     /// The median and the longest outage.
     fn outage(&self, system: &str, fault: Fault) -> Option<(Duration, Duration)> {
+        self.times(system, fault, |it| Some(it.outage))
+    }
+
+    fn of_application(&self, system: &str, fault: Fault) -> Option<(Duration, Duration)> {
+        self.times(system, fault, |it| it.of_application)
+    }
+
+    fn times(
+        &self,
+        system: &str,
+        fault: Fault,
+        time: fn(&Outcome) -> Option<Duration>,
+    ) -> Option<(Duration, Duration)> {
         let mut all: Vec<_> =
-            self.of(system).filter(|it| it.fault == fault).map(|it| it.outage).collect();
+            self.of(system).filter(|it| it.fault == fault).filter_map(time).collect();
         all.sort_unstable();
         Some((*all.get(all.len() / 2)?, *all.last()?))
     }
@@ -75,6 +90,9 @@ impl Results {
                 format!("{:.2} ({:.2})", median.as_secs_f64(), longest.as_secs_f64())
             };
             row(fault.name(), &|system| self.outage(system, fault).map(text).unwrap_or_default());
+            row("the same, for an application with a pool", &|system| {
+                self.of_application(system, fault).map(text).unwrap_or_default()
+            });
         }
         row("longest further pause", &|system| {
             let longest = self.of(system).map(|it| it.second_outage).max();
@@ -119,6 +137,13 @@ impl Results {
                 report(text, factor <= BUSY_FACTOR);
             }
         }
+        let is_prompt = |it: &Outcome| {
+            it.of_application.is_none_or(|time| time <= it.outage + APPLICATION_DELAY)
+        };
+        report(
+            format!("the application follows within {APPLICATION_DELAY:?}"),
+            own().all(is_prompt),
+        );
         report("no second outage".to_owned(), own().all(|it| it.second_outage <= LONGEST_PAUSE));
         report(
             "each run recovers".to_owned(),

@@ -1,5 +1,6 @@
 //! What the comparison needs from each system.
 
+use std::any::Any;
 use std::process::Command;
 use std::time::Duration;
 
@@ -46,6 +47,13 @@ impl Fault {
     }
 }
 
+/// A program that forwards connections to the primary, until it is dropped.
+pub struct Router {
+    pub _program: Box<dyn Any>,
+    /// In the format of libpq.
+    pub dsn: String,
+}
+
 /// A running cluster. Its processes end when it is dropped. Servers are identified by their index.
 pub trait System: Sized {
     const NAME: &str;
@@ -72,6 +80,11 @@ pub trait System: Sized {
     /// balancer without any delay.
     fn addresses(&self, _primary: usize) -> Vec<Address> {
         self.cluster().members.iter().map(|it| (it.host.clone(), it.pg_port)).collect()
+    }
+
+    /// Starts what an application with a connection pool needs on its machine, if such an application is measured.
+    fn start_router(&self) -> Result<Option<Router>> {
+        Ok(None)
     }
 
     async fn switch_over(&self, from: usize, to: usize) -> Result<()>;

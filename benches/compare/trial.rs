@@ -6,18 +6,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::net::Net;
+use howdah_tests::pools::{Application, Pool};
 use howdah_tests::{Member, wait_up_to};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::client::{Answer, Client, Work};
 use crate::load;
-use crate::system::{Fault, LIMIT, System};
+use crate::system::{Fault, LIMIT, Router, System};
 
 /// An outage is over when writes have continued for this time.
 const STEADY: Duration = Duration::from_millis(1500);
 /// The busy variant looks for a second outage during this time.
 const AFTER_OUTAGE: Duration = Duration::from_secs(10);
+/// The pause of each worker of the application between two writes.
+const APPLICATION_PAUSE: Duration = Duration::from_millis(30);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Outcome {
@@ -26,6 +29,8 @@ pub struct Outcome {
     pub outage: Duration,
     /// The next longest one after the fault.
     pub second_outage: Duration,
+    /// The longest time that a write of the application with a pool has taken.
+    pub of_application: Option<Duration>,
     pub lost_writes: usize,
     /// For how long the old primary answered reads or local commits after the new one's first commit.
     pub two_primaries: Duration,
@@ -54,7 +59,7 @@ impl Run<'_> {
         let net = Net::new(3)?;
         let mut system = Box::pin(S::start(&net)).await?;
         if self.is_busy {
-            load::prepare(&system, &net).await?;
+            load::prepare(&system).await?;
         }
         drop(starting);
         for fault in faults.iter().copied() {
@@ -116,7 +121,8 @@ async fn trial<S: System>(
         Ok(())
     })
     .await?;
-    let _load = if is_busy { Some(load::start(system, net, primary).await?) } else { None };
+    let application = if is_busy { None } else { start_application(system).await? };
+    let _load = if is_busy { Some(load::start(system, primary).await?) } else { None };
     let began = inject(system, net, primary, fault).await?;
     let continued_for = |time: Duration| {
         let answers = answers_of(&writers);
@@ -130,11 +136,20 @@ async fn trial<S: System>(
     let answers = if is_busy {
         let first =
             wait_up_to("a write", LIMIT, || async { continued_for(Duration::ZERO) }).await?;
-        let _pgbench = load::start_pgbench(system, net, last_primary(system, &first)?)?;
+        let _pgbench = load::start_pgbench(last_primary(system, &first)?)?;
         wait_up_to("writes continue", LIMIT, || async { continued_for(AFTER_OUTAGE) }).await?
     } else {
         wait_up_to("writes continue", LIMIT, || async { continued_for(STEADY) }).await?
     };
+    let of_application = match &application {
+        Some((application, _)) => {
+            wait_for_writes(application).await?;
+            Some(application.longest_pause(began))
+        }
+        None => None,
+    };
+    let mut acknowledged: Vec<i64> = answers.iter().map(|answer| answer.id).collect();
+    acknowledged.extend(application.iter().flat_map(|(application, _)| application.acknowledged()));
     let mut outages = gaps(&answers, began).into_iter().rev().map(|(length, _)| length);
     let first_of_new = answers.iter().find(|it| it.port != old.pg_port);
     let overlap = first_of_new.zip(answers_of(&local).pop());
@@ -142,10 +157,25 @@ async fn trial<S: System>(
         fault,
         outage: outages.next().unwrap_or_default(),
         second_outage: outages.next().unwrap_or_default(),
-        lost_writes: lost_writes(system, &answers)?,
+        of_application,
+        lost_writes: lost_writes(last_primary(system, &answers)?, &acknowledged)?,
         two_primaries: overlap.map(|(new, old)| old.received - new.received).unwrap_or_default(),
         errors: writers.iter().map(Client::errors).sum(),
     })
+}
+
+async fn start_application<S: System>(system: &S) -> Result<Option<(Application, Router)>> {
+    let Some(router) = system.start_router()? else { return Ok(None) };
+    let application =
+        Application::start(system.cluster(), Pool::Psycopg, &router.dsn, APPLICATION_PAUSE)?;
+    wait_for_writes(&application).await?;
+    Ok(Some((application, router)))
+}
+
+async fn wait_for_writes(application: &Application) -> Result<()> {
+    let since = Instant::now();
+    wait_up_to("the application writes", LIMIT, || async { application.has_written_since(since) })
+        .await
 }
 
 /// Returns when the fault began.
@@ -185,8 +215,8 @@ fn last_primary<'a, S: System>(system: &'a S, answers: &[Answer]) -> Result<&'a 
     primary.context("no server has this port")
 }
 
-fn lost_writes<S: System>(system: &S, answers: &[Answer]) -> Result<usize> {
-    let rows = last_primary(system, answers)?.psql_as_client("postgres", "SELECT id FROM t")?;
+fn lost_writes(primary: &Member, acknowledged: &[i64]) -> Result<usize> {
+    let rows = primary.psql_as_client("postgres", "SELECT id FROM t")?;
     let present = rows.lines().map(str::parse).collect::<Result<BTreeSet<i64>, _>>()?;
-    Ok(answers.iter().filter(|answer| !present.contains(&answer.id)).count())
+    Ok(acknowledged.iter().filter(|id| !present.contains(id)).count())
 }
