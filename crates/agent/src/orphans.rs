@@ -22,7 +22,7 @@ pub async fn run(context: Arc<Context>) {
     loop {
         tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
         let silent = node.with_view(silent_members);
-        for (name, control_address) in &silent {
+        for (name, addresses) in &silent {
             // Members on one machine, or behind one router, can have the same address.
             let is_own = |address: &IpAddr| {
                 let is_silent = |other| silent.iter().any(|(name, _)| name == other);
@@ -30,7 +30,11 @@ pub async fn run(context: Arc<Context>) {
             };
             let address = sources.borrow().get(name).copied();
             let Some(address) = address.filter(is_own) else { continue };
-            let has_failed = howdah_proxy::is_silent(control_address);
+            // A firewall can close one port, and a hanging process can let its queue fill.
+            let has_failed = async {
+                let ports = addresses.iter().map(|it| howdah_proxy::is_silent(it));
+                futures::future::join_all(ports).await.into_iter().all(|is_silent| is_silent)
+            };
             if let Err(why) = end_orphans(&context.postgres, address, has_failed).await {
                 tracing::debug!(%why, "cannot end the sessions from the machine of {name}");
             }
@@ -38,9 +42,11 @@ pub async fn run(context: Arc<Context>) {
     }
 }
 
-/// On the primary: the members without a recent status, with their control addresses.
-fn silent_members(view: &ClusterView<'_>) -> Vec<(MemberName, String)> {
+/// On the primary: the members without a recent status, with the addresses of their agents and their servers.
+fn silent_members(view: &ClusterView<'_>) -> Vec<(MemberName, [String; 2])> {
     let members = view.state.members.iter().filter(|_| view.own.is_primary());
     let silent = members.filter(|(name, _)| *name != view.me && view.recent_peer(name).is_none());
-    silent.map(|(name, member)| (name.clone(), member.control_address.clone())).collect()
+    silent
+        .map(|(name, it)| (name.clone(), [it.control_address.clone(), it.postgres_address.clone()]))
+        .collect()
 }

@@ -196,6 +196,7 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
         sync_settled: draw.flag().then(|| situation.state.sync.generation()),
         may_write: draw.byte() == u8::MAX,
         lost_wal: draw.byte() == u8::MAX,
+        has_streamed: draw.byte() == u8::MAX,
         has_known_origin: draw.flag(),
         inspected_in: situation.state.bootstrap.attempt().filter(|_| draw.flag()),
         promoted_by_hand: draw.byte().is_multiple_of(8).then_some(Timeline(2)),

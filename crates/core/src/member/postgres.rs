@@ -350,6 +350,7 @@ impl Postgres {
             data,
             data_id: identity.data_id,
             lost_wal: identity.lost_wal,
+            has_streamed: identity.standby,
             promise: identity.promise,
             promise_proven: self.promise_proven,
             // `Member::local` sets these two, because they depend on the replicated state.

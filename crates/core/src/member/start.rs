@@ -68,7 +68,7 @@ impl Member {
         let me = &self.config.me;
         let is_last_leader = self.state.leader.as_ref().is_none_or(|record| record.holder == *me);
         // The WAL of a former primary can be compared only with a recorded timeline. A switchover has passed on all of it.
-        let is_compared = !self.postgres.cluster().is_some_and(|data| data.was_writable)
+        let is_compared = self.identity().standby
             || self.state.followable().is_some()
             || self.state.switched_over_from() == Some(me);
         let is_readable = start.upstream.is_some() || is_compared && self.has_data_in_history();
@@ -99,7 +99,7 @@ mod tests {
     const FORK: u64 = 0x5000;
 
     /// n1, whose WAL ends at `end` on timeline 1. n2 holds the lease of epoch 2, and has left that timeline at `FORK`.
-    fn member(end: u64, was_writable: bool, is_recorded: bool) -> Member {
+    fn member(end: u64, was_primary: bool, is_recorded: bool) -> Member {
         let config = Config {
             me: "n1".into(),
             node_id: NodeId(1),
@@ -108,7 +108,8 @@ mod tests {
             members_expected: 3,
             is_stopped_side: false,
         };
-        let identity = Identity { origin: Origin::Cluster, ..Identity::default() };
+        let identity =
+            Identity { origin: Origin::Cluster, standby: !was_primary, ..Identity::default() };
         let adopted = Adopted { incarnation: Incarnation(1), identity, server: None };
         let mut member = Member::new(config, &adopted, 1, BootInstant(1));
         let leader = LeaderRecord {
@@ -128,22 +129,21 @@ mod tests {
         }
         member.state = Arc::new(state);
         let disk_end = Some(Position { timeline: Timeline(1), lsn: Lsn(end) });
-        member.postgres.data =
-            DataView::Cluster(ClusterData { disk_end, was_writable, ..Default::default() });
+        member.postgres.data = DataView::Cluster(ClusterData { disk_end, ..Default::default() });
         member
     }
 
     #[test]
     fn clients_read_only_data_that_belongs_to_the_known_history() {
-        for (end, was_writable, is_recorded, expected) in [
+        for (end, was_primary, is_recorded, expected) in [
             (FORK, false, true, Access::Readers),
             (FORK, true, true, Access::Readers),
             (FORK + 8, false, true, Access::Members),
             (FORK, false, false, Access::Readers),
             (FORK, true, false, Access::Members),
         ] {
-            let access = member(end, was_writable, is_recorded).access_at(&Start::default());
-            assert_eq!(access, expected, "{end:x} {was_writable} {is_recorded}");
+            let access = member(end, was_primary, is_recorded).access_at(&Start::default());
+            assert_eq!(access, expected, "{end:x} {was_primary} {is_recorded}");
         }
     }
 

@@ -103,6 +103,8 @@ pub struct LocalView {
     pub inspected_in: Option<u64>,
     /// The disk has lost WAL that other members may have.
     pub lost_wal: bool,
+    /// See `Identity::standby`.
+    pub has_streamed: bool,
     /// The lowest epoch that this member follows. It never decreases within a Raft group.
     pub promise: Epoch,
     /// The epoch for which this process has proven the promise: no WAL receiver is running.

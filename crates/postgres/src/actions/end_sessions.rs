@@ -102,6 +102,9 @@ pub async fn end_orphans(
     if session.idle_blockers(machine).await?.is_empty() || !has_failed.await {
         return Ok(());
     }
+    tracing::warn!(
+        "the machine at {machine} does not answer, and its sessions hold locks for which others wait"
+    );
     // Further sessions from that machine can have waited for the same locks.
     loop {
         let orphans = session.idle_blockers(machine).await?;

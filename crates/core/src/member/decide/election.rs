@@ -3,7 +3,7 @@
 //! While PostgreSQL is running, a member votes only after its agent has proven the promise, by checking that no WAL
 //! receiver is running. After a restart of the agent or of PostgreSQL, the promise must be proven again.
 
-use super::{authority, closing, sync};
+use super::{authority, closing, cut_off, sync};
 use crate::action::{Action, Decision};
 use crate::command::{Command, OpenElection};
 use crate::eligibility::Ineligible;
@@ -83,7 +83,7 @@ pub(super) fn decide(view: &View<'_>, open: &Election) -> Decision {
 
 /// This member's next step towards its vote; `None` if it has voted or cannot vote now.
 fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
-    if !matches!(view.local.data, DataView::Cluster(_)) {
+    if !matches!(view.local.data, DataView::Cluster(_)) || cut_off::must_not_run(view) {
         return None;
     }
     let former = open.former.as_ref() == Some(&view.me);

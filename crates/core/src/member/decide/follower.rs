@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::{PAUSE_MAX, UPSTREAM_PATIENCE, replay, restarts, source};
+use super::{PAUSE_MAX, UPSTREAM_PATIENCE, cut_off, replay, restarts, source};
 use crate::action::{Action, Decision};
 use crate::cascade::WalSource;
 use crate::ids::{MemberName, Position};
@@ -83,6 +83,9 @@ fn diverged_at(view: &View<'_>, data: &ClusterData, position: Position) -> Optio
 fn stopped(view: &View<'_>, data: &ClusterData, leader: Option<&LeaderRecord>) -> Decision {
     let start = Decision::act(Action::StartIsolated, Reason::StartsStandby);
     let Some(record) = leader else {
+        if cut_off::must_not_run(view) {
+            return Decision::wait(cut_off::reason(view));
+        }
         let waits = await_promotion(view);
         return waits.unwrap_or_else(|| view.unless_failed(Job::Start, start));
     };

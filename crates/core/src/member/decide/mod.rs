@@ -9,6 +9,7 @@ mod authority;
 mod bootstrap;
 mod checkpoint;
 mod closing;
+mod cut_off;
 mod election;
 mod follower;
 mod holder;
@@ -108,6 +109,9 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
             return maintenance::paused_holder(view, record);
         }
         return maintenance::restart(view).unwrap_or_else(|| holder::decide(view, record));
+    }
+    if let Some(decision) = cut_off::stop(view) {
+        return decision;
     }
     if let Some(open) = &view.state.election {
         return election::decide(view, open);

@@ -82,6 +82,28 @@ fn a_leader_whose_epoch_is_below_the_promise_is_not_followed() {
 }
 
 #[test]
+fn a_former_primary_that_rejects_clients_runs_only_with_a_majority() {
+    let mut state = state();
+    state.membership.voters = ["n1", "n2", "n3"].map(Into::into).into();
+    // The timeline of this epoch is not recorded yet.
+    state.leader.as_mut().unwrap().epoch = Epoch(4);
+    let actions = |pg: PgView, change: fn(&mut View<'_>)| {
+        let mut view = view(&state, "n2", pg);
+        view.now = view.now + view.timings.status_valid * 2;
+        view.lease.record_seen = view.now;
+        change(&mut view);
+        decide(&view).actions
+    };
+    let running = || PgView::Running(RunningPg { in_recovery: true, ..RunningPg::default() });
+    let with_n3 = |view: &mut View<'_>| drop(view.peers.insert("n3".into(), PeerView::default()));
+    assert_eq!(actions(running(), |_| ()), [Action::Stop]);
+    assert_eq!(actions(running(), with_n3), []);
+    assert_eq!(actions(running(), |view| view.local.has_streamed = true), []);
+    assert_eq!(actions(PgView::Stopped, |_| ()), []);
+    assert_eq!(actions(PgView::Stopped, with_n3), [Action::StartIsolated]);
+}
+
+#[test]
 fn only_a_leader_that_serves_under_a_deadline_names_supporters() {
     let mut state = ClusterState { feature_level: crate::FEATURE_LEVEL, ..state() };
     state.settings.failover_after.ms = Some(700);
