@@ -15,6 +15,14 @@ use crate::server::session::{self, Account, DATABASES, Session, SessionError};
 /// A kept session that does not answer within this time is not lent.
 const LENDING_LIMIT: Duration = Duration::from_millis(200);
 
+/// This is asked first, because reading `pg_locks` delays all sessions that take locks.
+const CONCERNS_A_DATABASE: &str = "SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL)
+WHERE state = 'active' AND pid <> pg_backend_pid() AND query ~* '(drop|alter|create)[[:space:]]+database')";
+const DATABASE_IS_LOCKED: &str =
+    "SELECT EXISTS (SELECT FROM pg_locks l JOIN pg_database d ON l.objid = d.oid
+WHERE d.datname = current_database() AND l.classid = 'pg_database'::regclass
+  AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))";
+
 pub struct Sessions {
     pub(super) context: Arc<Context>,
     /// The index of the account that has worked last.
@@ -63,7 +71,7 @@ impl Sessions {
             let Some(account) = accounts.get(nth) else { continue };
             match session::connect(&config.socket_dir, config.port, *account, limit).await {
                 Ok(session) => {
-                    // This must not undo `leave_first_database`, if that was called during the login.
+                    // This must not undo `make_way`, if that was called during the login.
                     let _ = self.account.compare_exchange(
                         last,
                         nth,
@@ -111,14 +119,21 @@ impl Sessions {
         *lock(&self.check_session) = None;
     }
 
-    /// Lets a statement drop, rename or copy the first database, as the output of `pg_dumpall --clean` does. PostgreSQL waits
-    /// 5 s for the other sessions to leave it.
-    pub(super) fn leave_first_database(&self) {
+    /// Leaves the first database if a statement is waiting to drop, rename or copy it, as the output of `pg_dumpall --clean`
+    /// does. PostgreSQL waits 5 s for the other sessions.
+    pub(crate) async fn make_way(&self) -> Result<(), SessionError> {
+        let Some(session) = lock(&self.kept_session).clone() else { return Ok(()) };
+        for query in [CONCERNS_A_DATABASE, DATABASE_IS_LOCKED] {
+            if !session.row(&session.repeated(&[query]).await?).await?.flag(0, "a database")? {
+                return Ok(());
+            }
+        }
         let index = self.account.load(Ordering::Relaxed);
         self.account.store(index - index % DATABASES.len() + 1, Ordering::Relaxed);
         self.close_check_session();
         self.lend(None);
         self.context.probe_soon();
+        Ok(())
     }
 
     /// Whether sessions may stay open. One in the second database would prevent `CREATE DATABASE`.

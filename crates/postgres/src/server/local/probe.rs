@@ -22,7 +22,7 @@ use crate::conf::settings::{parse_application_name, parse_sync_names};
 use crate::conf::{limits, sockets};
 use crate::data::control::ControlData;
 use crate::server::problems::Detector;
-use crate::server::session::{DATABASES, Probe, Replication, Session, SessionError, WalReceiver};
+use crate::server::session::{Probe, Replication, Session, SessionError, WalReceiver};
 use crate::wal::history;
 
 /// The SQLSTATE if all replication slots are in use.
@@ -135,9 +135,6 @@ impl Probes {
         session: &Session,
     ) -> Result<ServerStatus, SessionError> {
         let probe = session.probe().await?;
-        if probe.is_in_the_way && session.database == DATABASES[0] {
-            self.sessions.leave_first_database();
-        }
         self.configuration.adopt_sync_names(&probe.synchronous_standby_names);
         if !probe.in_recovery {
             self.report_slots(self.slots.maintain_slots(session, &probe).await);

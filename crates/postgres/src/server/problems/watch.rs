@@ -18,6 +18,8 @@ use crate::server::statistics;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for test writes of a leader, if only they can show that its commits hang.
 const LEADER_INTERVAL: Duration = Duration::from_secs(1);
+/// Twice within the time for which `DROP DATABASE` waits, whatever `ttl` is.
+const MAKE_WAY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
@@ -96,8 +98,25 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
             log_failure(libraries.check(&postgres).await);
         }
     };
+    let making_way = async {
+        loop {
+            sleep_until(next_tick(MAKE_WAY_INTERVAL).into()).await;
+            if postgres.probes.details().replayed.is_none() {
+                log_failure(postgres.sessions.make_way().await.map_err(Into::into));
+            }
+        }
+    };
     let (statistics, unlogged) = (statistics::watch(&postgres), unlogged::watch(&postgres));
-    tokio::join!(checks, writes, archiving, logical_slots, libraries, statistics, unlogged);
+    tokio::join!(
+        checks,
+        writes,
+        archiving,
+        logical_slots,
+        libraries,
+        making_way,
+        statistics,
+        unlogged
+    );
 }
 
 async fn check(postgres: &LocalPostgres, memory: &mut Memory) {

@@ -47,8 +47,6 @@ pub struct Probe {
     pub synchronous_standby_names: String,
     /// `wal_level` is `logical`.
     pub has_logical_wal: bool,
-    /// A statement such as `DROP DATABASE` is waiting until this session has left its database.
-    pub is_in_the_way: bool,
 }
 
 /// State of the WAL receiver.
@@ -131,7 +129,6 @@ impl Slot {
     }
 }
 
-// The last column reads `pg_locks`, which delays all sessions that take locks, only while a statement concerns a database.
 const SERVER: &str = "SELECT r, (SELECT system_identifier FROM pg_control_system())::text,
   CASE WHEN r THEN NULL ELSE pg_current_wal_lsn()::text END,
   CASE WHEN r THEN NULL ELSE pg_current_wal_flush_lsn()::text END,
@@ -148,12 +145,7 @@ const SERVER: &str = "SELECT r, (SELECT system_identifier FROM pg_control_system
   current_setting('synchronous_standby_names'), (extract(epoch FROM now()) * 1000)::int8,
   CASE WHEN r AND current_setting('recovery_min_apply_delay') <> '0'
        THEN EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay') ELSE false END,
-  r AND current_setting('recovery_min_apply_delay') <> '0', current_setting('wal_level') = 'logical',
-  CASE WHEN NOT r AND EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE state = 'active' AND pid <> pg_backend_pid()
-                              AND query ~* '(drop|alter|create)[[:space:]]+database')
-       THEN EXISTS (SELECT FROM pg_locks l JOIN pg_database d ON l.objid = d.oid AND d.datname = current_database()
-                    WHERE l.classid = 'pg_database'::regclass AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))
-       ELSE false END
+  r AND current_setting('recovery_min_apply_delay') <> '0', current_setting('wal_level') = 'logical'
 FROM (SELECT pg_is_in_recovery() AS r) AS role";
 
 // Until a WAL receiver gets its first message, the times of the last message are both the time of its start.
@@ -229,7 +221,6 @@ fn server_row(row: &TextRow) -> Result<Probe, SessionError> {
         replay_delayed: row.flag(15, WHAT)?,
         has_apply_delay: row.flag(16, WHAT)?,
         has_logical_wal: row.flag(17, WHAT)?,
-        is_in_the_way: row.flag(18, WHAT)?,
         replay_paused: row.flag(7, WHAT)?,
         started: wall(row.value(9, "the start time")?),
         now: wall(row.value(14, "the time")?),
