@@ -29,7 +29,8 @@ fn lacks_majority(view: &View<'_>) -> bool {
         // Decisions do not know the status of a witness, which may be waiting for this member's ballot.
         _ if view.state.is_witness(name) => view.state.election.is_some(),
         Some(peer) => peer.age <= limit,
-        None => view.now.since(view.agent.started) <= limit,
+        // A new agent waits for the first status before it starts a server, and for `limit` before it stops one.
+        None => view.local.pg != PgView::Stopped && view.now.since(view.agent.started) <= limit,
     };
     voters.len() > 2 && voters.iter().filter(may_be_reachable).count() * 2 <= voters.len()
 }

@@ -99,7 +99,8 @@ fn a_former_primary_that_rejects_clients_runs_only_with_a_majority() {
     assert_eq!(actions(running(), |_| ()), [Action::Stop]);
     assert_eq!(actions(running(), with_n3), []);
     assert_eq!(actions(running(), |view| view.local.has_streamed = true), []);
-    assert_eq!(actions(PgView::Stopped, |_| ()), []);
+    assert_eq!(actions(running(), |view| view.agent.started = view.now), []);
+    assert_eq!(actions(PgView::Stopped, |view| view.agent.started = view.now), []);
     assert_eq!(actions(PgView::Stopped, with_n3), [Action::StartIsolated]);
 }
 
