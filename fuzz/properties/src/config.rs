@@ -189,7 +189,9 @@ fn is_only_for_display(path: &str, value: &str) -> bool {
     // Two adjacent underscores, or an underscore beside a dot, cannot be represented in a
     // variable's name.
     let has_no_variable = path.contains("__") || path.contains("_.") || path.contains("._");
+    // A webhook's URL is shown without its path, which can be a secret.
     matches!(value, "off" | "0s")
+        || path == "notifications.url"
         || value.contains('\0')
         || value.contains("(not shown)")
         || has_separator
