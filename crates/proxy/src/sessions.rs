@@ -19,7 +19,8 @@ const LONG_STATEMENT: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub struct Sessions {
     last_number: u64,
-    open: BTreeMap<u64, Session>,
+    /// Boxed, because increasing keys leave the nodes of the tree half empty.
+    open: BTreeMap<u64, Box<Session>>,
     /// Number of sessions by server.
     by_server: BTreeMap<MemberName, usize>,
     /// The numbers of the sessions whose client stays with their server.
@@ -57,7 +58,7 @@ impl Sessions {
         if has_affinity {
             self.by_client.insert((session.client.ip(), self.last_number));
         }
-        self.open.insert(self.last_number, session);
+        self.open.insert(self.last_number, Box::new(session));
         self.last_number
     }
 
@@ -70,7 +71,7 @@ impl Sessions {
     }
 
     pub fn all(&self) -> impl ExactSizeIterator<Item = &Session> {
-        self.open.values()
+        self.open.values().map(Box::as_ref)
     }
 
     pub fn count_on(&self, server: &MemberName) -> usize {
@@ -86,7 +87,8 @@ impl Sessions {
         fitness: impl Fn(&MemberName) -> Fitness,
     ) -> Option<&MemberName> {
         let numbers = self.by_client.range((client, 0)..=(client, u64::MAX));
-        let mut newest_first = numbers.rev().filter_map(|(_, number)| self.open.get(number));
+        let mut newest_first =
+            numbers.rev().filter_map(|(_, it)| self.open.get(it).map(Box::as_ref));
         let may_be_canceled = |session: &&Session| {
             session.activity.unanswered_for() >= LONG_STATEMENT
                 && fitness(&session.server) != Fitness::Unusable

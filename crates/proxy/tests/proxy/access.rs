@@ -1,4 +1,4 @@
-//! What depends on the client's address, and what lets a client go on to another member.
+//! What depends on the client's address, and what lets a client continue with another member.
 
 use howdah_proxy::route::{ReadExclusion, Topology};
 use howdah_proxy::{Limits, Network};
