@@ -100,6 +100,10 @@ async fn pools_write_again(cluster: &mut Cluster, net: &Net) -> Result<()> {
     for (fault, member, leader) in cases {
         cluster.make_leader(leader).await?;
         supported_leader(cluster).await?;
+        // The pools connect again, and so return to the first host, which they have left in the last case.
+        cluster.members[leader].psql(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'tester'",
+        )?;
         pools.wait_for_writes().await?;
         eprintln!("n{} {fault:?}, while n{} leads", member + 1, leader + 1);
         let began = Instant::now();
@@ -232,7 +236,7 @@ async fn libpq_passes_over_a_standby_that_starts_without_the_others(
     net: &Net,
 ) -> Result<()> {
     cluster.make_leader(1).await?;
-    // Without a time limit, only an answer of n1 lets libpq go on.
+    // Without a time limit, only an answer of n1 lets libpq try its next host.
     let [direct, through_proxy] =
         [&[][..], &["--proxy", &cluster.members[0].write_port.to_string()]]
             .map(|route| dsn(cluster, route).map(|it| it + " connect_timeout=0"));
