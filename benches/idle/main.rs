@@ -24,8 +24,9 @@ const SETTLE: Duration = Duration::from_secs(20);
 type Figure = fn(&Node) -> f64;
 
 // The recorded ratios to etcd and Patroni.
-const MEMORY: f64 = 0.248;
-const CPU_TIME: f64 = 0.62;
+const MEMORY: f64 = 0.253;
+/// The middle of its range, 0.62 to 0.94: etcd's CPU time depends on the machine more than Howdah's.
+const CPU_TIME: f64 = 0.78;
 const DISK_WRITES: f64 = 9.1;
 
 /// Memory hardly varies between runs. The disk writes of etcd and Patroni do, but the recorded ratio is at the upper end.
@@ -34,7 +35,7 @@ const LIMITS: [(&str, Figure, Limit); 3] = [
     (
         "CPU time",
         |node| node.sum(|it| it.cpu_percent) + node.postgres.cpu_percent,
-        limit!(CPU_TIME, 1.5),
+        limit!(CPU_TIME, 1.3),
     ),
     ("disk writes", |node| node.sum(|it| it.written_kb_per_second), limit!(DISK_WRITES, 1.5)),
 ];
