@@ -84,6 +84,21 @@ fn links_lead_to_pages_and_headings() {
     });
 }
 
+#[test]
+fn examples_for_applications_are_parts_of_the_tested_programs() {
+    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let programs = files()
+        .iter()
+        .filter(|path| path.starts_with("tests/pools/"))
+        .map(|path| read(path))
+        .collect::<String>();
+    let page = read("docs/applications.md");
+    let blocks =
+        page.split("```").filter_map(|it| it.strip_prefix("python").or(it.strip_prefix("java")));
+    let found: Vec<bool> = blocks.map(|block| words(&programs).contains(&words(block))).collect();
+    assert_eq!(found, [true; 3]);
+}
+
 /// A path can be given from any of the folders above it, such as `rest/mod.rs`.
 #[test]
 fn source_files_and_folders_exist() {
