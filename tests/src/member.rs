@@ -131,7 +131,7 @@ impl Member {
              raft:\n  data_dir: {raft}\n  self_addr: {host}:{control}\n  \
              bind_addr: {host}:{control}\n  partner_addrs: [{partners}]\n\
              restapi:\n  {{ listen: '{host}:{rest}', connect_address: '{host}:{rest}', authentication:\n    {{ username: {user}, password_file: {tls}/rest.password }}{more} }}\n\
-             proxy: {{ read_write: '{host}:{write}', read_only: '{host}:{read}', threads: 1, allowlist: [{net}]{proxy} }}\n\
+             proxy: {{ read_write: '{host}:{write}', read_only: '{host}:{read}', threads: 1, allowlist: [{net}{lan}]{proxy} }}\n\
              postgresql:\n  listen: {host}:{pg}\n  connect_address: {host}:{pg}\n  \
              data_dir: {data}\n  bin_dir: {bin}\n  parameters:\n{small}{parameters}\
              bootstrap:\n  dcs: {{ {settings} }}\n  pg_hba:\n    - host all tester {net} scram-sha-256\n\
@@ -151,6 +151,11 @@ impl Member {
             pg = self.pg_port,
             bin = self.test_env.bin_dir.display(),
             net = net::subnet(self.netns.as_deref()),
+            lan = if self.netns.is_some() && options.extra.contains("vip:") {
+                ", 10.78.0.0/24"
+            } else {
+                ""
+            },
         );
         let kind = if self.is_witness { "witness: true\n" } else { "" };
         fs::write(self.dir.join("howdah.yml"), format!("{kind}{text}"))?;
