@@ -203,6 +203,18 @@ pub async fn wait_until_unsupported(cluster: &Cluster) -> Result<()> {
         ensure!(seconds >= cluster.options.ttl as f64, "a takeover needs {seconds} s");
         Ok(())
     })
+    .await?;
+    // The summary follows the setting at once. The next renewal may have been proposed before that.
+    let client = cluster.client(cluster.leader().await?)?;
+    let renewals = || async {
+        let routes = client.clone().routes(howdah_rpc::control::RoutesRequest::default()).await?;
+        anyhow::Ok(routes.into_inner().renewals)
+    };
+    let before = renewals().await?;
+    wait_for("two renewals", || async {
+        ensure!(renewals().await? >= before + 2, "they are not applied yet");
+        Ok(())
+    })
     .await
 }
 
