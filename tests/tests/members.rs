@@ -145,14 +145,19 @@ async fn choose_one_of_two_sides(cluster: &mut Cluster) -> Result<()> {
     cluster.members[2].psql("INSERT INTO t VALUES (3)")?;
     cluster.members[2].kill_processes();
     (0..2).try_for_each(|index| cluster.start(index))?;
-    cluster.members[cluster.leader().await?].psql("INSERT INTO t VALUES (1)")?;
+    let leader = &cluster.members[cluster.leader().await?];
+    leader.psql("INSERT INTO t VALUES (1)")?;
+    // The checkpoint after the promotion can record this commit as running, while it waits for n2. A standby that starts
+    // from that checkpoint hides the row until it replays a later commit.
+    leader.psql("CHECKPOINT")?;
     cluster.start(2)?;
     for index in 0..2 {
         wait_for_finding(cluster, index, &format!("`howdah recover --keep n{}`", index + 1))
             .await?;
     }
     wait_for("each side has its row, and only one is writable", || async {
-        ensure!(rows(cluster, 0)? == "1" && rows(cluster, 2)? == "3");
+        let found = [rows(cluster, 0)?, rows(cluster, 2)?];
+        ensure!(found == ["1", "3"], "n1 and n3 have the rows {found:?}");
         for member in &cluster.members[..2] {
             ensure!(member.psql("SELECT pg_is_in_recovery()")? == "t");
         }
