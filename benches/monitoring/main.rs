@@ -1,4 +1,5 @@
-//! Measures what monitoring costs a member: an open web page, and a scrape of a server with many databases and slots.
+//! Measures what monitoring costs a member: an open web page, the checks of a server with many sessions, and a scrape of one
+//! with many databases and slots.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -7,10 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_benches::usage::{self, Groups};
 use howdah_benches::{is_started_by_cargo_bench, number_from_env};
+use howdah_tests::process::KillOnDrop;
 use howdah_tests::test_env::wait_up_to;
 use howdah_tests::{Cluster, Member, Options};
 
 const MAX_PAGE_PERCENT: f64 = 0.3;
+const MAX_CHECKS_PERCENT: f64 = 1.0;
+const SESSIONS: usize = 1000;
 const MAX_SCRAPE_RATIO: f64 = 10.0;
 const SCRAPES: usize = 301;
 /// The sizes of the databases are read every five minutes.
@@ -69,6 +73,43 @@ async fn page_cost(time: Duration) -> Result<f64> {
     Ok(with_page - f64::midpoint(before, after))
 }
 
+/// The share of a core, in percent, that all of Howdah's sessions use while a page is open, and one transaction blocks all
+/// other clients.
+async fn checks_cost(time: Duration) -> Result<f64> {
+    let mut cluster = Cluster::new("bench-sessions", Options { members: 1, ..Options::default() })?;
+    cluster.members[0].parameters = format!("    max_connections: {}\n", SESSIONS * 11 / 10);
+    cluster.configure()?;
+    cluster.start_all().await?;
+    let member = &cluster.members[0];
+    let script = cluster.test_env.dir.join("lock.sql");
+    std::fs::write(&script, "BEGIN;\nLOCK TABLE t;\n\\sleep 3600 s\nCOMMIT;\n")?;
+    let mut pgbench = cluster.test_env.postgres_command("pgbench");
+    pgbench.args([
+        "-n",
+        "-U",
+        "postgres",
+        "-c",
+        &SESSIONS.to_string(),
+        "-p",
+        &member.pg_port.to_string(),
+        "-f",
+    ]);
+    let _clients =
+        KillOnDrop(pgbench.arg(script).arg("-h").arg(member.data.with_extension("sock")).spawn()?);
+    cluster.wait_for_problem(0, &format!("{} sessions have been waiting", SESSIONS - 1)).await?;
+    let own = member.psql("SELECT pid FROM pg_stat_activity WHERE application_name = 'howdah' AND backend_start < now() - interval '10 s'")?;
+    let groups = Groups::from([((), own.lines().map(str::parse).collect::<Result<_, _>>()?)]);
+    let mut page = get(member, "/ui/live")?;
+    std::thread::spawn(move || std::io::copy(&mut page, &mut std::io::sink()));
+    let percent = usage::measure(&groups, time)?.get(&()).context("no usage")?.cpu_percent;
+    println!(
+        "Howdah's {} sessions beside {SESSIONS} of clients: {percent:.2} % of a core",
+        own.lines().count()
+    );
+    cluster.passed();
+    Ok(percent)
+}
+
 async fn scrape_ratio() -> Result<f64> {
     let mut cluster = Cluster::new("bench-scrape", Options { members: 1, ..Options::default() })?;
     cluster.members[0].parameters = "    max_replication_slots: 120\n".to_owned();
@@ -108,14 +149,15 @@ async fn main() -> Result<()> {
     if !is_started_by_cargo_bench() {
         return Ok(());
     }
-    let page = page_cost(Duration::from_secs(number_from_env("SECONDS_EACH", 60)?)).await?;
+    let time = Duration::from_secs(number_from_env("SECONDS_EACH", 60)?);
+    let (checks, page) = (checks_cost(time).await?, page_cost(time).await?);
     let ratio = scrape_ratio().await?;
     println!(
         "an open page costs {page:.2} % of a core; the larger scrape takes {ratio:.1} times as long"
     );
     ensure!(
-        page <= MAX_PAGE_PERCENT && ratio <= MAX_SCRAPE_RATIO,
-        "the limits are {MAX_PAGE_PERCENT} % and {MAX_SCRAPE_RATIO} times"
+        checks <= MAX_CHECKS_PERCENT && page <= MAX_PAGE_PERCENT && ratio <= MAX_SCRAPE_RATIO,
+        "the limits are {MAX_CHECKS_PERCENT} %, {MAX_PAGE_PERCENT} % and {MAX_SCRAPE_RATIO} times"
     );
     Ok(())
 }

@@ -61,6 +61,10 @@ impl Cluster for KnownCluster {
         self.0.script_ended(script, result);
     }
 
+    fn has_own_archive(&self) -> bool {
+        self.0.config.backup.is_some()
+    }
+
     fn record_kill(&self, why: String) {
         let incident =
             howdah_core::incident::Incident::Killed(howdah_core::reason::Diagnostic(why));

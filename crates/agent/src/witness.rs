@@ -132,6 +132,7 @@ impl Witness {
                 facts: MemberFacts {
                     settings_version: view.state.settings_history.version(),
                     agent: Some(self.program.facts.clone()),
+                    notifies: node.config.webhook.is_some(),
                     ..MemberFacts::default()
                 },
                 ..MemberStatus::default()

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::http::request::Builder;
-use axum::http::{Request, StatusCode, header};
+use axum::http::response::Parts;
+use axum::http::{Request, header};
 use howdah_config::HostPort;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -46,11 +47,7 @@ pub(crate) struct Server<'a> {
 }
 
 impl Server<'_> {
-    pub async fn send(
-        &self,
-        request: Builder,
-        body: String,
-    ) -> Result<(StatusCode, Bytes), HttpError> {
+    pub async fn send(&self, request: Builder, body: String) -> Result<(Parts, Bytes), HttpError> {
         let (address, usual_port) =
             (self.address.to_string(), if self.is_encrypted { ":443" } else { ":80" });
         let request = request
@@ -92,13 +89,13 @@ impl Server<'_> {
         &self,
         connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         request: Request<String>,
-    ) -> Result<(StatusCode, Bytes), HttpError> {
+    ) -> Result<(Parts, Bytes), HttpError> {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
         let mut driver = tokio::task::JoinSet::new();
         driver.spawn(connection);
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let Some(limit) = self.max_body_bytes else { return Ok((head.status, Bytes::new())) };
-        Ok((head.status, axum::body::to_bytes(Body::new(body), limit).await?))
+        let Some(limit) = self.max_body_bytes else { return Ok((head, Bytes::new())) };
+        Ok((head, axum::body::to_bytes(Body::new(body), limit).await?))
     }
 }

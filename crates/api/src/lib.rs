@@ -1,10 +1,11 @@
 //! What a member serves: gRPC for operators and for the other members, REST, metrics, the web page and
-//! notifications. Only drills and some metrics need a local PostgreSQL.
+//! notifications. Only drills, some metrics and the clients need a local PostgreSQL.
 
 #[doc(hidden)]
 pub mod fuzzing;
 mod http_client;
 pub mod kubernetes;
+mod local;
 pub mod logs;
 pub mod metrics;
 mod notifications;
@@ -20,4 +21,5 @@ mod tokens;
 pub mod topology;
 pub mod ui;
 
+use local::Local;
 pub use servers::{ServeError, serve};

@@ -23,7 +23,10 @@ const ORDINARY_WORDS: [&str; 6] =
 const MIN_SECRET_PATH_BYTES: usize = 16;
 
 /// The first group of each pattern is kept.
-const PATTERNS: [&str; 11] = [
+const PATTERNS: [&str; 13] = [
+    // A password with the wrong quotes is a syntax error, or is taken for a name.
+    r"(at or near ).*",
+    r"(unrecognized role option |(?:NOTICE|WARNING):  identifier ).*",
     // Continuation lines, statements, and commands that a user has configured.
     r"(?m)(^\t).*",
     r"((?:STATEMENT:|QUERY:|statement:|SQL statement|command was:|process was running:) ).*",
@@ -136,6 +139,9 @@ mod tests {
             "STATEMENT:  ALTER ROLE a\n\tPASSWORD\n\t$x$hunter2$x$",
             "LOG:  duration: 1 ms  execute <unnamed>: SELECT hunter2",
             "DETAIL:  parameters: $1 = hunter2",
+            r#"ERROR:  syntax error at or near ""hunter2"" at character 30"#,
+            r#"ERROR:  unterminated quoted string at or near "'hunter2" at character 30"#,
+            r#"ERROR:  unrecognized role option "hunter2" at character 30"#,
             r#"2026,"ERROR","CREATE USER a PASSWORD 'it''s hunter2'",,"#,
             r#"{"statement":"alter role a password $$hunter2$$"}"#,
             "LOG:  parameter \"archive_command\" changed to \"upload -p hunter2\"",

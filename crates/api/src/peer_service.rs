@@ -4,14 +4,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::{MemberName, level};
+use howdah_core::{MemberName, WallTime, level};
 use howdah_node::{LocalCommand, NodeHandle, clock};
+use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::Caller;
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer::peer_server::Peer;
 use howdah_rpc::peer::{
-    self, ProvisionRequest, ReinitRequest, ReinitResponse, ReloadRequest, ReloadResponse,
-    RestartRequest, RestartResponse, TaskResponse, WatchRequest,
+    self, BlockingQueriesResponse, EndSessionRequest, ProvisionRequest, ReinitRequest,
+    ReinitResponse, ReloadRequest, ReloadResponse, RestartRequest, RestartResponse, TaskResponse,
+    WatchRequest,
 };
 use howdah_rpc::status_stream::StatusSender;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -26,7 +28,7 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(2);
 type Answer<T> = Result<Response<T>, Status>;
 
 #[derive(Clone)]
-pub(crate) struct PeerService(pub Arc<NodeHandle>);
+pub(crate) struct PeerService(pub Arc<NodeHandle>, pub Option<Arc<LocalPostgres>>);
 
 impl PeerService {
     /// Rejects a request that was sent to the wrong member, for example because of a wrong address.
@@ -67,6 +69,7 @@ impl Peer for PeerService {
                 let with_texts = node.state().feature_level < level::V0_2_0;
                 let sent = Instant::now();
                 let status = messages.encode(&own.borrow_and_update(), with_texts, sent.into_std());
+                let status = peer::Status { sent_at_ms: clock::wall().0, ..status };
                 if sender.send(Ok(status)).await.is_err() {
                     return;
                 }
@@ -109,6 +112,29 @@ impl Peer for PeerService {
         let objects = crate::operations::provision::decode(&objects)?;
         let command = |result| LocalCommand::Provision { objects, dry_run, result };
         Ok(Response::new(self.0.commands.task(command).await.into()))
+    }
+
+    async fn blocking_queries(
+        &self,
+        request: Request<RestartRequest>,
+    ) -> Answer<BlockingQueriesResponse> {
+        self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
+        let queries =
+            crate::queries::overview::own_queries(self.1.as_deref()).into_iter().collect();
+        Ok(Response::new(BlockingQueriesResponse { queries }))
+    }
+
+    async fn end_session(&self, request: Request<EndSessionRequest>) -> Answer<TaskResponse> {
+        let EndSessionRequest { scope, member, pid, began_ms, only_statement } =
+            request.into_inner();
+        self.check_target(&scope, &member)?;
+        let transaction = (pid, WallTime(began_ms));
+        let result = crate::operations::end_session::on_this_member(
+            self.1.as_deref(),
+            transaction,
+            only_statement,
+        );
+        Ok(Response::new(result.await.into()))
     }
 
     async fn reload(&self, request: Request<ReloadRequest>) -> Answer<ReloadResponse> {

@@ -68,7 +68,7 @@ pub async fn serve(
     let for_all = for_operators
         .clone()
         .add_service(node.log.service())
-        .add_service(PeerServer::new(PeerService(node.clone())));
+        .add_service(PeerServer::new(PeerService(node.clone(), postgres.clone())));
     let tokens: Arc<dyn Tokens> = Arc::new(TokenStore(node.clone()));
     let auth_layer = AuthLayer::new(tokens.clone());
     let input = (port, node.access.clone(), tokens, auth_layer.clone(), for_all);

@@ -165,7 +165,8 @@ fn backend(view: &ClusterView<'_>, config: &ProxyConfig, name: &MemberName) -> B
         let primary = view.recent_status(&record.holder);
         primary.is_some_and(|status| status.open_epoch == Some(record.epoch))
     });
-    let streams = standby.is_some_and(|status| status.streaming_epoch.is_some());
+    let streams = standby.is_some_and(|status| status.streaming_epoch.is_some())
+        && !view.has_stalled_stream(name);
     let read_exclusion = if view.leader() == Some(name) {
         Some(ReadExclusion::Leads)
     } else if member.is_some_and(|member| member.tags.noloadbalance) {

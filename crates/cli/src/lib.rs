@@ -8,6 +8,7 @@ pub mod commands;
 pub mod demo;
 pub mod docs;
 pub mod failure;
+mod follow;
 mod log_files;
 mod log_writer;
 mod member_file;

@@ -9,13 +9,23 @@ use howdah_core::settings::PermanentSlot;
 use howdah_core::{ClusterState, Settings};
 use serde_json::{Value, json};
 
-use crate::secret::{shown_parameter, without_secrets};
+use crate::secret::{NOT_SHOWN, is_private_parameter, shown_parameter, without_secrets};
 use crate::value::joined;
 use crate::{Config, explain};
 
 /// The settings without their secrets, and maintenance mode. Durations are in seconds, sizes in bytes.
 pub fn to_json(state: &ClusterState) -> Value {
-    let mut config = shown(&state.settings);
+    with_pause(shown(&state.settings), state)
+}
+
+/// Like [`to_json`], for a user without the role admin.
+pub fn to_public_json(state: &ClusterState) -> Value {
+    let mut settings = state.settings.clone();
+    hide_private_parameters(&mut settings);
+    with_pause(shown(&settings), state)
+}
+
+fn with_pause(mut config: Value, state: &ClusterState) -> Value {
     if state.pause_wanted {
         config["pause"] = json!(true);
     }
@@ -32,6 +42,15 @@ pub fn shown(settings: &Settings) -> Value {
         pg_hba: settings.pg_hba.iter().map(|line| without_secrets(line)).collect(),
         ..settings.clone()
     })
+}
+
+/// Replaces the values that only the role admin may see.
+pub fn hide_private_parameters(settings: &mut Settings) {
+    for (name, value) in &mut settings.parameters {
+        if is_private_parameter(name, value) {
+            NOT_SHOWN.clone_into(value);
+        }
+    }
 }
 
 fn document(settings: &Settings) -> Value {
@@ -83,11 +102,14 @@ fn seconds(ms: u64) -> Value {
 }
 
 /// The values with which a member overrides the cluster's, in the same form.
-pub fn overrides(config: &Config) -> Value {
+pub fn overrides(config: &Config, for_admin: bool) -> Value {
     let (parameters, pg_hba) =
         (config.postgresql.parameters.clone(), config.postgresql.pg_hba.clone());
-    let mut own =
-        shown(&Settings { parameters, pg_hba, ..Settings::default() })["postgresql"].take();
+    let mut settings = Settings { parameters, pg_hba, ..Settings::default() };
+    if !for_admin {
+        hide_private_parameters(&mut settings);
+    }
+    let mut own = shown(&settings)["postgresql"].take();
     if let Some(own) = own.as_object_mut() {
         own.retain(|key, _| !key.starts_with("use_"));
     }
@@ -158,6 +180,26 @@ mod tests {
         let shown = to_json(&state)["postgresql"]["pg_hba"].to_string();
         assert!(shown.contains("ldapbindpasswd=(not shown)") && shown.contains("peer"), "{shown}");
         assert!(!shown.contains("cret"), "{shown}");
+    }
+
+    #[test]
+    fn only_an_admin_sees_parameters_of_applications() {
+        for (name, value, is_public) in [
+            ("app.key", "s3cret", false),
+            ("anon.x", "48151623", false),
+            ("app.is_test", "on", true),
+            ("pg_stat_statements.track", "all", true),
+            ("work_mem", "4MB", true),
+        ] {
+            let mut state = ClusterState::default();
+            state.settings.parameters.insert(name.to_owned(), value.to_owned());
+            assert_eq!(to_json(&state)["postgresql"]["parameters"][name], value);
+            assert_eq!(
+                to_public_json(&state)["postgresql"]["parameters"][name] == value,
+                is_public,
+                "{name}"
+            );
+        }
     }
 
     #[test]

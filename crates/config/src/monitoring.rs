@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use howdah_core::journal::DrillKind;
+use howdah_core::report::Level;
 
 use crate::backup::Schedule;
 use crate::reader::Section;
@@ -19,6 +20,17 @@ pub struct Webhook {
     pub authorization: Option<Secret>,
     /// The CAs of the receiver, instead of the system's.
     pub ca: Option<PathBuf>,
+    pub format: WebhookFormat,
+    /// Notifications with a lower level are not sent.
+    pub level: Level,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WebhookFormat {
+    Howdah,
+    Slack,
+    Discord,
+    Alertmanager,
 }
 
 /// Returns whether the URL requires TLS, its server, and its path.
@@ -40,7 +52,15 @@ fn parse_url(url: &str) -> Option<(bool, HostPort, String)> {
 pub(super) fn read_webhook(top: &Section<'_>) -> Option<Webhook> {
     let section = top.section("notifications");
     let (authorization, ca) =
-        (password::in_file(&section, "authorization_file"), section.get("ca"));
+        (password::in_file(&section, "authorization_file"), section.get::<PathBuf>("ca"));
+    let format = match section.value::<String>("format").as_str() {
+        "slack" => WebhookFormat::Slack,
+        "discord" => WebhookFormat::Discord,
+        "alertmanager" => WebhookFormat::Alertmanager,
+        _ => WebhookFormat::Howdah,
+    };
+    let level: String = section.value("level");
+    let level = Level::ALL.into_iter().find(|it| it.name() == level).unwrap_or_default();
     if authorization
         .as_ref()
         .is_some_and(|it| !it.reveal().bytes().all(|c| (b' '..=b'~').contains(&c)))
@@ -59,7 +79,11 @@ pub(super) fn read_webhook(top: &Section<'_>) -> Option<Webhook> {
         (Some(url), None) => ("url", Secret::new(url)),
         (None, Some(url)) => ("url_file", url),
         (None, None) => {
-            if top.has("notifications") && !section.has("url_file") {
+            let has_only_defaults = (section.has("format") || section.has("level"))
+                && (format, level) == (WebhookFormat::Howdah, Level::Ok)
+                && authorization.is_none()
+                && ca.is_none();
+            if top.has("notifications") && !section.has("url_file") && !has_only_defaults {
                 section.error("url", "is missing", "set `url` or `url_file`");
             }
             return None;
@@ -70,7 +94,15 @@ pub(super) fn read_webhook(top: &Section<'_>) -> Option<Webhook> {
         section.error(key, "is not a valid URL", remedy);
         return None;
     };
-    Some(Webhook { is_encrypted, server, path: Secret::new(path), authorization, ca })
+    Some(Webhook {
+        is_encrypted,
+        server,
+        path: Secret::new(path),
+        authorization,
+        ca,
+        format,
+        level,
+    })
 }
 
 pub(super) fn read_drills(top: &Section<'_>) -> Vec<(DrillKind, Schedule)> {

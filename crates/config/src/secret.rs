@@ -44,6 +44,37 @@ pub(crate) fn shown_parameter(name: &str, value: &str) -> String {
     if is_secret { NOT_SHOWN.to_owned() } else { without_secrets(value) }
 }
 
+/// Applications and extensions keep keys in parameters of their own, under any name. Only the role admin sees such a value,
+/// unless it is a short number or a Boolean value, or belongs to a module that has no secrets.
+pub(crate) fn is_private_parameter(name: &str, value: &str) -> bool {
+    const MODULES: [&str; 10] = [
+        "auto_explain",
+        "citus",
+        "cron",
+        "pg_partman_bgw",
+        "pg_prewarm",
+        "pg_stat_statements",
+        "pg_trgm",
+        "pgaudit",
+        "plpgsql",
+        "timescaledb",
+    ];
+    let Some((module, _)) = name.split_once('.') else { return false };
+    let is_plain = ["on", "off", "true", "false"].contains(&value) || value.parse::<i16>().is_ok();
+    let is_open = MODULES.contains(&module) && !name.ends_with("conninfo");
+    !is_plain && !is_open
+}
+
+/// The change of a parameter, in the form `old->new`, as every viewer may see it.
+pub fn shown_change(name: &str, change: &str) -> String {
+    let shown = |value: &str| match is_private_parameter(name, value) {
+        true => NOT_SHOWN.to_owned(),
+        false => shown_parameter(name, value),
+    };
+    let (old, new) = change.split_once("->").unwrap_or((change, ""));
+    format!("{}->{}", shown(old), shown(new))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -52,5 +83,11 @@ mod tests {
     fn debug_output_does_not_contain_the_password() {
         let shown = format!("{:?}", Some(Secret::new("hunter2")));
         assert!(!shown.contains("hunter2"), "{shown}");
+    }
+
+    #[test]
+    fn a_pending_change_shows_no_key() {
+        assert_eq!(shown_change("app.key", "a->b"), "(not shown)->(not shown)");
+        assert_eq!(shown_change("max_connections", "40->50"), "40->50");
     }
 }

@@ -80,6 +80,12 @@ pub enum Operation {
     Drill(DrillKind),
     BeginProcedure(Kind),
     CancelProcedure,
+    EndSession {
+        /// Its process, user, database and application.
+        session: String,
+        /// Only its statement is canceled.
+        only_statement: bool,
+    },
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -92,7 +98,7 @@ levels!(enum Operation {
         Schedule { operation }, CancelScheduled(operation),
     ],
     V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision, Drill(kind)],
-    V0_4_0: [BeginProcedure(kind), CancelProcedure],
+    V0_4_0: [BeginProcedure(kind), CancelProcedure, EndSession],
 });
 
 impl Operation {
@@ -111,6 +117,7 @@ impl Operation {
             | Self::Fence { member }
             | Self::Unfence { member } => vec![member],
             Self::CreateToken { name, role } => vec![name, role],
+            Self::EndSession { session, .. } => vec![session],
             Self::RevokeToken { name } => vec![name],
             Self::Schedule { operation, .. } | Self::CancelScheduled(operation) => {
                 operation.names_mut()
@@ -251,6 +258,8 @@ pub enum Success {
         outage_ms: u64,
     },
     ProcedureCancelled(Kind),
+    SessionEnded,
+    StatementCanceled,
 }
 
 levels!(enum Success {
@@ -260,7 +269,7 @@ levels!(enum Success {
         Cancelled, TaskBegun, RestoreCancelled, KeyExported,
     ],
     V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned, DrillPassed],
-    V0_4_0: [ProcedureCancelled(kind)],
+    V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled],
 });
 
 /// What a reload of the configuration changed: names of settings.
@@ -457,14 +466,20 @@ levels!(enum LocalRefusal {
 pub enum Unchanged {
     AlreadyPaused,
     NotPaused,
-    AlreadyFenced { member: MemberName },
-    NotFenced { member: MemberName },
+    AlreadyFenced {
+        member: MemberName,
+    },
+    NotFenced {
+        member: MemberName,
+    },
     NoProcedure,
+    /// The session blocks no other one, or has begun another transaction.
+    NotBlocking,
 }
 
 levels!(enum Unchanged {
     V0_2_0: [AlreadyPaused, NotPaused, AlreadyFenced, NotFenced],
-    V0_4_0: [NoProcedure],
+    V0_4_0: [NoProcedure, NotBlocking],
 });
 
 /// What an operation was waiting for when its time limit expired.

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use howdah_core::command::{Failover, RecordOutage, RecordPresence};
 use howdah_core::journal::{DrillKind, KEPT_AT_MOST, OutageCause, OutageLoss};
-use howdah_core::report::{AgentFacts, LocalEvidence, MemberState, OutageWatch, Reported};
+use howdah_core::report::{
+    AgentFacts, DelayWatch, LocalEvidence, MemberState, OutageWatch, Reported, WalClock,
+};
 use howdah_core::{MemberName, OperationError, Problem, WallTime};
 use howdah_testkit::situations::{self, Situation, assert_golden};
 
@@ -226,6 +228,58 @@ fn commits_that_bypass_the_standbys_are_at_risk() {
     it.status("n1", |status| status.problems.push(Reported::Known(problem)));
     assert_eq!(unmet(&it), Some(OperationError::MayLoseCommits));
     assert!(it.overview().summary.outlook.ends_with("may be lost."));
+}
+
+#[test]
+fn an_error_is_not_hidden_by_maintenance_mode() {
+    let mut it = situations::named("maintenance");
+    it.problem("n1", Problem::WeakPassword);
+    let summary = it.overview().summary;
+    assert_eq!(
+        (summary.level.name(), summary.details[1].starts_with("n1: raft.password")),
+        ("error", true)
+    );
+}
+
+#[test]
+fn the_leader_tells_a_standby_that_gets_no_wal_from_one_that_is_slow() {
+    for (bytes_per_s, expected) in
+        [(100, None), (20, Some("wal_arrives_late")), (0, Some("no_wal_arrives"))]
+    {
+        let mut it = Situation { me: "n1".into(), ..Situation::healthy() };
+        let (mut clock, mut watch) = (WalClock::default(), DelayWatch::default());
+        for _ in 0..90 {
+            it.pass(1000);
+            it.status("n3", |_| {});
+            for (name, bytes) in [("n1", 100), ("n2", bytes_per_s)] {
+                it.status(name, |status| {
+                    status.position.lsn.0 += bytes;
+                    status.replay_lsn = Some(status.position.lsn);
+                });
+            }
+            clock.observe(it.now, it.view().own.position.lsn);
+            let delays = watch.observe(&it.view(), &clock);
+            it.status("n1", |status| status.facts.delays = delays);
+        }
+        let problems = it.view().report().problems;
+        let found = problems.iter().find(|problem| problem.member == Some("n2".into()));
+        assert_eq!(found.map(|problem| problem.code.name()), expected);
+    }
+}
+
+#[test]
+fn a_suspension_is_the_cause_of_its_outage() {
+    let (mut it, mut watch) =
+        (Situation { me: "n1".into(), ..Situation::healthy() }, OutageWatch::default());
+    let mut outage = None;
+    for is_suspended in [false, true, false] {
+        it.pass(500);
+        it.status("n1", |status| {
+            (status.facts.is_suspended, status.admits_clients) = (is_suspended, !is_suspended)
+        });
+        outage = observe(&mut watch, &it, &LocalEvidence::default());
+    }
+    assert_eq!(outage.map(|it| (it.duration_ms, it.cause)), Some((500, OutageCause::Suspended)));
 }
 
 #[test]

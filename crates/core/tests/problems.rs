@@ -14,8 +14,9 @@ A *problem* lasts until its cause is gone. `howdah doctor` prints each one with 
 exit code 1 if there is any. The [summary](monitoring.md#the-summary), the [web page](web-page.md) and
 [notifications](notifications.md) report the same problems. An *event* has happened once, and `howdah events` lists it.
 
-Programs can compare the `code` in the output of `howdah doctor -o json` and in notifications; the messages can change.
-A problem with the severity *error on the leader* is a warning on other members. Words in capitals stand for values.
+Programs can compare the `code` in `howdah doctor -o json`, in notifications and in metrics; the messages can change.
+A problem with the severity *error on the leader* is a warning on other members, and so is each problem of a fenced member.
+Words in capitals stand for values.
 [Troubleshooting](troubleshooting.md) has the longer procedures.
 ";
 

@@ -14,6 +14,7 @@ use howdah_rpc::peer_client::RemoteMember;
 use tokio::sync::watch;
 
 use crate::local_commands::LocalCommands;
+use crate::observations::{self, Observations};
 use crate::problems::Problems;
 use crate::statuses::StatusStore;
 use crate::supervisor::Supervisor;
@@ -31,6 +32,7 @@ pub struct NodeHandle {
     /// This member's node of the replicated log.
     pub log: Node,
     pub statuses: StatusStore,
+    pub observations: Observations,
     pub problems: Arc<Problems>,
     pub tasks: Supervisor,
     /// Sends commands to the control loop.
@@ -80,6 +82,7 @@ impl NodeHandle {
             access,
             log,
             statuses: StatusStore::default(),
+            observations: Observations::default(),
             tasks: Supervisor::new(problems.clone()),
             problems,
             commands,
@@ -93,6 +96,7 @@ impl NodeHandle {
         self.tasks.spawn("status of the members", self.clone(), peers::run);
         self.tasks.spawn("problems of the group", self.clone(), crate::group::report_problems);
         self.tasks.spawn("presence of the members", self.clone(), journal::record_presence);
+        self.tasks.spawn("observations", self.clone(), observations::run);
         self.tasks.spawn("procedures", self.clone(), crate::procedures::run_sequences);
     }
 

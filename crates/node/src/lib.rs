@@ -6,6 +6,7 @@ mod group;
 mod handle;
 mod journal;
 mod local_commands;
+mod observations;
 mod peers;
 mod problems;
 mod procedures;

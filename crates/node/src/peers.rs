@@ -82,7 +82,8 @@ async fn receive(
 ) {
     loop {
         match timeout(silence, stream.next()).await {
-            Ok(Some(status)) if status.member == *name => {
+            Ok(Some((status, sent_at))) if status.member == *name => {
+                sent_at.inspect(|at| node.observations.note_clock(name, *at));
                 node.statuses.record(status, clock::boot(), awaits_positions(node));
             }
             Ok(Some(_)) => {}

@@ -123,6 +123,7 @@ impl StatusStore {
                 let mut moved =
                     MemberStatus { position, replay_lsn, replay_lag_ms, ..(*old).clone() };
                 moved.facts.load = status.facts.load;
+                moved.facts.clients.clone_from(&status.facts.clients);
                 moved
             };
             old != status && (awaits_positions || moved() != *status)

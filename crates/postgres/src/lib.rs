@@ -33,5 +33,7 @@ pub use data::{
     modes, mounts, restored, rewind, signals, swap,
 };
 pub use server::server_log::log_tails;
-pub use server::{local, pgbouncer, problems, procs, provision, roles, session, slots, statistics};
+pub use server::{
+    clients, local, pgbouncer, problems, procs, provision, roles, session, slots, statistics,
+};
 pub use wal::{history, saved_wal, walscan};

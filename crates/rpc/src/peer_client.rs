@@ -1,17 +1,20 @@
 //! Calls another member's `howdah.peer.v1` with the types of `howdah_core`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::MemberName;
 use howdah_core::operation::{OperationError, ReloadError, Reloaded};
 use howdah_core::provision::Objects;
 use howdah_core::reason::Diagnostic;
+use howdah_core::{MemberName, WallTime};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::convert::decode_refusal;
 use crate::peer::peer_client::PeerClient;
-use crate::peer::{ProvisionRequest, ReinitRequest, ReloadRequest, RestartRequest, WatchRequest};
+use crate::peer::{
+    EndSessionRequest, ProvisionRequest, ReinitRequest, ReloadRequest, RestartRequest, WatchRequest,
+};
 use crate::status_stream::StatusStream;
 
 /// What a member has changed, or why it could not.
@@ -85,6 +88,30 @@ impl RemoteMember {
         let (scope, member) = (self.scope.clone(), self.name.0.clone());
         let request = ProvisionRequest { scope, member, objects, dry_run };
         Ok(response(&self.name, limit, self.client.provision(request)).await?.into())
+    }
+
+    pub async fn blocking_queries(
+        &mut self,
+        limit: Duration,
+    ) -> Result<BTreeMap<i32, String>, OperationError> {
+        let request = RestartRequest { scope: self.scope.clone(), member: self.name.0.clone() };
+        Ok(response(&self.name, limit, self.client.blocking_queries(request))
+            .await?
+            .queries
+            .into_iter()
+            .collect())
+    }
+
+    /// `began` is the beginning of the session's transaction.
+    pub async fn end_session(
+        &mut self,
+        (pid, began): (i32, WallTime),
+        only_statement: bool,
+        limit: Duration,
+    ) -> Result<TaskResult, OperationError> {
+        let (scope, member) = (self.scope.clone(), self.name.0.clone());
+        let request = EndSessionRequest { scope, member, pid, began_ms: began.0, only_statement };
+        Ok(response(&self.name, limit, self.client.end_session(request)).await?.into())
     }
 
     /// A member that does not respond may have reloaded its configuration nevertheless.

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use howdah_core::MemberName;
 use howdah_core::report::MemberStatus;
+use howdah_core::{MemberName, WallTime};
 use tonic::Streaming;
 
 use crate::convert::{Part, encode_status};
@@ -68,11 +68,12 @@ impl StatusStream {
         Self { messages, last: None }
     }
 
-    /// `None` if the stream has ended or is broken.
-    pub async fn next(&mut self) -> Option<Arc<MemberStatus>> {
+    /// The status, and when it was sent, by the sender's clock. `None` if the stream has ended or is broken.
+    pub async fn next(&mut self) -> Option<(Arc<MemberStatus>, Option<WallTime>)> {
         let message = self.messages.message().await.ok()??;
+        let sent_at = (message.sent_at_ms != 0).then_some(WallTime(message.sent_at_ms));
         self.last = decode(message, self.last.take());
-        self.last.clone()
+        Some((self.last.clone()?, sent_at))
     }
 }
 

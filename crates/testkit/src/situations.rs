@@ -9,7 +9,9 @@ use howdah_core::command::{SetFence, SetPause};
 use howdah_core::journal::OutageCause;
 use howdah_core::problem::{VacuumObstacle, Volume, VolumeState, WaitingCommits};
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::{MemberState, Reported, Usage};
+use howdah_core::report::{
+    Blocker, BlockerState, ClientSession, Clients, Delay, MemberState, Reported, Usage,
+};
 use howdah_core::{
     Bootstrap, ClusterState, Epoch, Incarnation, Operation, Position, Problem, Reason, Switchover,
     Timeline, WallTime,
@@ -40,7 +42,7 @@ pub fn assert_golden(path: &str, text: &str) {
 type Change = fn(&mut Situation);
 
 /// Each name begins with that of the state in the summary.
-const ALL: [(&str, Change); 16] = [
+const ALL: [(&str, Change); 19] = [
     ("two_primaries", |it| {
         it.stop_streaming("n3");
         it.status("n3", |status| {
@@ -56,6 +58,14 @@ const ALL: [(&str, Change); 16] = [
     ("switchover", |it| {
         it.state.switchover =
             Some(Switchover { from: "n1".into(), epoch: it.state.epoch(), to: "n2".into() })
+    }),
+    ("clients_refused", |it| {
+        it.problem("n1", Problem::FewConnectionsLeft { clients: 95, howdah: 2, allowed: 97 })
+    }),
+    ("clients_blocked", |it| block_clients(it, "psql")),
+    ("problem_no_wal", |it| {
+        let delay = Delay { receive_s: 85, replay_s: 85, stalled_s: 85, is_connected: false };
+        it.status("n1", |status| status.facts.delays = Some([("n3".into(), delay)].into()));
     }),
     ("maintenance", maintenance),
     ("no_candidate", no_candidate),
@@ -128,6 +138,37 @@ fn wraparound(it: &mut Situation) {
         "n1",
         Problem::Wraparound { database: "shop".into(), is_multixact: false, ids_left: 0, held_by },
     );
+}
+
+fn block_clients(it: &mut Situation, application: &str) {
+    let session = |pid, application: &str| ClientSession {
+        pid,
+        user: "app".into(),
+        database: "shop".into(),
+        application: application.into(),
+    };
+    let blocker = Blocker {
+        session: session(4711, application),
+        began: it.ago(190_000),
+        age_s: 190,
+        state: BlockerState::IdleInTransaction,
+        can_be_canceled: false,
+        waiters: 30,
+        first_waiters: (4801..4804).map(|pid| session(pid, "checkout")).collect(),
+        waited_s: 48,
+    };
+    let clients = Clients {
+        commits_per_s: 0,
+        sessions: 34,
+        active: 30,
+        busy: 30,
+        idle_in_transaction: 1,
+        waiting: 30,
+        blockers: vec![blocker],
+    };
+    it.problem("n1", clients.problem().expect("the wait is long"));
+    it.history.observe(it.now, Some(&clients));
+    it.status("n1", |status| status.facts.clients = Some(clients));
 }
 
 fn maintenance(it: &mut Situation) {
@@ -231,6 +272,7 @@ fn hostile_texts(it: &mut Situation) {
     it.status("n3", |status| {
         (status.reason, status.state) = (Reported::Text(HOSTILE.into()), HOSTILE.into())
     });
+    block_clients(it, HOSTILE);
     maintenance(it);
     it.state.audits.iter_mut().for_each(|audit| audit.who = format!("operator {HOSTILE} (token)"));
 }

@@ -4,7 +4,9 @@ mod alerts;
 mod browser;
 mod outages;
 mod page;
+mod progress;
 mod tools;
+mod ui;
 mod writes;
 
 use std::path::{Path, PathBuf};

@@ -159,7 +159,7 @@ async fn history_metrics_and_page_show_what_a_client_has_measured() -> Result<()
     let history = cluster.howdah(&["history"])?;
     ensure!(!history.contains("were stopped"), "the first start was an outage: {history}");
     let refusal = get(&cluster.members[0], "/ui/").await.err().context("the page is public")?;
-    ensure!(refusal.to_string().contains("ssh -L"), "{refusal}");
+    ensure!(refusal.to_string().contains("howdah ui"), "{refusal}");
     for (what, expected_cause) in [
         (Cause::Switchover, "handed over"),
         (Cause::Machine, "stopped responding"),

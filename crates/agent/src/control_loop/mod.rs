@@ -24,7 +24,7 @@ use howdah_core::incident::Incident;
 use howdah_core::member::host::{self, Effect, Event, PeerReport, TaskId};
 use howdah_core::member::{Config, Member};
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::{Detector, OutageWatch};
+use howdah_core::report::{DelayWatch, Detector, OutageWatch};
 use howdah_core::view::Job;
 use howdah_core::{BootInstant, ClusterState, Problem, Reason};
 use howdah_guard::wire;
@@ -85,6 +85,7 @@ pub struct ControlLoop {
     incidents: incidents::Incidents,
     readiness: howdah_core::report::ReadinessHistory,
     outages: OutageWatch,
+    delays: DelayWatch,
     /// A failover drill has been accepted, and has not ended.
     must_fail: bool,
     last_reason: Option<Reason>,
@@ -134,6 +135,7 @@ impl ControlLoop {
             incidents: incidents::Incidents::default(),
             readiness: Default::default(),
             outages: OutageWatch::new(context.postgres.data.wal_written()),
+            delays: DelayWatch::default(),
             must_fail: false,
             last_reason: None,
             last_sign_of_life: now,

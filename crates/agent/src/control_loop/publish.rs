@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use howdah_api::metrics::LocalFacts;
+use howdah_config::shown_change;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::operation::CopyProgress;
 use howdah_core::report::{
@@ -47,7 +48,9 @@ impl ControlLoop {
             server_version: Some(details.server_version).filter(|version| *version != 0),
             started_at: (details.started_ms != 0).then_some(WallTime(details.started_ms)),
             pending_restart: pending_restart
-                .map(|(name, change)| (name, PendingChange::parse(&change)))
+                .map(|(name, change)| {
+                    (name.clone(), PendingChange::parse(&shown_change(&name, &change)))
+                })
                 .collect(),
             wal_senders: details.replication.into_iter().map(wal_sender).collect(),
             replication_state: seen.and_then(replication_state),
@@ -90,14 +93,37 @@ impl ControlLoop {
             logical_slots: details.logical_slots.clone(),
             copied_slots: details.copied_slots.clone(),
             unlogged: postgres.checks.unlogged_tables().filter(|_| is_primary),
+            delays: None,
+            clients: postgres
+                .checks
+                .clients
+                .borrow()
+                .as_ref()
+                .filter(|_| is_primary)
+                .map(|it| it.clients.clone()),
+            read_only_databases: match is_primary {
+                true => postgres.checks.read_only_databases.borrow().clone(),
+                false => Vec::new(),
+            },
+            support_ms: self.member.support_ms(),
+            is_suspended: self.member.is_suspended(),
+            notifies: context.node.config.webhook.is_some(),
         }
     }
 
     /// Adds what follows from the status of all members, and records an outage that has just ended.
     fn add_observations(&mut self, status: &mut MemberStatus) {
         let (node, evidence) = (&self.context.node, self.context.postgres.writes.write_evidence());
+        let probes = &self.context.postgres.probes;
         let ended = node.with_view(|view| {
             status.receives = Some(view.received_members());
+            status.facts.delays = probes.with_wal_clock(|clock| {
+                self.delays.observe(&ClusterView { own: status, ..*view }, clock)
+            });
+            // The standby's own figure does not include WAL that has not arrived.
+            if let Some(delay) = view.delay_of(view.me) {
+                status.replay_lag_ms = delay.replay_s.saturating_mul(1000);
+            }
             let missing_copy = ClusterView { own: status, ..*view }.missing_copy();
             status.problems.extend(missing_copy.map(Reported::Known));
             status.readiness = Some(self.readiness.observe(&ClusterView { own: status, ..*view }));

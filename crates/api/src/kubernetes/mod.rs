@@ -73,8 +73,8 @@ async fn call(method: Method, path: &str, body: Option<&Value>) -> Result<Value,
         time_limit: TIME_LIMIT,
         max_body_bytes: Some(MAX_BODY_BYTES),
     };
-    let (status, body) =
-        server.send(request, body.map(Value::to_string).unwrap_or_default()).await?;
+    let (head, body) = server.send(request, body.map(Value::to_string).unwrap_or_default()).await?;
+    let status = head.status;
     match serde_json::from_slice::<Value>(&body) {
         Ok(object) if status.is_success() => Ok(object),
         Ok(refusal) => Err(ApiError::Status(

@@ -4,8 +4,10 @@
 //! the member that they concern. Each operation implements [`Perform`] in a file of its own, and [`runner`] carries it
 //! out. The comment of a method in the `.proto` file names the role that it requires.
 
+pub(crate) mod actions;
 pub(crate) mod backups;
 pub(crate) mod drill;
+pub(crate) mod end_session;
 mod failover;
 pub(crate) mod fence;
 mod leader_change;
@@ -41,8 +43,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
-use crate::queries;
 use crate::runner::{self, Perform};
+use crate::{Local, queries};
+use actions::Action;
 
 type Answer<T> = Result<Response<T>, Status>;
 type Streaming<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -53,6 +56,10 @@ type Steps = Streaming<Progress>;
 pub(crate) struct ControlService(pub Arc<NodeHandle>, pub Option<Arc<LocalPostgres>>);
 
 impl ControlService {
+    fn local(&self) -> Local {
+        Local { node: self.0.clone(), postgres: self.1.clone() }
+    }
+
     /// Starts the operation that `create` makes of the request, and responds with its progress.
     fn start<R, P>(&self, request: Request<R>, create: impl FnOnce(R) -> P) -> Answer<Steps>
     where
@@ -73,6 +80,11 @@ fn streaming<T: 'static>(
     items: impl Stream<Item: Into<T>> + Send + 'static,
 ) -> Answer<Streaming<T>> {
     Ok(Response::new(Box::pin(items.map(|item| Ok(item.into())))))
+}
+
+fn as_json(json: serde_json::Result<String>) -> Answer<OverviewResponse> {
+    let json = json.map_err(|why| Status::internal(why.to_string()))?;
+    Ok(Response::new(OverviewResponse { json }))
 }
 
 fn refused(error: OperationError) -> Status {
@@ -104,7 +116,26 @@ impl Control for ControlService {
     }
 
     async fn overview(&self, request: Request<OverviewRequest>) -> Answer<OverviewResponse> {
-        queries::overview(&self.0, Epoch(request.into_inner().epoch)).map(Response::new)
+        let (caller, OverviewRequest { epoch, with_queries }) =
+            (Caller::from_request(&request), request.into_inner());
+        as_json(serde_json::to_string(
+            &queries::overview::answer(&self.local(), &caller, Epoch(epoch), with_queries).await,
+        ))
+    }
+
+    async fn describe_action(&self, request: Request<ActionRequest>) -> Answer<OverviewResponse> {
+        as_json(serde_json::to_string(
+            &Action::requested(request.get_ref())?.propose(&self.local()).await,
+        ))
+    }
+
+    type RunActionStream = Steps;
+    async fn run_action(&self, request: Request<ActionRequest>) -> Answer<Steps> {
+        streaming(
+            Action::requested(request.get_ref())?
+                .run(&self.local(), &Caller::from_request(&request))
+                .await,
+        )
     }
 
     async fn logs(&self, _: Request<LogsRequest>) -> Answer<LogsResponse> {
@@ -225,8 +256,8 @@ impl Control for ControlService {
         self.start(request, |it| it)
     }
 
-    async fn get_config(&self, _: Request<GetConfigRequest>) -> Answer<GetConfigResponse> {
-        Ok(Response::new(settings::current(&self.0)))
+    async fn get_config(&self, request: Request<GetConfigRequest>) -> Answer<GetConfigResponse> {
+        Ok(Response::new(settings::current(&self.0, &Caller::from_request(&request))))
     }
 
     async fn edit_config(&self, request: Request<EditConfigRequest>) -> Answer<EditConfigResponse> {
@@ -235,9 +266,9 @@ impl Control for ControlService {
 
     async fn config_history(
         &self,
-        _: Request<ConfigHistoryRequest>,
+        request: Request<ConfigHistoryRequest>,
     ) -> Answer<ConfigHistoryResponse> {
-        Ok(Response::new(settings::history(&self.0.state())))
+        Ok(Response::new(settings::history(&self.0.state(), &Caller::from_request(&request))))
     }
 
     async fn backups(&self, request: Request<BackupsRequest>) -> Answer<BackupsResponse> {

@@ -10,6 +10,8 @@ use howdah_core::report::ClusterView;
 use howdah_core::text::clip;
 use howdah_core::{ClusterState, MemberName, Rejection, Settings, level};
 use howdah_node::{NodeHandle, clock};
+use howdah_pki::Role;
+use howdah_rpc::access::Caller;
 use howdah_rpc::control::{
     ConfigHistoryResponse, ConfigVersion, EditConfigRequest, EditConfigResponse, GetConfigResponse,
     SettingChange,
@@ -68,17 +70,21 @@ impl ForAudit<Success> for EditConfigResponse {
     }
 }
 
-pub(super) fn current(node: &NodeHandle) -> GetConfigResponse {
-    let state = node.state();
+pub(super) fn current(node: &NodeHandle, caller: &Caller) -> GetConfigResponse {
+    let (state, is_admin) = (node.state(), caller.has_role(Role::Admin));
+    let json = if is_admin { cluster::to_json(&state) } else { cluster::to_public_json(&state) };
     GetConfigResponse {
-        json: cluster::to_json(&state).to_string(),
+        json: json.to_string(),
         version: state.settings_history.version(),
-        overrides_json: cluster::overrides(&node.configured()).to_string(),
+        overrides_json: cluster::overrides(&node.configured(), is_admin).to_string(),
     }
 }
 
-pub(super) fn history(state: &ClusterState) -> ConfigHistoryResponse {
-    let all = state.settings_history.all(&state.settings);
+pub(super) fn history(state: &ClusterState, caller: &Caller) -> ConfigHistoryResponse {
+    let mut all = state.settings_history.all(&state.settings);
+    if !caller.has_role(Role::Admin) {
+        all.iter_mut().for_each(|version| cluster::hide_private_parameters(&mut version.settings));
+    }
     let previous = all.iter().take(1).chain(&all);
     let versions = all.iter().zip(previous).map(|(version, previous)| ConfigVersion {
         version: version.number,

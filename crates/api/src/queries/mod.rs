@@ -1,6 +1,7 @@
 //! The methods of the control API that only read the state of the cluster.
 
 pub(crate) mod lost;
+pub(crate) mod overview;
 pub(crate) mod routes;
 
 use std::sync::Arc;
@@ -9,9 +10,7 @@ use std::time::Duration;
 use howdah_core::report::{ClusterReport, ClusterView};
 use howdah_core::{ClusterState, Epoch, message};
 use howdah_node::{NodeHandle, clock};
-use howdah_rpc::control::{
-    Event, ExplainResponse, HistoryResponse, LogResponse, OverviewResponse, Timeline,
-};
+use howdah_rpc::control::{Event, ExplainResponse, HistoryResponse, LogResponse, Timeline};
 use howdah_rpc::convert;
 use howdah_rpc::error_reason::ErrorReason;
 use tokio::sync::mpsc;
@@ -69,12 +68,6 @@ pub(crate) fn history(state: &ClusterState) -> HistoryResponse {
         outages: state.journal.outages.iter().map(Into::into).collect(),
         drills: state.journal.drills.iter().map(Into::into).collect(),
     }
-}
-
-pub(crate) fn overview(node: &NodeHandle, epoch: Epoch) -> Result<OverviewResponse, Status> {
-    let overview = node.with_view(|view| view.overview(clock::wall(), epoch));
-    let json = serde_json::to_string(&overview).map_err(|why| Status::internal(why.to_string()))?;
-    Ok(OverviewResponse { json })
 }
 
 /// Epoch 0 means the present one.

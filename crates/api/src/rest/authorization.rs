@@ -162,7 +162,7 @@ impl Authorization<'_> {
 
 /// Whether a web page of another site has caused the request. The browser adds the user's password or certificate even
 /// to such a request.
-pub(super) fn is_cross_site(headers: &HeaderMap) -> bool {
+pub fn is_cross_site(headers: &HeaderMap) -> bool {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => !matches!(site, "same-origin" | "none"),
@@ -180,6 +180,26 @@ fn may_be_rebound(headers: &HeaderMap) -> bool {
     let is_fixed =
         |host: &str| host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     !origin.as_ref().and_then(Uri::host).is_some_and(is_fixed)
+}
+
+/// Refuses a request to a public DNS name other than this member's. The owner of that name can point it to the loopback
+/// address, and a web page could then read what this machine may read without credentials.
+pub(super) fn check_host(headers: &HeaderMap, own_address: &str) -> Result<(), Rejected> {
+    let name = |address: &str| {
+        Some(address.parse::<Uri>().ok()?.host()?.trim_matches(['[', ']']).to_ascii_lowercase())
+    };
+    let host = headers.get(header::HOST).and_then(|value| name(value.to_str().ok()?));
+    match host.filter(|host| {
+        host.contains('.')
+            && host.parse::<IpAddr>().is_err()
+            && Some(host) != name(own_address).as_ref()
+    }) {
+        Some(_) => Err(Rejected {
+            answer: unauthenticated("a request to this host name requires credentials"),
+            guessed: false,
+        }),
+        None => Ok(()),
+    }
 }
 
 fn unauthenticated(error: &str) -> Answer {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use howdah_config::Finding;
+use howdah_config::{Finding, cluster};
 use howdah_core::Rejection;
 use howdah_core::operation::OperationError;
 use howdah_node::NodeHandle;
@@ -47,11 +47,13 @@ pub(super) async fn edit(
         let result = runner::ending(runner::start(node, caller, Pause { paused })).await.result;
         result.map_err(|error| refused(EditError::Failed(error)))?;
     }
-    Ok(Answer::json(200, howdah_config::cluster::to_json(&node.state())))
+    let shown =
+        if check_permission(caller).is_ok() { cluster::to_json } else { cluster::to_public_json };
+    Ok(Answer::json(200, shown(&node.state())))
 }
 
 /// Parameters such as `archive_command` run programs on all members. In Patroni, the password permits this.
-fn check_permission(caller: &Caller) -> Result<(), Answer> {
+pub(super) fn check_permission(caller: &Caller) -> Result<(), Answer> {
     let has_password =
         matches!(&caller.principal, Principal::Authenticated(it) if it.by == AuthMethod::Password);
     if has_password || caller.has_role(Role::Admin) {

@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use howdah_core::Lsn;
 use howdah_core::report::{ClusterView, MemberReport, MemberState, ReplicationState};
 use howdah_core::sync::choose::Mode;
+use howdah_core::text::plain;
 use howdah_postgres::statistics::Statistics;
 use howdah_proxy::ListenerStatus;
 
@@ -23,9 +24,9 @@ struct Page<'a> {
     name: &'a str,
 }
 
-/// Escapes a label value.
+/// Escapes a label value. People read the metrics in terminals, too.
 fn escaped(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+    plain(value).replace('\\', "\\\\").replace('"', "\\\"")
 }
 
 impl Page<'_> {
@@ -189,7 +190,7 @@ fn patroni(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "Replayed WAL position in bytes, if this member is a standby; otherwise 0",
         replayed,
     );
-    let streaming = own.streaming_epoch.is_some();
+    let streaming = view.streams();
     page.flag("patroni_postgres_streaming", "1 if the standby is streaming", streaming);
     let in_archive_recovery = own.replication_state == Some(ReplicationState::ArchiveRecovery);
     page.flag(
@@ -315,11 +316,22 @@ fn members(page: &mut Page<'_>, view: &ClusterView<'_>, members: &[MemberReport]
     page.member_gauge("howdah_member_fenced", help, members, |member| {
         Some(u64::from(member.fenced))
     });
-    // A standby that gets no WAL cannot know how far it is behind. Released versions always have this sample.
+    let help = "Age of the oldest WAL that the standby has not received, in seconds";
+    page.member_gauge("howdah_replication_receive_delay_seconds", help, members, |member| {
+        Some(view.delay_of(&member.name)?.receive_s)
+    });
+    let help = "Age of the oldest WAL that the standby has not replayed, in seconds";
+    page.member_gauge("howdah_replication_replay_delay_seconds", help, members, |member| {
+        Some(view.delay_of(&member.name)?.replay_s)
+    });
+    // Without the leader, a standby that gets no WAL cannot know how far it is behind. Released versions always have this sample.
     let own = view.own;
-    let is_known = own.is_primary() || own.streaming_epoch.is_some() || own.replay_lag_ms > 0;
+    let is_known = own.is_primary()
+        || own.streaming_epoch.is_some()
+        || own.replay_lag_ms > 0
+        || view.delay_of(view.me).is_some();
     let lag = if is_known { own.replay_lag_ms as f64 / 1000.0 } else { f64::NAN };
-    let help = "Age of the last replayed commit in seconds, while there is WAL left to replay";
+    let help = "Age of the oldest WAL that this member has not replayed, in seconds";
     page.gauge("howdah_replication_replay_lag_seconds", help, lag);
 }
 

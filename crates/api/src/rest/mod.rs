@@ -37,10 +37,12 @@ use howdah_rpc::access::{Caller, Principal};
 use howdah_rpc::log_throttle::LogThrottle;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 
+use crate::Local;
 use crate::metrics::Metrics;
 use crate::tokens::TokenStore;
 use crate::ui::serve::OpenPages;
 use answer::Answer;
+pub use authorization::is_cross_site;
 use authorization::{Admitted, Authorization, Rejected, RequestKind};
 
 /// Maximum size of a body, in bytes.
@@ -108,7 +110,19 @@ impl Rest {
             anonymous: self.config.anonymous,
             encrypted: self.config.is_encrypted(),
         };
-        authorization.admit(caller, kind, &parts.headers)
+        let admitted = authorization.admit(caller, kind, &parts.headers)?;
+        let relies_on_loopback = kind == RequestKind::Read
+            && !self.config.anonymous.questions
+            && matches!(admitted.caller.principal, Principal::Anonymous);
+        match relies_on_loopback {
+            true => authorization::check_host(&parts.headers, &self.config.connect_address)
+                .map(|()| admitted),
+            false => Ok(admitted),
+        }
+    }
+
+    fn local(&self) -> Local {
+        Local { node: self.node.clone(), postgres: self.postgres.clone() }
     }
 
     /// Like [`Self::authorize`], but logs a rejection, and delays it if the credentials were wrong.
@@ -151,6 +165,12 @@ async fn answer(rest: &Rest, parts: &Parts, body: Body) -> Result<Answer, Answer
     let query = Query::<BTreeMap<String, String>>::try_from_uri(&parts.uri);
     let Query(query) = query
         .map_err(|_| Answer::bad("invalid query parameters", "write ?name=value&name=value"))?;
+    if kind == RequestKind::Read
+        && path == "config"
+        && config::check_permission(&admitted.caller).is_ok()
+    {
+        return Ok(Answer::json(200, howdah_config::cluster::to_json(&rest.node.state())));
+    }
     if kind != RequestKind::Command {
         let answer = rest.get(path, &query);
         return Ok(match &rest.config.patroni_version {
@@ -189,7 +209,7 @@ pub(crate) fn respond_to_get(
         "patroni" => Answer::json(200, shapes::member(view, counters.local())),
         "cluster" => Answer::json(200, shapes::cluster(view)),
         "history" => Answer::json(200, shapes::history(view.state)),
-        "config" => Answer::json(200, howdah_config::cluster::to_json(view.state)),
+        "config" => Answer::json(200, howdah_config::cluster::to_public_json(view.state)),
         "events" => shapes::events(view.state, query),
         "explain" => shapes::explain(view, query),
         "sessions" => shapes::sessions(&counters.proxy_sessions()),

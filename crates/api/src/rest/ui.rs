@@ -1,23 +1,22 @@
 //! Serves the web page on a member. The rules of REST apply; in addition, a cookie can carry a token.
 
-mod actions;
-
 use std::collections::BTreeMap;
-use std::future::ready;
 
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, header};
 use axum::response::Response;
-use howdah_node::clock;
+use howdah_core::report::overview::Overview;
 use howdah_pki::{Role, token};
 use howdah_rpc::access::{AuthMethod, Caller, Principal};
 
 use super::answer::Answer;
 use super::authorization::{RequestKind, is_cross_site};
 use super::{Rest, restrictions};
+use crate::operations::actions::Action;
+use crate::queries::overview;
 use crate::ui::serve::{self, html, redirect};
-use crate::ui::{self, Visitor, forms};
+use crate::ui::{self, Links, Visitor, forms};
 
 /// `name` is the part of the path after `/ui/`.
 pub(super) async fn answer(rest: &Rest, name: &str, mut parts: Parts, body: Body) -> Response {
@@ -68,31 +67,33 @@ async fn cluster(
         }
     };
     let (rest, epoch) = (rest.clone(), serve::epoch(&parts.uri));
-    let overview =
-        move |rest: &Rest| rest.node.with_view(|view| view.overview(clock::wall(), epoch));
     if !is_live {
-        return Ok(html(200, ui::page(&overview(&rest), &visitor(&caller, has_cookie))));
+        let overview = overview::answer(&rest.local(), &caller, epoch, true).await;
+        return Ok(html(200, ui::page(&overview, &visitor(&rest, &overview, &caller, has_cookie))));
     }
     Ok(serve::updates(&rest.pages.clone(), move || {
         // A token can be revoked, or expire, while the page is open.
-        let visitor = rest
-            .authorize(&parts, RequestKind::Read)
-            .ok()
-            .map(|it| visitor(&it.caller, has_cookie));
-        ready(visitor.map(|visitor| ui::live_part(&overview(&rest), &visitor).into_string()))
+        let (admitted, rest) = (rest.authorize(&parts, RequestKind::Read).ok(), rest.clone());
+        async move {
+            let caller = admitted?.caller;
+            let overview = overview::answer(&rest.local(), &caller, epoch, true).await;
+            Some(
+                ui::live_part(&overview, &visitor(&rest, &overview, &caller, has_cookie))
+                    .into_string(),
+            )
+        }
     }))
 }
 
-fn visitor(caller: &Caller, has_cookie: bool) -> Visitor {
-    let subject = match &caller.principal {
-        Principal::Authenticated(subject) => Some(subject),
-        Principal::Anonymous | Principal::Unrestricted => None,
-    };
+fn visitor(rest: &Rest, overview: &Overview, caller: &Caller, has_cookie: bool) -> Visitor {
+    let has_token =
+        matches!(&caller.principal, Principal::Authenticated(it) if it.by == AuthMethod::Token);
+    let is_public = rest.insecure || rest.config.anonymous.questions;
     Visitor {
-        name: subject.map(|it| howdah_core::text::plain(&it.name)),
-        may_operate: caller.has_role(Role::Operator),
         may_sign_in: true,
-        may_sign_out: has_cookie && subject.is_some_and(|it| it.by == AuthMethod::Token),
+        may_sign_out: has_cookie && has_token,
+        links: if is_public { Links::All } else { Links::Private },
+        ..Visitor::of(overview)
     }
 }
 
@@ -120,12 +121,13 @@ async fn action(rest: &Rest, parts: &Parts) -> Result<Response, Answer> {
         parts.extensions.get::<restrictions::ClientCertificate>().is_some(),
     )
     .await?;
-    let action = actions::Action::parse(parts.uri.query().unwrap_or_default());
+    let action = Action::parse(parts.uri.query().unwrap_or_default());
     let action = action.ok_or_else(|| Answer::error(404, "this action does not exist", ""))?;
-    Ok(if is_post {
-        action.run(&rest.node, &caller).await
-    } else {
-        action.propose(&rest.node).await
+    let (local, scope) = (rest.local(), &rest.node.config.scope);
+    let proposal = action.propose(&local).await;
+    Ok(match is_post {
+        true => serve::action(scope, &proposal.title, action.run(&local, &caller).await),
+        false => html(200, forms::proposal(scope, &proposal)),
     })
 }
 
@@ -167,17 +169,9 @@ fn sign_in_page(rest: &Rest, parts: &Parts, code: u16, refusal: Option<&str>) ->
     if is_private(rest, parts) {
         return html(code, forms::sign_in(scope, refusal, config.authentication.is_some()));
     }
-    let (port, server) = (config.listen.port(), config.listen.ip());
-    let tunnel = match server.is_unspecified() {
-        true => format!(
-            "run `ssh -L {port}:127.0.0.1:{port} HOST`, and open `http://127.0.0.1:{port}/ui/`"
-        ),
-        false => "set `restapi.listen` to `0.0.0.0`, and use an SSH tunnel".to_owned(),
-    };
-    let hint = format!(
-        "This connection is not encrypted. Set `restapi.tls: true` to sign in from here. Otherwise, {tunnel}."
-    );
-    html(403, forms::error(scope, "This page requires credentials", &hint))
+    let hint = "This connection is not encrypted. Run `howdah ui` on your own machine, with the options that you use for \
+                `howdah list`, or set `restapi.tls: true` to sign in from here.";
+    html(403, forms::error(scope, "This page requires credentials", hint))
 }
 
 fn is_private(rest: &Rest, parts: &Parts) -> bool {

@@ -22,7 +22,7 @@ use super::CONNECT_TIMEOUT;
 use super::answers::Answers;
 use crate::rest::answer::Answer;
 use crate::ui::serve::{self, OpenPages, html};
-use crate::ui::{self, Visitor, forms};
+use crate::ui::{self, Links, Visitor, forms};
 
 pub(super) struct Page {
     pub scope: String,
@@ -34,6 +34,13 @@ pub(super) struct Page {
 }
 
 impl Page {
+    fn visitor(&self) -> Visitor {
+        Visitor {
+            links: if self.is_public { Links::All } else { Links::Private },
+            ..Visitor::default()
+        }
+    }
+
     async fn overview(&self, epoch: Epoch) -> Option<Overview> {
         let addresses = self.answers.borrow().by_quality(clock::boot());
         self.channels.lock().retain(|address, _| addresses.contains(address));
@@ -42,8 +49,10 @@ impl Page {
             let channel =
                 known.or_else(|| channel::lazy(&address, CONNECT_TIMEOUT, &self.access).ok())?;
             self.channels.lock().insert(address, channel.clone());
-            let (mut client, request) =
-                (ControlClient::new(channel), OverviewRequest { epoch: epoch.0 });
+            let (mut client, request) = (
+                ControlClient::new(channel),
+                OverviewRequest { epoch: epoch.0, with_queries: false },
+            );
             if let Ok(Ok(answer)) = timeout(CONNECT_TIMEOUT, client.overview(request)).await {
                 return serde_json::from_str(&answer.into_inner().json).ok();
             }
@@ -72,7 +81,7 @@ impl Page {
         let epoch = serve::epoch(&parts.uri);
         match name {
             "" => match self.overview(epoch).await {
-                Some(overview) => html(200, ui::page(&overview, &Visitor::default())),
+                Some(overview) => html(200, ui::page(&overview, &self.visitor())),
                 None => error(
                     503,
                     "No member answers",
@@ -85,17 +94,13 @@ impl Page {
                     let page = page.clone();
                     async move {
                         Some(
-                            ui::live_part(&page.overview(epoch).await?, &Visitor::default())
+                            ui::live_part(&page.overview(epoch).await?, &page.visitor())
                                 .into_string(),
                         )
                     }
                 })
             }
-            _ => error(
-                404,
-                "Not found",
-                "The page of a proxy has no actions. Use the page of a member.",
-            ),
+            _ => error(404, "Not found", "The page of a proxy has no actions. Use `howdah ui`."),
         }
     }
 }

@@ -5,10 +5,16 @@ use howdah_core::report::overview::Overview;
 use howdah_core::report::{Level, Summary};
 use maud::{Markup, html};
 
-use super::{Visitor, action_url, brand, document, facts, history, members, with_code};
+use super::{
+    Links, Visitor, action_url, brand, clients, document, facts, history, members, with_code,
+};
 
 pub fn page(overview: &Overview, visitor: &Visitor) -> String {
-    let others = overview.members.iter().filter(|member| member.name != overview.seen_from);
+    let others = overview
+        .members
+        .iter()
+        .filter(|it| it.name != overview.seen_from && visitor.links.include(&it.page));
+    let advises_ui = visitor.links != Links::None && others.clone().next().is_none();
     let body = html! {
         p #disconnected role="alert" hidden {
             strong { "No response for " span #silence {} "." }
@@ -17,6 +23,7 @@ pub fn page(overview: &Overview, visitor: &Visitor) -> String {
                 @if nth == 0 { " Try " } @else { " or " }
                 a href=(member.page) { (member.name) }
             }
+            @if advises_ui { " The page of " code { "howdah ui" } " continues when a member fails." }
         }
         p #announcement .unseen role="status" {}
         (live_part(overview, visitor))
@@ -43,6 +50,7 @@ pub fn live_part(overview: &Overview, visitor: &Visitor) -> Markup {
         main data-state=(summary.state) data-level=(summary.level.name()) data-title=(title(overview)) {
             (banner(summary))
             (members::table(overview, visitor))
+            (clients::section(&overview.clients, visitor))
             div.columns {
                 div {
                     (history::terms(overview))
@@ -70,11 +78,13 @@ fn header(overview: &Overview, visitor: &Visitor) -> Markup {
         header {
             (brand(&overview.scope))
             ul.tagline { @for fact in &overview.facts { li { (fact) } } }
-            nav aria-label="This page on each member" {
-                @for member in &overview.members {
-                    @let is_here = member.name == overview.seen_from;
-                    @let page = if is_here && visitor.may_sign_in { "./" } else { &member.page };
-                    a href=(page) aria-current=[is_here.then_some("true")] { (member.name) }
+            @if overview.members.iter().all(|member| visitor.links.include(&member.page)) {
+                nav aria-label="This page on each member" {
+                    @for member in &overview.members {
+                        @let is_here = member.name == overview.seen_from;
+                        @let page = if is_here && visitor.may_sign_in { "./" } else { &member.page };
+                        a href=(page) aria-current=[is_here.then_some("true")] { (member.name) }
+                    }
                 }
             }
             div.visitor {

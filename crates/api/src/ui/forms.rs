@@ -1,21 +1,11 @@
 //! The pages for signing in, for actions, and for errors. They work without the script.
 
 use howdah_core::report::Level;
+use howdah_core::report::overview::Proposal;
 use howdah_core::text::plain;
 use maud::{Markup, html};
 
-use super::{action_url, brand, document, with_code};
-
-/// An action, before it is carried out.
-pub(crate) struct Proposal {
-    pub action: &'static str,
-    pub member: String,
-    pub title: String,
-    pub effect: String,
-    pub command: String,
-    /// Whether it is met, the precondition, and what was found.
-    pub checks: Vec<(bool, String, String)>,
-}
+use super::{brand, document, with_code};
 
 fn narrow(scope: &str, title: &str, contents: &Markup) -> String {
     let body = html! {
@@ -27,7 +17,7 @@ fn narrow(scope: &str, title: &str, contents: &Markup) -> String {
     document(&format!("{title} · {scope}"), Level::Info, &body)
 }
 
-pub(crate) fn error(scope: &str, title: &str, hint: &str) -> String {
+pub fn error(scope: &str, title: &str, hint: &str) -> String {
     narrow(
         scope,
         title,
@@ -52,10 +42,13 @@ pub(crate) fn sign_in(scope: &str, refusal: Option<&str>, has_password: bool) ->
     narrow(scope, "Sign in", &contents)
 }
 
-pub(crate) fn proposal(scope: &str, proposal: &Proposal) -> String {
+/// The form is sent to the address of this page.
+pub fn proposal(scope: &str, proposal: &Proposal) -> String {
     let is_possible = proposal.checks.iter().all(|(is_met, ..)| *is_met);
     let contents = html! {
         p { (plain(&proposal.effect)) }
+        @if !proposal.query.is_empty() { code.query { (plain(&proposal.query)) } }
+        @if !proposal.warning.is_empty() { p.result.warning { (plain(&proposal.warning)) } }
         h2 { "Preconditions" }
         ul.checks {
             @for (is_met, precondition, found) in &proposal.checks {
@@ -66,9 +59,9 @@ pub(crate) fn proposal(scope: &str, proposal: &Proposal) -> String {
                 }
             }
         }
-        form method="post" action=(action_url(proposal.action, &proposal.member)) {
+        form method="post" {
             button disabled[!is_possible] { (plain(&proposal.title)) }
-            a href="./" { "Cancel" }
+            a href="./" { "Back" }
         }
         p.equivalent { "The same on the command line:" code.command { (plain(&proposal.command)) } }
     };
@@ -76,16 +69,16 @@ pub(crate) fn proposal(scope: &str, proposal: &Proposal) -> String {
 }
 
 /// The page of a running action is sent in parts: this one, each [`step`], and the [`ending`].
-pub(crate) fn beginning(scope: &str, title: &str) -> String {
+pub(super) fn beginning(scope: &str, title: &str) -> String {
     let page = narrow(scope, &plain(title), &html! { ol.steps {} });
     page.rsplit_once("</ol>").map_or(page.clone(), |(beginning, _)| beginning.to_owned())
 }
 
-pub(crate) fn step(text: &str) -> String {
+pub(super) fn step(text: &str) -> String {
     html! { li { (with_code(&plain(text))) } }.into_string()
 }
 
-pub(crate) fn ending(is_done: bool, text: &str) -> String {
+pub(super) fn ending(is_done: bool, text: &str) -> String {
     let result = html! {
         p #result .result .(if is_done { "ok" } else { "error" }) role="status" { (with_code(&plain(text))) }
         p { a.button href="./" { "Back to the cluster" } }

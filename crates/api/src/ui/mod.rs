@@ -1,15 +1,16 @@
 //! The web page (docs/web-page.md). This module renders it, and knows nothing of credentials or of the source of its data:
-//! `rest` serves it on a member, and `separate_proxy` on `howdah proxy`.
+//! `rest` serves it on a member, `separate_proxy` on `howdah proxy`, and the command line for `howdah ui`.
 
+mod clients;
 mod cluster;
-pub(crate) mod forms;
+pub mod forms;
 mod history;
 mod members;
 pub mod serve;
 
 use howdah_core::WallTime;
 use howdah_core::report::Level;
-use howdah_core::report::overview::Fact;
+use howdah_core::report::overview::{BlockerRow, Fact, Overview};
 use maud::{DOCTYPE, Markup, html};
 
 pub use cluster::{live_part, page};
@@ -27,6 +28,34 @@ pub struct Visitor {
     pub may_sign_in: bool,
     /// The token is in a cookie.
     pub may_sign_out: bool,
+    pub links: Links,
+}
+
+impl Visitor {
+    /// The user who has asked for this overview.
+    pub fn of(overview: &Overview) -> Self {
+        let name = Some(overview.user.clone()).filter(|name| !name.is_empty());
+        Self { name, may_operate: overview.may_operate, ..Self::default() }
+    }
+}
+
+/// The pages of members to which a page links. Without TLS, a member refuses other machines, unless its page is public.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Links {
+    None,
+    /// Those with TLS, or on the loopback address.
+    #[default]
+    Private,
+    All,
+}
+
+impl Links {
+    fn include(self, address: &str) -> bool {
+        let is_private = ["https://", "http://127.", "http://localhost:", "http://[::1]"]
+            .iter()
+            .any(|it| address.starts_with(it));
+        self == Self::All || self == Self::Private && is_private
+    }
 }
 
 fn document(title: &str, level: Level, body: &Markup) -> String {
@@ -94,6 +123,12 @@ fn action_url(action: &str, member: &str) -> String {
     let fields = [("do", action), ("member", member)];
     let query = serde_urlencoded::to_string(&fields[..if member.is_empty() { 1 } else { 2 }]);
     format!("action?{}", query.unwrap_or_default())
+}
+
+/// The query of the action that ends a blocking session, or cancels its statement.
+pub fn session_action(blocker: &BlockerRow, only_statement: bool) -> String {
+    let action = if only_statement { "cancel" } else { "end" };
+    format!("do={action}&pid={}&began={}", blocker.pid, blocker.began.0)
 }
 
 #[cfg(test)]

@@ -7,12 +7,13 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, stream};
 use howdah_core::Epoch;
 use howdah_core::report::Level;
+use howdah_rpc::control::Progress;
 use tokio::sync::Semaphore;
 
-use super::LOGO;
+use super::{LOGO, forms};
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
@@ -47,7 +48,23 @@ pub fn html(code: u16, page: String) -> Response {
     response(code, "text/html; charset=utf-8", page)
 }
 
-pub fn html_in_parts(parts: impl Stream<Item = String> + Send + 'static) -> Response {
+/// The page of a running action.
+pub fn action(
+    scope: &str,
+    title: &str,
+    progress: impl Stream<Item = Progress> + Send + 'static,
+) -> Response {
+    const LOST: &str = "the connection to the member was lost; the action may continue";
+    let lost = Progress { text: LOST.to_owned(), finished: true, ..Progress::default() };
+    let steps = progress.chain(stream::iter([lost])).scan(false, |has_ended, step| {
+        let part = if step.finished {
+            forms::ending(step.done, &step.text)
+        } else {
+            forms::step(&step.text)
+        };
+        std::future::ready((!std::mem::replace(has_ended, step.finished)).then_some(part))
+    });
+    let parts = stream::iter([forms::beginning(scope, title)]).chain(steps);
     response(200, "text/html; charset=utf-8", Body::from_stream(parts.map(Ok::<_, Infallible>)))
 }
 
@@ -66,7 +83,8 @@ pub fn route(uri: &Uri) -> Option<Result<&str, Response>> {
     Some(file(name).map_or(Ok(name), Err))
 }
 
-fn file(name: &str) -> Option<Response> {
+/// The style sheet, the script, or an icon.
+pub fn file(name: &str) -> Option<Response> {
     match name {
         "ui.css" => return Some(response(200, "text/css; charset=utf-8", include_str!("ui.css"))),
         "ui.js" => {
@@ -103,19 +121,18 @@ where
     let Ok(permit) = pages.0.clone().try_acquire_owned() else {
         return response(503, "text/plain; charset=utf-8", "too many pages are open; close one");
     };
-    let events =
-        futures::stream::unfold((render, None, permit), |(render, last, permit)| async move {
-            if last.is_some() {
-                tokio::time::sleep(UPDATE_INTERVAL).await;
-            }
-            let next = render().await?;
-            let data = if last.as_ref() == Some(&next) {
-                String::new()
-            } else {
-                next.replace(['\n', '\r'], " ")
-            };
-            Some((Ok::<_, Infallible>(format!("data: {data}\n\n")), (render, Some(next), permit)))
-        });
+    let events = stream::unfold((render, None, permit), |(render, last, permit)| async move {
+        if last.is_some() {
+            tokio::time::sleep(UPDATE_INTERVAL).await;
+        }
+        let next = render().await?;
+        let data = if last.as_ref() == Some(&next) {
+            String::new()
+        } else {
+            next.replace(['\n', '\r'], " ")
+        };
+        Some((Ok::<_, Infallible>(format!("data: {data}\n\n")), (render, Some(next), permit)))
+    });
     let mut response = response(200, "text/event-stream", Body::from_stream(events));
     // Otherwise, nginx would hold the events back.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));

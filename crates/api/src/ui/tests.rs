@@ -1,16 +1,23 @@
+use howdah_core::report::overview::Proposal;
 use howdah_testkit::situations::{self, assert_golden};
 
 use super::*;
 
 fn operator() -> Visitor {
-    Visitor { name: Some("alice".into()), may_operate: true, may_sign_in: true, may_sign_out: true }
+    Visitor {
+        name: Some("alice".into()),
+        may_operate: true,
+        may_sign_in: true,
+        may_sign_out: true,
+        ..Visitor::default()
+    }
 }
 
 /// The test in the browser uses these files, too.
 #[test]
 fn each_situation_has_its_page() {
     for (name, situation) in situations::all() {
-        let visitor = if name == "maintenance" {
+        let visitor = if ["maintenance", "clients_blocked"].contains(&name) {
             operator()
         } else {
             Visitor { may_sign_in: true, ..Visitor::default() }
@@ -35,16 +42,29 @@ fn only_operators_see_actions() {
 }
 
 #[test]
+fn links_lead_only_to_pages_that_admit_the_visitor() {
+    let mut overview = situations::named("healthy").overview();
+    overview
+        .members
+        .iter_mut()
+        .for_each(|member| member.page = member.page.replace("https", "http"));
+    for (links, expected) in [(Links::Private, false), (Links::All, true)] {
+        let page = page(&overview, &Visitor { links, ..Visitor::default() });
+        assert_eq!(
+            (page.contains("href=\"http"), page.contains("howdah ui")),
+            (expected, !expected)
+        );
+    }
+}
+
+#[test]
 fn texts_of_users_stay_text() {
     let text = situations::HOSTILE.to_owned();
     let checks = vec![(false, String::new(), text.clone())];
-    let [member, title, effect, command] = [(); 4].map(|()| text.clone());
+    let [warning, query, title, effect, command] = [(); 5].map(|()| text.clone());
     for page in [
         page(&situations::named("hostile_texts").overview(), &operator()),
-        forms::proposal(
-            "main",
-            &forms::Proposal { action: "fence", member, title, effect, command, checks },
-        ),
+        forms::proposal("main", &Proposal { title, effect, warning, query, command, checks }),
         forms::error("main", "Refused", &text),
         forms::beginning("main", &text) + &forms::step(&text) + &forms::ending(false, &text),
     ] {

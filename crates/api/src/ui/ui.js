@@ -71,6 +71,12 @@ function connect() {
   if (stream) stream.close();
   else lastMessage = Date.now();
   stream = new EventSource(`live${location.search}`);
+  stream.onerror = async ({ target }) => {
+    // The server has answered with an error. If the token is no longer valid, the page must ask for another one.
+    if (!(target instanceof EventSource) || target.readyState !== EventSource.CLOSED) return;
+    const answer = await fetch('./', { method: 'HEAD' }).catch(() => null);
+    if (answer && [401, 403].includes(answer.status)) location.reload();
+  };
   stream.onmessage = ({ data }) => {
     lastMessage = Date.now();
     if (data) update(data);

@@ -87,7 +87,7 @@ pub(super) fn say(format: Format, line: &str) -> Result<(), Failure> {
 }
 
 /// Returns the last step, and prints none.
-pub(super) async fn result(mut stream: Streaming<Progress>) -> Result<Progress, Failure> {
+pub(crate) async fn result(mut stream: Streaming<Progress>) -> Result<Progress, Failure> {
     while let Some(step) = stream.message().await? {
         if step.finished {
             return Ok(step);

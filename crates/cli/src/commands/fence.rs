@@ -31,7 +31,11 @@ pub(super) async fn run(global: &Global, args: &FenceArgs, fence: bool) -> Resul
              no primary. Are you sure you want to fence {member}?"
         )
     } else {
-        format!("Are you sure you want to stop PostgreSQL on {member} and keep it stopped?")
+        let warning =
+            reached.status.without_standby(&member).map(|text| text + " ").unwrap_or_default();
+        format!(
+            "{warning}Are you sure you want to stop PostgreSQL on {member} and keep it stopped?"
+        )
     };
     confirm(&question, &Confirm::Yes, args.yes)?;
     let stream = reached.client.fence(FenceRequest { member }).await?.into_inner();

@@ -405,7 +405,7 @@ fn for_people(view: &InitView) -> String {
         "Created {dir} for cluster {} with {members}; {renewal}.\n\n\
          Install and start the members with the following commands. PostgreSQL and the package postgresql-howdah\n\
          must be installed on them, and PostgreSQL must not be running:\n\n{lines}\n\
-         Then check the cluster:\n\n{}\n\n\
+         Then check the cluster. With `ui` instead of `list`, the command serves its web page on this machine.\n\n{}\n\n\
          Protect {dir}/{PKI}/{CA_KEY}, which can create members and administrators, and {dir}/{ADMIN},\n\
          which is the certificate of an administrator.\n",
         view.scope, view.list_command

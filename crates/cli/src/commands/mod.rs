@@ -2,7 +2,7 @@
 //! arguments are the text of `--help` and of docs/cli.md.
 
 mod access_control;
-mod act;
+pub(crate) mod act;
 mod adopt;
 mod agent;
 pub(crate) mod apply;
@@ -41,6 +41,7 @@ mod schedule;
 mod shell;
 mod show_config;
 mod switchover;
+mod ui;
 pub(crate) mod version;
 
 use std::future::Future;
@@ -108,6 +109,11 @@ pub enum Command {
     /// Watch the cluster in the terminal, with keys for the everyday commands
     #[command(after_long_help = "Examples:\n  howdah top")]
     Top,
+    /// Serve the web page on this machine, with your credentials; it continues when a member fails
+    #[command(
+        after_long_help = "Examples:\n  howdah ui --keys main/admin --endpoint 10.0.0.1:7432"
+    )]
+    Ui(ui::UiArgs),
     /// List changes of leader, outages and drills or, with --lost, the transactions that were lost
     #[command(
         after_long_help = "Examples:\n  howdah history -e          # with the steps of each outage\n  howdah history -o json\n  howdah history --lost      # transactions that were lost in a failover"
@@ -274,6 +280,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         }
         Command::History(args) => block_on(history::run(&args.format.applied_to(global), &args)),
         Command::Top => block_on(crate::top::run(&global)),
+        Command::Ui(args) => block_on(ui::run(&global, &args)),
         Command::Logs(args) => block_on(report::logs(&global, &args)),
         Command::Report(args) => block_on(report::run(&global, &args)),
         Command::Drill(args) => block_on(drill::run(&global, &args)),

@@ -187,7 +187,7 @@ async fn of_this_machine(collected: &mut Collected, config: &Config) {
     let lines = values.map(|(key, value)| {
         let is_hidden = is_command(key)
             || key.split_once("parameters.").is_some_and(|(_, name)| is_custom(name));
-        format!("{key}: {}\n", if is_hidden { "[removed]" } else { &value })
+        plain(&format!("{key}: {}", if is_hidden { "[removed]" } else { &value })) + "\n"
     });
     collected.add("local/configuration.txt", Ok::<_, String>(lines.collect()));
     for (log, text) in howdah_api::logs::of_postgres(config) {

@@ -179,7 +179,15 @@ fn server_restarts(
     {
         steps.push(Step::new(leader, Task::TakeOver));
     }
-    Ok((Sequence::after(status.sequence.as_ref(), kind, steps), question(&order)))
+    let warning = order
+        .members
+        .iter()
+        .find_map(|name| status.without_standby(name.as_str()))
+        .map(|text| text + " ");
+    Ok((
+        Sequence::after(status.sequence.as_ref(), kind, steps),
+        warning.unwrap_or_default() + &question(&order),
+    ))
 }
 
 fn check_reachable<'a>(mut members: impl Iterator<Item = &'a MemberReport>) -> Result<(), Failure> {

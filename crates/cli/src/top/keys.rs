@@ -5,7 +5,7 @@ use ratatui::crossterm::event::KeyCode;
 use super::screen::Screen;
 
 /// The keys and their meanings, for the help.
-pub const HELP: [(&str, &str); 17] = [
+pub const HELP: [(&str, &str); 19] = [
     ("↑ ↓", "select a member"),
     ("enter", "explain who leads, and why"),
     ("h", "history and outages"),
@@ -18,6 +18,8 @@ pub const HELP: [(&str, &str); 17] = [
     ("f", "fence or unfence the member"),
     ("R", "copy the member's data again"),
     ("p", "pause or resume"),
+    ("x", "cancel the statement of a blocking session"),
+    ("X", "end a blocking session"),
     ("b", "incremental backup"),
     ("B", "full backup"),
     ("L", "list the backups"),
@@ -85,7 +87,7 @@ mod tests {
             let keys = HELP
                 .iter()
                 .filter_map(|(key, _)| key.parse().ok())
-                .filter(|key| !"?q".contains(*key));
+                .filter(|key| !"?qxX".contains(*key));
             for key in keys.map(KeyCode::Char).chain([KeyCode::Enter]) {
                 let args = command(key, &screen).unwrap().args;
                 crate::commands::Cli::try_parse_from(["howdah".to_owned()].iter().chain(&args))

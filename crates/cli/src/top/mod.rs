@@ -2,30 +2,34 @@
 //!
 //! A key runs the ordinary command as a child process, so that it has the same checks, questions and output.
 
+mod clients;
 mod keys;
 mod screen;
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
+use howdah_core::Epoch;
 use howdah_core::report::overview::Overview;
-use howdah_rpc::control::OverviewRequest;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::crossterm::{cursor, execute, terminal};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::args::Global;
-use crate::client::{self, Endpoints};
+use crate::client;
 use crate::failure::{DONE, Failure};
+use crate::follow::Follower;
 use screen::Screen;
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+
 const KEY_INTERVAL: Duration = Duration::from_millis(40);
 /// Older data is shown as out of date.
 const SILENCE_LIMIT: Duration = Duration::from_secs(3);
+
+const RETURN: &str = "\nPress Enter to return. ";
 
 /// Restores the terminal when it is dropped, also after a panic.
 struct Terminal(ratatui::DefaultTerminal);
@@ -48,37 +52,12 @@ impl Drop for Terminal {
     }
 }
 
-async fn ask(client: &mut client::Client) -> Result<Overview, Failure> {
-    let answer = timeout(ANSWER_LIMIT, client.overview(OverviewRequest::default())).await;
-    let answer = answer.map_err(|_| Failure::Error("the member does not answer".to_owned()))?;
-    let json = answer.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => Failure::Error(
-            "`howdah top` needs members of version 0.3.0; use `howdah list -W`".to_owned(),
-        ),
-        _ => status.into(),
-    })?;
-    serde_json::from_str(&json.get_ref().json)
-        .map_err(|why| Failure::Error(format!("cannot read the member's answer: {why}")))
-}
-
-/// Uses another member when this one fails, or has lost its majority.
-async fn follow(mut endpoints: Endpoints, latest: watch::Sender<(Overview, Instant)>) {
+async fn follow(members: &Follower, latest: watch::Sender<(Overview, Instant)>) {
     loop {
-        if let Ok(mut reached) = client::reach(&endpoints).await {
-            let others = reached.status.all_members().map(|it| it.control_address.clone());
-            let new: Vec<_> =
-                others.filter(|address| !endpoints.addresses.contains(address)).collect();
-            endpoints.addresses.extend(new);
-            while let Ok(overview) = ask(&mut reached.client).await {
-                let is_cut_off = overview.summary.state == "no_majority";
-                latest.send_replace((overview, Instant::now()));
-                if is_cut_off {
-                    break;
-                }
-                sleep(UPDATE_INTERVAL).await;
-            }
-        }
         sleep(UPDATE_INTERVAL).await;
+        if let Ok(overview) = members.overview(Epoch(0)).await {
+            latest.send_replace((overview, Instant::now()));
+        }
     }
 }
 
@@ -88,17 +67,11 @@ pub async fn run(global: &Global) -> Result<u8, Failure> {
             "`howdah top` needs a terminal; use `howdah list -W` instead".to_owned(),
         ));
     }
-    let endpoints = client::endpoints(global)?;
-    let mut reached = client::reach(&endpoints).await?;
-    let first = ask(&mut reached.client).await?;
+    let members = Follower::new(client::endpoints(global)?);
+    let first = members.overview(Epoch(0)).await?;
     // The commands must work after the named member has failed, too.
-    let with_others = |named: String| {
-        reached
-            .status
-            .all_members()
-            .fold(named, |list, it| format!("{list},{}", it.control_address))
-    };
-    let global = &Global { endpoint: global.endpoint.clone().map(with_others), ..global.clone() };
+    let all = members.addresses().await.join(",");
+    let global = &Global { endpoint: global.endpoint.as_ref().map(|_| all), ..global.clone() };
     let (sender, latest) = watch::channel((first, Instant::now()));
     let handle = |kind| signal(kind).map_err(Failure::io("cannot handle signals"));
     // While a command runs, Ctrl-C must end only that command.
@@ -108,8 +81,8 @@ pub async fn run(global: &Global) -> Result<u8, Failure> {
         handle(SignalKind::interrupt())?,
     );
     tokio::select! {
-        ended = interact(global, &latest) => ended.map_err(Failure::io("cannot use the terminal"))?,
-        () = follow(endpoints, sender) => {}
+        ended = interact(global, &members, &latest) => ended.map_err(Failure::io("cannot use the terminal"))?,
+        () = follow(&members, sender) => {}
         _ = terminate.recv() => {}
         _ = hangup.recv() => {}
     }
@@ -118,6 +91,7 @@ pub async fn run(global: &Global) -> Result<u8, Failure> {
 
 async fn interact(
     global: &Global,
+    members: &Follower,
     latest: &watch::Receiver<(Overview, Instant)>,
 ) -> std::io::Result<()> {
     let has_colors = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
@@ -147,6 +121,12 @@ async fn interact(
             KeyCode::Esc => screen.shows_help = false,
             KeyCode::Up | KeyCode::Char('k') => screen.select(-1),
             KeyCode::Down | KeyCode::Char('j') => screen.select(1),
+            KeyCode::Char(key @ ('x' | 'X')) => {
+                drop(terminal);
+                clients::end_blocker(members, &screen.overview.clients, key == 'x').await?;
+                read_line(RETURN).await?;
+                terminal = Terminal::open()?;
+            }
             code => {
                 let Some(command) = keys::command(code, &screen) else { continue };
                 drop(terminal);
@@ -164,6 +144,11 @@ async fn read_line(prompt: &str) -> std::io::Result<String> {
     let (sender, line) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(std::io::stdin().lines().next()));
     line.await.ok().flatten().unwrap_or(Err(std::io::ErrorKind::UnexpectedEof.into()))
+}
+
+async fn confirm(question: &str) -> std::io::Result<bool> {
+    let answer = read_line(&format!("\n{question} [y/N]: ")).await?;
+    Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 
 async fn run_command(global: &Global, command: &keys::Command) -> std::io::Result<()> {
@@ -187,13 +172,11 @@ async fn run_command(global: &Global, command: &keys::Command) -> std::io::Resul
         keys::Caution::None => true,
         keys::Caution::DryRun => run(&["--dry-run"]).await?,
         keys::Caution::Question => {
-            let answer =
-                read_line(&format!("\nRun `howdah {}`? [y/N]: ", command.args.join(" "))).await?;
-            matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
+            confirm(&format!("Run `howdah {}`?", command.args.join(" "))).await?
         }
     };
     if is_wanted {
         run(&[]).await?;
     }
-    read_line("\nPress Enter to return. ").await.map(drop)
+    read_line(RETURN).await.map(drop)
 }

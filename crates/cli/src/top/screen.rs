@@ -14,6 +14,7 @@ use ratatui::style::{Color, Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Borders, Cell, Paragraph, Row, Table, TableState};
 
+use super::clients;
 use super::keys::HELP;
 use crate::output::summary::symbol;
 
@@ -136,7 +137,8 @@ impl Screen {
             &mut TableState::new().with_selected(self.position()),
         );
         if !is_small {
-            let mut lines = self.problems(area.width);
+            let mut lines = self.clients(area.width);
+            lines.extend(self.problems(area.width));
             lines.extend(self.events(area.width));
             frame.render_widget(
                 Paragraph::new(lines).block(Block::new().borders(Borders::TOP)),
@@ -221,6 +223,33 @@ impl Screen {
             .row_highlight_style(Style::new().bold())
     }
 
+    fn clients(&self, width: u16) -> Vec<Line<'static>> {
+        let part = &self.overview.clients;
+        let known = part
+            .figures
+            .iter()
+            .filter(|it| it.value.is_some() || it.history.iter().any(Option::is_some));
+        let style = |level| if level == Level::Ok { Style::new() } else { self.style(level) };
+        let mut lines: Vec<_> = known
+            .map(|it| Line::styled(clipped(&clients::figure(it), width.into()), style(it.level)))
+            .collect();
+        for blocker in &part.blockers {
+            lines.extend(wrapped(&clients::blocker(blocker), width).into_iter().map(Line::from));
+            if !blocker.query.is_empty() {
+                lines.push(clipped(&format!("     {}", blocker.query), width.into()).dim().into());
+            }
+        }
+        if part.blockers.iter().any(|it| it.can_be_ended) {
+            let cancel = if part.blockers.iter().any(|it| it.can_be_canceled) {
+                "; x cancels its statement"
+            } else {
+                ""
+            };
+            lines.push(format!("   X ends the session{cancel}").dim().into());
+        }
+        lines
+    }
+
     fn problems(&self, width: u16) -> Vec<Line<'static>> {
         let all = self
             .overview
@@ -280,9 +309,9 @@ mod tests {
         for (name, situation) in situations::all() {
             let screen = Screen { overview: situation.overview(), ..Screen::default() };
             let sizes: &[_] = if name == "healthy" {
-                &[(80, 18), (120, 18), (50, 18), (80, 6)]
+                &[(80, 24), (120, 18), (50, 18), (80, 6)]
             } else {
-                &[(80, 18)]
+                &[(80, 24)]
             };
             for &(width, height) in sizes {
                 text +=

@@ -151,8 +151,9 @@ fn check_rules(settings: &Settings, current: &Settings, report: &Report) {
 fn restore_secrets(wanted: &mut Json, current: &Settings) {
     if let Some(Json::Object(parameters)) = wanted.pointer_mut("/postgresql/parameters") {
         for (name, value) in &current.parameters {
-            if let Some(given) =
-                parameters.get_mut(name).filter(|it| **it == shown_parameter(name, value))
+            if let Some(given) = parameters
+                .get_mut(name)
+                .filter(|it| **it == shown_parameter(name, value) || **it == NOT_SHOWN)
             {
                 *given = json!(value);
             }

@@ -111,6 +111,8 @@ pub const KEYS: &[Key] = &[
     own("notifications.url_file", Text("path"), Nothing, Restart, "File with this URL. Other users must not be able to read it."),
     own("notifications.authorization_file", Text("path"), Nothing, Restart, "File with the value of the header `Authorization`, such as `Bearer TOKEN`. Other users must not be able to read it."),
     own("notifications.ca", Pem, Nothing, Restart, "CAs of the webhook, instead of the system's."),
+    own("notifications.format", Choice(&["howdah", "slack", "discord", "alertmanager"]), Fixed("howdah"), Restart, "[Format](notifications.md#formats) of the requests."),
+    own("notifications.level", Choice(&["ok", "info", "warning", "error"]), Fixed("ok"), Restart, "Lowest level of the notifications that are sent. The end of a problem is sent if its beginning was."),
     own("drills.switchover", Text("cron expression"), Nothing, Restart, "Times of [switchover drills](drills.md#on-a-schedule). The value of the leader applies."),
     own("drills.failover", Text("cron expression"), Nothing, Restart, "Times of failover drills. They run only while commits wait for a standby."),
     own("drills.time_zone", Text("name, such as `Europe/Madrid`"), Fixed("UTC"), Restart, "Time zone of these schedules."),

@@ -1,6 +1,7 @@
-//! Outages and drills, which are kept longer than events, and the members that are known to be absent.
+//! Outages and drills, which are kept longer than events; the members that are known to be absent; and the problems that the
+//! webhook knows of.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -9,6 +10,7 @@ use crate::event::{Event, ReleaseReason};
 use crate::ids::{Epoch, MemberName, WallTime};
 use crate::level::levels;
 use crate::operation::OperationError;
+use crate::report::Severity;
 
 /// Outages and drills are kept for at least this time.
 const KEPT_MS: u64 = 90 * 86_400_000;
@@ -28,6 +30,20 @@ pub struct Entries {
     pub drills: VecDeque<Drill>,
     /// The members of which the last event says that they are unreachable.
     pub absent: BTreeSet<MemberName>,
+    /// The problems whose beginning was sent to the webhook, but not their end, by their keys.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub notified: BTreeMap<String, NotifiedProblem>,
+}
+
+/// What a notification has said about a problem. The notification of its end repeats this.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotifiedProblem {
+    pub code: String,
+    pub member: Option<MemberName>,
+    pub severity: Severity,
+    pub text: String,
+    pub remedy: String,
+    pub at: WallTime,
 }
 
 /// Copies of the state share it, because each renewal of the lease makes one.
@@ -147,6 +163,8 @@ pub enum OutageCause {
     Switchover,
     FailoverRequested,
     Restore,
+    /// The guard has suspended PostgreSQL, because the leader lacked support.
+    Suspended,
 }
 
 levels!(enum OutageCause {
@@ -155,6 +173,7 @@ levels!(enum OutageCause {
         StandbysMissing, StandbysSilent, Refused(refusal), Released(reason), Switchover,
         FailoverRequested, Restore,
     ],
+    V0_4_0: [Suspended],
 });
 
 /// Why a primary that admits clients refuses their writes.

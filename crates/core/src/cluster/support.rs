@@ -68,6 +68,8 @@ pub struct SupportReport {
     pub is_late: bool,
     /// The guard has suspended PostgreSQL.
     pub is_suspended: bool,
+    /// On the leader: the length of the promises for which its beats ask.
+    pub promise_ms: Option<u64>,
     /// On a supporter: its promise to the leader of this epoch has run out.
     pub silent_epoch: Option<Epoch>,
 }

@@ -38,6 +38,11 @@ impl Member {
         self.support.is_suspended
     }
 
+    /// See `SupportReport::promise_ms`.
+    pub fn support_ms(&self) -> Option<u64> {
+        self.support.promise_ms
+    }
+
     pub fn local(&self) -> LocalView {
         let probe_timeout = self.config.timings.probe_timeout;
         let view = self.postgres.view(self.identity(), self.job(), self.now, probe_timeout);

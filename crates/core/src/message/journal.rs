@@ -44,6 +44,9 @@ impl OutageCause {
             }
             Self::Refused(why) => format!("PostgreSQL on {leader} refused writes ({why})"),
             Self::Released(reason) => format!("{leader} released its lease ({reason})"),
+            Self::Suspended => format!(
+                "PostgreSQL on {leader} was suspended, because too few members answered its beats"
+            ),
             Self::Switchover => format!("{leader} handed over"),
             Self::FailoverRequested => "an operator requested a failover".to_owned(),
             Self::Restore => "an operator restored a backup".to_owned(),

@@ -4,6 +4,7 @@
 //! lower case and have no full stop, so that they can follow a colon.
 
 mod backup;
+mod clients;
 mod event;
 pub mod explain;
 mod journal;
@@ -24,8 +25,9 @@ pub use problem::{DEFINITIONS, Definition, ProblemCode, SeverityRule};
 pub(crate) use problem::{Description, describe};
 pub(crate) use procedure::steps_in_progress;
 pub use report::postgres_version;
-pub(crate) use report::{answers_as_other_node, no_status_for};
+pub(crate) use report::{answers_as_other_node, no_status_for, without_last_standby};
 pub(crate) use summary::summary;
+use units::seconds;
 pub use units::{duration, precise_duration, size};
 
 use crate::event::Quorum;

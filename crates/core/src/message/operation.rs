@@ -36,6 +36,10 @@ impl Display for Operation {
             Self::Drill(kind) => write!(f, "run a {} drill", kind.name()),
             Self::BeginProcedure(kind) => write!(f, "begin a {kind}"),
             Self::CancelProcedure => f.write_str("cancel the procedure in progress"),
+            Self::EndSession { session, only_statement: true } => {
+                write!(f, "cancel the statement of {session}")
+            }
+            Self::EndSession { session, only_statement: false } => write!(f, "end {session}"),
             Self::CancelRestore => f.write_str("cancel the restore"),
             Self::ExportBackupKey => f.write_str("export the key of the backups"),
             Self::EditConfig => f.write_str("edit the cluster-wide settings"),
@@ -135,6 +139,10 @@ impl Display for Success {
             Self::ProcedureCancelled(kind) => {
                 write!(f, "the {kind} was cancelled; a step that has already begun is not undone")
             }
+            Self::SessionEnded => {
+                f.write_str("the session has ended, and its transaction was rolled back")
+            }
+            Self::StatementCanceled => f.write_str("the statement was canceled"),
             Self::KeyExported => f.write_str("the key was shown"),
             Self::Cancelled => f.write_str("the scheduled operation was cancelled"),
             Self::PasswordsReplaced => {
@@ -317,6 +325,7 @@ impl Display for Unchanged {
             Self::AlreadyFenced { member } => write!(f, "{member} is already fenced"),
             Self::NotFenced { member } => write!(f, "{member} is not fenced"),
             Self::NoProcedure => f.write_str("no restart of several members is in progress"),
+            Self::NotBlocking => f.write_str("this transaction no longer blocks other sessions"),
         }
     }
 }

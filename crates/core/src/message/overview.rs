@@ -25,12 +25,15 @@ fn fact(name: &str, value: impl AsRef<str>, level: Level) -> Fact {
     Fact { name: name.to_owned(), value: plain(value.as_ref()), level }
 }
 
-/// The problems of a member, except those that its state already shows.
+/// The problems of a member, except those that its state or the clients already show.
 fn advice_for(member: &MemberReport, problems: &[ProblemReport]) -> Vec<Advice> {
-    use ProblemCode::{Copying, Fenced, NotReplicating, Stopped, Unreachable};
+    use ProblemCode::{
+        ClientsBlocked, Copying, Fenced, LockWaits, NotReplicating, Stopped, Unreachable,
+    };
     let is_shown = |problem: &&ProblemReport| {
         problem.member.as_ref() == Some(&member.name)
             && !matches!(problem.code, Copying | Fenced | NotReplicating | Stopped | Unreachable)
+            && !matches!(problem.code, ClientsBlocked | LockWaits)
     };
     let advice = |problem: &ProblemReport| Advice {
         level: problem.severity.into(),
@@ -56,6 +59,7 @@ impl ClusterView<'_> {
             seen_from: plain(report.answered_by.as_str()),
             now,
             facts: facts(&report),
+            clients: super::clients::part(self.clients()),
             members: report
                 .all_members()
                 .map(|member| self.member_row(member, &report.problems))
@@ -70,6 +74,7 @@ impl ClusterView<'_> {
             paused: report.pause_wanted,
             has_backups: state.backups.archive.is_some(),
             summary: report.summary.unwrap_or_default(),
+            ..Overview::default()
         }
     }
 
@@ -96,19 +101,16 @@ impl ClusterView<'_> {
                 let progress = member.progress.map(|copy| format!(" {} %", copy.percent));
                 (Level::Info, format!("{state}{}", progress.unwrap_or_default()))
             }
-            state if !problems.is_empty() => (Level::Warning, state.to_string()),
-            state => (Level::Ok, state.to_string()),
+            _ if member.has_stalled_stream => (Level::Warning, "gets no WAL".to_owned()),
+            state => {
+                (problems.iter().map(|it| it.level).max().unwrap_or_default(), state.to_string())
+            }
         };
         let tag = |(name, value): (&String, &String)| {
             let mut tag = format!("{name}={value}");
             clip(&mut tag);
             tag
         };
-        let has_lag = !member.leads() && !member.is_witness();
-        let lag = member
-            .lag
-            .filter(|_| !is_late)
-            .map_or("unknown".to_owned(), |lag| size(lag.replay_bytes));
         MemberRow {
             name: plain(member.name.as_str()),
             host: plain(if member.is_witness() { &member.control_address } else { &member.host }),
@@ -123,15 +125,26 @@ impl ClusterView<'_> {
                 || is_late
             {
                 true => format!("no status for {}", duration(member.age)),
+                false if member.has_stalled_stream => String::new(),
                 false => plain(&member.reason.to_string()),
             },
-            lag: if has_lag { lag } else { String::new() },
+            lag: self.lag_text(member, is_late),
             load: self
                 .recent_status(&member.name)
                 .map(|status| status.facts.load)
                 .unwrap_or_default(),
             tags: member.tags.iter().take(MAX_TAGS).map(tag).collect(),
             problems,
+        }
+    }
+
+    fn lag_text(&self, member: &MemberReport, is_late: bool) -> String {
+        let delay_s = self.delay_of(&member.name).map_or(0, |delay| delay.replay_s);
+        match member.lag.filter(|_| !is_late) {
+            _ if member.leads() || member.is_witness() => String::new(),
+            None => "unknown".to_owned(),
+            Some(lag) if delay_s == 0 => size(lag.replay_bytes),
+            Some(lag) => format!("{}, {}", size(lag.replay_bytes), super::seconds(delay_s)),
         }
     }
 

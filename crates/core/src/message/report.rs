@@ -33,6 +33,18 @@ pub(crate) fn answers_as_other_node() -> String {
         .to_owned()
 }
 
+pub(crate) fn without_last_standby(name: &str, is_synchronous: bool) -> String {
+    let strict = if is_synchronous {
+        " With synchronous_mode_strict, commits wait for it instead."
+    } else {
+        ""
+    };
+    format!(
+        "{name} is the last standby that streams. While it is stopped, new commits exist only on the leader, and no \
+         member can take over.{strict}"
+    )
+}
+
 impl Display for NotWritable {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
@@ -58,6 +70,9 @@ impl Display for NotWritable {
             }
             Self::LeaderStalled(leader) => {
                 write!(f, "a volume of the leader {leader} does not complete writes")
+            }
+            Self::LeaderSuspended(leader) => {
+                write!(f, "PostgreSQL on {leader} is suspended, because too few members answer its beats")
             }
             Self::CommitsWait { why, waited } => write!(f, "{why} (for {} s)", waited.as_secs()),
             Self::StandbysSilent(standbys) => {

@@ -1,26 +1,23 @@
 //! The sentences of the summary.
 
+mod takeover;
+
 use std::time::Duration;
 
+use super::duration;
 use super::units::{joined, sentence};
-use super::{duration, size};
 use crate::event::{Event, EventDetail};
 use crate::operation::Operation;
-use crate::protection::Protection;
+
 use crate::report::{
-    ClusterReport, ClusterView, MemberReport, MemberState, NotWritable, Obstacle, ProblemReport,
-    Situation, Summary,
+    ClusterReport, ClusterView, MemberReport, MemberState, NotWritable, ProblemCode, ProblemReport,
+    Severity, Situation, Summary,
 };
 use crate::text::plain;
-use crate::{Bootstrap, Ineligible, MemberName, Reason, WallTime};
-
-/// The usual time from the opening of an election until the winner accepts writes.
-const EARLY_ELECTION: Duration = Duration::from_millis(300);
-
-/// A cautious estimate of the speed of the replay.
-const REPLAY_BYTES_PER_SECOND: u64 = 50 << 20;
+use crate::{Bootstrap, MemberName, Reason, WallTime};
 
 const NO_WRITES: &str = "Not accepting writes";
+const NO_FAILOVER: &str = "A failover may not help, so Howdah does not start one.";
 
 struct Writer<'a> {
     view: &'a ClusterView<'a>,
@@ -46,10 +43,15 @@ pub(crate) fn summary(
     situation: &Situation,
     now: WallTime,
 ) -> Summary {
-    let (headline, details, outlook, command) = Writer { view, report, now }.parts(situation);
+    let writer = Writer { view, report, now };
+    let (headline, mut details, outlook, command) = writer.parts(situation);
+    if matches!(situation, Situation::Paused | Situation::NoCandidate | Situation::MembersDown(_)) {
+        details.extend(writer.further_errors(*situation == Situation::Paused));
+    }
+    details.extend(writer.read_only_databases());
     Summary {
         state: situation.name().to_owned(),
-        level: situation.level(),
+        level: situation.level(report),
         headline: plain(&headline),
         details: details.iter().map(|detail| plain(detail)).collect(),
         outlook: plain(&outlook),
@@ -93,6 +95,16 @@ impl Writer<'_> {
             Situation::Election => self.election(),
             Situation::NotWritable(why) => self.not_writable(why),
             Situation::LeaderLate { leader, age } => self.leader_late(leader, *age),
+            Situation::ClientsRefused => {
+                use ProblemCode::{FewConnectionsLeft, NoConnectionLeft, SessionsBlocked};
+                let details =
+                    self.of_leader(&[FewConnectionsLeft, NoConnectionLeft, SessionsBlocked]);
+                parts("New clients cannot connect", details, NO_FAILOVER, "howdah doctor")
+            }
+            Situation::ClientsBlocked => {
+                let details = self.of_leader(&[ProblemCode::ClientsBlocked]);
+                parts("Clients are waiting for a lock", details, NO_FAILOVER, "howdah doctor")
+            }
             Situation::Paused => self.paused(),
             Situation::NoCandidate => self.no_candidate(),
             Situation::MembersDown(names) => {
@@ -114,35 +126,70 @@ impl Writer<'_> {
                     "howdah backup run",
                 )
             }
-            Situation::Problems => {
-                let count = match self.report.problems.len() {
-                    1 => "1 problem needs".to_owned(),
-                    count => format!("{count} problems need"),
-                };
-                let details = self.worst_problems(2);
-                parts(
-                    format!("Accepting writes; {count} attention"),
-                    details,
-                    self.takeover(),
-                    "howdah doctor",
-                )
-            }
+            Situation::Problems => self.problems(),
             Situation::Healthy => {
                 parts("Accepting writes", vec![self.tenure()], self.takeover(), "")
             }
         }
     }
 
+    fn problems(&self) -> Parts {
+        let count = match self.report.problems.len() {
+            1 => "1 problem needs".to_owned(),
+            count => format!("{count} problems need"),
+        };
+        parts(
+            format!("Accepting writes; {count} attention"),
+            self.worst_problems(2),
+            self.takeover(),
+            "howdah doctor",
+        )
+    }
+
     fn sentence(&self, text: impl ToString) -> String {
         sentence(&text.to_string(), self.report.all_members().map(|member| &member.name))
     }
 
-    fn worst_problems(&self, count: usize) -> Vec<String> {
-        let as_sentence = |problem: &ProblemReport| match &problem.member {
+    fn problem_sentence(&self, problem: &ProblemReport) -> String {
+        match &problem.member {
             Some(name) => format!("{name}: {}.", problem.what),
             None => self.sentence(&problem.what),
+        }
+    }
+
+    fn worst_problems(&self, count: usize) -> Vec<String> {
+        self.report.problems.iter().take(count).map(|it| self.problem_sentence(it)).collect()
+    }
+
+    /// The leader's problems with these codes.
+    fn of_leader(&self, codes: &[ProblemCode]) -> Vec<String> {
+        let is_meant =
+            |it: &&ProblemReport| it.member == self.report.leader && codes.contains(&it.code);
+        self.report.problems.iter().filter(is_meant).map(|it| self.problem_sentence(it)).collect()
+    }
+
+    /// The first errors, for a situation that would hide them. Most situations name the unreachable members themselves.
+    fn further_errors(&self, with_unreachable: bool) -> Vec<String> {
+        let is_hidden = |it: &&ProblemReport| {
+            it.severity == Severity::Error
+                && (with_unreachable || it.code != ProblemCode::Unreachable)
         };
-        self.report.problems.iter().take(count).map(as_sentence).collect()
+        self.report
+            .problems
+            .iter()
+            .filter(is_hidden)
+            .take(2)
+            .map(|it| self.problem_sentence(it))
+            .collect()
+    }
+
+    /// This can be intended, so it is not a problem.
+    fn read_only_databases(&self) -> Option<String> {
+        let names = &self.view.recent_status(self.view.leader()?)?.facts.read_only_databases;
+        let names = Some(names.join(", ")).filter(|_| !names.is_empty())?;
+        Some(format!(
+            "These databases refuse writes, because they have default_transaction_read_only: {names}."
+        ))
     }
 
     fn leader(&self) -> MemberName {
@@ -165,53 +212,6 @@ impl Writer<'_> {
             Some(first) => format!("{leader} has been the leader for {}.", self.since(first.at)),
             None => format!("{leader} is the leader."),
         }
-    }
-
-    /// The time from a failure of the leader until another member accepts writes. `failover_delay` runs at the same time as
-    /// the lease, so only its part beyond `ttl` adds to this time.
-    fn takeover_time(&self) -> Duration {
-        let settings = &self.view.state.settings;
-        if let Some(silence) = self.view.state.support_terms().and(settings.failover_after()) {
-            return silence + EARLY_ELECTION;
-        }
-        settings.timings().takeover
-            + settings.failover_delay.duration().saturating_sub(settings.ttl())
-    }
-
-    /// Who takes over if the leader fails now, how fast, and what is lost.
-    fn takeover(&self) -> String {
-        let leader = self.leader();
-        let candidates = self.report.candidates.as_deref().unwrap_or_default();
-        if candidates.is_empty() {
-            return format!("If {leader} fails now, no member can take over.");
-        }
-        let lags = candidates.iter().filter_map(|name| self.report.member(name.as_str())?.lag);
-        let loss = match (self.view.state.protection(), lags.map(|lag| lag.receive_bytes).min()) {
-            (Protection::Quorum(_), _) if self.view.has_bypassing_commits() => {
-                "commits that wait for no standby may be lost".to_owned()
-            }
-            (Protection::Quorum(_), _) => "no acknowledged write is lost".to_owned(),
-            (_, Some(bytes)) if bytes >= 1 << 16 => format!("{} of WAL may be lost", size(bytes)),
-            _ => "the most recent writes may be lost".to_owned(),
-        };
-        // Each candidate can win, or be needed for the commits of the winner.
-        let backlog = |name| {
-            Some((self.view.recent_status(name)?.peer_view(Duration::ZERO).backlog_bytes(), name))
-        };
-        let (bytes, slowest) = candidates.iter().filter_map(backlog).max().unzip();
-        let bytes = bytes.unwrap_or_default();
-        let replay = Duration::from_secs(
-            bytes.saturating_add(REPLAY_BYTES_PER_SECOND / 2) / REPLAY_BYTES_PER_SECOND,
-        );
-        let time = duration(self.takeover_time() + replay);
-        let cause = slowest.filter(|_| !replay.is_zero());
-        let cause = cause
-            .map(|name| format!(", because {name} has {} of WAL to replay", size(bytes)))
-            .unwrap_or_default();
-        format!(
-            "If {leader} fails now, {} takes over within about {time}{cause}; {loss}.",
-            joined(candidates, "or")
-        )
     }
 
     fn two_primaries(&self, names: &[MemberName]) -> Parts {
@@ -324,9 +324,11 @@ impl Writer<'_> {
     fn not_writable(&self, why: &NotWritable) -> Parts {
         let delay = self.view.state.settings.failover_delay.duration();
         let (outlook, command) = match why {
-            NotWritable::Refused { .. } => (
-                "A failover may not help, so Howdah does not start one.".to_owned(),
-                "howdah doctor",
+            NotWritable::Refused { .. } => (NO_FAILOVER.to_owned(), "howdah doctor"),
+            NotWritable::LeaderSuspended(_) => (
+                "It continues when they answer, unless they have elected another leader."
+                    .to_owned(),
+                "howdah explain",
             ),
             _ if self.report.paused => {
                 ("Maintenance mode prevents a failover.".to_owned(), "howdah resume")
@@ -402,34 +404,5 @@ impl Writer<'_> {
         let command = fenced
             .map_or("howdah doctor".to_owned(), |member| format!("howdah unfence {}", member.name));
         parts("Accepting writes; no member could take over", details, self.takeover(), command)
-    }
-
-    /// Why this member is down, or could not take over.
-    fn obstacle(&self, member: &MemberReport) -> String {
-        let name = &member.name;
-        match self.view.obstacle(name) {
-            _ if member.fenced => format!("{name} is fenced."),
-            _ if member.state == MemberState::Unreachable && member.age.is_zero() => {
-                format!("{name} is unreachable.")
-            }
-            _ if member.state == MemberState::Unreachable => {
-                format!("{name} has not responded for {}.", duration(member.age))
-            }
-            _ if member.state != MemberState::Streaming => {
-                format!("{name} is not streaming ({}).", member.state)
-            }
-            Some(Obstacle::Ineligible(Ineligible::NoFailoverTag)) => {
-                format!("{name} has the tag nofailover.")
-            }
-            Some(Obstacle::Ineligible(Ineligible::Behind { bytes, .. })) => {
-                format!("{name} is {} behind.", size(bytes))
-            }
-            Some(Obstacle::Ineligible(why)) => format!("{name} cannot lead: {why}."),
-            Some(Obstacle::NoMajority) => {
-                format!("{name} would have no majority without the leader.")
-            }
-            Some(Obstacle::MayLackCommits) => format!("{name} may lack acknowledged commits."),
-            None => format!("{name} is not ready to lead."),
-        }
     }
 }

@@ -14,6 +14,11 @@ pub fn duration(span: Duration) -> String {
     }
 }
 
+/// Like [`duration`].
+pub(super) fn seconds(count: u64) -> String {
+    duration(Duration::from_secs(count))
+}
+
 /// `0.42 s`, `5.3 s`, `4 min 10 s`, `2 h 5 min`
 pub fn precise_duration(ms: u64) -> String {
     match ms / 1000 {

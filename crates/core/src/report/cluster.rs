@@ -99,6 +99,8 @@ pub struct MemberReport {
     /// `None` for the leader, and if it is unknown.
     pub lag: Option<Lag>,
     pub replication_state: Option<ReplicationState>,
+    /// It reports a stream, but the leader sees that no WAL arrives.
+    pub has_stalled_stream: bool,
     /// The standby from which it streams.
     pub upstream: Option<MemberName>,
     /// Set while a copy or a rewind is running.
@@ -160,6 +162,7 @@ pub enum NotWritable {
         reason: Reported<Reason>,
     },
     LeaderStalled(MemberName),
+    LeaderSuspended(MemberName),
     CommitsWait {
         why: Reported<WaitingCommits>,
         waited: Duration,
@@ -189,6 +192,13 @@ impl ClusterReport {
 
     pub fn any_member(&self, name: &str) -> Option<&MemberReport> {
         self.all_members().find(|member| member.name.0 == name)
+    }
+
+    /// What commits lose while this standby is stopped; `None` if another one streams.
+    pub fn without_standby(&self, name: &str) -> Option<String> {
+        let mut streaming = self.members.iter().filter(|it| it.state == MemberState::Streaming);
+        let is_last = streaming.next()?.name.0 == name && streaming.next().is_none();
+        is_last.then(|| crate::message::without_last_standby(name, self.synchrony.is_some()))
     }
 
     pub fn is_leader(&self, name: &str) -> bool {
@@ -321,12 +331,17 @@ impl ClusterView<'_> {
             let reason = Reported::Text(crate::message::no_status_for(age));
             return Some(MemberReport { reason, ..last_known });
         }
+        let has_stalled_stream = self.has_stalled_stream(name);
         Some(MemberReport {
+            has_stalled_stream,
             lag: self
                 .leader()
                 .and_then(|leader| self.recent_status(leader))
                 .and(self.last_lag(name)),
-            state: status.state.clone(),
+            state: match &status.state {
+                MemberState::Streaming if has_stalled_stream => MemberState::Running,
+                state => state.clone(),
+            },
             reason: status.reason.clone(),
             problems: status.problems.clone(),
             progress: status.progress,
@@ -337,7 +352,10 @@ impl ClusterView<'_> {
                 .filter(|readiness| *readiness != Readiness::Ready)
                 .map(Reported::Known),
             pending_restart: status.pending_restart.clone(),
-            replication_state: status.replication_state.clone(),
+            replication_state: match has_stalled_stream {
+                true => Some(ReplicationState::ArchiveRecovery),
+                false => status.replication_state.clone(),
+            },
             upstream: match status.reason.known() {
                 Some(Reason::StreamsFromStandby(upstream)) => Some(upstream.clone()),
                 _ => None,

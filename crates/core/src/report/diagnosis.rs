@@ -1,6 +1,6 @@
 //! Finds the problems of a cluster: those that its members report, and those that follow from its state.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::problem::Problem;
 use super::{ClusterReport, Level, MemberReport, MemberState, ProblemCode, RaftRole, Reported};
@@ -10,7 +10,7 @@ use crate::{MemberName, Reason};
 /// A standby whose replay is further behind is reported.
 const MAX_REPLAY_LAG_BYTES: u64 = 256 << 20;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     Error,
@@ -45,13 +45,12 @@ impl ProblemReport {
         let name = member.map(|member| member.name.clone());
         let Description { code, severity, what, remedy } =
             describe(problem, name.as_ref().map_or("MEMBER", MemberName::as_str));
-        let severity = severity.severity(member.is_some_and(MemberReport::leads));
+        let severity = match member {
+            // An operator has taken it out of service, for example to repair its machine.
+            Some(member) if member.fenced && !member.leads() => Severity::Warning,
+            _ => severity.severity(member.is_some_and(MemberReport::leads)),
+        };
         Self { code, severity, member: name, subject: problem.subject(), what, remedy }
-    }
-
-    /// Whether both describe the same problem. The figures in its text can change while it lasts.
-    pub fn is_same_as(&self, other: &Self) -> bool {
-        (&self.code, &self.member, &self.subject) == (&other.code, &other.member, &other.subject)
     }
 }
 
@@ -156,6 +155,8 @@ impl ClusterReport {
         }
         if member.fenced {
             found.push(Problem::Fenced);
+        } else if let Some(problem) = self.delay_problem(member) {
+            found.push(problem);
         } else if !member.leads() && !member.gets_wal() && self.not_serving().is_none() {
             // While no primary serves clients, the standbys cannot stream, and the cluster has a problem that says why.
             found.push(match (&member.state, &member.reason) {
@@ -173,7 +174,8 @@ impl ClusterReport {
                 member.pending_restart.iter().map(|(name, change)| format!("{name} {change}"));
             found.push(Problem::PendingRestart(changes.collect()));
         }
-        if let Some(lag) = member.lag.filter(|lag| lag.replay_bytes > MAX_REPLAY_LAG_BYTES) {
+        let lag = member.lag.filter(|_| self.delay_problem(member).is_none());
+        if let Some(lag) = lag.filter(|lag| lag.replay_bytes > MAX_REPLAY_LAG_BYTES) {
             found.push(Problem::ReplayBehind { bytes: lag.replay_bytes });
         }
         found

@@ -1,12 +1,12 @@
 //! The facts that a member publishes about itself for operators. They reach the other members and the command line as JSON,
 //! without further code.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::UnloggedTables;
-use crate::WallTime;
+use super::{Clients, Delay, UnloggedTables};
+use crate::{MemberName, WallTime};
 
 /// Every viewer can read these facts, so they must contain no secrets. A fact that the sender's version does not know has
 /// its default value. Facts on which decisions depend are in [`PeerFacts`](crate::view::PeerFacts).
@@ -32,6 +32,24 @@ pub struct MemberFacts {
     /// Only on a primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unlogged: Option<UnloggedTables>,
+    /// On a primary, the standbys that are behind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delays: Option<BTreeMap<MemberName, Delay>>,
+    /// Only on a primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clients: Option<Clients>,
+    /// On a primary, the first databases whose transactions are read-only by default.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub read_only_databases: Vec<String>,
+    /// On the leader: for how long its supporters wait for a beat. After a suspension, this exceeds `failover_after`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub support_ms: Option<u64>,
+    /// Its guard has suspended PostgreSQL.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspended: bool,
+    /// It has a section `notifications`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub notifies: bool,
 }
 
 /// How much of its connections and of its fullest volume a member uses. `None` means unknown.

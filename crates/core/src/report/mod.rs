@@ -5,6 +5,8 @@
 //! read these types. Nothing here gives a member the right to write.
 
 mod authorities;
+mod clients;
+mod clocks;
 mod cluster;
 mod diagnosis;
 mod facts;
@@ -14,6 +16,7 @@ mod outage_watch;
 pub mod overview;
 mod preconditions;
 pub mod problem;
+mod progress;
 mod prospect;
 mod raft;
 mod readiness;
@@ -25,6 +28,10 @@ mod takeover;
 mod view;
 
 pub use authorities::Authorities;
+pub use clients::{
+    Blocker, BlockerState, ClientHistory, ClientSession, Clients, HISTORY_POINTS, HISTORY_STEP,
+};
+pub use clocks::clock_problem;
 pub use cluster::{
     ClusterReport, Lag, MemberReport, NotWritable, PendingChange, ScheduledOperation, Synchrony,
 };
@@ -36,6 +43,7 @@ pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, Sche
 pub use outage_watch::{LocalEvidence, OpenOutage, OutageWatch};
 pub use preconditions::{first_unmet, uncopied_slots};
 pub use problem::{Detector, ProblemStore};
+pub use progress::{Delay, DelayWatch, WalClock};
 pub use prospect::{Prospect, Takeover};
 pub use raft::{GroupNode, RaftStatus, Voters};
 pub use readiness::{Readiness, ReadinessHistory};

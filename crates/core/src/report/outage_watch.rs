@@ -199,6 +199,9 @@ fn own_beginning(view: &ClusterView<'_>, local: &LocalEvidence) -> (BootInstant,
             Reported::Known(why) => (now, OutageCause::StandbysMissing(why.missing.clone())),
             Reported::Text(_) => (now, OutageCause::StandbysMissing(Vec::new())),
         });
+    if own.facts.is_suspended {
+        return (local.stopped.as_ref().map_or(now, |(since, _)| *since), OutageCause::Suspended);
+    }
     match local.stopped.clone().or(missing) {
         // If no client has written, the last status of a standby is the last evidence.
         Some((since, OutageCause::StandbysMissing(standbys))) => {

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Level, Load, Summary};
+use super::{ClientHistory, Level, Load, Summary};
 use crate::{Epoch, WallTime};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +18,7 @@ pub struct Overview {
     pub facts: Vec<String>,
     pub summary: Summary,
     pub members: Vec<MemberRow>,
+    pub clients: ClientsPart,
     /// The terms of the last days, oldest first.
     pub terms: Vec<TermSpan>,
     /// The outages during these terms.
@@ -29,6 +30,56 @@ pub struct Overview {
     pub entries: Vec<Entry>,
     pub paused: bool,
     pub has_backups: bool,
+    /// The name of the user who has asked for it; empty if the API requires no credentials.
+    pub user: String,
+    /// That user has the role operator.
+    pub may_operate: bool,
+}
+
+/// The clients of the primary.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientsPart {
+    pub figures: Vec<ClientFigure>,
+    pub blockers: Vec<BlockerRow>,
+}
+
+impl ClientsPart {
+    pub fn add_history(&mut self, history: &ClientHistory) {
+        for (figure, series) in self.figures.iter_mut().zip(history.series()) {
+            figure.history = series;
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientFigure {
+    pub name: String,
+    /// `None` if it is unknown.
+    pub value: Option<u64>,
+    pub detail: String,
+    pub level: Level,
+    /// The last hour, oldest first.
+    pub history: Vec<Option<u32>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BlockerRow {
+    pub pid: i32,
+    /// With `pid`, it identifies the transaction.
+    pub began: WallTime,
+    pub session: String,
+    /// Such as `is idle in a transaction that began 3 min ago`.
+    pub state: String,
+    /// Such as `3 sessions have been waiting 41 s`.
+    pub waiting: String,
+    pub waiters: Vec<String>,
+    pub can_be_canceled: bool,
+    pub can_be_ended: bool,
+    /// Its last statement. It is set only for operators.
+    pub query: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,4 +163,19 @@ pub struct Entry {
     /// The duration of its outage; empty if it had none.
     pub outage: String,
     pub steps: Vec<(WallTime, String)>,
+}
+
+/// An action of the web page, before it is carried out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Proposal {
+    pub title: String,
+    pub effect: String,
+    /// A consequence that the operator may not expect; usually empty.
+    pub warning: String,
+    /// The last statement of the session that the action concerns.
+    pub query: String,
+    pub command: String,
+    /// Whether it is met, the precondition, and what was found.
+    pub checks: Vec<(bool, String, String)>,
 }

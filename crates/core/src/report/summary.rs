@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterReport, ClusterView, MemberState, NotWritable, ProblemCode, Reported};
-use crate::{MemberName, WallTime};
+use crate::{MemberName, Problem, WallTime};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -65,6 +65,10 @@ pub enum Situation {
         leader: MemberName,
         age: Duration,
     },
+    /// The primary has no connection left, or opens no session.
+    ClientsRefused,
+    /// Most clients wait for a lock.
+    ClientsBlocked,
     Paused,
     NoCandidate,
     MembersDown(Vec<MemberName>),
@@ -87,6 +91,8 @@ impl Situation {
             Self::Election => "election",
             Self::NotWritable(_) => "not_writable",
             Self::LeaderLate { .. } => "leader_not_responding",
+            Self::ClientsRefused => "clients_refused",
+            Self::ClientsBlocked => "clients_blocked",
             Self::Paused => "maintenance",
             Self::NoCandidate => "no_candidate",
             Self::MembersDown(_) => "member_down",
@@ -96,9 +102,14 @@ impl Situation {
         }
     }
 
-    pub fn level(&self) -> Level {
+    /// While the cluster accepts writes, the level is at least that of its worst problem.
+    pub fn level(&self, report: &ClusterReport) -> Level {
+        let problems = report.problems.iter().filter(|it| it.code != ProblemCode::Maintenance);
+        let worst = problems.map(|problem| Level::from(problem.severity)).max().unwrap_or_default();
         match self {
-            Self::TwoPrimaries(_)
+            Self::ClientsRefused
+            | Self::ClientsBlocked
+            | Self::TwoPrimaries(_)
             | Self::NoMajority
             | Self::CommitsWait(_)
             | Self::Election
@@ -107,10 +118,9 @@ impl Situation {
             | Self::NoCandidate
             | Self::MembersDown(_)
             | Self::BackupOverdue
-            | Self::Problems => Level::Warning,
-            Self::Initializing | Self::Restoring(_) | Self::Switchover { .. } | Self::Paused => {
-                Level::Info
-            }
+            | Self::Problems => worst.max(Level::Warning),
+            Self::Paused => worst.max(Level::Info),
+            Self::Initializing | Self::Restoring(_) | Self::Switchover { .. } => Level::Info,
             Self::Healthy => Level::Ok,
         }
     }
@@ -186,7 +196,12 @@ fn while_writable(report: &ClusterReport) -> Situation {
     let down = report.all_members().filter(|member| is_down(&member.state) && !member.fenced);
     let down: Vec<_> = down.map(|member| member.name.clone()).collect();
     let worst = report.problems.first();
-    if report.paused {
+    let of_leader = report.members.iter().filter(|it| it.leads()).flat_map(|it| &it.problems);
+    if of_leader.filter_map(Reported::known).any(Problem::refuses_clients) {
+        Situation::ClientsRefused
+    } else if report.problems.iter().any(|problem| problem.code == ProblemCode::ClientsBlocked) {
+        Situation::ClientsBlocked
+    } else if report.paused {
         Situation::Paused
     } else if report.members.len() > 1 && report.candidates.as_ref().is_some_and(Vec::is_empty) {
         Situation::NoCandidate

@@ -1,5 +1,7 @@
 //! Which members could become the leader without an operator, if the leader's machine failed now.
 
+use std::time::Duration;
+
 use super::ClusterView;
 use crate::eligibility::{Evidence, why_ineligible};
 use crate::protection::Protection;
@@ -22,9 +24,19 @@ impl ClusterView<'_> {
         if self.leader().is_none() || self.obstacle_for_all().is_some() {
             return Vec::new();
         }
-        let is_eligible =
-            |name: &&MemberName| self.remains(name) && self.why_no_replacement(name).is_none();
+        let is_eligible = |name: &&MemberName| {
+            self.remains(name)
+                && !self.has_stalled_stream(name)
+                && self.why_no_replacement(name).is_none()
+        };
         self.state.members.keys().filter(is_eligible).cloned().collect()
+    }
+
+    /// For how long the leader can be silent before an early election opens; `None` if none can open.
+    pub fn failover_after(&self) -> Option<Duration> {
+        let configured = self.state.support_terms().and(self.state.settings.failover_after())?;
+        let in_force = self.last_status_of_leader().and_then(|status| status.facts.support_ms);
+        Some(configured.max(Duration::from_millis(in_force.unwrap_or(0))))
     }
 
     /// Why this standby could not take over; `None` if it could.

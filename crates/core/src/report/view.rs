@@ -150,6 +150,9 @@ impl<'a> ClusterView<'a> {
         let Some(status) = self.recent_status(leader) else {
             return Some(NotWritable::LeaderUnreachable(leader.clone()));
         };
+        if status.facts.is_suspended {
+            return Some(NotWritable::LeaderSuspended(leader.clone()));
+        }
         if !(status.is_primary() && status.admits_clients) {
             let (leader, reason) = (leader.clone(), status.reason.clone());
             return Some(NotWritable::LeaderNotReady { leader, reason });

@@ -177,6 +177,7 @@ impl Support {
             steady: self.rounds.steady(now),
             is_late: terms.is_some_and(|it| self.is_suspended || self.rounds.is_late(it)),
             is_suspended: self.is_suspended,
+            promise_ms: terms.map(|_| howdah_core::millis(self.rounds.promise(now))),
             silent_epoch: self.listener.silent_epoch(),
         }
     }

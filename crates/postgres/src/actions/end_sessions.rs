@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use howdah_core::member::host::Answer;
+use howdah_core::report::ClientSession;
 use nix::libc;
 use tokio::time::{Instant, sleep};
 
 use crate::server::local::{LocalPostgres, RequestError, process_state};
-use crate::server::session::{Backend, Session};
+use crate::server::session::Session;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
@@ -37,8 +38,8 @@ impl Ending {
 /// Terminates these sessions, and returns one that does not end.
 async fn terminate(
     postgres: &LocalPostgres,
-    mut sessions: Vec<Backend>,
-) -> Result<Option<Backend>, RequestError> {
+    mut sessions: Vec<ClientSession>,
+) -> Result<Option<ClientSession>, RequestError> {
     for session in &sessions {
         tracing::info!(%session, "terminating a session");
         match postgres.server.signal(session.pid, libc::SIGTERM, None).await {

@@ -1,5 +1,6 @@
 //! The running server: its processes, sessions, slots and log, and [`local::LocalPostgres`], which keeps its state.
 
+pub mod clients;
 pub mod local;
 pub mod pgbouncer;
 pub mod problems;

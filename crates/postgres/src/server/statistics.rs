@@ -30,6 +30,15 @@ pub struct Statistics {
     pub databases: Vec<(String, u64)>,
     /// In bytes. The WAL and the replicated log are listed only if they have their own volumes.
     pub volumes: Vec<(Volume, Usage)>,
+    pub unarchived: Unarchived,
+}
+
+/// The files that wait for `archive_command`. With Howdah's archive, that waits until the leader has archived them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Unarchived {
+    pub files: u64,
+    /// The age of the oldest one.
+    pub seconds: u64,
 }
 
 /// The counters are PostgreSQL's, and begin again after a crash or a reset of its statistics.
@@ -68,6 +77,8 @@ pub struct SlotStatistics {
     pub is_active: bool,
     /// `None` if it has no position.
     pub retained_bytes: Option<u64>,
+    /// The age of the oldest WAL that its consumer has not confirmed.
+    pub delay: Option<Duration>,
 }
 
 impl Statistics {
@@ -108,7 +119,8 @@ const CHECKPOINTS_BEFORE_17: &str =
   checkpoint_sync_time::int8 FROM pg_stat_bgwriter";
 
 const SLOTS: &str = "SELECT slot_name, active, CASE WHEN restart_lsn IS NOT NULL THEN greatest(CASE
-  WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - restart_lsn, 0)::int8 END
+  WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - restart_lsn, 0)::int8 END,
+  coalesce(confirmed_flush_lsn, restart_lsn)
 FROM pg_replication_slots WHERE NOT temporary ORDER BY 3 DESC NULLS LAST, 1";
 
 /// Runs until the agent ends.
@@ -183,6 +195,7 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
             name,
             is_active: row.flag(1, "a slot")?,
             retained_bytes: row.maybe(2, "a slot")?,
+            delay: row.maybe(3, "a slot")?.map(|position| postgres.probes.wal_age(position)),
         })
     };
     let mut it = ServerStatistics {

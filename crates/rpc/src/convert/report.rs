@@ -210,6 +210,7 @@ impl From<Member> for MemberReport {
             replay_lsn: present(Lsn(member.replay_lsn)),
             lag: member.lag_known.then_some(lag),
             replication_state: present(&*member.replication_state).map(ReplicationState::from),
+            has_stalled_stream: false,
             upstream: named(&member.upstream),
             progress: member.in_progress.then_some(progress),
             is_ready: member.ready,

@@ -57,6 +57,7 @@ pub(crate) fn encode_status(status: &MemberStatus, with_texts: bool, part: Part<
         replication_state: text_or_empty(status.replication_state.as_ref()),
         oldest_wal_lsn: status.oldest_wal.unwrap_or_default().0,
         is_unchanged: false,
+        sent_at_ms: 0,
         lacks_lists: part.lacks_lists,
         replication: senders.iter().cloned().map(Standby::from).collect(),
         replay_lag_ms: status.replay_lag_ms,

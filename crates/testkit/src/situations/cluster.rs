@@ -9,8 +9,8 @@ use howdah_core::journal::{OutageCause, Term};
 use howdah_core::lineage::TimelineRecord;
 use howdah_core::report::overview::Overview;
 use howdah_core::report::{
-    ClusterView, GroupNode, Load, MemberState, MemberStatus, OpenOutage, RaftStatus,
-    ReceivedStatus, Reported, Usage,
+    ClientHistory, Clients, ClusterView, GroupNode, HISTORY_STEP, Load, MemberState, MemberStatus,
+    OpenOutage, RaftStatus, ReceivedStatus, Reported, Usage,
 };
 use howdah_core::sync::choose::Mode;
 use howdah_core::sync::{ElectionQuorum, Standby};
@@ -28,6 +28,7 @@ pub struct Situation {
     pub statuses: BTreeMap<MemberName, ReceivedStatus>,
     pub now: BootInstant,
     pub wall: WallTime,
+    pub history: ClientHistory,
 }
 
 fn first_state(at: WallTime) -> ClusterState {
@@ -96,7 +97,15 @@ impl Situation {
             ..Default::default()
         };
         let state = first_state(WallTime(wall.0 - 14 * HOUR_MS));
-        let mut it = Self { state, raft, me: "n2".into(), statuses: BTreeMap::new(), now, wall };
+        let mut it = Self {
+            state,
+            raft,
+            me: "n2".into(),
+            statuses: BTreeMap::new(),
+            now,
+            wall,
+            history: last_hour(now),
+        };
         it.synchronize();
         it.fail_over(it.ago(6 * HOUR_MS - 72_000), 5340, OutageCause::LeaderSilent, &["n2", "n3"]);
         it.fail_over(it.ago(4 * HOUR_MS - 941_000), 420, OutageCause::ServerEnded, &["n1", "n3"]);
@@ -115,7 +124,9 @@ impl Situation {
     }
 
     pub fn overview(&self) -> Overview {
-        self.view().overview(self.wall, Epoch(0))
+        let mut overview = self.view().overview(self.wall, Epoch(0));
+        overview.clients.add_history(&self.history);
+        overview
     }
 
     pub fn ago(&self, ms: u64) -> WallTime {
@@ -257,6 +268,28 @@ impl Situation {
     }
 }
 
+/// A load that rises and falls a little; `age` is the number of steps before the present.
+fn clients(age: u64) -> Clients {
+    let (wave, noise) = ((age + 20).abs_diff(75), age * age % 13);
+    Clients {
+        commits_per_s: 190 + wave * 4 + noise * 5,
+        sessions: 21 + wave / 4,
+        active: 5,
+        busy: 20,
+        idle_in_transaction: 1,
+        waiting: if (52..54).contains(&age) { 2 } else { 0 },
+        blockers: Vec::new(),
+    }
+}
+
+fn last_hour(now: BootInstant) -> ClientHistory {
+    let mut history = ClientHistory::default();
+    for age in (1..120).rev() {
+        history.observe(now - HISTORY_STEP * age, Some(&clients(age.into())));
+    }
+    history
+}
+
 fn healthy_status(name: &str, number: u64) -> MemberStatus {
     let (leads, epoch) = (number == 1, Epoch(3));
     let lsn = Lsn(END.0 - number / 3 * 8192);
@@ -285,6 +318,7 @@ fn healthy_status(name: &str, number: u64) -> MemberStatus {
                 connections,
                 volume: Some(Usage { used: (81 + number) << 30, limit: 200 << 30 }),
             },
+            clients: leads.then(|| clients(0)),
             ..Default::default()
         },
         ..MemberStatus::default()

@@ -234,3 +234,22 @@ fn a_web_page_cannot_send_commands_by_dns_rebinding() {
         assert_eq!(result.is_ok(), admitted, "{host}");
     }
 }
+
+#[test]
+fn a_foreign_name_for_the_loopback_address_needs_credentials() {
+    for (host, is_permitted) in [
+        ("localhost:8008", true),
+        ("127.0.0.1", true),
+        ("[::1]:8008", true),
+        ("DB1.example.org:1", true),
+        ("n1", true),
+        ("a.example:8008", false),
+    ] {
+        let headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static(host))]);
+        assert_eq!(
+            super::check_host(&headers, "db1.example.org:8008").is_ok(),
+            is_permitted,
+            "{host}"
+        );
+    }
+}

@@ -1,8 +1,10 @@
 //! The summary, outages and drills, and the agent's process.
 
-use howdah_core::WallTime;
+use std::collections::BTreeMap;
+
 use howdah_core::journal::{Drill, DrillKind};
 use howdah_core::report::{ClusterReport, ClusterView, Level};
+use howdah_core::{MemberName, WallTime};
 
 use super::Page;
 
@@ -21,7 +23,8 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>, report: &Clust
         "state",
         [(situation.name(), 1.0)],
     );
-    let levels = Level::ALL.map(|it| (it.name(), f64::from(u8::from(it == situation.level()))));
+    let levels =
+        Level::ALL.map(|it| (it.name(), f64::from(u8::from(it == situation.level(report)))));
     page.labeled(
         "howdah_level",
         "1 for the level of the summary, 0 for the others",
@@ -37,8 +40,36 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>, report: &Clust
     page.member_gauge("howdah_witness_up", help, &report.witnesses, |it| {
         Some(u64::from(it.state.is_up()))
     });
+    let help = "Silence of the leader after which an early election opens";
+    page.optional(
+        "howdah_failover_after_seconds",
+        help,
+        view.failover_after().map(|it| it.as_secs_f64()),
+    );
+    problems(page, report);
     journal(page, view);
     process(page);
+}
+
+/// Without a majority, a member knows only its own problems.
+fn problems(page: &mut Page<'_>, report: &ClusterReport) {
+    page.head("howdah_problem", "gauge", "Number of problems with this code");
+    let mut counts = BTreeMap::new();
+    for problem in &report.problems {
+        if report.voters.has_quorum || problem.member.as_ref() == Some(&report.answered_by) {
+            let member = problem.member.as_ref().map_or("", MemberName::as_str);
+            *counts
+                .entry((problem.code.name(), member, Level::from(problem.severity)))
+                .or_insert(0.0) += 1.0;
+        }
+    }
+    for ((code, member, level), count) in counts {
+        page.sample(
+            "howdah_problem",
+            &[("code", code), ("member", member), ("severity", level.name())],
+            count,
+        );
+    }
 }
 
 fn journal(page: &mut Page<'_>, view: &ClusterView<'_>) {

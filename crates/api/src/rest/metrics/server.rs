@@ -64,6 +64,24 @@ pub(super) fn render(page: &mut Page<'_>, statistics: &Statistics, is_running: b
     );
     let active = slots().map(|it| (&*it.name, f64::from(u8::from(it.is_active))));
     page.labeled("howdah_slot_active", "1 if the replication slot is in use", "slot", active);
+    let delays = slots().filter_map(|it| Some((&*it.name, it.delay?.as_secs() as f64)));
+    page.labeled(
+        "howdah_slot_delay_seconds",
+        "Age of the oldest WAL that the slot's consumer has not confirmed",
+        "slot",
+        delays,
+    );
+    let unarchived = server.map(|_| statistics.unarchived);
+    page.optional(
+        "howdah_wal_unarchived_files",
+        "Files that are not archived",
+        unarchived.map(|it| it.files as f64),
+    );
+    page.optional(
+        "howdah_wal_unarchived_seconds",
+        "Age of the oldest file that is not archived",
+        unarchived.map(|it| it.seconds as f64),
+    );
     let sizes = statistics.databases.iter().map(|(name, bytes)| (&**name, *bytes as f64));
     page.labeled("howdah_database_size_bytes", "Size of the database", "database", sizes);
     let help = "When the agent last read the statistics of PostgreSQL";

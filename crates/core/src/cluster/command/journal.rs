@@ -8,7 +8,7 @@ use crate::event::{ChangeReason, Event, EventDetail, EventKind};
 use crate::ids::{Epoch, MemberName, WallTime};
 use crate::incident::Incident;
 use crate::journal::{Drill, Outage, OutageCause, OutageLoss, Term, append};
-use crate::level::{V0_3_0, Versioned};
+use crate::level::{V0_3_0, V0_4_0, Versioned};
 use crate::record::{Change, ChangeKind, OpenReason};
 use crate::state::ClusterState;
 
@@ -74,6 +74,12 @@ impl Apply for RecordOutage {
 
     fn contents(&self) -> impl Versioned {
         &self.cause
+    }
+
+    fn convert_for(&mut self, level: u32) {
+        if self.cause == OutageCause::Suspended && level < V0_4_0 {
+            self.cause = OutageCause::ServerHung;
+        }
     }
 
     fn stamp(&mut self, _: WallTime) {}

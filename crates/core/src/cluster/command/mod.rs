@@ -17,6 +17,7 @@ mod journal;
 mod lease;
 mod maintenance;
 mod membership;
+mod notification;
 mod removal;
 mod schedule;
 mod sequence;
@@ -40,6 +41,7 @@ pub use journal::*;
 pub use lease::*;
 pub use maintenance::*;
 pub use membership::*;
+pub use notification::*;
 pub use removal::*;
 pub use schedule::*;
 pub use sequence::*;
@@ -99,4 +101,5 @@ commands! {
     BeginSequence(BeginSequence),
     BeginStep(BeginStep),
     EndStep(EndStep),
+    RecordNotification(RecordNotification),
 }

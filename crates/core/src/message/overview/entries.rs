@@ -160,6 +160,14 @@ fn of_event(state: &ClusterState, event: &Event) -> Option<Entry> {
             end,
             ..
         } => (end.result.to_string(), user_name(who).to_owned()),
+        E::OperationEnded {
+            who,
+            operation: Operation::EndSession { session, only_statement },
+            ..
+        } => {
+            let what = if *only_statement { "canceled the statement of" } else { "ended" };
+            (format!("{what} {session}"), user_name(who).to_owned())
+        }
         E::LeaseReleased { .. } | E::ElectionOpened { .. } if event.epoch == state.epoch() => {
             (event.text(), String::new())
         }

@@ -4,7 +4,8 @@ use std::fmt::{Display, Formatter, Result};
 
 use super::list;
 use crate::problem::{
-    Problem, Refusals, SyncCommitOverride, VacuumObstacle, Validity, Volume, WaitingCommits,
+    ArchiveObstacle, Problem, Refusals, SlotObstacle, SyncCommitOverride, VacuumObstacle, Validity,
+    Volume, WaitingCommits,
 };
 use crate::report::Severity;
 
@@ -153,6 +154,39 @@ impl Display for Volume {
             Self::Wal => "the WAL",
             Self::RaftLog => "the replicated log",
             Self::Tablespace => "a tablespace",
+        })
+    }
+}
+
+impl Display for ArchiveObstacle {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        f.write_str(match self {
+            Self::NoCommand => "archive_command is empty",
+            Self::ArchiverEnds => "archive_command cannot be run, or is killed",
+            Self::CommandHangs => "archive_command does not end",
+            Self::TooSlow => "archive_command is too slow",
+        })
+    }
+}
+
+impl SlotObstacle {
+    fn remedy(self) -> &'static str {
+        match self {
+            Self::Consumer => {
+                "repair or restart the member or program that uses it, or stop that and drop the slot"
+            }
+            Self::Transaction => {
+                "find the oldest transaction in pg_stat_activity or pg_prepared_xacts, and end it"
+            }
+        }
+    }
+}
+
+impl Display for SlotObstacle {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        f.write_str(match self {
+            Self::Consumer => "its consumer is connected, but has not confirmed this WAL",
+            Self::Transaction => "a transaction is still open",
         })
     }
 }

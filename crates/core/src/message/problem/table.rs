@@ -8,8 +8,8 @@
 
 use super::{Definition, Description, SeverityRule, kind_of_ids, overrides, step_before_vacuum};
 use crate::backup::{BackupProblem as Backup, Task};
-use crate::message::{list, postgres_version};
-use crate::problem::{Problem, SlotProblem, VolumeState};
+use crate::message::{list, postgres_version, seconds as time};
+use crate::problem::{ArchiveObstacle, Problem, SlotProblem, VolumeState};
 
 problems! {
     member;
@@ -110,6 +110,19 @@ problems! {
             "check that its machine and howdah are running, and that its gRPC port is open; if it will not return, run \
              `howdah member replace {member}` or `howdah member remove {member}`"
         }
+        /// The problem ends when the connection has been stable for some minutes.
+        Flapping = "flapping", Warning, Problem::Flapping { count, minutes } => {
+            "the leader has lost contact with this member {count} times in {minutes} minutes",
+            "check the network between them, and whether this member's machine stalls"
+        }
+        /// The difference exceeds 5 s. Failovers do not depend on the clocks, but schedules, certificates and the times of
+        /// events do.
+        ClockDiffers = "clock_differs", Warning, Problem::ClockDiffers { seconds, is_ahead, from: name } => {
+            let time = time(*seconds);
+            let direction = if *is_ahead { "ahead of" } else { "behind" };
+            "its clock is {time} {direction} that of {name}",
+            "synchronize the clocks of all members with NTP; `timedatectl` shows the state"
+        }
         /// An operator has [fenced](operation.md#fencing) it.
         Fenced = "fenced", Warning, Problem::Fenced => {
             "fenced: PostgreSQL is kept stopped",
@@ -204,7 +217,7 @@ problems! {
             "run `chmod 700 {path}`"
         }
         /// A copy or a restore has [kept the old data](protocol.md#rejoining).
-        OldDataKept = "old_data_kept", ErrorOnLeader, Problem::OldDataKept(path) => {
+        OldDataKept = "old_data_kept", Warning, Problem::OldDataKept(path) => {
             "the previous data directory may contain transactions that the cluster does not have",
             "save what you need from {path}, then delete it; after a restore, `howdah restore --discard` does this"
         }
@@ -279,7 +292,7 @@ problems! {
             "run the command now, or schedule it again; `howdah reload` removes this message"
         }
         /// See [A role for exporters](metrics.md#a-role-for-exporters).
-        MonitoringRole = "monitoring_role", Error, Problem::MonitoringRole { role: name, cause } => {
+        MonitoringRole = "monitoring_role", Warning, Problem::MonitoringRole { role: name, cause } => {
             "cannot create the role `{name}` for monitoring ({cause})",
             "check its name and password in postgresql.authentication.monitoring, then run `howdah reload`"
         }
@@ -325,6 +338,21 @@ problems! {
             "PostgreSQL has no free connection, not even for howdah ({cause})",
             "end sessions of superusers, or raise superuser_reserved_connections"
         }
+        /// At least two sessions, and half of those that were active in the last 5 s, have been waiting for 15 s. See
+        /// [Clients](monitoring.md#clients).
+        ClientsBlocked = "clients_blocked", Error, Problem::LockWaits { blocker, stops_most: true } => {
+            let sessions = blocker.waiters_text();
+            let remedy = blocker.remedy();
+            "most clients are blocked: {sessions} for a lock of {blocker}",
+            "{remedy}"
+        }
+        /// The wait has lasted for 15 s or more.
+        LockWaits = "lock_waits", Warning, Problem::LockWaits { blocker, stops_most: false } => {
+            let sessions = blocker.waiters_text();
+            let remedy = blocker.remedy();
+            "{sessions} for a lock of {blocker}",
+            "{remedy}"
+        }
         /// Howdah does not restart PostgreSQL for this reason.
         SessionsBlocked = "sessions_blocked", ErrorOnLeader, Problem::SessionsBlocked { after_ms: time } => {
             "PostgreSQL accepts connections, but no session could be opened within {time} ms",
@@ -349,14 +377,14 @@ problems! {
             "set proxy.allowlist to the networks to which this line is meant to apply, and run `howdah reload`"
         }
         /// Without enough answers, there are no [early elections](early-elections.md).
-        BeatsUnanswered = "beats_unanswered", Error, Problem::BeatsUnanswered(members) => {
+        BeatsUnanswered = "beats_unanswered", Warning, Problem::BeatsUnanswered(members) => {
             let members = list(members);
             "the leader's beats get no answer from {members}, so a failover can take as long as ttl",
             "permit UDP between the members on the port of raft.self_addr, or run \
              `howdah edit-config -s failover_after=off`"
         }
         /// Another program uses the UDP port, or the guard has an older version.
-        NoBeats = "no_beats", ErrorOnLeader, Problem::NoBeats(cause) => {
+        NoBeats = "no_beats", Warning, Problem::NoBeats(cause) => {
             "this member cannot send or answer beats, so a failover can take as long as ttl ({cause})",
             "free the UDP port of raft.bind_addr; after an upgrade, restart Howdah's service on this member"
         }
@@ -368,6 +396,29 @@ problems! {
             "PostgreSQL cannot stream from the leader ({cause})",
             "check that this member can reach the leader's postgresql.connect_address, and that their passwords and \
              certificates match; if the error concerns this member's data, run `howdah reinit {member}`"
+        }
+        /// PostgreSQL reports a stream, but its position has not moved for 15 s. The member serves no readers through the
+        /// proxy, and does not count as ready to take over.
+        NoWalArrives = "no_wal_arrives", Warning, Problem::NoWalArrives { seconds, upstream: name, is_dropped } => {
+            let time = time(*seconds);
+            let cause = match is_dropped {
+                true => "its WAL receiver has not noticed that the connection is closed",
+                false => "its WAL receiver, its disk or the connection hangs",
+            };
+            "no WAL has arrived from {name} for {time}, because {cause}",
+            "check this member's disk and its network; `howdah restart {member}` opens a new connection"
+        }
+        /// The delay exceeds 45 s.
+        WalArrivesLate = "wal_arrives_late", Warning, Problem::WalArrivesLate { seconds } => {
+            let time = time(*seconds);
+            "WAL arrives {time} after the leader has written it",
+            "wait if this member is catching up; otherwise, its network or its disk is too slow for the rate of writes"
+        }
+        /// The delay exceeds 45 s, and the member does not have the tag `nofailover`.
+        ReplayDelayed = "replay_delayed", Warning, Problem::ReplayDelayed { seconds } => {
+            let time = time(*seconds);
+            "WAL arrives in time, but its replay is {time} behind",
+            "check for long queries in its pg_stat_activity, and for a slow disk"
         }
         ReplayPaused = "replay_paused", Warning, Problem::ReplayPaused => {
             "the replay of WAL is paused, so a failover to this member takes longer",
@@ -393,7 +444,7 @@ problems! {
              other can replace it without their loss (with synchronous_mode_strict, writes would wait instead)"
         }
         /// These roles, databases or subscriptions have their own `synchronous_commit`.
-        SynchronousCommitOff = "synchronous_commit_off", Error, Problem::SyncCommitBypassed { first, others } => {
+        SynchronousCommitOff = "synchronous_commit_off", Warning, Problem::SyncCommitBypassed { first, others } => {
             let roles = overrides(first, *others);
             "commits of {roles} do not wait until a standby has flushed them, so a failover can lose them",
             "use ALTER ROLE or ALTER DATABASE ... RESET synchronous_commit, or ALTER SUBSCRIPTION ... SET \
@@ -417,6 +468,24 @@ problems! {
             "the inactive replication slot {name} retains {size} MB of WAL, and will soon be lost or fill the volume",
             "start the member or program that uses it, or drop it"
         }
+        /// It retains more than half of `max_slot_wal_keep_size`, or more than the free space, although its consumer is
+        /// connected.
+        SlotBehind = "slot_behind", ErrorOnLeader,
+        Problem::SlotBehind { slot: name, retained_mb: size, seconds, cause, is_near_limit: true } => {
+            let time = time(*seconds);
+            let remedy = cause.remedy();
+            "the replication slot {name} is {time} and {size} MB behind, because {cause}; it will soon be lost or fill the \
+             volume",
+            "{remedy}"
+        }
+        /// It is at least 10 minutes and 64 MB behind, although its consumer is connected.
+        SlotDelayed = "slot_delayed", Warning,
+        Problem::SlotBehind { slot: name, retained_mb: size, seconds, cause, is_near_limit: false } => {
+            let time = time(*seconds);
+            let remedy = cause.remedy();
+            "the replication slot {name} is {time} and {size} MB behind, because {cause}",
+            "{remedy}"
+        }
         /// PostgreSQL has invalidated it. A member copies the data if necessary.
         SlotLost = "slot_lost", Error, Problem::SlotLost(name) => {
             "the replication slot {name} retained too much WAL and was given up, so its consumer may need a full copy",
@@ -428,7 +497,7 @@ problems! {
              `howdah edit-config`"
         }
         /// A logical slot begins only when the running transactions have ended.
-        SlotAwaitsTransaction = "slot_awaits_transaction", Error,
+        SlotAwaitsTransaction = "slot_awaits_transaction", Warning,
         Problem::Slot { slot: name, what: SlotProblem::AwaitsTransaction(transaction) } => {
             "the creation of the slot {name} waits for {transaction}",
             "wait, end that transaction, or remove the slot from the settings"
@@ -482,6 +551,19 @@ problems! {
         Problem::ArchiveFails { count, last_at: time, segment } => {
             "archive_command has failed {count} times, last at {time} for {segment}",
             "check PostgreSQL's log; until the command succeeds, WAL accumulates in pg_wal"
+        }
+        /// Your own `archive_command` makes progress, but the oldest file has been waiting for 10 minutes.
+        ArchiveDelayed = "archive_delayed", Warning,
+        Problem::ArchiveWaits { files: count, seconds, cause: ArchiveObstacle::TooSlow } => {
+            let time = time(*seconds);
+            "archive_command is {time} behind, and {count} files are waiting",
+            "check the speed of the command and of its destination; until it catches up, WAL accumulates in pg_wal"
+        }
+        /// Your own `archive_command` has completed no file for 40 s. PostgreSQL counts no failure in these cases.
+        ArchiveStalled = "archive_stalled", ErrorOnLeader, Problem::ArchiveWaits { files: count, seconds, cause } => {
+            let time = time(*seconds);
+            "no WAL is being archived, because {cause}; {count} files are waiting, the oldest for {time}",
+            "read `howdah logs {member}`, and repair the command; until then, WAL accumulates in pg_wal"
         }
         /// A former leader cannot archive its last segments with your own `archive_command`.
         OldWalNotArchived = "old_wal_not_archived", Warning, Problem::NotArchived { file, cause } => {
@@ -549,7 +631,7 @@ problems! {
             "see `howdah backup list`, and run `howdah backup run`"
         }
         /// It took more than twice as long as in the drill before.
-        RestoreDrillSlow = "restore_drill_slow", Error, Problem::Backup(Backup::SlowDrill { seconds: new, before: old }) => {
+        RestoreDrillSlow = "restore_drill_slow", Warning, Problem::Backup(Backup::SlowDrill { seconds: new, before: old }) => {
             "the recovery in the last restore drill took {new} s, after {old} s before",
             "check the store and the size of the data, or take backups more often"
         }
@@ -558,13 +640,13 @@ problems! {
             "the recovery waits for WAL that only the archive has ({cause})",
             "make the store readable for this member, or give up these commits with `howdah failover --allow-data-loss`"
         }
-        KeyNotExported = "key_not_exported", Error, Problem::Backup(Backup::KeyNotExported) => {
+        KeyNotExported = "key_not_exported", Warning, Problem::Backup(Backup::KeyNotExported) => {
             "the key of the backups exists only on the members",
             "run `howdah backup key`, and store its output elsewhere; without it, the backups are unreadable if all \
              members are lost"
         }
         /// See [Restore the cluster](backups.md#restore-the-cluster).
-        Restoring = "restoring", ErrorOnLeader, Problem::Backup(Backup::Restoring(name)) => {
+        Restoring = "restoring", Warning, Problem::Backup(Backup::Restoring(name)) => {
             "{name} is restoring the cluster, so PostgreSQL is stopped",
             "wait, or end this with `howdah restore --cancel`"
         }
@@ -606,7 +688,7 @@ problems! {
             "give all members the same output of `head -c 32 /dev/urandom | base64`, and restart them together"
         }
         /// It is valid for less than 60 days. See [Replace the CA](security.md#replace-the-ca).
-        CaExpires = "ca_expires", ErrorOnLeader, Problem::CaExpires { subject: name, on: date } => {
+        CaExpires = "ca_expires", Warning, Problem::CaExpires { subject: name, on: date } => {
             "the CA {name} expires on {date}",
             "add its successor to tls.ca on every member, then issue new certificates"
         }

@@ -30,6 +30,25 @@ pub enum SlotProblem {
     NotDropped,
 }
 
+/// Why the user's `archive_command` leaves WAL waiting, although PostgreSQL has counted no failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ArchiveObstacle {
+    NoCommand,
+    /// After an exit status above 125, or a signal, the archiver ends without counting a failure.
+    ArchiverEnds,
+    CommandHangs,
+    /// Files are being archived, but more slowly than they are written.
+    TooSlow,
+}
+
+/// Why a slot does not advance, although its consumer is connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SlotObstacle {
+    Consumer,
+    /// A logical slot retains the WAL from the beginning of the oldest transaction.
+    Transaction,
+}
+
 /// What keeps vacuum from freezing rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VacuumObstacle {

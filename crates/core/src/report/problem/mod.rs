@@ -6,14 +6,15 @@ mod details;
 use serde::{Deserialize, Serialize};
 
 pub use details::{
-    Refusal, Refusals, Side, SlotProblem, SyncCommitOverride, VacuumObstacle, Validity, Volume,
-    VolumeState, WaitingCommits,
+    ArchiveObstacle, Refusal, Refusals, Side, SlotObstacle, SlotProblem, SyncCommitOverride,
+    VacuumObstacle, Validity, Volume, VolumeState, WaitingCommits,
 };
 
 use crate::backup::BackupProblem;
 use crate::ids::MemberName;
 use crate::journal::WriteRefusal;
 use crate::reason::Diagnostic;
+use crate::report::Blocker;
 use crate::view::Job;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,6 +180,37 @@ pub enum Problem {
         count: u32,
         cause: Diagnostic,
     },
+    ArchiveWaits {
+        files: u64,
+        /// The age of the oldest one.
+        seconds: u64,
+        cause: ArchiveObstacle,
+    },
+    /// The consumer is connected.
+    SlotBehind {
+        slot: String,
+        retained_mb: u64,
+        /// The age of the oldest WAL that it retains.
+        seconds: u64,
+        cause: SlotObstacle,
+        /// It will soon be lost, or fill the volume.
+        is_near_limit: bool,
+    },
+    LockWaits {
+        blocker: Box<Blocker>,
+        /// At least half of the busy sessions are waiting.
+        stops_most: bool,
+    },
+    ClockDiffers {
+        seconds: u64,
+        is_ahead: bool,
+        from: MemberName,
+    },
+    /// The leader has lost contact with this member several times, although it was running.
+    Flapping {
+        count: usize,
+        minutes: u64,
+    },
 
     // `ClusterReport::diagnose` concludes these from the state of the cluster.
     NoRaftLeader(MemberName),
@@ -213,6 +245,18 @@ pub enum Problem {
     PendingRestart(Vec<String>),
     ReplayBehind {
         bytes: u64,
+    },
+    NoWalArrives {
+        seconds: u64,
+        upstream: MemberName,
+        /// The upstream server has closed the connection.
+        is_dropped: bool,
+    },
+    WalArrivesLate {
+        seconds: u64,
+    },
+    ReplayDelayed {
+        seconds: u64,
     },
     /// Only the text of the problem is known.
     Unknown(String),
@@ -256,6 +300,17 @@ impl Problem {
                 _ => None,
             },
             _ => None,
+        }
+    }
+
+    /// Whether a server with this problem refuses new sessions of ordinary users.
+    pub fn refuses_clients(&self) -> bool {
+        match self {
+            Self::FewConnectionsLeft { clients, howdah, allowed } => {
+                clients.saturating_add(*howdah) >= *allowed
+            }
+            Self::NoConnectionLeft(_) | Self::SessionsBlocked { .. } => true,
+            _ => false,
         }
     }
 
@@ -342,6 +397,9 @@ pub enum Detector {
     Notifications,
     PodLabels,
     ProxyAccess,
+    LockWaits,
+    Clock,
+    Flapping,
     /// The background task with this name.
     Task(String),
 }

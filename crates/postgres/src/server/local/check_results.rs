@@ -3,6 +3,7 @@
 use howdah_core::report::UnloggedTables;
 use tokio::sync::watch;
 
+use crate::server::clients::ClientActivity;
 use crate::server::statistics::Statistics;
 
 #[derive(Default)]
@@ -11,6 +12,10 @@ pub struct CheckResults {
     pub has_other_collation: watch::Sender<Option<bool>>,
     pub(crate) statistics: watch::Sender<Statistics>,
     pub(crate) unlogged: watch::Sender<Option<UnloggedTables>>,
+    /// `None` unless the server is a primary that answers.
+    pub clients: watch::Sender<Option<ClientActivity>>,
+    /// See `MemberFacts::read_only_databases`.
+    pub read_only_databases: watch::Sender<Vec<String>>,
 }
 
 impl CheckResults {

@@ -70,6 +70,8 @@ pub struct Role {
 pub trait Cluster: Send + Sync {
     /// The replicated state that this member has applied.
     fn state(&self) -> Arc<ClusterState>;
+    /// Whether Howdah archives the WAL, instead of the user's `archive_command`.
+    fn has_own_archive(&self) -> bool;
     /// Start of the oldest WAL that another member, a primary, still has; `None` if unknown.
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn>;
     /// The end of the WAL of another member, if it streams in the present epoch.

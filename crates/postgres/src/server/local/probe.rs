@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use howdah_core::member::host::ServerStatus;
 use howdah_core::reason::Diagnostic;
+use howdah_core::report::WalClock;
 use howdah_core::sync::Standby;
 use howdah_core::view::Replay;
 use howdah_core::{BootInstant, Lsn, Problem, Timeline};
@@ -60,6 +61,7 @@ pub(super) struct State {
     timeline_read_at: Mutex<Option<(Lsn, Option<Timeline>)>>,
     /// Since when a query has held back the replay.
     blocked_since: Mutex<Option<BootInstant>>,
+    wal_clock: Mutex<WalClock>,
     pub probe_often: AtomicBool,
     /// Wakes `watch_disk` after a failed probe.
     pub read_disk_now: Notify,
@@ -236,6 +238,7 @@ impl Probes {
     /// Returns the part of a probe's result that decisions use, and stores the [`ServerDetails`].
     pub fn status_from(&self, probe: &Probe) -> ServerStatus {
         self.configuration.has_logical_wal.store(probe.has_logical_wal, Ordering::Relaxed);
+        lock(&self.state.wal_clock).observe(boot_now(), received(probe));
         let follows = !probe.upstream.is_empty() || self.configuration.uses_only_archive();
         *lock(&self.state.details) = ServerDetails {
             server_version: probe.server_version,
@@ -291,6 +294,15 @@ impl Probes {
             standbys: streaming(probe, |sender| sender.flush),
             commit_quorum: parse_sync_names(&probe.synchronous_standby_names),
         }
+    }
+
+    pub fn with_wal_clock<T>(&self, read: impl FnOnce(&WalClock) -> T) -> T {
+        read(&lock(&self.state.wal_clock))
+    }
+
+    /// For how long this server has had WAL after this position.
+    pub(crate) fn wal_age(&self, position: Lsn) -> Duration {
+        self.with_wal_clock(|clock| clock.age(position, boot_now()))
     }
 
     /// The part of the server's last status that decisions do not use.

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_core::problem::SlotObstacle;
 use howdah_core::reason::Diagnostic;
 use howdah_core::{Lsn, Problem};
 use nix::sys::statvfs::statvfs;
@@ -17,6 +18,10 @@ use crate::wal::saved_wal::segment_of;
 
 /// A slot that retains less WAL than this, in bytes, is harmless.
 const HARMLESS_BYTES: u64 = 64 << 20;
+/// A slot in use is reported only if it retains WAL of this age. A logical one advances only every 15 s.
+const SLOT_BEHIND: Duration = Duration::from_secs(30);
+/// The same, if the slot is not near its limit.
+const SLOT_DELAYED: Duration = Duration::from_secs(600);
 
 /// Reports why a standby does not stream. `since` is the end of the log at the previous check, if the standby did not
 /// stream then either.
@@ -54,8 +59,8 @@ pub(super) async fn check_stream(
     }
 }
 
-/// Reports the inactive slot that retains most WAL, if that is more than half of its limit or more than the free space.
-/// The slot of a member is given up before the volume is full: a copy of that member costs less than an outage.
+/// Reports the slot that retains most WAL, if that is more than half of its limit or more than the free space. The unused
+/// slot of a member is given up before the volume is full: a copy of that member costs less than an outage.
 pub(super) async fn check_retained_wal(
     postgres: &LocalPostgres,
     session: &Session,
@@ -67,11 +72,15 @@ pub(super) async fn check_retained_wal(
     {
         postgres.context.problems.set(Detector::SlotLost, None);
     }
-    let retained = inactive.filter_map(|slot| {
+    let age =
+        |position: Option<Lsn>| position.map_or(Duration::ZERO, |it| postgres.probes.wal_age(it));
+    let behind = probe.slots.iter().filter(|slot| !slot.active || age(slot.restart) >= SLOT_BEHIND);
+    let retained = behind.filter_map(|slot| {
         Some((probe.flush_lsn.or(probe.replay_lsn)?.bytes_since(slot.restart?), slot))
     });
-    let Some((bytes, slot)) =
-        retained.max_by_key(|(bytes, _)| *bytes).filter(|(bytes, _)| *bytes > HARMLESS_BYTES)
+    let Some((bytes, slot)) = retained
+        .max_by_key(|(bytes, slot)| (*bytes, !slot.active))
+        .filter(|(bytes, _)| *bytes > HARMLESS_BYTES)
     else {
         return Ok(None);
     };
@@ -80,7 +89,7 @@ pub(super) async fn check_retained_wal(
         |blocks: u64| blocks.saturating_mul(volume.map_or(0, |volume| volume.fragment_size()));
     let (free, total) = volume
         .map_or((u64::MAX, 0), |volume| (size(volume.blocks_available()), size(volume.blocks())));
-    if free < bytes && free < total / 5 && slots::is_of_member(slot) {
+    if !slot.active && free < bytes && free < total / 5 && slots::is_of_member(slot) {
         let lost = (!probe.in_recovery).then(|| Problem::SlotLost(slot.name.clone()));
         postgres.context.problems.set(Detector::SlotLost, lost);
         // The next probe creates it again, at the present position.
@@ -94,8 +103,18 @@ pub(super) async fn check_retained_wal(
         .await?;
     // -1 means no limit.
     let limit_mb = row.value::<u64>(0, "max_slot_wal_keep_size").unwrap_or(u64::MAX);
-    let problem = Problem::SlotRetainsWal { slot: slot.name.clone(), retained_mb: bytes >> 20 };
-    Ok((bytes > free || bytes >> 20 > limit_mb / 2).then_some(problem))
+    let (name, retained_mb) = (slot.name.clone(), bytes >> 20);
+    let is_near_limit = bytes > free || retained_mb > limit_mb / 2;
+    if !slot.active {
+        return Ok(is_near_limit.then_some(Problem::SlotRetainsWal { slot: name, retained_mb }));
+    }
+    let has_confirmed = slot.confirmed.is_some() && age(slot.confirmed) < age(slot.restart) / 2;
+    let cause = if has_confirmed { SlotObstacle::Transaction } else { SlotObstacle::Consumer };
+    // The leader reports the delay of a member.
+    let is_delayed = age(slot.restart) >= SLOT_DELAYED && !slots::is_of_member(slot);
+    let seconds = age(slot.restart).as_secs();
+    let problem = Problem::SlotBehind { slot: name, retained_mb, seconds, cause, is_near_limit };
+    Ok((is_near_limit || is_delayed).then_some(problem))
 }
 
 /// Finds a logical slot that has lost its WAL, or that has remained on a standby when the leader changed.

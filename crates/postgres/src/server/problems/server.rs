@@ -1,4 +1,4 @@
-//! Checks the connections and the settings of a running server.
+//! Checks the settings of a running server.
 
 use howdah_core::Problem;
 use howdah_core::problem::{Refusal, Refusals, SyncCommitOverride};
@@ -6,30 +6,6 @@ use howdah_core::reason::Diagnostic;
 
 use crate::server::local::RequestError;
 use crate::server::session::Session;
-
-/// Maximum use of the connections that are available to clients, in percent.
-const MAX_CONNECTIONS_PERCENT: i64 = 95;
-
-/// Finds out whether nearly all connections are in use. Howdah's own sessions are included, because
-/// they use the same connections as clients.
-pub(super) async fn connections(session: &Session) -> Result<Option<Problem>, RequestError> {
-    let sql = "SELECT count(*) FILTER (WHERE application_name <> 'howdah'), count(*), \
-               current_setting('max_connections')::int8 \
-               - current_setting('superuser_reserved_connections')::int8 \
-               - coalesce(current_setting('reserved_connections', true), '0')::int8 \
-               FROM pg_stat_activity WHERE backend_type = 'client backend'";
-    let rows = session.query(&session.repeated(&[sql]).await?, &[]).await?;
-    let number = |index| rows.first().and_then(|row| row.try_get::<_, i64>(index).ok());
-    let (Some(clients), Some(taken), Some(allowed)) = (number(0), number(1), number(2)) else {
-        return Ok(None);
-    };
-    let howdah = taken - clients;
-    Ok((taken * 100 >= allowed * MAX_CONNECTIONS_PERCENT).then_some(Problem::FewConnectionsLeft {
-        clients,
-        howdah,
-        allowed,
-    }))
-}
 
 /// Finds roles, databases and subscriptions whose own `synchronous_commit` weakens synchronous replication. Their
 /// commits are acknowledged before a standby has flushed them. A failover can lose these commits, and nothing else

@@ -64,6 +64,8 @@ async fn check_all(postgres: &LocalPostgres, session: &Session, is_primary: bool
         if is_primary { writes::read_only_default(postgres, session).await } else { Ok(None) };
     let results = [
         set(Detector::ReadOnlyDefault, read_only),
+        log_failure(writes::read_only_databases(session).await)
+            .map(|names| drop(postgres.checks.read_only_databases.send_replace(names))),
         log_failure(configuration.restore_parameters(session, is_primary).await),
         set(Detector::SettingsOverridden, configuration.overridden_settings(session).await),
         set(Detector::FileErrors, server::file_errors(session).await),

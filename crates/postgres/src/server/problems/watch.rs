@@ -7,10 +7,12 @@ use howdah_core::Problem;
 use howdah_guard::clock::next_tick;
 use tokio::time::{sleep_until, timeout_at};
 
+use super::archive::ArchiveWatch;
 use super::libraries::Libraries;
 use super::settings::Settings;
 use super::{Detector, archive, replication, server, unlogged, volumes, writes};
 use crate::data::datadir::Marker;
+use crate::server::clients::{self, ClientWatch};
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::server_log::LogEnd;
 use crate::server::statistics;
@@ -50,6 +52,8 @@ const OF_RUNNING_SERVER: [Detector; 19] = [
 struct Memory {
     not_streaming_since: Option<LogEnd>,
     settings: Settings,
+    clients: ClientWatch,
+    archive: ArchiveWatch,
 }
 
 /// Runs until the process ends. The parts that can hang for long do not delay the others.
@@ -124,9 +128,10 @@ async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
     let (mut primary, mut unguarded) = (false, false);
     match postgres.server.postmaster().await {
         Ok(_) => {
-            let checked = check_server(postgres, memory)
-                .await
-                .inspect_err(|_| postgres.sessions.close_check_session());
+            let checked = check_server(postgres, memory).await.inspect_err(|_| {
+                postgres.sessions.close_check_session();
+                postgres.checks.clients.send_replace(None);
+            });
             primary = log_failure(checked) == Some(true);
         }
         Err(RequestError::NotRunning) => {
@@ -134,6 +139,7 @@ async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
                 .into_iter()
                 .for_each(|detector| postgres.context.problems.set(detector, None));
             *memory = Memory::default();
+            clients::forget(postgres);
             unguarded = has_unguarded_server(postgres).await;
         }
         Err(_) => {}
@@ -173,8 +179,8 @@ async fn check_server(postgres: &LocalPostgres, memory: &mut Memory) -> Result<b
     let set = |detector, found| {
         log_failure(found).map(|problem| postgres.context.problems.set(detector, problem))
     };
-    set(Detector::Connections, server::connections(session).await);
-    set(Detector::Archive, archive::failure(session).await);
+    log_failure(memory.clients.check(postgres, session).await);
+    set(Detector::Archive, memory.archive.check(postgres, session).await);
     let overrides = if primary { server::sync_commit_overrides(session).await } else { Ok(None) };
     set(Detector::SyncCommitBypassed, overrides);
     set(Detector::Wraparound, if primary { writes::wraparound(session).await } else { Ok(None) });

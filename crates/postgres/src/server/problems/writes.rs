@@ -84,6 +84,14 @@ pub(super) async fn read_only_default(
     Ok(row.flag(1, "a setting")?.then_some(Problem::ReadOnlyDefault(name(&row, 0)?)))
 }
 
+/// The first databases that refuse writes because of `ALTER DATABASE`.
+pub(super) async fn read_only_databases(session: &Session) -> Result<Vec<String>, RequestError> {
+    let sql = "SELECT datname FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase \
+               CROSS JOIN unnest(setconfig) c WHERE setrole = 0 AND CASE WHEN c LIKE 'default_transaction_read_only=%' \
+               THEN split_part(c, '=', 2)::bool END ORDER BY 1 LIMIT 5";
+    session.rows(sql).await?.iter().flatten().map(|row| name(row, 0)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

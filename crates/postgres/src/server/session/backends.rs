@@ -1,43 +1,22 @@
 //! Finds the client sessions that keep the server from going on.
 
-use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
 
-use howdah_core::text::clip;
+use howdah_core::report::ClientSession;
+use howdah_core::text::plain;
 
 use super::{Session, SessionError, TextRow};
 
-/// A client session. It has no query text, because every viewer can read the messages that name it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Backend {
-    pub pid: i32,
-    user: String,
-    database: String,
-    application: String,
-}
-
-impl Backend {
-    fn of(row: &TextRow) -> Result<Self, SessionError> {
-        const WHAT: &str = "pg_stat_activity";
-        let name = |column| {
-            let mut name: String = row.maybe(column, WHAT)?.unwrap_or_default();
-            clip(&mut name);
-            Ok::<_, SessionError>(name)
-        };
-        Ok(Self {
-            pid: row.value(0, WHAT)?,
-            user: name(1)?,
-            database: name(2)?,
-            application: name(3)?,
-        })
-    }
-}
-
-impl Display for Backend {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        write!(f, "process {} of user {} in database {}", self.pid, self.user, self.database)?;
-        if self.application.is_empty() { Ok(()) } else { write!(f, " ({})", self.application) }
-    }
+/// The row begins with the process, the user, the database and the application.
+pub(crate) fn client_session(row: &TextRow) -> Result<ClientSession, SessionError> {
+    const WHAT: &str = "pg_stat_activity";
+    let name = |column| plain(row.text(column, WHAT).unwrap_or_default());
+    Ok(ClientSession {
+        pid: row.value(0, WHAT)?,
+        user: name(1),
+        database: name(2),
+        application: name(3),
+    })
 }
 
 /// `pg_blocking_pids` does not know the startup process. For other conflicts than locks, PostgreSQL does not show which
@@ -63,22 +42,22 @@ WHERE backend_type = 'client backend' AND state LIKE 'idle%' AND query_start < n
 
 impl Session {
     /// The sessions for which the replay of a standby is waiting.
-    pub async fn replay_blockers(&self) -> Result<Vec<Backend>, SessionError> {
+    pub async fn replay_blockers(&self) -> Result<Vec<ClientSession>, SessionError> {
         let mut rows = self.rows(&self.repeated(&[REPLAY_BLOCKERS]).await?).await?.concat();
         if rows.first().is_some_and(|row| !row.flag(4, "a conflict").unwrap_or(false)) {
             rows.truncate(1);
         }
-        rows.iter().map(Backend::of).collect()
+        rows.iter().map(client_session).collect()
     }
 
     /// The sessions from this address for which others wait, although they have sent no statement for a while.
-    pub async fn idle_blockers(&self, client: IpAddr) -> Result<Vec<Backend>, SessionError> {
+    pub async fn idle_blockers(&self, client: IpAddr) -> Result<Vec<ClientSession>, SessionError> {
         let sql = format!("{IDLE_BLOCKERS} AND client_addr = '{}'", client.to_canonical());
-        self.rows(&sql).await?.iter().flatten().map(Backend::of).collect()
+        self.rows(&sql).await?.iter().flatten().map(client_session).collect()
     }
 
     /// The sessions whose statement has been running for a while.
-    pub async fn long_queries(&self) -> Result<Vec<Backend>, SessionError> {
-        self.rows(LONG_QUERIES).await?.iter().flatten().map(Backend::of).collect()
+    pub async fn long_queries(&self) -> Result<Vec<ClientSession>, SessionError> {
+        self.rows(LONG_QUERIES).await?.iter().flatten().map(client_session).collect()
     }
 }

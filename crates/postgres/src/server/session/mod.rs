@@ -12,6 +12,7 @@ mod text_row;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use howdah_core::Lsn;
@@ -24,7 +25,7 @@ use tokio_postgres::{Client, Config, Connection, NoTls, Row, SimpleQueryMessage,
 
 use crate::versions;
 
-pub use backends::Backend;
+pub(crate) use backends::client_session;
 pub use probe::{Probe, Replication, Slot, WalReceiver};
 pub use text_row::TextRow;
 
@@ -83,6 +84,13 @@ pub fn options_for_program(major: u32) -> String {
 
 /// How long a closed session may take to disconnect from the server.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
+
+static TRANSACTIONS: AtomicU64 = AtomicU64::new(0);
+
+/// The number of transactions of this process: one for each login and for each call.
+pub(crate) fn transactions() -> u64 {
+    TRANSACTIONS.load(Ordering::Relaxed)
+}
 
 /// Why a session failed, which also shows whether the server is alive.
 #[derive(Debug, thiserror::Error)]
@@ -250,6 +258,7 @@ where
     let connected = tokio::time::timeout(timeout, connecting).await;
     let (client, connection) =
         connected.map_err(|_| SessionError::TimedOut(timeout))?.map_err(SessionError::of)?;
+    TRANSACTIONS.fetch_add(1, Ordering::Relaxed);
     Ok(Session { database, ..Session::over(client, connection, timeout) })
 }
 
@@ -319,6 +328,7 @@ impl Session {
         work: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, SessionError> {
         let done = tokio::time::timeout(self.timeout, Box::pin(work)).await;
+        TRANSACTIONS.fetch_add(1, Ordering::Relaxed);
         done.map_err(|_| SessionError::TimedOut(self.timeout))?.map_err(SessionError::of)
     }
 

@@ -1,55 +1,14 @@
-//! The actions of the web page. They are the operations of the command line, with the same checks and audit entries.
+//! What an operator sees before an action: its effect, its preconditions, and the equivalent command.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use axum::response::Response;
-use futures::{StreamExt as _, stream};
-use howdah_core::MemberName;
-use howdah_core::operation::{Check, OperationError};
+use howdah_core::operation::{Check, OperationError, Unchanged};
 use howdah_core::report::ClusterView;
+use howdah_core::report::overview::Proposal;
 use howdah_node::NodeHandle;
-use howdah_rpc::access::Caller;
-use howdah_rpc::control::{Progress, RestartRequest, StartBackupTaskRequest, SwitchoverRequest};
-use tokio_stream::wrappers::ReceiverStream;
 
-use crate::operations::backups::{self, BeginTask};
-use crate::operations::fence::Fence;
-use crate::operations::pause::Pause;
-use crate::operations::switchover;
-use crate::runner::{self, Perform};
-use crate::ui::forms::{self, Proposal};
-use crate::ui::serve;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Switchover,
-    Restart,
-    Pause,
-    Resume,
-    Fence,
-    Unfence,
-    Backup,
-}
-
-const NAMES: [(&str, Kind); 7] = [
-    ("switchover", Kind::Switchover),
-    ("restart", Kind::Restart),
-    ("pause", Kind::Pause),
-    ("resume", Kind::Resume),
-    ("fence", Kind::Fence),
-    ("unfence", Kind::Unfence),
-    ("backup", Kind::Backup),
-];
-/// No member has a longer name.
-const MAX_NAME_BYTES: usize = 63;
-
-pub(super) struct Action {
-    name: &'static str,
-    kind: Kind,
-    /// Empty if the action concerns no member, and for the best candidate.
-    member: String,
-}
+use super::{Action, Kind};
+use crate::operations::{end_session, switchover};
+use crate::runner::Perform as _;
+use crate::{Local, queries};
 
 type Line = (bool, String, String);
 
@@ -63,37 +22,70 @@ fn condition(precondition: &str, result: Result<(), impl ToString>) -> Line {
 }
 
 impl Action {
-    pub fn parse(query: &str) -> Option<Self> {
-        let mut fields: BTreeMap<String, String> = serde_urlencoded::from_str(query).ok()?;
-        let (name, kind) =
-            NAMES.into_iter().find(|(name, _)| fields.get("do").is_some_and(|it| it == name))?;
-        // The name appears in a command that the operator may paste into a shell.
-        let member = fields.remove("member").unwrap_or_default();
-        let is_name =
-            member.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
-        (is_name && member.len() <= MAX_NAME_BYTES).then_some(Self { name, kind, member })
+    pub async fn propose(&self, local: &Local) -> Proposal {
+        let node = &local.node;
+        let checks = match self.kind {
+            Kind::Switchover => {
+                switchover::checks(node, &self.switchover()).0.iter().map(line).collect()
+            }
+            _ => node.with_view(|view| self.checks(node, view)),
+        };
+        let (title, effect, command) = self.texts(node);
+        let mut proposal =
+            Proposal { title, effect: effect.to_owned(), command, checks, ..Proposal::default() };
+        if matches!(self.kind, Kind::Fence | Kind::Restart) {
+            proposal.warning = node
+                .with_view(|view| view.report().without_standby(&self.member))
+                .unwrap_or_default();
+        }
+        if let Some(blocker) =
+            node.with_view(|view| end_session::blocker(view, self.transaction).cloned())
+        {
+            proposal.effect = format!("This is {blocker}. {effect}");
+            proposal.query = queries::overview::blocking_queries(local)
+                .await
+                .remove(&blocker.session.pid)
+                .unwrap_or_default();
+        }
+        proposal
     }
 
-    fn switchover(&self) -> SwitchoverRequest {
-        SwitchoverRequest { candidate: self.member.clone(), ..Default::default() }
+    fn session_texts(&self) -> (String, &'static str, String) {
+        let pid = self.transaction.0;
+        let (title, effect, function) = match self.kind {
+            Kind::Cancel => (
+                "Cancel the statement of",
+                "Its statement fails. Its transaction is rolled back, unless it has a savepoint.",
+                "pg_cancel_backend",
+            ),
+            _ => (
+                "End",
+                "Its transaction is rolled back, and its client loses the connection.",
+                "pg_terminate_backend",
+            ),
+        };
+        (
+            format!("{title} process {pid}"),
+            effect,
+            format!("howdah psql -- -c 'SELECT {function}({pid})'"),
+        )
     }
 
-    fn restart(&self) -> RestartRequest {
-        RestartRequest { member: self.member.clone(), ..Default::default() }
-    }
-
-    fn fence(&self) -> Fence {
-        Fence { member: MemberName(self.member.clone()), fenced: self.kind == Kind::Fence }
-    }
-
-    fn pause(&self) -> Pause {
-        Pause { paused: self.kind == Kind::Pause }
-    }
-
-    fn backup(node: &NodeHandle) -> Result<BeginTask, String> {
-        let request =
-            StartBackupTaskRequest { task: "incremental".to_owned(), ..Default::default() };
-        BeginTask::requested(node, &request).map_err(|status| status.message().to_owned())
+    fn session_checks(&self, view: &ClusterView<'_>) -> Vec<Line> {
+        let blocker = end_session::blocker(view, self.transaction);
+        let is_safe =
+            blocker.filter(|it| it.can_be_canceled).map(drop).ok_or("end the session instead");
+        let mut checks = vec![condition(
+            "it blocks other sessions",
+            blocker.map(drop).ok_or(Unchanged::NotBlocking),
+        )];
+        checks.extend((self.kind == Kind::Cancel).then(|| {
+            condition(
+                "it runs a statement, and has written nothing that must wait for a standby",
+                is_safe,
+            )
+        }));
+        checks
     }
 
     /// The title, the effect and the command.
@@ -116,6 +108,7 @@ impl Action {
                 let effect = "The backup is incremental, unless a full one is needed. It continues if you leave this page.";
                 return ("Take a backup".to_owned(), effect, "howdah backup run".to_owned());
             }
+            Kind::Cancel | Kind::End => return self.session_texts(),
             Kind::Restart if leads => (
                 format!("Restart {member}"),
                 "This member is the leader. Writes stop until its PostgreSQL is running again.",
@@ -154,6 +147,7 @@ impl Action {
         );
         match self.kind {
             Kind::Switchover => Vec::new(),
+            Kind::Cancel | Kind::End => [vec![majority], self.session_checks(view)].concat(),
             Kind::Restart => {
                 let is_free =
                     state.fenced.get(&self.fence().member).map_or(Ok(()), |_| Err("it is fenced"));
@@ -191,59 +185,6 @@ impl Action {
                     condition("no other task is running", running.map_or(Ok(()), Err)),
                 ]
             }
-        }
-    }
-
-    pub async fn propose(self, node: &NodeHandle) -> Response {
-        let checks = match self.kind {
-            Kind::Switchover => {
-                switchover::checks(node, &self.switchover()).0.iter().map(line).collect()
-            }
-            _ => node.with_view(|view| self.checks(node, view)),
-        };
-        let (title, effect, command) = self.texts(node);
-        let proposal = Proposal {
-            action: self.name,
-            member: self.member,
-            title,
-            effect: effect.to_owned(),
-            command,
-            checks,
-        };
-        serve::html(200, forms::proposal(&node.config.scope, &proposal))
-    }
-
-    /// The operation continues if the browser disconnects.
-    pub async fn run(self, node: &Arc<NodeHandle>, caller: &Caller) -> Response {
-        let beginning = forms::beginning(&node.config.scope, &self.texts(node).0);
-        let progress = match self.kind {
-            Kind::Switchover => runner::start(node, caller, self.switchover()),
-            Kind::Restart => runner::start(node, caller, self.restart()),
-            Kind::Pause | Kind::Resume => runner::start(node, caller, self.pause()),
-            Kind::Fence | Kind::Unfence => runner::start(node, caller, self.fence()),
-            Kind::Backup => {
-                return serve::html(200, beginning + &Self::begin_backup(node, caller).await);
-            }
-        };
-        let steps =
-            ReceiverStream::new(progress).map(Progress::from).map(|step| match step.finished {
-                true => forms::ending(step.done, &step.text),
-                false => forms::step(&step.text),
-            });
-        serve::html_in_parts(stream::iter([beginning]).chain(steps))
-    }
-
-    async fn begin_backup(node: &Arc<NodeHandle>, caller: &Caller) -> String {
-        let begun = async {
-            backups::run(node, caller, Self::backup(node)?)
-                .await
-                .map_err(|it| it.message().to_owned())
-        };
-        match begun.await {
-            Ok(task) => {
-                forms::ending(true, &format!("{} has begun the {}", task.member, task.what))
-            }
-            Err(why) => forms::ending(false, &why),
         }
     }
 }

@@ -1,0 +1,175 @@
+//! Which problems are sent, which of them count as one, and how long they must have lasted or been gone.
+
+use std::time::Duration;
+
+use howdah_core::report::ProblemCode as Code;
+use howdah_core::report::{ClusterReport, ClusterView, MemberState, ProblemReport};
+use howdah_core::{Change, ChangeKind, ClusterState, MemberName, Operation, WallTime};
+
+/// What planned work causes is sent only if it lasts this long.
+const PLANNED_PATIENCE: Duration = Duration::from_secs(180);
+/// A command without a recorded end may have been interrupted. After this time, it no longer counts as running.
+const COMMAND_LIMIT: Duration = Duration::from_secs(3600);
+const HOLD: Duration = Duration::from_secs(20);
+/// For problems that often return, or that a new agent or leader needs time to find again.
+const LONG_HOLD: Duration = Duration::from_secs(60);
+pub(super) const MAX_HOLD: Duration = Duration::from_secs(600);
+
+/// Whether the problem belongs to the cluster, although the leader reports it. It keeps its key when the leader changes.
+fn follows_leader(code: &Code) -> bool {
+    use Code::*;
+    matches!(
+        code,
+        NoSynchronousStandby
+            | SynchronousCommitOff
+            | CommitsWait
+            | BeatsUnanswered
+            | Wraparound
+            | WraparoundNear
+            | ReadOnlyDefault
+            | MonitoringRole
+            | PodsNotLabeled
+            | SlotNotCreated
+            | LogicalSlotMissing
+            | NotArchiving
+            | ArchiveCommandFails
+            | ArchiveStalled
+            | ArchiveDelayed
+            | ArchiveGap
+            | BackupMissing
+            | SegmentMissing
+            | NoGoodBackup
+            | VerificationFailed
+            | RestoreDrillFailed
+            | RestoreDrillSlow
+            | BackupFailed
+            | BackupOverdue
+            | KeyNotExported
+    )
+}
+
+/// The code in the key. Stages of the same problem share it.
+fn main_code(code: &Code) -> &Code {
+    use Code::*;
+    match code {
+        Stopped | Flapping => &Unreachable,
+        NotStreaming | NoWalArrives => &NotReplicating,
+        WalArrivesLate | ReplayDelayed => &ReplayBehind,
+        LockWaits => &ClientsBlocked,
+        NoConnectionLeft => &FewConnectionsLeft,
+        ArchiveStalled | ArchiveDelayed => &ArchiveCommandFails,
+        SlotBehind | SlotDelayed => &SlotRetainsWal,
+        WraparoundNear => &Wraparound,
+        other => other,
+    }
+}
+
+/// `CODE/MEMBER/SUBJECT`, without the empty parts at its end.
+pub(super) fn key(problem: &ProblemReport) -> String {
+    let member = problem.member.as_ref().filter(|_| !follows_leader(&problem.code));
+    let member = member.map_or("", MemberName::as_str);
+    format!("{}/{member}/{}", main_code(&problem.code), problem.subject)
+        .trim_end_matches('/')
+        .to_owned()
+}
+
+/// The key for a member that is down, is cut off, or flaps.
+pub(super) fn absence_key(member: &MemberName) -> String {
+    format!("{}/{member}", Code::Unreachable)
+}
+
+/// Whether this follows from the absence of the member that has it, or has just been absent.
+pub(super) fn is_part_of_absence(code: &Code) -> bool {
+    matches!(main_code(code), Code::NotReplicating | Code::ReplayBehind)
+}
+
+/// Whether this follows from the absence of any member.
+pub(super) fn is_consequence(code: &Code) -> bool {
+    matches!(code, Code::NoCandidate | Code::NoSynchronousStandby | Code::BeatsUnanswered)
+}
+
+/// Some problems are not sent: another one says the same more precisely, an operator has asked for the state, or the
+/// notification could not be delivered anyway.
+pub(super) fn is_news(problem: &ProblemReport, report: &ClusterReport) -> bool {
+    use Code::*;
+    let has = |code| report.problems.iter().any(|it| it.code == code);
+    let member = problem.member.as_ref().and_then(|name| report.any_member(name.as_str()));
+    match problem.code {
+        VotersMissing | NoMajority | NoRaftLeader | NotificationsFail => false,
+        Maintenance | MaintenanceRequested | Fenced | Copying | Restoring => false,
+        Unreachable | Stopped => !member.is_some_and(|it| it.fenced),
+        NotWritable => !(report.refuses_writes || has(CommitsWait) || has(Restoring)),
+        _ => true,
+    }
+}
+
+/// Whether a problem that is not reported now may exist nevertheless.
+pub(super) fn is_unknown(code: &Code, member: Option<&MemberName>, report: &ClusterReport) -> bool {
+    if follows_leader(code) || matches!(main_code(code), Code::NoCandidate | Code::NotReplicating) {
+        return report.not_serving().is_some();
+    }
+    let member = member.and_then(|name| report.any_member(name.as_str())).filter(|it| !it.fenced);
+    member.is_some_and(|it| {
+        !it.state.is_up()
+            && (it.state == MemberState::Unreachable || *main_code(code) != Code::Unreachable)
+    })
+}
+
+/// The commands of operators that are running at this time.
+pub(super) fn running(state: &ClusterState, now: WallTime) -> impl Iterator<Item = &Operation> {
+    let open = state.audits.iter().filter(move |audit| {
+        audit.end.as_ref().is_none_or(|end| now <= end.at) && now.since(audit.at) < COMMAND_LIMIT
+    });
+    open.map(|audit| &audit.operation)
+}
+
+fn has_planned_work(state: &ClusterState, now: WallTime) -> bool {
+    use Operation as O;
+    let disturbs = |operation: &Operation| {
+        matches!(
+            operation,
+            O::Restart { .. }
+                | O::Reinit { .. }
+                | O::Switchover { .. }
+                | O::Drill(_)
+                | O::RestartAgent { .. }
+                | O::Unfence { .. }
+                | O::RemoveMember { .. }
+        )
+    };
+    let is_new = |change: &Change| {
+        change.kind == ChangeKind::Bootstrap && now.since(change.at) < PLANNED_PATIENCE
+    };
+    state.running_sequence().is_some()
+        || state.changes.back().is_some_and(is_new)
+        || state.backups.restore().is_some()
+        || state.paused()
+        || !state.fenced.is_empty()
+        || running(state, now).any(disturbs)
+}
+
+/// How long a problem must have lasted.
+pub(super) fn patience(problem: &ProblemReport, view: &ClusterView<'_>, now: WallTime) -> Duration {
+    use Code::*;
+    let usual = view.state.settings.timings().notify_after;
+    let is_planned = match main_code(&problem.code) {
+        Unreachable => {
+            let status = problem.member.as_ref().and_then(|name| view.status_of(name));
+            status.is_some_and(|(status, _)| status.stopping)
+        }
+        NotReplicating | ReplayBehind | NoCandidate | NoSynchronousStandby | BeatsUnanswered
+        | PendingRestart | DifferentVersions | NewHowdah | NewPostgres | SlotNotCopied => {
+            has_planned_work(view.state, now)
+        }
+        _ => false,
+    };
+    if is_planned { usual.max(PLANNED_PATIENCE) } else { usual }
+}
+
+/// How long a problem must have been gone. `returns` is how often it has returned soon after its reported end.
+pub(super) fn hold(code: &Code, returns: u32) -> Duration {
+    let is_slow =
+        follows_leader(code) || matches!(main_code(code), Code::Unreachable | Code::SlotRetainsWal);
+    let usual = if is_slow { LONG_HOLD } else { HOLD };
+    MAX_HOLD.min(usual * 4_u32.pow(returns.min(3)))
+}

@@ -1,0 +1,53 @@
+//! Records which problems the webhook knows of, so that any member can report their end.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::apply::Entry;
+use crate::ids::WallTime;
+use crate::journal::NotifiedProblem;
+use crate::level::{V0_4_0, Versioned};
+use crate::state::ClusterState;
+
+/// The beginning or the end of a problem was sent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordNotification {
+    pub key: String,
+    /// `None` for the end.
+    pub problem: Option<NotifiedProblem>,
+}
+
+impl RecordNotification {
+    /// Whether the state has this already. A member that was cut off reports the same problem as the others.
+    pub fn is_known(&self, state: &ClusterState) -> bool {
+        match (state.journal.notified.get(&self.key), &self.problem) {
+            // Errors are sorted first.
+            (Some(known), Some(new)) => known.severity <= new.severity,
+            (known, new) => known.is_none() && new.is_none(),
+        }
+    }
+}
+
+impl Apply for RecordNotification {
+    const LEVEL: u32 = V0_4_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        if !self.is_known(state) {
+            let notified = &mut state.journal.edit().notified;
+            match self.problem {
+                Some(problem) => notified.insert(self.key, problem),
+                None => notified.remove(&self.key),
+            };
+        }
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        format!("notification of {}", self.key)
+    }
+}

@@ -1,0 +1,70 @@
+//! What a member learns over time from the status of the others: their clocks, its own absences, and the last hour of the
+//! primary's clients.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_core::incident::Incident;
+use howdah_core::report::{ClientHistory, ClusterView, Detector, clock_problem};
+use howdah_core::{EventDetail, MemberName, Problem, WallTime};
+use parking_lot::Mutex;
+
+use crate::clock;
+use crate::handle::NodeHandle;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// A message that was delayed makes its sender's clock seem slow, so the highest of this many differences counts.
+const CLOCK_SAMPLES: usize = 8;
+/// A member flaps if the leader has lost contact with it this often within `FLAPPING_TIME`.
+const FLAPPING_COUNT: usize = 3;
+const FLAPPING_TIME: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Default)]
+pub struct Observations {
+    /// How far the clock of each member was ahead in its last messages, in milliseconds.
+    clocks: Mutex<BTreeMap<MemberName, VecDeque<i64>>>,
+    pub clients: Mutex<ClientHistory>,
+}
+
+impl Observations {
+    pub(crate) fn note_clock(&self, member: &MemberName, sent_at: WallTime) {
+        let mut clocks = self.clocks.lock();
+        let samples = clocks.entry(member.clone()).or_default();
+        samples.truncate(CLOCK_SAMPLES - 1);
+        samples.push_front(sent_at.0.wrapping_sub(clock::wall().0).cast_signed());
+    }
+
+    fn clock_problem(&self, view: &ClusterView<'_>) -> Option<Problem> {
+        let mut clocks = self.clocks.lock();
+        clocks.retain(|name, _| view.recent_status(name).is_some());
+        let highest = |(name, samples): (&MemberName, &VecDeque<i64>)| {
+            Some((name.clone(), *samples.iter().max()?))
+        };
+        clock_problem(&clocks.iter().filter_map(highest).collect::<Vec<_>>(), view.leader())
+    }
+}
+
+/// Absences before the start of this agent do not count: an operator may have restarted it.
+fn flapping(view: &ClusterView<'_>, started: WallTime) -> Option<Problem> {
+    let since = started.max(clock::wall() - FLAPPING_TIME);
+    let absence = EventDetail::Incident(Incident::Unreachable);
+    let events = view.state.events.iter();
+    let count =
+        events.filter(|it| it.at > since && it.member == *view.me && it.detail == absence).count();
+    (count >= FLAPPING_COUNT)
+        .then_some(Problem::Flapping { count, minutes: FLAPPING_TIME.as_secs() / 60 })
+}
+
+/// Runs until the agent ends.
+pub(crate) async fn run(node: Arc<NodeHandle>) {
+    let started = clock::wall();
+    loop {
+        tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
+        node.with_view(|view| {
+            node.observations.clients.lock().observe(view.now, view.clients());
+            node.problems.set(Detector::Clock, node.observations.clock_problem(view));
+            node.problems.set(Detector::Flapping, flapping(view, started));
+        });
+    }
+}
