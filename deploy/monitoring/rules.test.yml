@@ -52,7 +52,8 @@ tests:
   - name: a problem
     interval: 1m
     input_series:
-      - { series: 'howdah_troubles{scope="main",name="n1"}', values: 1x7 }
+      - { series: 'howdah_problem{scope="main",name="n1",code="pending_restart",member="n2",severity="warning"}', values: 1x7 }
+      - { series: 'howdah_problem{scope="main",name="n1",code="maintenance",severity="warning"}', values: 1x7 }
     promql_expr_test:
       - { eval_time: 4m, expr: 'count(ALERTS{alertname="HowdahProblem",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
       - { eval_time: 6m, expr: 'count(ALERTS{alertname="HowdahProblem",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
@@ -212,3 +213,63 @@ tests:
     promql_expr_test:
       - { eval_time: 120m, expr: 'count(ALERTS{alertname="HowdahUnusualTransactionRate",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
       - { eval_time: 145m, expr: 'count(ALERTS{alertname="HowdahUnusualTransactionRate",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
+  - name: one alert for an error, however many members report it
+    interval: 1m
+    input_series:
+      - { series: 'howdah_problem{scope="main",name="n1",code="volume_full",member="n1",severity="error"}', values: 1x3 }
+      - { series: 'howdah_problem{scope="main",name="n2",code="volume_full",member="n1",severity="error"}', values: 1x3 }
+      - { series: 'howdah_problem{scope="main",name="n2",code="unreachable",member="n1",severity="error"}', values: 1x3 }
+    promql_expr_test:
+      - { eval_time: 0m, expr: 'count(ALERTS{alertname="HowdahError",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
+      - { eval_time: 2m, expr: 'count(ALERTS{alertname="HowdahError",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
+  - name: a separate proxy is down, and a member too
+    interval: 1m
+    input_series:
+      - { series: 'up{job="a",instance="p"}', values: 1 1 0x5 }
+      - { series: 'up{job="a",instance="m"}', values: 1 0x6 }
+      - { series: 'howdah_proxy_connections{job="a",instance="p",scope="main",name="p"}', values: 1 1 stale }
+      - { series: 'howdah_proxy_connections{job="a",instance="m",scope="main",name="n1"}', values: 1 stale }
+      - { series: 'howdah_epoch{job="a",instance="m",scope="main",name="n1"}', values: 1 stale }
+    promql_expr_test:
+      - { eval_time: 2m, expr: 'count(ALERTS{alertname="HowdahProxyDown",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
+      - { eval_time: 4m, expr: 'count(ALERTS{alertname="HowdahProxyDown",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
+  - name: a member cannot be scraped, and neither can another program
+    interval: 1m
+    input_series:
+      - { series: 'up{job="pods",instance="other"}', values: 0x7 }
+      - { series: 'up{job="pods",instance="m"}', values: 1 1 0x5 }
+      - { series: 'howdah_epoch{job="pods",instance="m",scope="main",name="n1"}', values: 1 1 stale }
+    promql_expr_test:
+      - { eval_time: 3m, expr: 'count(ALERTS{alertname="HowdahTargetDown",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
+      - { eval_time: 5m, expr: 'count(ALERTS{alertname="HowdahTargetDown",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
+  - name: a target has never responded
+    interval: 1m
+    input_series:
+      - { series: 'up{job="howdah",instance="m"}', values: 0x5 }
+    promql_expr_test:
+      - { eval_time: 1m, expr: 'count(ALERTS{alertname="HowdahTargetDown",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
+      - { eval_time: 3m, expr: 'count(ALERTS{alertname="HowdahTargetDown",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
+  - name: three suspensions
+    interval: 1m
+    input_series:
+      - { series: 'howdah_suspensions_total{scope="main",name="n1"}', values: 0x60 1 2x5 3x5 }
+    promql_expr_test:
+      - { eval_time: 65m, expr: 'count(ALERTS{alertname="HowdahSuspensions",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
+      - { eval_time: 70m, expr: 'count(ALERTS{alertname="HowdahSuspensions",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
+  - name: an unused slot on a small volume
+    interval: 1m
+    input_series:
+      - { series: 'howdah_slot_retained_bytes{scope="main",name="n1",slot="a"}', values: 300000000x40 }
+      - { series: 'howdah_slot_active{scope="main",name="n1",slot="a"}', values: 0x40 }
+      - { series: 'howdah_volume_size_bytes{scope="main",name="n1",volume="data"}', values: 2000000000x40 }
+    promql_expr_test:
+      - { eval_time: 20m, expr: 'count(ALERTS{alertname="HowdahInactiveSlot",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
+      - { eval_time: 35m, expr: 'count(ALERTS{alertname="HowdahInactiveSlot",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
+  - name: archive_command cannot be run
+    interval: 1m
+    input_series:
+      - { series: 'howdah_wal_unarchived_seconds{scope="main",name="n1"}', values: 0+60x15 }
+      - { series: 'patroni_primary{scope="main",name="n1"}', values: 1x15 }
+    promql_expr_test:
+      - { eval_time: 8m, expr: 'count(ALERTS{alertname="HowdahArchivingFailed",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
+      - { eval_time: 13m, expr: 'count(ALERTS{alertname="HowdahArchivingFailed",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }

@@ -41,24 +41,86 @@ groups:
         annotations:
           summary: "{{ $labels.scope }}: no member could take over"
           action: "howdah list"
-  - name: howdah-warning
-    rules:
       - alert: HowdahMemberDown
         expr: >-
           max by (scope, member) (howdah_member_up or howdah_witness_up) == 0
           unless on (scope, member) max by (scope, member) (howdah_member_fenced) == 1
-        for: 30s
-        labels: { severity: warning }
+          unless on (scope, member) howdah_problem{code="copying"}
+        for: 1m
+        labels: { severity: critical }
         annotations:
           summary: "{{ $labels.scope }}: {{ $labels.member }} is down"
           action: "howdah doctor"
+      # The codes that are left out have a rule of their own.
+      - alert: HowdahError
+        expr: >-
+          max by (scope, member, code)
+          (howdah_problem{severity="error", code!~"unreachable|not_writable|commits_wait|not_created|backup_overdue"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.scope }}: {{ $labels.code }}{{ with $labels.member }} on {{ . }}{{ end }}"
+          action: "howdah doctor shows the problem and its remedy"
+      # A separate proxy has the metrics of a proxy, but no epoch.
+      - alert: HowdahProxyDown
+        expr: >-
+          group by (job, instance, scope, name) (last_over_time(howdah_proxy_connections[1d]))
+          and on (job, instance) up == 0
+          unless on (job, instance) last_over_time(howdah_epoch[1d])
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.scope }}: the proxy {{ $labels.name }} at {{ $labels.instance }} does not respond"
+          action: "start howdah proxy there; its clients cannot connect"
+      - alert: HowdahHighStorageUsage
+        expr: 1 - howdah_volume_free_bytes / howdah_volume_size_bytes > 0.8
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.scope }}: the {{ $labels.volume }} volume of {{ $labels.name }} is {{ $value | humanizePercentage }} full"
+          action: "free some space, or enlarge the volume"
+      # For daily backups.
+      - alert: HowdahBackupTooOld
+        expr: time() - (max by (scope) (howdah_backup_last_success_timestamp_seconds) > 0) > 25 * 3600
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.scope }}: the last backup is {{ $value | humanizeDuration }} old"
+          action: "howdah backup list; howdah backup run"
+      - alert: HowdahNoBackup
+        expr: max by (scope) (howdah_backup_last_success_timestamp_seconds) == 0
+        for: 25h
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.scope }}: no backup has ever succeeded"
+          action: "howdah backup list"
+  - name: howdah-warning
+    rules:
       - alert: HowdahProblem
-        expr: howdah_troubles > 0
+        expr: >-
+          max by (scope, member, code)
+          (howdah_problem{severity="warning", code!~"maintenance.*|fenced|unreachable|voters_missing|no_candidate|copying"})
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.scope }}: {{ $labels.name }} has problems: {{ $value }}"
-          action: "howdah doctor shows each problem and its remedy"
+          summary: "{{ $labels.scope }}: {{ $labels.code }}{{ with $labels.member }} on {{ . }}{{ end }}"
+          action: "howdah doctor shows the problem and its remedy"
+      # The second part finds a target that has not responded for a day, by the name of its job.
+      - alert: HowdahTargetDown
+        expr: >-
+          group by (job, instance, scope, name) (last_over_time(howdah_epoch[1d])) and on (job, instance) up == 0
+          or on (job, instance)
+          (up{job=~".*howdah.*"} == 0 unless on (job, instance) last_over_time(howdah_proxy_connections[1d]))
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped, so alerts can be missing"
+          action: "see the error on the page Targets of Prometheus; howdah list shows whether the member is running"
+      - alert: HowdahSuspensions
+        expr: sum by (scope) (increase(howdah_suspensions_total[1h])) > 2.5
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.scope }}: PostgreSQL was suspended three times or more within an hour"
+          action: "howdah history -e; repair the network, or raise failover_after"
       - alert: HowdahReplicationLag
         expr: max by (scope, member) (howdah_replication_replay_lag_bytes) > 16 * 1024 * 1024
         for: 2m
@@ -87,13 +149,6 @@ groups:
         annotations:
           summary: "{{ $labels.scope }}: a query on {{ $labels.name }} has been running for {{ $value | humanizeDuration }}"
           action: "find it in pg_stat_activity"
-      - alert: HowdahHighStorageUsage
-        expr: 1 - howdah_volume_free_bytes / howdah_volume_size_bytes > 0.8
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.scope }}: the {{ $labels.volume }} volume of {{ $labels.name }} is {{ $value | humanizePercentage }} full"
-          action: "free some space, or enlarge the volume"
       - alert: HowdahStorageFillsUp
         expr: >-
           predict_linear(howdah_volume_free_bytes[6h], 86400) < 0
@@ -111,19 +166,23 @@ groups:
           summary: "{{ $labels.scope }}: vacuum has not frozen rows for {{ $value | humanize }} transactions; writes stop at 2.1G"
           action: "howdah doctor names what holds it back"
       - alert: HowdahInactiveSlot
-        expr: howdah_slot_retained_bytes > 1024 * 1024 * 1024 and howdah_slot_active == 0
+        expr: >-
+          (howdah_slot_retained_bytes > 1024 * 1024 * 1024 or howdah_slot_retained_bytes
+          > on (scope, name) group_left max by (scope, name) (howdah_volume_size_bytes{volume="data"}) / 10)
+          and howdah_slot_active == 0
         for: 30m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.scope }}: the unused slot {{ $labels.slot }} on {{ $labels.name }} retains {{ $value | humanize1024 }}B"
           action: "start its consumer, or drop the slot"
-      # The first part applies to Howdah's archive, and the second to archive_command.
+      # The first part applies to Howdah's archive, and the others to archive_command.
       - alert: HowdahArchivingFailed
         expr: >-
           (min by (scope) (howdah_wal_archive_pending_files) > 0
           and on (scope) time() - max by (scope) (howdah_wal_archive_last_timestamp_seconds) > 300)
           or max by (scope) (increase(howdah_wal_archive_failures_total[5m]) > 0
           and increase(howdah_wal_archived_total[5m]) == 0)
+          or max by (scope) (howdah_wal_unarchived_seconds and on (scope, name) patroni_primary == 1) > 300
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -135,20 +194,6 @@ groups:
         annotations:
           summary: "{{ $labels.scope }}: the WAL archive has a gap"
           action: "howdah backup run --full"
-      # For daily backups.
-      - alert: HowdahBackupTooOld
-        expr: time() - (max by (scope) (howdah_backup_last_success_timestamp_seconds) > 0) > 25 * 3600
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.scope }}: the last backup is {{ $value | humanizeDuration }} old"
-          action: "howdah backup list; howdah backup run"
-      - alert: HowdahNoBackup
-        expr: max by (scope) (howdah_backup_last_success_timestamp_seconds) == 0
-        for: 25h
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.scope }}: no backup has ever succeeded"
-          action: "howdah backup list"
       - alert: HowdahDrillFailed
         expr: >-
           max by (scope) (howdah_drill_last_failure_timestamp_seconds > howdah_drill_last_success_timestamp_seconds)
