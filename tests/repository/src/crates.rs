@@ -11,7 +11,7 @@ type Dependencies = BTreeMap<String, BTreeSet<String>>;
 
 fn documented() -> Dependencies {
     let row = |line: &str| {
-        let (name, rest) = line.strip_prefix("| [")?.split_once("](../crates/")?;
+        let (name, rest) = line.strip_prefix("| `crates/")?.split_once("` |")?;
         let column = rest.trim_end_matches([' ', '|']).rsplit('|').next()?;
         Some((name.to_owned(), column.split('`').skip(1).step_by(2).map(str::to_owned).collect()))
     };

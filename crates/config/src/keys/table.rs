@@ -147,7 +147,7 @@ pub const KEYS: &[Key] = &[
     own("backup.port", Number(1, 65_535), Fixed("8432"), Restart, "Port on which the leader serves a standby's backup, and `host` serves its directory."),
     own("backup.program", Text("path or name"), Fixed("pgbackrest"), Restart, "pgBackRest, version 2.55 or later."),
     own("backup.options.NAME", Text("as in pgbackrest.conf"), Nothing, Restart, "Any other [option of pgBackRest](backup-stores.md#other-options)."),
-    own("backup.bootstrap.archive", Text("name"), Derived("the only one in the destination"), NewCluster, "If this section exists, the first data is [restored from this archive](backups.md#create-a-cluster-from-a-backup)."),
+    own("backup.bootstrap.archive", Text("name"), Derived("the only one in the destination"), NewCluster, "If this section exists, the first data is [restored from this archive](restore.md#create-a-cluster-from-a-backup)."),
     own("backup.bootstrap.time", Text("time with an offset, or `latest`"), Fixed("latest"), NewCluster, "The last moment whose commits are restored."),
     own("backup.bootstrap.accept_gap", Boolean, Fixed("false"), NewCluster, "With `latest`, the restore ends before a missing segment instead of failing."),
     key("postgresql.listen", Text("HOST[,HOST...][:PORT]"), Fixed("127.0.0.1:5432"), Restart, "Addresses on which PostgreSQL listens. `*` means all."),

@@ -249,7 +249,7 @@ fn standby(reason: &Reason, f: &mut Formatter<'_>) -> Result {
             "replacing the local data: PostgreSQL was made writable outside Howdah (timeline {timeline})"
         ),
         Reason::StopsToRewind(fork) => {
-            write!(f, "stopping PostgreSQL to rewind it: its data has diverged at {fork}")
+            write!(f, "stopping PostgreSQL: its WAL continues past the fork point {fork}")
         }
         Reason::Rewinds(fork) => write!(f, "rewinding to {fork}, where the data has diverged"),
         Reason::RewindAwaits(from) => {

@@ -1,5 +1,5 @@
 //! Runs golden scripts: commands, and the expected output. The output is generated, and its changes
-//! are reviewed as a diff. docs/testing.md describes most commands.
+//! are reviewed as a diff. crates/testkit/README.md describes most commands.
 //!
 //! There are two kinds. A script in `apply/` adds entries to the replicated log. After each one, the
 //! runner also checks that the invariants hold, that the state can be saved and loaded, and that a

@@ -645,7 +645,7 @@ problems! {
             "run `howdah backup key`, and store its output elsewhere; without it, the backups are unreadable if all \
              members are lost"
         }
-        /// See [Restore the cluster](backups.md#restore-the-cluster).
+        /// See [Restore the cluster](restore.md#restore-the-cluster).
         Restoring = "restoring", Warning, Problem::Backup(Backup::Restoring(name)) => {
             "{name} is restoring the cluster, so PostgreSQL is stopped",
             "wait, or end this with `howdah restore --cancel`"

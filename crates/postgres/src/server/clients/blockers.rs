@@ -1,4 +1,4 @@
-//! Finds out who blocks whom.
+//! Finds the sessions that block others.
 //!
 //! `pg_blocking_pids` locks all of PostgreSQL's lock table, and its result for one session grows with the queue. It is
 //! therefore called only for the first session of each queue.
