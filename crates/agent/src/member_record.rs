@@ -20,6 +20,10 @@ pub async fn run(node: Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
         .as_ref()
         .map_or_else(watch::Sender::default, |it| it.checks.has_other_collation.clone());
     let mut collation_changes = collation.subscribe();
+    let extensions = postgres
+        .as_ref()
+        .map_or_else(watch::Sender::default, |it| it.checks.missing_extensions.clone());
+    let mut extension_changes = extensions.subscribe();
     loop {
         let state = applied.borrow_and_update().state.clone();
         let result = match next_command(&node, postgres.as_deref(), &state) {
@@ -43,6 +47,7 @@ pub async fn run(node: Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
             changed = status.changed() => if changed.is_err() { return },
             changed = configured.changed() => if changed.is_err() { return },
             Ok(()) = collation_changes.changed() => {}
+            Ok(()) = extension_changes.changed() => {}
         }
     }
 }
@@ -91,7 +96,14 @@ fn with_findings(
     if has_other_collation.unwrap_or(recorded.is_some_and(Tags::has_other_collation)) {
         tags = tags.with_other_collation(state.leader_has_other_collation());
     }
-    tags
+    // A leader of an earlier version would not say which extensions it lacks itself.
+    if state.feature_level < howdah_core::level::V0_4_0 {
+        return tags;
+    }
+    let missing = postgres.checks.missing_extensions.borrow().clone().unwrap_or_else(|| {
+        recorded.into_iter().flat_map(Tags::missing_extensions).map(str::to_owned).collect()
+    });
+    tags.with_missing_extensions(&missing, state.leader_tags())
 }
 
 /// What the other members must know about this member, apart from its PostgreSQL.

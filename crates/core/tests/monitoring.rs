@@ -79,6 +79,25 @@ fn a_standby_with_another_collation_serves_readers_only_if_the_leader_differs_to
 }
 
 #[test]
+fn a_standby_is_held_back_only_for_an_extension_that_the_leader_has() {
+    for (of_leader, is_held_back) in [("", true), ("postgis", true), ("postgis vector", false)] {
+        let mut it = Situation::healthy();
+        for (name, missing) in [("n1", of_leader), ("n2", "vector")] {
+            let missing: Vec<String> = missing.split_whitespace().map(str::to_owned).collect();
+            let tags = it.state.members[&name.into()].tags.clone();
+            let tags = tags.with_missing_extensions(&missing, it.state.leader_tags());
+            it.state.members.get_mut(&name.into()).unwrap().tags = tags;
+        }
+        assert_eq!(it.state.lacks_extension(&"n2".into()), is_held_back);
+        let summary = |it: &Situation| it.overview().summary.outlook;
+        assert_eq!(summary(&it).contains("n2 or n3 takes over"), !is_held_back, "{}", summary(&it));
+        it.state.members.entry("n3".into()).and_modify(|member| member.tags.nofailover = true);
+        assert!(summary(&it).contains("n2 takes over"), "{}", summary(&it));
+        assert_eq!(it.state.members[&"n2".into()].tags.noloadbalance, is_held_back);
+    }
+}
+
+#[test]
 fn lag_is_unknown_without_a_recent_status_of_both_members() {
     for (silent, expected) in [("", [true, true]), ("n3", [true, false]), ("n1", [false, false])] {
         let mut it = Situation::healthy();

@@ -47,6 +47,8 @@ pub enum Ineligible {
     UnknownOrigin,
     /// See `Ballot::other_collation`.
     OtherCollation,
+    /// See `Ballot::lacks_extension`.
+    LacksExtension,
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -59,6 +61,7 @@ levels!(enum Ineligible {
         NotStreaming, BarrierPending, NotSynchronous,
     ],
     V0_3_0: [UnknownOrigin, OtherCollation],
+    V0_4_0: [LacksExtension],
 });
 
 /// The decisions of an operator that keep a member from leading, whatever the state of its server and its data. A client
@@ -96,6 +99,7 @@ pub enum Requirement {
     IsSynchronous,
     HasRecentWal,
     HasSameCollation,
+    HasExtensions,
 }
 
 /// What is known of a candidate, in addition to the replicated state.
@@ -133,6 +137,7 @@ impl<'a> Evidence<'a> {
                 R::HasNotDiverged,
                 R::HasRecentWal,
                 R::HasSameCollation,
+                R::HasExtensions,
             ],
             Self::Switchover { .. } => &[
                 R::IsMember,
@@ -212,8 +217,11 @@ pub fn preferred_candidate(
     written: Lsn,
     ready: impl Fn(&MemberName) -> Option<PeerView>,
 ) -> Option<&MemberName> {
-    let same_collation = state.members.iter().filter(|(name, _)| !state.changes_collation(name));
-    let ranks = same_collation.filter_map(|(name, member)| {
+    let alike = state
+        .members
+        .iter()
+        .filter(|(name, _)| !state.changes_collation(name) && !state.lacks_extension(name));
+    let ranks = alike.filter_map(|(name, member)| {
         let PeerView { replayed, position, facts, .. } = ready(name)?;
         let lag = written.bytes_since(replayed.unwrap_or(position.lsn)) / LAG_STEP_BYTES;
         let priority = Reverse(member.tags.failover_priority);
@@ -236,6 +244,16 @@ impl ClusterState {
     /// Whether this member sorts text differently than the indexes assume, although the last leader does not.
     pub fn changes_collation(&self, member: &MemberName) -> bool {
         self.has_other_collation(member) && !self.leader_has_other_collation()
+    }
+
+    /// Whether this member lacks an extension that a database uses and the last leader has.
+    pub fn lacks_extension(&self, member: &MemberName) -> bool {
+        self.members.get(member).is_some_and(|it| it.tags.lacks_extension_of(self.leader_tags()))
+    }
+
+    /// The tags of the last leader.
+    pub fn leader_tags(&self) -> Option<&crate::Tags> {
+        Some(&self.members.get(&self.leader.as_ref()?.holder)?.tags)
     }
 
     pub fn leader_has_other_collation(&self) -> bool {
@@ -295,6 +313,12 @@ impl Requirement {
                 let stated = evidence.ballot().map(|ballot| ballot.other_collation);
                 let differs = stated.unwrap_or_else(|| state.changes_collation(member));
                 differs.then_some(Ineligible::OtherCollation)
+            }
+            Self::HasExtensions => {
+                let stated = evidence.ballot().map(|ballot| ballot.lacks_extension);
+                stated
+                    .unwrap_or_else(|| state.lacks_extension(member))
+                    .then_some(Ineligible::LacksExtension)
             }
             Self::PassesOwnChecks
             | Self::DidNotFailInLastLease

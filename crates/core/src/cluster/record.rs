@@ -48,6 +48,7 @@ impl Default for Tags {
 /// Tags that Howdah sets, or that it reads although they have no field.
 const LEAVING: &str = "leaving";
 pub const OTHER_COLLATION: &str = "other_collation";
+const MISSING_EXTENSIONS: &str = "missing_extensions";
 pub const ZONE: &str = "zone";
 
 impl Tags {
@@ -74,6 +75,27 @@ impl Tags {
     pub fn with_other_collation(mut self, leader_differs: bool) -> Self {
         self.other.insert(OTHER_COLLATION.to_owned(), "true".to_owned());
         Self { noloadbalance: self.noloadbalance || !leader_differs, ..self }
+    }
+
+    /// The extensions that a database uses, but that are not installed on the member's machine.
+    pub fn missing_extensions(&self) -> impl Iterator<Item = &str> {
+        self.other.get(MISSING_EXTENSIONS).into_iter().flat_map(|names| names.split(','))
+    }
+
+    /// The tags of a member that lacks these extensions. It serves no readers, unless the leader lacks them, too.
+    #[must_use]
+    pub fn with_missing_extensions(mut self, names: &[String], leader: Option<&Self>) -> Self {
+        if !names.is_empty() {
+            self.other.insert(MISSING_EXTENSIONS.to_owned(), names.join(","));
+        }
+        Self { noloadbalance: self.noloadbalance || self.lacks_extension_of(leader), ..self }
+    }
+
+    /// Whether the member lacks an extension that the leader has.
+    pub(crate) fn lacks_extension_of(&self, leader: Option<&Self>) -> bool {
+        let leader_lacks =
+            |name| leader.is_some_and(|it| it.missing_extensions().any(|other| other == name));
+        !self.missing_extensions().all(leader_lacks)
     }
 }
 
@@ -191,6 +213,9 @@ pub struct Ballot {
     /// The member sorts text differently than the indexes assume. The ballot wins only if no other can.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub other_collation: bool,
+    /// The member lacks an extension that a database uses. The ballot wins only if no other can.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_extension: bool,
     /// The member has no copy of a permanent logical slot. Among equals, it comes last.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_slot: bool,
@@ -210,6 +235,11 @@ pub(crate) fn is_zero(number: &u64) -> bool {
 levels!(struct Ballot { ineligible });
 
 impl Ballot {
+    /// Whether the ballot wins only if no other can.
+    pub fn is_last_resort(&self) -> bool {
+        self.non_electable || self.lacks_extension || self.other_collation
+    }
+
     /// Removes what members of this feature level would not store.
     pub(crate) fn convert_for(&mut self, level: u32) {
         if let Some(why) = &mut self.ineligible {
@@ -220,7 +250,7 @@ impl Ballot {
             self.lacks_slot = false;
         }
         if level < crate::level::V0_4_0 {
-            (self.written_to, self.backlog) = (None, 0);
+            (self.written_to, self.backlog, self.lacks_extension) = (None, 0, false);
         }
     }
 }

@@ -35,6 +35,7 @@ impl Member {
             unknown_origin: !self.has_known_origin(),
             restarted: !self.evidence.has_caught_up,
             other_collation: self.state.changes_collation(&self.config.me),
+            lacks_extension: self.state.lacks_extension(&self.config.me),
             lacks_slot: self.server().is_some_and(|it| it.lacks_slot),
             backlog: self.server().map_or(0, |it| {
                 backlog_steps(it.received.bytes_since(it.replayed), it.replay == Replay::Blocked)

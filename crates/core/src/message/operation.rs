@@ -398,6 +398,7 @@ impl Display for Precondition {
                 }
                 Requirement::IsSynchronous => "the candidate is a synchronous standby",
                 Requirement::HasSameCollation => "the candidate sorts text as the leader does",
+                Requirement::HasExtensions => "the candidate has the extensions in use",
                 Requirement::HasRecentWal => "the candidate's lag is within the limit",
                 Requirement::DidNotFailInLastLease
                 | Requirement::HasRelatedData

@@ -269,6 +269,7 @@ impl Display for Ineligible {
                 f.write_str("the standbys do not have all WAL from before the last promotion yet")
             }
             Self::NotSynchronous => f.write_str("not a synchronous standby"),
+            Self::LacksExtension => f.write_str("it lacks an extension that a database uses (`howdah doctor` names it)"),
             Self::OtherCollation => f.write_str(
                 "it sorts text differently than the indexes assume (see `howdah switchover --allow-collation-change`)",
             ),

@@ -72,6 +72,7 @@ impl ClusterView<'_> {
             Some(name) => {
                 checks.extend(self.switchover_candidate(name));
                 checks.extend(self.catch_up(name));
+                checks.extend(self.check_if_unmet(Requirement::HasExtensions, name));
             }
             None => {
                 let unmet = Some(OperationError::NoCandidate);
@@ -84,7 +85,10 @@ impl ClusterView<'_> {
 
     /// The check that refuses a switchover to a candidate with another collation; `None` if it has the same.
     pub fn collation_check(&self, candidate: &MemberName) -> Option<Check> {
-        let requirement = Requirement::HasSameCollation;
+        self.check_if_unmet(Requirement::HasSameCollation, candidate)
+    }
+
+    fn check_if_unmet(&self, requirement: Requirement, candidate: &MemberName) -> Option<Check> {
         let reason = requirement.unmet(self.state, candidate, &Evidence::None)?;
         let unmet = Some(not_ready(candidate, reason.clone()));
         Some(check(Precondition::Candidate(requirement), Found::Ineligible(reason), unmet))

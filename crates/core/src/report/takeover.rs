@@ -51,7 +51,21 @@ impl ClusterView<'_> {
         self.leader() != Some(name) && self.recent_status(name).is_some()
     }
 
+    /// A member that lacks an extension replaces the leader only if no other can.
     fn why_no_replacement(&self, name: &MemberName) -> Option<Ineligible> {
+        let is_better = |other: &MemberName| {
+            self.remains(other)
+                && !self.state.lacks_extension(other)
+                && self.why_not_ready(other).is_none()
+        };
+        self.why_not_ready(name).or_else(|| {
+            let is_passed_over =
+                self.state.lacks_extension(name) && self.state.members.keys().any(is_better);
+            is_passed_over.then_some(Ineligible::LacksExtension)
+        })
+    }
+
+    fn why_not_ready(&self, name: &MemberName) -> Option<Ineligible> {
         // The lag is limited only with asynchronous replication. Otherwise, the ballots decide.
         let lease = self.state.held().filter(|_| self.state.protection() == Protection::None);
         let (status, written) = (self.recent_peer(name), lease.map(|record| record.wal_lsn));

@@ -327,6 +327,7 @@ impl World {
             unknown_origin: args.text("origin") == Some("unknown"),
             restarted: false,
             other_collation: args.text("collation") == Some("other"),
+            lacks_extension: args.text("extension") == Some("missing"),
             lacks_slot: args.text("slot") == Some("missing"),
             written_to: None,
             backlog: args.number("backlog")?.unwrap_or(0),
@@ -334,7 +335,7 @@ impl World {
     }
 
     /// `vote n2 at=1@0/3000000 [fork=1@0/2000000] [ineligible=yes] [electable=no] [origin=unknown]
-    /// [collation=other] [slot=missing] [backlog=STEPS]`
+    /// [collation=other] [extension=missing] [slot=missing] [backlog=STEPS]`
     fn vote(&mut self, args: &mut Args<'_>) -> Output {
         let member = args.member()?;
         let ballot = self.ballot(&member, args)?;

@@ -62,10 +62,17 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
         });
         result = tally.result();
     }
+    // Queries that fail are better than indexes that give wrong answers, so the collation is given up last.
     if matches!(result.1, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. })) {
         tally.reconsider(|_, ballot| {
-            let waived = Ballot { non_electable: false, other_collation: false, ..ballot.clone() };
-            ballot.other_collation.then_some(waived)
+            let waived = Ballot { non_electable: false, lacks_extension: false, ..ballot.clone() };
+            ballot.lacks_extension.then_some(waived)
+        });
+        result = tally.result();
+    }
+    if matches!(result.1, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. })) {
+        tally.reconsider(|_, ballot| {
+            ballot.other_collation.then(|| without_reservations(ballot.clone()))
         });
         result = tally.result();
     }
@@ -282,7 +289,12 @@ fn accepted_by_operator(
     }
     let ballot = before_promotion.unwrap_or_else(|| ballot.clone());
     let unknown_origin = ballot.unknown_origin && !is_named;
-    Some(Ballot { non_electable: false, other_collation: false, unknown_origin, ..ballot })
+    Some(Ballot { unknown_origin, ..without_reservations(ballot) })
+}
+
+/// Removes whatever makes the ballot a last resort.
+fn without_reservations(ballot: Ballot) -> Ballot {
+    Ballot { non_electable: false, lacks_extension: false, other_collation: false, ..ballot }
 }
 
 /// The end of the WAL on a timeline that was begun outside Howdah.

@@ -51,8 +51,8 @@ pub struct Candidate {
     pub nosync: bool,
     /// The tag `sync_priority`: higher values are preferred, and 0 is the same as `nosync`.
     pub priority: u32,
-    /// It could not continue a logical slot. In mode `on`, only the selected standbys can take over.
-    pub lacks_slot: bool,
+    /// It could not continue a logical slot, or lacks an extension. In mode `on`, only the selected standbys can take over.
+    pub is_incomplete: bool,
     pub flushed: Lsn,
 }
 
@@ -90,7 +90,7 @@ pub fn choose(
     eligible.sort_by_key(|one| {
         (
             Reverse(one.priority),
-            one.lacks_slot,
+            one.is_incomplete,
             !selected(one),
             Reverse(one.flushed),
             one.standby.clone(),
@@ -121,7 +121,7 @@ mod tests {
             may_lead: true,
             nosync: false,
             priority: 1,
-            lacks_slot: false,
+            is_incomplete: false,
             flushed: Lsn(flushed),
         }
     }
@@ -166,10 +166,10 @@ mod tests {
         assert_eq!(named(&ON, &all, &present), Some((1, "n2".into())));
         all[1].priority = 2;
         assert_eq!(named(&ON, &all, &present), Some((1, "n3".into())));
-        (all[1].priority, all[0].lacks_slot) = (1, true);
+        (all[1].priority, all[0].is_incomplete) = (1, true);
         assert_eq!(named(&ON, &all, &present), Some((1, "n3".into())));
         // A member whose data was replaced is a different standby.
-        all[0].lacks_slot = false;
+        all[0].is_incomplete = false;
         all[0].standby.data_id = DataId(2);
         assert_eq!(named(&ON, &all, &present), Some((1, "n3".into())));
     }

@@ -40,7 +40,7 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
     if let Some(awaited) = awaited_for_its_wal(view, open, &count) {
         return awaits(awaited);
     }
-    // A member whose PostgreSQL failed while it last held the lease, or which has another collation, wins only if no
+    // A member whose PostgreSQL failed while it last held the lease, or whose libraries differ, wins only if no
     // other member can win within `ttl`. This time grows while promotions keep failing, because each runs `pre_promote`.
     let opened = view.lease.election_seen;
     let failed_promotions =
@@ -48,7 +48,7 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
     let doublings = failed_promotions.saturating_sub(TOLERATED_PROMOTIONS).min(MAX_DOUBLINGS);
     let earliest_win = opened + view.timings.non_electable_delay * (1 << doublings);
     let ballot = open.ballots.get(&winner);
-    let is_last_resort = ballot.is_some_and(|it| it.non_electable || it.other_collation);
+    let is_last_resort = ballot.is_some_and(crate::Ballot::is_last_resort);
     if is_last_resort && view.now < earliest_win {
         return awaits((&winner, earliest_win));
     }

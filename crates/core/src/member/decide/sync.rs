@@ -403,7 +403,8 @@ fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Ca
         may_lead: view.state.restrictions(&standby.member).permit_leading(),
         nosync: tags.nosync || tags.nostream(),
         priority: tags.sync_priority,
-        lacks_slot: view.recent_peer(&standby.member).is_some_and(|peer| peer.facts.lacks_slot),
+        is_incomplete: view.recent_peer(&standby.member).is_some_and(|peer| peer.facts.lacks_slot)
+            || view.state.lacks_extension(&standby.member),
         flushed,
         standby,
     }

@@ -316,6 +316,13 @@ problems! {
             "check vip.interface, and that Howdah has the capabilities CAP_NET_ADMIN and CAP_NET_RAW; if the address \
              was configured by hand, remove it"
         }
+        /// A database uses an extension whose files are not on this machine. See [Extensions](extensions.md).
+        MissingExtensions = "missing_extensions", ErrorOnLeader,
+        Problem::MissingExtensions { names, database: name } => {
+            let names = names.join(", ");
+            "extensions that are in use are not installed on this machine: {names} (the first in database {name})",
+            "install the same packages or image on all members, as described in docs/extensions.md"
+        }
         /// The machine's C library or ICU has another version. See [Collations](collations.md).
         OtherCollation = "other_collation", ErrorOnLeader,
         Problem::OtherCollation { database: name, collation, recorded, actual } => {

@@ -134,6 +134,11 @@ pub enum Problem {
         role: String,
         cause: Diagnostic,
     },
+    MissingExtensions {
+        names: Vec<String>,
+        /// A database that uses the first one.
+        database: String,
+    },
     OtherCollation {
         database: String,
         /// `None` for the database's default.
@@ -390,6 +395,7 @@ pub enum Detector {
     /// Whether the replicated state accepts this member.
     Record,
     Collation,
+    Extensions,
     NewHowdah,
     NewPostgres,
     Wraparound,

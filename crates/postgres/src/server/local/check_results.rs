@@ -10,6 +10,8 @@ use crate::server::statistics::Statistics;
 pub struct CheckResults {
     /// See `Problem::OtherCollation`; `None` until a server has answered.
     pub has_other_collation: watch::Sender<Option<bool>>,
+    /// See `Problem::MissingExtensions`; `None` until a server has answered.
+    pub missing_extensions: watch::Sender<Option<Vec<String>>>,
     pub(crate) statistics: watch::Sender<Statistics>,
     pub(crate) unlogged: watch::Sender<Option<UnloggedTables>>,
     /// `None` unless the server is a primary that answers.
