@@ -28,17 +28,10 @@ const START_PAUSE: Duration = Duration::from_millis(50);
 const CONF: &str = "howdah_first.conf";
 const HBA: &str = "howdah_first_hba.conf";
 
-/// Scripts for the official image can call this function.
-const PRELUDE: &str = r#"set -eo pipefail; exec >&2
-docker_process_sql() { psql --no-psqlrc --no-password --set ON_ERROR_STOP=1 "$@"; }"#;
-/// How bash runs the file `$0`, by the end of its name.
-const COMMANDS: [(&str, &str); 5] = [
-    (".sh", r#"if [ -x "$0" ]; then "$0"; else . "$0"; fi"#),
-    (".sql", r#"docker_process_sql --file "$0""#),
-    (".sql.gz", r#"gzip -dc <"$0" | docker_process_sql"#),
-    (".sql.xz", r#"xz -dc <"$0" | docker_process_sql"#),
-    (".sql.zst", r#"zstd -dc <"$0" | docker_process_sql"#),
-];
+/// Runs the scripts in the directory `$0`.
+const RUN_SCRIPTS: &str = include_str!("run_scripts.bash");
+/// How it announces a script.
+const RUNNING: &str = "howdah: running ";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FirstContents {
@@ -106,30 +99,27 @@ impl FirstContents {
             session.execute(&format!("CREATE DATABASE {}", identifier(database))).await?;
         }
         drop(session);
-        let mut scripts = self.scripts.as_deref().map(entries).transpose()?.unwrap_or_default();
-        scripts.retain(|path| {
-            !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".")
-        });
-        scripts.sort();
+        let Some(dir) = &self.scripts else { return Ok(()) };
+        if entries(dir)?.is_empty() {
+            return Ok(());
+        }
         let search =
             format!("{}:{}", install.bin_dir.display(), std::env::var("PATH").unwrap_or_default());
-        for script in scripts {
-            let shell = Tool::at("bash".into())
-                .with_environment()
-                .env("PATH", &search)
-                .env("PGDATA", &settings.data_dir)
-                .env("PGHOST", &settings.socket_dir)
-                .env("PGPORT", settings.port.to_string())
-                .env("PGUSER", user)
-                .env("PGDATABASE", database)
-                .env("POSTGRES_USER", user)
-                .env("POSTGRES_DB", database);
-            let shell = password
-                .iter()
-                .fold(shell, |shell, it| shell.env("POSTGRES_PASSWORD", it.expose()));
-            run_script(shell, &script).await?;
-        }
-        Ok(())
+        let shell = Tool::at("bash".into())
+            .with_environment()
+            .own_locale()
+            .env("PATH", &search)
+            .env("PGDATA", &settings.data_dir)
+            .env("PGHOST", &settings.socket_dir)
+            .env("PGPORT", settings.port.to_string())
+            .env("PGUSER", user)
+            .env("PGDATABASE", database)
+            .env("POSTGRES_USER", user)
+            .env("POSTGRES_DB", database);
+        let shell = password.iter().fold(shell, |shell, it| {
+            shell.env("POSTGRES_PASSWORD", it.expose()).env("PGPASSWORD", it.expose())
+        });
+        run_scripts(shell, dir).await
     }
 }
 
@@ -187,20 +177,82 @@ fn request_shutdown(dir: &Path) -> Result<(), files::FileError> {
     std::fs::read_to_string(&file).and_then(signal).context("stop the server in", &file)
 }
 
-async fn run_script(shell: Tool, script: &Path) -> Result<(), RequestError> {
-    let name = script.display().to_string();
-    let Some((_, command)) = COMMANDS.iter().find(|(end, _)| name.ends_with(end)) else {
-        tracing::info!("ignoring {name}, which is not a script");
-        return Ok(());
+fn is_script(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    !name.starts_with('.')
+        && [".sh", ".sql", ".sql.gz", ".sql.xz", ".sql.zst"].iter().any(|end| name.ends_with(end))
+}
+
+async fn run_scripts(shell: Tool, dir: &Path) -> Result<(), RequestError> {
+    let mut name = dir.display().to_string();
+    let mut skipped: Vec<String> = entries(dir)?
+        .iter()
+        .filter(|it| is_script(it))
+        .map(|it| it.display().to_string())
+        .collect();
+    let log = |line: &str| match line.strip_prefix(RUNNING) {
+        Some(script) => {
+            script.clone_into(&mut name);
+            skipped.retain(|it| Path::new(it) != Path::new(script));
+            tracing::info!("running {name}");
+        }
+        None => tracing::info!(line, "{name}"),
     };
-    tracing::info!("running {name}");
-    let shell = shell.arg("-c").arg(format!("{PRELUDE}\n{command}")).arg(script);
-    let status = shell.run_unchecked(|line| tracing::info!(line, "{name}")).await?.status;
+    let status = shell.arg("-c").arg(RUN_SCRIPTS).arg(dir).run_unchecked(log).await?.status;
     if status.success() {
-        return Ok(());
+        let Some(next) = skipped.first() else { return Ok(()) };
+        return Err(RequestError::Failed(format!(
+            "{name} has ended the shell, so {next} did not run; remove `exec` from it, or make it executable"
+        )));
     }
     // Its output can quote a password, and every viewer sees this text.
     Err(RequestError::Failed(format!(
         "{name} failed ({status}); see this member's log, and correct the script; all scripts then run again on new data"
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs scripts that can append to `$LOG`, and returns that file or the error.
+    async fn run(scripts: &[(&str, &str)]) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in scripts {
+            std::fs::write(dir.path().join(name), text).unwrap();
+        }
+        let log = dir.path().join(".log");
+        match run_scripts(Tool::at("bash".into()).with_environment().env("LOG", &log), dir.path())
+            .await
+        {
+            Ok(()) => std::fs::read_to_string(log).unwrap(),
+            Err(why) => why.to_string(),
+        }
+    }
+
+    #[tokio::test]
+    async fn scripts_share_a_shell_and_an_early_exit_skips_no_other_script() {
+        let scripts = [
+            (
+                "1.sh",
+                "word=kept; docker_process_sql() { echo \"sql $*\" >>$LOG; }; set --; exit 0; false",
+            ),
+            ("2.sh", "echo $word >>$LOG; (exit 0); \"${psql[@]}\" -c x; printf unfinished; exit"),
+            ("3.txt", "false"),
+            ("4.sh", "echo last >>$LOG"),
+        ];
+        assert_eq!(run(&scripts).await, "kept\nsql -c x\nlast\n");
+    }
+
+    #[tokio::test]
+    async fn the_script_that_fails_is_named() {
+        for text in ["false; true", "exit 3", "false | cat", "docker_temp_server_stop"] {
+            let error =
+                run(&[("1.sh", "printf unfinished; set +e; exit 0"), ("2.sh", text), ("3.sh", "")])
+                    .await;
+            assert!(error.contains("/2.sh failed"), "{text}: {error}");
+        }
+        let error = run(&[("1.sh", "exec true"), ("2.sh", "")]).await;
+        assert!(error.contains("/2.sh did not run"), "{error}");
+    }
 }
