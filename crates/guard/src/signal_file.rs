@@ -6,7 +6,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// With this file, PostgreSQL starts as a standby.
@@ -16,7 +16,13 @@ pub(crate) fn standby(data_dir: &Path) -> PathBuf {
 
 /// Writes `standby.signal`. An existing file is flushed to disk as well.
 pub(crate) fn put_standby(data_dir: &Path) -> io::Result<()> {
-    create(&standby(data_dir))?.sync_all()?;
+    let file = create(&standby(data_dir))?;
+    // After `initdb --allow-group-access`, a backup program of the group must be able to read every file.
+    if fs::metadata(data_dir).is_ok_and(|it| it.permissions().mode() & 0o077 == 0o050) {
+        // The file serves its purpose with any mode.
+        let _ = file.set_permissions(fs::Permissions::from_mode(0o640));
+    }
+    file.sync_all()?;
     sync_directory(data_dir)
 }
 
@@ -60,6 +66,19 @@ fn sync_directory(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_group_can_read_the_signal_if_it_can_read_the_data() {
+        for (of_data, expected) in [(0o700, 0o600), (0o750, 0o640)] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::set_permissions(dir.path(), fs::Permissions::from_mode(of_data)).unwrap();
+            put_standby(dir.path()).unwrap();
+            assert_eq!(
+                fs::metadata(standby(dir.path())).unwrap().permissions().mode() & 0o777,
+                expected
+            );
+        }
+    }
 
     #[test]
     fn files_are_written_and_removed() {
