@@ -185,6 +185,14 @@ pub(super) fn check(top: &Section<'_>, config: &Config) {
     if backup.host().is_some() && config.tls.is_none() {
         section.error("host", "requires certificates", "set `raft.password` or `tls`");
     }
+    if backup.host().is_some() && config.postgresql.data_dir.to_string_lossy().contains(' ') {
+        let what = "does not work, because pgBackRest cannot pass the space in postgresql.data_dir to another member";
+        section.fail_check(
+            "host",
+            what,
+            "mount the directory on all members and remove this key, or move the data",
+        );
+    }
     let is_directory = matches!(backup.store, Store::Directory { .. });
     let others = [&config.postgresql.data_dir, &config.raft.data_dir];
     if is_directory && others.iter().any(|dir| crate::paths::nested(dir, Path::new(&backup.path))) {

@@ -144,9 +144,9 @@ impl BeginTask {
             let leader = &record
                 .ok_or_else(|| refused("a backup needs a leader; see `howdah explain`"))?
                 .holder;
-            let facts =
-                node.with_view(|view| view.backup_facts().remove(&runner)).unwrap_or_default();
-            let why = why_standby_cannot_back_up(backup, (&runner, &facts));
+            let mut all = node.with_view(|view| view.backup_facts());
+            let facts = all.remove(&runner).unwrap_or_default();
+            let why = why_standby_cannot_back_up(backup, (&runner, &facts), all.get(leader));
             if let Some(why) = why.filter(|_| runner != *leader) {
                 return Err(refused(format!(
                     "{runner} cannot take a backup: {why}; omit --member"

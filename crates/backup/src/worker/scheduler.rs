@@ -20,7 +20,15 @@ const MAX_LAG_MS: u64 = 30_000;
 pub fn why_standby_cannot_back_up(
     config: &BackupConfig,
     (name, facts): (&MemberName, &BackupFacts),
+    of_leader: Option<&BackupFacts>,
 ) -> Option<&'static str> {
+    // pgBackRest puts quotes around such a path for a remote shell, but its TLS server does not remove them.
+    let mut paths = of_leader.into_iter().chain([facts]).map(|it| it.data_dir.to_string_lossy());
+    if paths.any(|path| path.contains(' ')) {
+        return Some(
+            "pgBackRest cannot pass a path with a space to the leader, and `postgresql.data_dir` has one",
+        );
+    }
     if facts.certificate_name.as_deref() == Some("") {
         return Some("it needs a certificate with a common name to connect to the leader");
     }
@@ -39,7 +47,9 @@ pub fn choose_runner(
     // The runner of a backup connects to the leader with its certificate.
     let needs_leader = !(config.prefers_standby && has_tls);
     let is_backup = matches!(task, Task::Backup { .. });
-    let standbys = view.backup_facts().into_iter().filter_map(|(name, facts)| {
+    let all = view.backup_facts();
+    let of_leader = all.get(leader).cloned();
+    let standbys = all.into_iter().filter_map(|(name, facts)| {
         let (status, _) = view.status_of(&name)?;
         let lag_bytes = end.bytes_since(status.replay_lsn.unwrap_or_default());
         let is_current = status.streaming_epoch == Some(view.state.epoch())
@@ -49,7 +59,9 @@ pub fn choose_runner(
             && facts.can_use_store
             && facts.destination == config.destination
             && !(is_backup
-                && (needs_leader || why_standby_cannot_back_up(config, (&name, &facts)).is_some()));
+                && (needs_leader
+                    || why_standby_cannot_back_up(config, (&name, &facts), of_leader.as_ref())
+                        .is_some()));
         is_able.then(|| Standby { is_synchronous: view.is_sync_standby(&name), lag_bytes, name })
     });
     Some(schedule::runner(standbys.collect(), leader, attempt))
