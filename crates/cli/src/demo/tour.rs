@@ -92,6 +92,12 @@ pub(crate) async fn run(
     members: &mut Members,
 ) -> Result<Report, Failure> {
     console.say("\nThe tour begins; a client writes continuously")?;
+    if layout.mode == SyncArg::Off {
+        console.say(
+            "This cluster replicates asynchronously, so a failover waits until the lease has expired. With\n\
+             `--synchronous-mode quorum`, which `howdah init` chooses, it takes about a second and loses no write.",
+        )?;
+    }
     let writer = Writer::start(layout).await?;
     let endpoints = layout.endpoints();
     let mut tour = Tour { console, layout, endpoints, members, writer };
