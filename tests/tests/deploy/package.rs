@@ -69,7 +69,14 @@ fn install(shell: &mut Shell) -> Result<()> {
         "howdah init --scope main n1=10.77.1.2 n2=10.77.2.2 n3=10.77.3.2 | grep ^tar >commands",
     )?;
     shell.expect("! eval \"$(head -n 1 commands)\" 2>&1", "pg_dropcluster --stop 15 main")?;
-    shell.run("everywhere 'systemctl disable --now postgresql; timeout 30 sh -c \"while pg_isready; [ \\$? != 2 ]; do sleep 0.1; done\"'; . ./commands; everywhere 'howdah ready --wait 120'")?;
+    // A cluster that has been used is not stopped.
+    let init = "PATH=$PWD:$PATH howdah init --scope main --install --raft-dir /srv/howdah/raft n1=10.77.1.2 n2=10.77.2.2 n3=10.77.3.2";
+    shell.run("printf '#!/bin/bash\\n%s\\nssh \"$@\"' \"$(declare -f ssh)\" >ssh; chmod +x ssh; rm -r main")?;
+    shell.run("on 1 'cd /; runuser -u postgres -- createdb used'")?;
+    shell.expect(&format!("! {init} 2>&1"), "n1 was not installed")?;
+    shell.run("on 1 'cd /; runuser -u postgres -- dropdb used'; rm -r main")?;
+    shell.expect(init, "The cluster is ready")?;
+    shell.run("everywhere 'howdah ready && systemctl reload howdah'")?;
     shell.run(r#"on 1 "runuser -u postgres -- psql -c \"CREATE ROLE app LOGIN PASSWORD 'for-tests'\" -c 'CREATE DATABASE app OWNER app'""#)?;
     for user in ["root", "postgres"] {
         let line = format!(

@@ -9,12 +9,16 @@ pub struct InitArgs {
     /// Name of the cluster
     #[arg(long)]
     pub scope: String,
-    /// Each member's name, and the DNS name or IP address at which other members and clients reach it
+    /// Each member's name, and the DNS name or IP address at which other members and clients reach it; with
+    /// NAME=USER@HOST, the installation logs in as this user instead of root, and uses sudo
     #[arg(required = true, value_name = "NAME=HOST")]
     pub members: Vec<String>,
     /// A member without PostgreSQL, which only votes; it lets two servers fail over
     #[arg(long, value_name = "NAME=HOST")]
     pub witness: Vec<String>,
+    /// Install and start the members through ssh, and wait until they are ready, instead of printing the commands
+    #[arg(long)]
+    pub install: bool,
     /// Directory to create (default: ./SCOPE)
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,

@@ -1,10 +1,11 @@
 //! `howdah init`: creates a directory with the CA, each member's configuration and certificate, and an administrator's
 //! certificate, and prints the command that installs each member.
 //!
-//! Works on local files only. Secrets are written with restrictive modes and never printed. The directory appears only
+//! Without `--install`, it works on local files only. Secrets are written with restrictive modes and never printed. The directory appears only
 //! when it is complete: after a crash, a hidden directory `.howdah-init-…` beside it remains, which can be deleted.
 
 pub(super) mod install;
+mod start;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -23,7 +24,7 @@ use crate::args::{Global, InitArgs};
 use crate::failure::{DONE, Failure};
 use crate::member_file::{Address, MemberFile, quoted as yaml_text};
 use crate::output;
-use install::{HOME, quoted};
+use install::{HOME, Installation, quoted};
 
 /// The directory of the CA.
 pub(super) const PKI: &str = "pki";
@@ -99,11 +100,13 @@ pub(super) struct MemberArg {
     pub name: String,
     /// An IPv6 address has no brackets.
     pub host: String,
+    /// The user for ssh.
+    pub login: String,
     pub is_witness: bool,
 }
 
 impl MemberArg {
-    /// Parses `NAME=HOST`.
+    /// Parses `NAME=[USER@]HOST`.
     pub fn parse(scope: &str, text: &str, is_witness: bool) -> Result<Self, Failure> {
         let (name, host) = text.split_once('=').ok_or_else(|| {
             usage(format!("invalid member `{text}`; write NAME=HOST, for example n1=10.0.0.1"))
@@ -113,7 +116,18 @@ impl MemberArg {
         if [PKI, ADMIN].contains(&name) || name.starts_with(['.', '-']) {
             return Err(usage(format!("a member cannot have the name `{name}`; choose another")));
         }
-        Ok(Self { name: name.to_owned(), host: host_of(host)?, is_witness })
+        let (login, host) = host.rsplit_once('@').unwrap_or(("root", host));
+        if login.is_empty() || login.starts_with('-') || login.contains(char::is_control) {
+            return Err(usage(format!(
+                "invalid user in `{text}`; write NAME=USER@HOST, for example n1=admin@10.0.0.1"
+            )));
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            host: host_of(host)?,
+            login: login.to_owned(),
+            is_witness,
+        })
     }
 
     /// Creates the member's directory `home`, with a certificate from the CA in `pki`.
@@ -146,7 +160,7 @@ fn error(why: impl std::fmt::Display) -> Failure {
     Failure::Error(why.to_string())
 }
 
-pub(super) fn run(global: &Global, args: &InitArgs) -> Result<u8, Failure> {
+pub(super) async fn run(global: &Global, args: &InitArgs) -> Result<u8, Failure> {
     let members = members(args)?;
     let files = configurations(args, &members);
     let mut warnings = check_files(&members, &files)?;
@@ -158,8 +172,13 @@ pub(super) fn run(global: &Global, args: &InitArgs) -> Result<u8, Failure> {
         // If stderr is closed, the warning is lost.
         let _ = writeln!(std::io::stderr(), "howdah: warning: {warning}");
     }
-    let view = view(args, dir, members, warnings);
-    output::print(&output::render(global.output, &view, || for_people(&view))?)?;
+    let view = view(args, dir, &members, warnings);
+    if args.install {
+        start::run(args, &view, &members).await?;
+    }
+    output::print(&output::render(global.output, &view, || {
+        for_people(&view, args.install.then(|| &members[0]))
+    })?)?;
     Ok(DONE)
 }
 
@@ -177,14 +196,15 @@ fn members(args: &InitArgs) -> Result<Vec<MemberArg>, Failure> {
     let mut members: Vec<MemberArg> = Vec::new();
     let witnesses = args.witness.iter().map(|text| (text, true));
     for (text, is_witness) in args.members.iter().map(|text| (text, false)).chain(witnesses) {
-        let MemberArg { name, host, .. } = MemberArg::parse(&args.scope, text, is_witness)?;
+        let member = MemberArg::parse(&args.scope, text, is_witness)?;
+        let MemberArg { name, host, .. } = &member;
         for other in &members {
-            if other.name == name {
+            if other.name == *name {
                 return Err(usage(format!(
                     "two members have the name `{name}`; choose another for one of them"
                 )));
             }
-            if other.host == host {
+            if other.host == *host {
                 return Err(usage(format!(
                     "{} and {name} have the same host `{host}`; each member needs its own machine (`howdah demo` runs a \
                      cluster on one machine)",
@@ -192,7 +212,7 @@ fn members(args: &InitArgs) -> Result<Vec<MemberArg>, Failure> {
                 )));
             }
         }
-        members.push(MemberArg { name, host, is_witness });
+        members.push(member);
     }
     Ok(members)
 }
@@ -364,22 +384,21 @@ fn create(
     File::open(parent).and_then(|dir| dir.sync_all()).map_err(Failure::io(parent.display()))
 }
 
-fn view(args: &InitArgs, dir: PathBuf, members: Vec<MemberArg>, warnings: Vec<String>) -> InitView {
+fn view(args: &InitArgs, dir: PathBuf, members: &[MemberArg], warnings: Vec<String>) -> InitView {
     let endpoint = |member: &MemberArg| {
         HostPort { host: member.host.clone(), port: args.control_port }.to_string()
     };
     let endpoint = members.iter().map(endpoint).collect::<Vec<_>>().join(",");
     let keys = dir.join(ADMIN);
     let quoted_keys = quoted(&keys.display().to_string());
-    let created_by_agent = [args.data_dir.as_path(), args.raft_dir.as_path()];
-    let member = |MemberArg { name, host, is_witness }| {
-        let install =
-            install::command(&dir, &name, &host, &created_by_agent[usize::from(is_witness)..]);
-        MemberView { name, host, install }
+    let member = |member: &MemberArg| MemberView {
+        name: member.name.clone(),
+        host: member.host.clone(),
+        install: with_installation(args, &dir, member, |it| it.command()),
     };
     InitView {
         scope: args.scope.clone(),
-        members: members.into_iter().map(member).collect(),
+        members: members.iter().map(member).collect(),
         list_command: format!("howdah --keys {quoted_keys} --endpoint {} list", quoted(&endpoint)),
         dir,
         keys,
@@ -389,7 +408,24 @@ fn view(args: &InitArgs, dir: PathBuf, members: Vec<MemberArg>, warnings: Vec<St
     }
 }
 
-fn for_people(view: &InitView) -> String {
+fn with_installation(
+    args: &InitArgs,
+    dir: &Path,
+    member: &MemberArg,
+    command: impl Fn(&Installation<'_>) -> String,
+) -> String {
+    let dirs = [args.data_dir.as_path(), args.raft_dir.as_path()];
+    let backups = args.from_backup.as_deref().filter(|_| !member.is_witness);
+    command(&Installation {
+        dir,
+        member,
+        created_later: &dirs[usize::from(member.is_witness)..],
+        backups,
+    })
+}
+
+/// `started` is a member with PostgreSQL, if the cluster has been installed.
+fn for_people(view: &InitView, started: Option<&MemberArg>) -> String {
     let (dir, count) = (view.dir.display(), view.members.len());
     let members = if count == 1 { "1 member".to_owned() } else { format!("{count} members") };
     let renewal = match view.renews {
@@ -401,11 +437,20 @@ fn for_people(view: &InitView) -> String {
         ),
     };
     let lines: String = view.members.iter().map(|member| format!("{}\n", member.install)).collect();
+    let next = match started {
+        Some(MemberArg { login, host, .. }) => format!(
+            "The cluster is ready. This command connects to the leader:\n\nssh -t {} {}howdah psql\n\nThis one shows the cluster.",
+            quoted(&format!("{login}@{host}")),
+            if login == "root" { "" } else { "sudo " }
+        ),
+        None => format!(
+            "Install and start the members with the following commands. PostgreSQL and the package postgresql-howdah\n\
+             must be installed on them, and PostgreSQL must not be running:\n\n{lines}\nThen check the cluster."
+        ),
+    };
     format!(
         "Created {dir} for cluster {} with {members}; {renewal}.\n\n\
-         Install and start the members with the following commands. PostgreSQL and the package postgresql-howdah\n\
-         must be installed on them, and PostgreSQL must not be running:\n\n{lines}\n\
-         Then check the cluster. With `ui` instead of `list`, the command serves its web page on this machine.\n\n{}\n\n\
+         {next} With `ui` instead of `list`, the command serves its web page on this machine.\n\n{}\n\n\
          Protect {dir}/{PKI}/{CA_KEY}, which can create members and administrators, and {dir}/{ADMIN},\n\
          which is the certificate of an administrator.\n",
         view.scope, view.list_command
@@ -472,6 +517,7 @@ mod tests {
         for (words, expected) in [
             ("--scope main n1", "write NAME=HOST"),
             ("--scope main n1=", "invalid host"),
+            ("--scope main n1=-oProxyCommand=x@10.0.0.1", "invalid user"),
             ("--scope main =10.0.0.1", "invalid name"),
             ("--scope a/b n1=10.0.0.1", "invalid name"),
             ("--scope main n1=10.0.0.1:7432", "invalid host"),

@@ -26,7 +26,7 @@ pub(crate) mod member;
 mod pause;
 pub(crate) mod pki;
 mod procedure;
-mod proxy;
+pub(crate) mod proxy;
 mod psql;
 mod ready;
 pub(crate) mod recover;
@@ -92,7 +92,7 @@ pub enum Command {
     Ready(ready::ReadyArgs),
     /// Create the certificates, configurations and installation commands for a new cluster
     #[command(
-        after_long_help = "Examples:\n  howdah init --scope main n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3\n  howdah init --scope main n1=10.0.0.1 n2=10.0.0.2 --witness w=10.0.0.3\n  howdah init --scope main --without-ca-key n1=db1.example.org n2=db2.example.org n3=db3.example.org"
+        after_long_help = "Examples:\n  howdah init --scope main n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3\n  howdah init --scope main --install n1=admin@10.0.0.1 n2=admin@10.0.0.2 n3=admin@10.0.0.3\n  howdah init --scope main n1=10.0.0.1 n2=10.0.0.2 --witness w=10.0.0.3\n  howdah init --scope main --without-ca-key n1=db1.example.org n2=db2.example.org n3=db3.example.org"
     )]
     Init(InitArgs),
     /// Run a test cluster of real PostgreSQL servers on this machine
@@ -272,7 +272,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Chart(args) => block_on(chart::run(&global, &args)),
         Command::Proxy(args) => block_on(proxy::run(&global, &args)),
         Command::Ready(args) => block_on(ready::run(&global, &args)),
-        Command::Init(args) => init::run(&global, &args),
+        Command::Init(args) => block_on(init::run(&global, &args)),
         Command::Demo(args) => block_on(demo::run(&args, global.output)),
         Command::List(args) => block_on(list::run(&args.format.applied_to(global), &args, false)),
         Command::Topology(args) => {

@@ -82,7 +82,7 @@ async fn ask(global: &Global) -> Result<Option<String>, Failure> {
     }
 }
 
-async fn ask_member(endpoint: &Endpoints) -> Option<String> {
+pub(super) async fn ask_member(endpoint: &Endpoints) -> Option<String> {
     let status = match client::reach(endpoint).await {
         Ok(reached) => reached.status,
         Err(why) => return Some(why.to_string()),

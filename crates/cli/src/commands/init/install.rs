@@ -4,38 +4,115 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{CONFIG, TLS};
+use super::{CONFIG, MemberArg, TLS};
 
 /// The directory of a member's files on its machine.
 pub(super) const HOME: &str = "/etc/howdah";
+/// The service unit can write below these directories.
+const WRITABLE: [&str; 3] = ["/var/lib/howdah", "/var/lib/postgresql", "/var/lib/pgsql"];
+const DROP_INS: &str = "/etc/systemd/system/howdah.service.d";
+const STOP_UNUSED: &str = include_str!("stop_unused.sh");
 
-/// Returns the command for one member, whose files are in `dir`/`name`. The agent creates the directories
-/// `created_later` itself, so the command creates only their parents.
-pub fn command(dir: &Path, name: &str, host: &str, created_later: &[&Path]) -> String {
-    let mut steps = vec![
-        "set -e".to_owned(),
-        format!("mkdir -p {HOME}"),
-        format!("tar -C {HOME} --strip-components=1 --no-same-owner -xf -"),
-        // The agent must be able to read this file, but not to write it, because root runs `howdah run` with it.
-        format!("chown root:postgres {HOME}/{CONFIG}"),
-        format!("chmod 0640 {HOME}/{CONFIG}"),
-        // The agent writes renewed certificates to this directory.
-        format!("chown -R postgres: {HOME}/{TLS}"),
-    ];
-    for parent in parents(created_later) {
-        let parent = quoted(&parent.display().to_string());
-        steps.push(format!(
-            "[ -d {parent} ] || install -d -o postgres -g postgres -m 0700 {parent}"
-        ));
+/// The installation of one member.
+pub struct Installation<'a> {
+    /// It contains the member's directory.
+    pub dir: &'a Path,
+    pub member: &'a MemberArg,
+    /// The agent creates these directories itself, so the command creates only their parents.
+    pub created_later: &'a [&'a Path],
+    /// `backup.destination_path`, which can be a directory.
+    pub backups: Option<&'a str>,
+}
+
+impl Installation<'_> {
+    pub fn command(&self) -> String {
+        self.through_ssh(&self.steps(None))
     }
-    steps.push("howdah config check".to_owned());
-    // Each upgrade of PostgreSQL's package would otherwise start a second server on adopted data.
-    for file in created_later.iter().filter_map(|dir| debian_start_file(dir)) {
-        steps.push(format!("[ ! -f {file} ] || echo disabled >{file}"));
+
+    /// The same, but it first stops a cluster of Debian that has this port and has never been used.
+    pub fn command_that_frees(&self, port: u16) -> String {
+        self.through_ssh(&self.steps(Some(port).filter(|_| !self.member.is_witness)))
     }
-    steps.push("systemctl enable --now howdah".to_owned());
-    let (dir, remote) = (quoted(&dir.display().to_string()), quoted(&steps.join("; ")));
-    format!("tar -C {dir} -cf - {name} | ssh root@{host} {remote}")
+
+    fn through_ssh(&self, script: &str) -> String {
+        let MemberArg { name, host, login, .. } = self.member;
+        let files = format!("tar -C {} -cf - {name}", quoted(&self.dir.display().to_string()));
+        if login == "root" {
+            return format!("{files} | ssh root@{host} {}", quoted(script));
+        }
+        // sudo may ask for a password, so the files cannot arrive on the input of the same session.
+        let (ssh, archive) = (quoted(&format!("{login}@{host}")), format!(".howdah-{name}.tar"));
+        let as_root =
+            format!("trap 'rm -f {archive}' EXIT; sudo sh -c {} <{archive}", quoted(script));
+        format!(
+            "{files} | ssh {ssh} 'umask 077; cat >{archive}' && ssh -t {ssh} {}",
+            quoted(&as_root)
+        )
+    }
+
+    fn steps(&self, port_to_free: Option<u16>) -> String {
+        let mut steps = vec![
+            "set -e".to_owned(),
+            format!("mkdir -p {HOME}"),
+            format!("tar -C {HOME} --strip-components=1 --no-same-owner -xf -"),
+            // The agent must be able to read this file, but not to write it, because root runs `howdah run` with it.
+            format!("chown root:postgres {HOME}/{CONFIG}"),
+            format!("chmod 0640 {HOME}/{CONFIG}"),
+            // The agent writes renewed certificates to this directory.
+            format!("chown -R postgres: {HOME}/{TLS}"),
+        ];
+        let mut written = parents(self.created_later);
+        for parent in &written {
+            let parent = quoted(&parent.display().to_string());
+            steps.push(format!(
+                "[ -d {parent} ] || install -d -o postgres -g postgres -m 0700 {parent}"
+            ));
+        }
+        steps.extend(port_to_free.map(|port| format!("sh -c {} - {port}", quoted(STOP_UNUSED))));
+        steps.push("howdah config check".to_owned());
+        // Each upgrade of PostgreSQL's package would otherwise start a second server on adopted data.
+        for file in self.created_later.iter().filter_map(|dir| debian_start_file(dir)) {
+            steps.push(format!("[ ! -f {file} ] || echo disabled >{file}"));
+        }
+        written.extend(self.backups.map(PathBuf::from).filter(|it| it.is_absolute()));
+        let lines: Vec<String> = drop_in(&written).iter().map(|line| quoted(line)).collect();
+        if !lines.is_empty() {
+            steps.push(format!("mkdir -p {DROP_INS}"));
+            steps.push(format!(
+                "printf \"%s\\n\" \"[Service]\" {} >{DROP_INS}/directories.conf",
+                lines.join(" ")
+            ));
+            steps.push("systemctl daemon-reload".to_owned());
+        }
+        steps.push("systemctl enable --now howdah".to_owned());
+        steps.join("; ")
+    }
+}
+
+/// The settings with which the service can write to these directories.
+fn drop_in(dirs: &[PathBuf]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for dir in dirs {
+        let is_below = |tops: &[&str]| tops.iter().any(|top| dir.starts_with(top));
+        if is_below(&WRITABLE) {
+            continue;
+        }
+        // With `-`, the service also starts without the directory, and Howdah reports it.
+        let path = format!("-{}", dir.display()).replace('%', "%%");
+        let path = match path.contains([' ', '\'', '"', '\\']) {
+            true => format!("\"{}\"", path.replace('\\', "\\\\").replace('"', "\\\"")),
+            false => path,
+        };
+        // The unit hides these directories completely.
+        if is_below(&["/home", "/root"]) {
+            lines.push("ProtectHome=tmpfs".to_owned());
+        }
+        if is_below(&["/home", "/root", "/tmp", "/var/tmp"]) {
+            lines.push(format!("BindPaths={path}"));
+        }
+        lines.push(format!("ReadWritePaths={path}"));
+    }
+    lines
 }
 
 /// The quoted path of `start.conf`, if this can be the data directory of one of Debian's clusters.
@@ -70,6 +147,22 @@ pub(super) fn quoted(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn command(dir: &Path, name: &str, host: &str, created_later: &[&Path]) -> String {
+        let member = &MemberArg::parse("main", &format!("{name}={host}"), false).unwrap();
+        Installation { dir, member, created_later, backups: None }.command()
+    }
+
+    #[test]
+    fn the_service_may_write_to_other_directories() {
+        let dirs = ["/var/lib/howdah", "/srv/pg", "/home/a 5%"].map(PathBuf::from);
+        let home = [
+            "ProtectHome=tmpfs",
+            r#"BindPaths="-/home/a 5%%""#,
+            r#"ReadWritePaths="-/home/a 5%%""#,
+        ];
+        assert_eq!(drop_in(&dirs), [&["ReadWritePaths=-/srv/pg"][..], &home].concat());
+    }
 
     #[test]
     fn command_is_one_line() {

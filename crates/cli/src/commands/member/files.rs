@@ -101,12 +101,16 @@ impl NewMember {
         }
         let dirs = ["postgresql", "raft"].map(|section| document[section]["data_dir"].as_str());
         let dirs: Vec<&Path> = dirs.into_iter().flatten().map(Path::new).collect();
+        let backups = document["backup"]["destination_path"].as_str();
         let view = FilesView {
             dry_run: args.dry_run,
             name: member.name.clone(),
             dir: Some(dir.join(&member.name)),
             like: Some(like),
-            install: Some(install::command(&dir, &member.name, &member.host, &dirs)),
+            install: Some(
+                install::Installation { dir: &dir, member: &member, created_later: &dirs, backups }
+                    .command(),
+            ),
             warnings,
             outlook: None,
         };
