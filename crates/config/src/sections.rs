@@ -30,6 +30,7 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
     let config = Config {
         file: file.to_owned(),
         files: Vec::new(),
+        missing_secrets: Vec::new(),
         scope,
         name,
         is_witness: top.value("witness"),
@@ -66,6 +67,22 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
     backup::check(&top, &config);
     top.report_unknown_keys();
     config
+}
+
+/// `name: true` is read as `on`. A member that has run with this name keeps it, but no new member gets one.
+pub(super) fn refuse_boolean_names(root: &Node, config: &Config, report: &Report) {
+    let is_new = match std::fs::read_dir(&config.raft.data_dir) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(why) => why.kind() == std::io::ErrorKind::NotFound,
+    };
+    if !is_new || config.postgresql.data_dir.join("PG_VERSION").exists() {
+        return;
+    }
+    for key in ["scope", "name"] {
+        if let Some(Node { place, value: crate::value::Value::Bool(value) }) = root.find(key) {
+            report.error(place, key, "is a boolean", &format!("write it in quotes: \"{value}\""));
+        }
+    }
 }
 
 fn check_directories(top: &Section<'_>, raft: &Path, data: &Path) {

@@ -93,7 +93,9 @@ insecure: true
 raft: {data_dir: /raft, self_addr: 'localhost:1', partner_addrs: ['127.0.0.1:1', '127.0.0.2:1']}
 postgresql: {data_dir: '/data/${HOSTNAME}', bin_dir: /bin}
 ";
-    let (config, warnings) = Config::from_sources(&sources(text)).unwrap();
+    // On the member's own machine, a new member with this name is refused.
+    let elsewhere = Sources { ask_postgres: false, ..sources(text) };
+    let (config, warnings) = Config::from_sources(&elsewhere).unwrap();
     let all = format!("{warnings:?} {:?}", config.check_network(true).0);
     for expected in
         ["is a boolean", "variables are not expanded", "`127.0.0.1:1` is the same member"]
