@@ -1,12 +1,31 @@
-# PostgreSQL, pgBackRest, PgBouncer and Howdah. `make image` builds it, with the program `howdah` in the context.
+# PostgreSQL, pgBackRest, PgBouncer and Howdah. The context is a checkout, from which the program is compiled, unless it
+# has the file `howdah`, as with `make image`.
 #
 # It is not derived from the image `postgres`, whose stop signal would skip the switchover, and whose VOLUME would hide a
 # missing mount.
 ARG BASE=debian:trixie-slim
+# With the C library of Debian 12, the program runs on each base.
+ARG BUILDER=rust:1.95-slim-bookworm
+
+FROM $BUILDER AS program
+WORKDIR /src
+COPY . .
+RUN set -eu; \
+    if [ ! -f howdah ]; then \
+        rm -f rust-toolchain.toml; \
+        cargo build --locked --release -p howdah-cli; \
+        install --strip target/release/howdah howdah; \
+        bash tools/licenses >THIRD-PARTY-LICENSES; \
+        rm -r target; \
+    fi; \
+    install -D -t /out/usr/bin howdah; \
+    install -D -t /out/usr/local/bin deploy/docker/docker-entrypoint.sh; \
+    install -D -m 0644 -t /out/usr/share/doc/postgresql-howdah LICENSE THIRD-PARTY-LICENSES
+
 FROM $BASE
 ARG PG_MAJOR=17
 
-# The user has the ids of the official image, so that it can use the volumes of that image. The repository of the
+# The user and the sample configuration have the ids and the path of the official image. The repository of the
 # PostgreSQL project is added only if Debian lacks the versions. The key that ssl-cert generates must not be shipped.
 RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
     add() { apt-get install --yes --no-install-recommends "$@"; }; \
@@ -24,16 +43,24 @@ RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
     localedef --inputfile en_US --charmap UTF-8 en_US.UTF-8; \
     apt-get clean; \
     rm -rf /var/lib/apt/lists/* /etc/ssl/private/ssl-cert-snakeoil.key; \
+    sample=/usr/share/postgresql/$PG_MAJOR/postgresql.conf.sample; \
+    dpkg-divert --add --rename --divert "$sample.dpkg" "$sample"; \
+    cp "$sample.dpkg" /usr/share/postgresql/postgresql.conf.sample; \
+    ln -s ../postgresql.conf.sample "$sample"; \
     install -d /docker-entrypoint-initdb.d /etc/howdah; \
-    install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/run/postgresql /backups
+    install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/run/postgresql /backups /howdah-secrets
 
-ENV HOWDAH_CONTAINER=true LANG=en_US.utf8 PG_MAJOR=$PG_MAJOR PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH
+LABEL org.opencontainers.image.title=Howdah org.opencontainers.image.licenses=Apache-2.0 \
+    org.opencontainers.image.description="PostgreSQL $PG_MAJOR with automatic failover"
+ENV HOWDAH_CONTAINER=true LANG=en_US.utf8 PG_MAJOR=$PG_MAJOR PGDATA=/var/lib/postgresql/data \
+    PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH
 # A number, so that Kubernetes can verify that it is not root.
 USER 999:999
 EXPOSE 5000 5001 5432 7432 7432/udp 8008
 HEALTHCHECK --interval=5s --timeout=5s --start-period=5m CMD ["howdah", "ready"]
+ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["howdah", "run"]
 
-COPY howdah /usr/bin/howdah
+COPY --from=program /out/usr /usr
 # Fails if the program needs a newer C library than the base has.
 RUN ["howdah", "--version"]

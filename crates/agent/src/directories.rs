@@ -19,11 +19,15 @@ pub enum DirectoryError {
         dir = dir.display()
     )]
     Ephemeral { dir: PathBuf, contents: &'static str },
-    #[error("{} is read-only; mount a writable volume there", .0.display())]
+    #[error(
+        "{} is read-only; mount a writable volume there, or, under systemd, add the directory to `ReadWritePaths=` with \
+         `systemctl edit howdah`, and restart the service",
+        .0.display()
+    )]
     ReadOnly(PathBuf),
     #[error(
-        "user {uid} cannot write to {}: {}; run `chown -R {uid}` on this directory, or run Howdah as its owner",
-        .0.display(), .1.desc(), uid = geteuid()
+        "user {uid} cannot write to {}: {}; run `chown -R {uid}` on this directory, or run Howdah as its owner{}",
+        .0.display(), .1.desc(), start_as_root(), uid = geteuid()
     )]
     NotWritable(PathBuf, Errno),
     #[error(
@@ -32,6 +36,15 @@ pub enum DirectoryError {
     DataAbove(PathBuf),
     #[error("cannot adopt the data in {}: {}", .0.display(), .1)]
     Adoption(PathBuf, adopt::AdoptError),
+}
+
+fn start_as_root() -> &'static str {
+    match Container::detect() {
+        Container::Image => {
+            "; with `--user root` (Compose: `user: root`), the container changes the owner itself"
+        }
+        Container::None | Container::Other => "",
+    }
 }
 
 /// `major` is the version of PostgreSQL's programs.
@@ -61,7 +74,10 @@ pub fn prepare(config: &Config, major: u32) -> Result<(), DirectoryError> {
         let _ = std::fs::create_dir_all(parent);
     }
     if let Some(from) = &config.postgresql.adopt_from {
-        let kept: Vec<&Path> = dirs.iter().map(|(dir, _)| *dir).collect();
+        // It can contain the generated secret already.
+        let certificates = howdah_postgres::SideFile::Certificates.path(data_dir);
+        let kept: Vec<&Path> =
+            dirs.iter().map(|(dir, _)| *dir).chain([certificates.as_path()]).collect();
         let moved = adopt::move_data(from, data_dir, major, &kept);
         if moved.map_err(|why| DirectoryError::Adoption(from.clone(), why))? {
             tracing::info!("moved the data from {} to {}", from.display(), data_dir.display());

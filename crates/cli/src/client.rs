@@ -20,6 +20,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 use crate::args::Global;
+use crate::commands::proxy;
 use crate::failure::Failure;
 
 /// The generated client, which adds the token, if there is one, to each call.
@@ -112,13 +113,20 @@ pub fn endpoints(global: &Global) -> Result<Endpoints, Failure> {
         global.keys.is_some() || (global.token_file.is_some() && global.ca.is_some());
     // With --endpoint, the configuration is needed only for its credentials, and only if --config names it.
     let needs_config = global.endpoint.is_none() || (global.config.is_some() && !has_credentials);
-    let config = match file.filter(|_| needs_config) {
-        None => None,
-        Some(file) => {
-            Some(Config::load(file).map_err(|error| Failure::Usage(error.to_string()))?.0)
-        }
+    let (config, proxy) = match file.filter(|_| needs_config).map(Config::load) {
+        None => (None, None),
+        Some(Ok((config, _))) => (Some(config), None),
+        Some(Err(error)) => (
+            None,
+            Some(proxy::on_this_machine(global).ok_or_else(|| Failure::Usage(error.to_string()))?),
+        ),
     };
-    let mut addresses = member_addresses(global, config.as_ref())?;
+    let configured = config
+        .as_ref()
+        .map(Config::control_addresses)
+        .or(proxy.as_ref().map(|it| it.members.clone()));
+    let mut addresses =
+        endpoint_option(global)?.or(configured).unwrap_or_else(|| vec![DEFAULT_ADDRESS.to_owned()]);
     if let Some(file) = &global.token_file {
         let (token, scope) = BearerToken::read(file)?;
         let access = token_access(global, config.as_ref(), scope.as_deref())?;
@@ -127,6 +135,10 @@ pub fn endpoints(global: &Global) -> Result<Endpoints, Failure> {
     if let Some(dir) = &global.keys {
         let scope = config.as_ref().map(|config| config.scope.as_str());
         return Ok(Endpoints::new(addresses, access_in_dir(dir, scope)?));
+    }
+    if let Some(config) = proxy {
+        // Anyone who can read `raft.password` can issue such a certificate.
+        return Ok(Endpoints::new(addresses, proxy::access(&config, howdah_pki::Role::Admin)?));
     }
     let Some(config) = config else { return Ok(Endpoints::new(addresses, Access::Insecure)) };
     // Through the agent's Unix socket, root and the user that runs howdah need no credentials.
@@ -143,15 +155,6 @@ pub fn endpoints(global: &Global) -> Result<Endpoints, Failure> {
         (Err(_), Some(local)) => Ok(Endpoints::new(vec![local], Access::Insecure)),
         (access, None) => Ok(Endpoints::new(addresses, access?)),
     }
-}
-
-/// Returns HOST:PORT of the members to connect to.
-fn member_addresses(global: &Global, config: Option<&Config>) -> Result<Vec<String>, Failure> {
-    Ok(match (endpoint_option(global)?, config) {
-        (Some(addresses), _) => addresses,
-        (None, Some(config)) => config.control_addresses(),
-        (None, None) => vec![DEFAULT_ADDRESS.to_owned()],
-    })
 }
 
 /// Returns what a client with a token uses to verify the members.

@@ -2,6 +2,7 @@
 //! that are not set otherwise.
 
 mod initdb_args;
+pub(super) mod secrets;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,7 @@ use crate::{Config, Sources, addresses, keys, password};
 /// Where the volume is mounted.
 const VOLUME: &str = "/var/lib/postgresql";
 const DATA_DIR: &str = "postgresql.data_dir";
+const USER: &str = "postgresql.authentication.superuser.username";
 const PASSWORD: &str = "postgresql.authentication.superuser.password";
 const PASSWORD_FILE: &str = "postgresql.authentication.superuser.password_file";
 
@@ -33,11 +35,16 @@ pub(super) fn apply(root: &mut Node, sources: &Sources, report: &Report) {
     let mut image = Image { root, sources, report };
     DEFAULTS.into_iter().for_each(|(key, value)| image.default(key, value));
     if !sources.is_for_proxy {
+        image.port();
         image.directories();
         image.new_data();
         image.access();
+    } else {
+        image.take(USER, image.variable("POSTGRES_USER"));
+        image.superuser_password();
     }
     image.addresses();
+    image.raft_secret();
 }
 
 /// The `pg_hba.conf` of an adopted volume trusts the loopback address, from which all clients of such a proxy would come.
@@ -123,8 +130,23 @@ impl Image<'_> {
         }
     }
 
+    /// In the official image, `PGPORT` also changes the server's port.
+    fn port(&self) {
+        let listen = self.text("postgresql.listen").unwrap_or_default();
+        if let Some((port, place)) =
+            self.variable("PGPORT").filter(|(port, _)| !listen.ends_with(&format!(":{port}")))
+        {
+            let remedy =
+                format!("to change the server's port, set HOWDAH_POSTGRESQL_LISTEN=*:{port}");
+            self.report.warn(&place, "", "applies only to clients in the container", &remedy);
+        }
+    }
+
     fn directories(&mut self) {
-        self.take(DATA_DIR, self.variable("PGDATA"));
+        // The image sets the usual directory for `pg_ctl` and the like, but an adopted volume can have another.
+        let is_chosen =
+            |(dir, _): &(String, Place)| Path::new(dir) != Path::new(VOLUME).join("data");
+        self.take(DATA_DIR, self.variable("PGDATA").filter(is_chosen));
         let (data_dir, old_data) = find_data(Path::new(VOLUME));
         self.default(DATA_DIR, &data_dir.to_string_lossy());
         let chosen = PathBuf::from(self.text(DATA_DIR).unwrap_or_default());
@@ -140,7 +162,7 @@ impl Image<'_> {
     fn new_data(&mut self) {
         let user = self.variable_or_file("POSTGRES_USER");
         self.take("bootstrap.database", self.variable_or_file("POSTGRES_DB").or(user.clone()));
-        self.take("postgresql.authentication.superuser.username", user);
+        self.take(USER, user);
         let (args, wal_dir) = (
             self.variable_or_file("POSTGRES_INITDB_ARGS"),
             self.variable("POSTGRES_INITDB_WALDIR"),
@@ -158,18 +180,72 @@ impl Image<'_> {
         }
     }
 
-    fn access(&mut self) {
-        let has_password = |root: &Node| root.has(PASSWORD) || root.has(PASSWORD_FILE);
-        if !has_password(self.root) {
+    /// Lets `key` default to the contents of a file that is generated at the first start.
+    fn generated(&mut self, key: &str, file: PathBuf) {
+        if !matches!(file.try_exists(), Ok(false)) {
+            self.default(&format!("{key}_file"), &file.to_string_lossy());
+        } else if let Ok(value) = howdah_pki::token::random_secret() {
+            self.default(key, &value);
+            self.report.missing_secrets.borrow_mut().push(file);
+        }
+    }
+
+    fn raft_secret(&mut self) {
+        let has_files = self
+            .root
+            .find("tls")
+            .is_some_and(|it| it.entries().iter().any(|it| it.key != "extra_hosts"));
+        if has_files
+            || ["raft.password", "raft.password_file", "insecure"]
+                .iter()
+                .any(|key| self.root.has(key))
+        {
+            return;
+        }
+        let is_alone = !self.sources.is_for_proxy
+            && !self.root.has("raft.members")
+            && !self.root.has("raft.partner_addrs");
+        let own = self
+            .text(DATA_DIR)
+            .filter(|_| is_alone)
+            .map(|dir| SideFile::Certificates.path(Path::new(&dir)));
+        // A member that has run with another secret would lose contact with the others.
+        let has_run = self.data_dirs().any(|dir| SideFile::Identity.path(&dir).exists());
+        let shared =
+            self.sources.shared_secrets.clone().filter(|dir| !has_run || dir.join("raft").exists());
+        if let Some(dir) = shared.or(own) {
+            self.generated("raft.password", dir.join("raft"));
+        }
+    }
+
+    fn has_password(&self) -> bool {
+        self.root.has(PASSWORD) || self.root.has(PASSWORD_FILE)
+    }
+
+    fn superuser_password(&mut self) {
+        if !self.has_password() {
             self.take(PASSWORD, self.variable("POSTGRES_PASSWORD"));
             self.take(PASSWORD_FILE, self.variable("POSTGRES_PASSWORD_FILE"));
         }
+        let Some(dir) = self.sources.shared_secrets.as_ref().filter(|_| !self.has_password())
+        else {
+            return;
+        };
+        // Existing data has its own password.
+        let file = dir.join("postgres");
+        if file.exists() || !(self.sources.is_for_proxy || self.has_data()) {
+            self.generated(PASSWORD, file);
+        }
+    }
+
+    fn access(&mut self) {
+        self.superuser_password();
         let default = ("scram-sha-256".to_owned(), Place::Env(container::VARIABLE.to_owned()));
         let (method, place) = self.variable("POSTGRES_HOST_AUTH_METHOD").unwrap_or(default);
         if method == "trust" {
             let what = "every client that can connect becomes the superuser without a password";
             self.report.warn(&place, "", what, "unset it, and set POSTGRES_PASSWORD");
-        } else if !has_password(self.root) && !self.has_data() {
+        } else if !self.has_password() && !self.has_data() {
             let remedy =
                 "set it, or POSTGRES_PASSWORD_FILE, to the password that the superuser is to have";
             self.report.error(

@@ -65,6 +65,7 @@ use howdah_pki::{
 use howdah_postgres::SideFile;
 use howdah_postgres::first_contents::FirstContents;
 use howdah_postgres::hooks::Hooks;
+pub use image::secrets::create_secrets;
 pub use log::{LogConfig, LogFiles};
 pub use monitoring::{Webhook, WebhookFormat};
 pub use parameters::has_parameter;
@@ -89,6 +90,8 @@ pub struct Config {
     pub files: Vec<PathBuf>,
     pub scope: String,
     pub name: MemberName,
+    /// The files of the secrets that [`create_secrets`] has yet to generate. Until then, these have random values.
+    pub missing_secrets: Vec<PathBuf>,
     /// The member has no PostgreSQL. Of `postgresql`, only `data_dir` is used, for the files beside it.
     pub is_witness: bool,
     /// As the leader, this member labels the pods in Kubernetes.
@@ -298,6 +301,10 @@ impl Config {
         {
             (config, report, root) = read_with(Some(names), dynamic.as_ref())?;
         }
+        if sources.ask_postgres {
+            sections::refuse_boolean_names(&root, &config, &report);
+        }
+        config.missing_secrets = report.missing_secrets.take();
         config.files = sources.files.iter().map(|file| file.path.clone()).collect();
         Ok((config, report.into_warnings()?, root))
     }

@@ -1,13 +1,15 @@
 //! The configuration of `howdah proxy`. It can be that of the members, whose other keys are then ignored.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 
-use howdah_pki::Paths;
+use howdah_pki::{Container, Paths};
 
 use crate::reader::Section;
+use crate::value::Node;
 use crate::{
-    ConfigError, HostPort, LogConfig, ProxyConfig, Secret, Sources, Warning, hooks, log, proxy,
-    rest, sections, shared, tls,
+    ConfigError, HostPort, LogConfig, ProxyConfig, Secret, Sources, Warning, hooks, log, password,
+    proxy, rest, sections, shared, tls,
 };
 
 #[derive(Clone, Debug)]
@@ -26,6 +28,13 @@ pub struct SeparateProxyConfig {
     pub has_public_page: bool,
     /// Standbys in this zone are preferred.
     pub zone: String,
+    /// The configuration describes this machine as one of the members.
+    pub is_of_member: bool,
+    /// The name and the password of the superuser, for `howdah psql`.
+    pub superuser: (String, Option<Secret>),
+    pub container: Container,
+    /// See `Config::missing_secrets`.
+    pub missing_secrets: Vec<PathBuf>,
 }
 
 impl SeparateProxyConfig {
@@ -35,14 +44,27 @@ impl SeparateProxyConfig {
         let sources = Sources { is_for_proxy: true, ..sources };
         let report = sources.report();
         let root = sources.complete_tree(None, &report)?;
-        let config = read(&Section::root(&report, &root));
+        let config = read(&Section::root(&report, &root), superuser(&root));
         Ok((config, report.into_warnings()?))
     }
 }
 
-fn read(top: &Section<'_>) -> SeparateProxyConfig {
+/// The proxy itself needs neither value, so a mistake in them is not reported.
+fn superuser(root: &Node) -> (String, Option<Secret>) {
+    let text = |key| root.at(&["postgresql", "authentication", "superuser", key])?.text();
+    let in_file = || password::read_again(Path::new(&text("password_file")?));
+    (
+        text("username").unwrap_or_else(|| "postgres".to_owned()),
+        text("password").map(Secret::new).or_else(in_file),
+    )
+}
+
+fn read(top: &Section<'_>, superuser: (String, Option<Secret>)) -> SeparateProxyConfig {
     let raft = top.section("raft");
-    let listed = shared::members(&raft).into_iter().map(|it| it.address);
+    let name = if top.has("name") { top.value("name") } else { "proxy".to_owned() };
+    let listed = shared::members(&raft);
+    let is_of_member = raft.has("self_addr") || listed.iter().any(|it| it.has_name(&name));
+    let listed = listed.into_iter().map(|it| it.address);
     let others = ["self_addr", "partner_addrs"]
         .into_iter()
         .filter(|key| raft.has(key))
@@ -51,7 +73,11 @@ fn read(top: &Section<'_>) -> SeparateProxyConfig {
     let has_files = tls::names_files(top);
     let config = SeparateProxyConfig {
         scope: top.value("scope"),
-        name: if top.has("name") { top.value("name") } else { "proxy".to_owned() },
+        name,
+        is_of_member,
+        superuser,
+        container: top.report.container,
+        missing_secrets: top.report.missing_secrets.take(),
         members: members.map(|at| at.to_string()).collect(),
         password: sections::password(&raft).filter(|_| !has_files),
         tls: tls::read(top, "".as_ref()).0.filter(|_| has_files),

@@ -48,7 +48,7 @@ impl Listed {
             .then(|| Self { name: name.map(str::to_owned), address })
     }
 
-    fn has_name(&self, name: &str) -> bool {
+    pub(super) fn has_name(&self, name: &str) -> bool {
         let host = self.address.host.as_str();
         match &self.name {
             Some(own) => own == name,

@@ -71,6 +71,8 @@ pub struct Sources {
     /// Whether this machine's data directory may be read, and its `postgres` asked about unknown parameters.
     pub ask_postgres: bool,
     pub container: Container,
+    /// The volume in which the containers of a cluster share their generated secrets.
+    pub shared_secrets: Option<PathBuf>,
     /// The configuration is that of `howdah proxy`, which is not one of the members.
     pub is_for_proxy: bool,
     /// One socket can listen on all addresses of IPv4 and IPv6. Otherwise, `*` means those of IPv4.
@@ -89,6 +91,9 @@ impl Sources {
             container: Container::detect(),
             ..Sources::default()
         };
+        if sources.container == Container::Image {
+            sources.shared_secrets = image::secrets::shared_dir();
+        }
         let is_absent = path == Path::new(DEFAULT_PATH) && matches!(path.try_exists(), Ok(false));
         if !(is_absent && variables_suffice()) {
             for file in files(path)? {

@@ -22,9 +22,17 @@ pub struct NoRandomness;
 /// # Errors
 /// If the operating system provides no random bytes.
 pub fn generate(scope: &str) -> Result<String, NoRandomness> {
+    Ok(format!("{PREFIX}{scope}_{}", random_secret()?))
+}
+
+/// Hexadecimal digits, which need no escapes in a URI or a shell.
+///
+/// # Errors
+/// If the operating system provides no random bytes.
+pub fn random_secret() -> Result<String, NoRandomness> {
     let mut bytes = [0; BYTES];
     SystemRandom::new().fill(&mut bytes).map_err(|_| NoRandomness)?;
-    Ok(format!("{PREFIX}{scope}_{}", hex(&bytes)))
+    Ok(hex(&bytes))
 }
 
 /// The cluster to which a token belongs; `None` if the text is not a token.

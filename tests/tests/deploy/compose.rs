@@ -15,6 +15,9 @@ const ISOLATE: &str = r#"sed -i -e "s/127.0.0.1:/$HOST:/; s/172.20.0.0.16/10.79.
 /// A stop may interrupt writes for this much longer than a switchover.
 const MARGIN: Duration = Duration::from_secs(1);
 
+/// In place of a login: the superuser, with the password that the containers generate.
+const GENERATED: &str = "";
+
 struct Deployment {
     docker: Docker,
     /// For the published port 5000.
@@ -27,9 +30,15 @@ impl Deployment {
         docker.run(&format!(
             "cp -r \"$CHECKOUT/deploy/compose/{dir}/.\" . && chmod -R a+rX . && {ISOLATE}"
         ))?;
-        docker.run("printf '%s\\n' POSTGRES_PASSWORD=for-tests HOWDAH_RAFT_PASSWORD=only-for-tests-and-long-enough >.env")?;
         docker.run("compose up -d")?;
         docker.healthy(4).await?;
+        let login = match login {
+            GENERATED => format!(
+                "user=postgres password={}",
+                docker.run("compose exec -T proxy cat /howdah-secrets/postgres")?
+            ),
+            _ => login.to_owned(),
+        };
         let client: Config =
             format!("host={} port=5000 {login}", docker.variables["HOST"]).parse()?;
         session(&client).await?.batch_execute("CREATE TABLE t (id bigint)").await?;
@@ -82,6 +91,25 @@ impl Deployment {
         check_rows(&self.client, &attempts).await
     }
 
+    async fn member_without_an_extension(&self) -> Result<()> {
+        let (docker, standby) =
+            (&self.docker, if self.leader("n1")? == "n3" { "n2" } else { "n3" });
+        let library = "/usr/lib/postgresql/17/lib/pg_trgm.so";
+        docker.run(&format!("docker exec -u 0 $P-{standby} mv {library} /tmp"))?;
+        session(&self.client).await?.batch_execute("CREATE EXTENSION pg_trgm").await?;
+        docker
+            .eventually(
+                "compose exec -T proxy howdah doctor || true",
+                "not installed on this machine: pg_trgm",
+            )
+            .await?;
+        let switchover =
+            format!("compose exec -T proxy howdah switchover --candidate {standby} --dry-run 2>&1");
+        docker.eventually(&format!("! {switchover}"), "lacks an extension").await?;
+        docker.run(&format!("docker exec -u 0 $P-{standby} mv /tmp/pg_trgm.so {library}"))?;
+        docker.eventually(&switchover, standby).await
+    }
+
     async fn has_backup(&self, member: &str) -> Result<()> {
         self.docker
             .eventually(
@@ -96,18 +124,26 @@ impl Deployment {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_short_file_survives_a_killed_leader_and_a_failure_of_dns() -> Result<()> {
-    let Some(it) = Deployment::up(".", "user=postgres password=for-tests").await? else {
+    let Some(it) = Deployment::up(".", GENERATED).await? else {
         return Ok(());
     };
     let docker = &it.docker;
-    docker.expect(
-        "docker exec $P-n2 howdah psql -- -Atc 'SELECT pg_is_in_recovery()::text'",
-        "false",
-    )?;
+    for service in ["n2", "proxy"] {
+        docker.expect(
+            &format!(
+                "compose exec -T {service} howdah psql -- -wAtc 'SELECT pg_is_in_recovery()::text'"
+            ),
+            "false",
+        )?;
+    }
+    docker.expect("curl -fsL http://$HOST:7000/", "Accepting writes")?;
     docker.run(
-        "(umask 077; sed -n s/HOWDAH_RAFT_PASSWORD=//p .env >secret); howdah pki ca --scope main --password-file secret >ca.crt
-         psql \"host=localhost hostaddr=$HOST port=5000 user=postgres password=for-tests sslmode=verify-full sslrootcert=ca.crt\" -c ''",
+        "(umask 077; compose exec -T n1 cat /howdah-secrets/raft >secret); howdah pki ca --scope main --password-file secret >ca.crt
+         password=$(compose exec -T n1 cat /howdah-secrets/postgres)
+         psql \"postgresql://postgres:$password@localhost:5000?hostaddr=$HOST&sslmode=verify-full&sslrootcert=ca.crt\" -c ''",
     )?;
+    it.has_backup("n1").await?;
+    it.member_without_an_extension().await?;
     docker.eventually("docker exec $P-n1 howdah list | grep -c 'Quorum Standby'", "2").await?;
     docker.run("docker exec -u 0 $(compose ps -q proxy) sh -c 'echo nameserver 127.0.0.1 >/etc/resolv.conf; ! getent hosts n2'")?;
     let clients = it.clients();

@@ -79,6 +79,7 @@ fn router(
     let web_page = Arc::new(page::Page {
         scope: config.scope.clone(),
         is_public: config.has_public_page,
+        is_in_container: config.container.is_some(),
         access,
         answers: answers.clone(),
         channels: Default::default(),

@@ -27,6 +27,8 @@ use crate::ui::{self, Links, Visitor, forms};
 pub(super) struct Page {
     pub scope: String,
     pub is_public: bool,
+    /// The host of the containers cannot resolve the names of the members.
+    pub is_in_container: bool,
     pub access: Access,
     pub answers: watch::Receiver<Answers>,
     pub channels: Mutex<BTreeMap<String, Channel>>,
@@ -36,7 +38,11 @@ pub(super) struct Page {
 impl Page {
     fn visitor(&self) -> Visitor {
         Visitor {
-            links: if self.is_public { Links::All } else { Links::Private },
+            links: match (self.is_in_container, self.is_public) {
+                (true, _) => Links::None,
+                (false, true) => Links::All,
+                (false, false) => Links::Private,
+            },
             ..Visitor::default()
         }
     }
@@ -65,8 +71,8 @@ impl Page {
         let name = match serve::route(&parts.uri) {
             Some(Ok(name)) => name,
             Some(Err(response)) => return response,
-            // Where HAProxy usually has its page.
-            None if parts.uri.path() == "/stats" => return serve::redirect("ui/"),
+            // HAProxy usually has its page at /stats.
+            None if ["/", "/stats"].contains(&parts.uri.path()) => return serve::redirect("ui/"),
             None => {
                 let remedy = "use /ready, /metrics or /ui/, or ask a member";
                 return Answer::error(404, "a proxy has no such path", remedy).into_response();

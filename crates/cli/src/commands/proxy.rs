@@ -1,23 +1,28 @@
 //! `howdah proxy`: runs only the proxy.
 
+use std::time::Duration;
+
 use howdah_config::{SeparateProxyConfig, Sources, Warning};
 use howdah_pki::ca::CA_LIFETIME;
 use howdah_pki::{CertificateRequest, Identity, Paths, Role, TlsStore, derived};
 use howdah_rpc::access::Access;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep};
 
 use super::agent::{AgentArgs, config_file, log_to_stderr};
 use super::run::{scratch_dir, warn};
 use crate::args::Global;
 use crate::failure::{DONE, Failure};
 
+const SECRET_LIMIT: Duration = Duration::from_secs(60);
+
 pub(super) async fn run(global: &Global, args: &AgentArgs) -> Result<u8, Failure> {
     let listen = |kind| signal(kind).map_err(Failure::io("cannot handle signals"));
     let (mut terminate, mut interrupt) =
         (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
-    let (config, warnings) = load(global)?;
+    let (config, warnings) = load_with_secret(global).await?;
     warn(&warnings);
-    let access = access(&config).map_err(|why| Failure::Usage(format!("tls: {why}")))?;
+    let access = access(&config, Role::Viewer)?;
     let log = log_to_stderr(args.log_format, &config.log)?;
     let stop = async {
         tokio::select! {
@@ -30,20 +35,48 @@ pub(super) async fn run(global: &Global, args: &AgentArgs) -> Result<u8, Failure
     result.map(|()| DONE).map_err(|why| Failure::Error(why.to_string()))
 }
 
+/// Only members generate the shared secret, because only they know whether the cluster has had another one.
+async fn load_with_secret(global: &Global) -> Result<(SeparateProxyConfig, Vec<Warning>), Failure> {
+    let began = Instant::now();
+    loop {
+        let loaded = load(global)?;
+        let Some(file) = loaded.0.missing_secrets.first() else { return Ok(loaded) };
+        if began.elapsed() > SECRET_LIMIT {
+            return Err(Failure::Usage(format!(
+                "no member has generated {}; start the members, or set HOWDAH_RAFT_PASSWORD to their secret",
+                file.display()
+            )));
+        }
+        sleep(Duration::from_millis(200)).await;
+    }
+}
+
 pub(super) fn load(global: &Global) -> Result<(SeparateProxyConfig, Vec<Warning>), Failure> {
     let loaded =
         Sources::for_listening(&config_file(global)).and_then(SeparateProxyConfig::from_sources);
     loaded.map_err(|error| Failure::Usage(error.to_string()))
 }
 
-fn access(config: &SeparateProxyConfig) -> Result<Access, Box<dyn std::error::Error>> {
+/// The configuration, if this is the machine of a separate proxy, and not that of a member.
+pub(crate) fn on_this_machine(global: &Global) -> Option<SeparateProxyConfig> {
+    load(global).ok().map(|(config, _)| config).filter(|it| !it.is_of_member)
+}
+
+/// With `raft.password`, the certificate gets this role.
+pub(crate) fn access(config: &SeparateProxyConfig, role: Role) -> Result<Access, Failure> {
+    certificates(config, role).map_err(|why| Failure::Usage(format!("tls: {why}")))
+}
+
+fn certificates(
+    config: &SeparateProxyConfig,
+    role: Role,
+) -> Result<Access, Box<dyn std::error::Error>> {
     let load = |paths| Ok(Access::Tls(TlsStore::load(paths, Some(&config.scope))?));
     let Some(password) = &config.password else {
         return config.tls.clone().map_or(Ok(Access::Insecure), load);
     };
     // The key remains only in this process, so the certificate needs no renewal.
-    let (dir, identity) =
-        (scratch_dir()?, Identity::new(&config.scope, Role::Viewer, &config.name)?);
+    let (dir, identity) = (scratch_dir()?, Identity::new(&config.scope, role, &config.name)?);
     let request = CertificateRequest { identity, hosts: Vec::new(), lifetime: CA_LIFETIME };
     let paths = Paths::in_dir(dir.path());
     derived::authority(&config.scope, password.reveal())?.issue_into(&request, &paths)?;

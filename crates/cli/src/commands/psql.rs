@@ -11,6 +11,7 @@ use howdah_core::report::ClusterReport;
 use nix::unistd::{Uid, User, geteuid};
 
 use super::dsn::{local_config, target};
+use super::proxy;
 use crate::args::{DsnFormat, Global, PsqlArgs, TargetArgs};
 use crate::client;
 use crate::failure::Failure;
@@ -28,28 +29,33 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
     if var_os("PGSSLMODE").is_some() && args.target.sslrootcert.is_none() {
         target.verification = None;
     }
-    if let Some(config) =
-        local_config(global).filter(|it| global.endpoint.is_none() && !has_own_login(args, it))
-        && let Some(owner) = owner(&config)
-    {
+    let is_configured = global.endpoint.is_none();
+    let mut password = None;
+    if let Some(config) = local_config(global).filter(|_| is_configured) {
         let superuser = &config.postgresql.authentication.superuser;
-        target.username.clone_from(&superuser.username);
-        if is_local(&status, &args.target, &config) {
-            use_socket(&mut psql, &mut target, &config, &owner);
-        } else if let Some(password) =
-            superuser.password.as_ref().filter(|it| is_accepted(it.reveal(), &target))
-        {
-            // Only this user and root can read the environment.
-            psql.env("PGPASSWORD", password.reveal());
+        if let Some(owner) = owner(&config).filter(|_| !has_own_login(args, &superuser.username)) {
+            target.username.clone_from(&superuser.username);
+            match is_local(&status, &args.target, &config) {
+                true => use_socket(&mut psql, &mut target, &config, &owner),
+                false => password.clone_from(&superuser.password),
+            }
         }
+    } else if let Some(config) = proxy::on_this_machine(global)
+        && is_configured
+        && !has_own_login(args, &config.superuser.0)
+    {
+        (target.username, password) = config.superuser;
+    }
+    if let Some(password) = password.filter(|it| is_accepted(it.reveal(), &target)) {
+        // Only this user and root can read the environment.
+        psql.env("PGPASSWORD", password.reveal());
     }
     let error = psql.arg("-d").arg(dsn::render(DsnFormat::Libpq, &target)).args(&args.args).exec();
     Err(Failure::Error(format!("cannot start psql ({error}); install the PostgreSQL client")))
 }
 
 /// Whether the user has chosen another role than the superuser, or has a password that psql finds.
-fn has_own_login(args: &PsqlArgs, config: &Config) -> bool {
-    let superuser = &config.postgresql.authentication.superuser.username;
+fn has_own_login(args: &PsqlArgs, superuser: &str) -> bool {
     !["", superuser].contains(&args.target.username.as_str())
         || args.args.iter().any(|arg| names_role(arg))
         || ["PGUSER", "PGPASSWORD", "PGPASSFILE", "PGSERVICE"]

@@ -9,6 +9,7 @@ mod user_name;
 
 use std::ffi::OsString;
 use std::io::Write;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_config::{Config, Warning};
@@ -45,6 +46,8 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
     let file = config_file(global);
     let usage = |error: &dyn std::fmt::Display| Failure::Usage(error.to_string());
     let (config, warnings) = Config::load(&file).map_err(|error| usage(&error))?;
+    // The agent reads them.
+    create_secrets(&config.missing_secrets, drop_to(&config)?.map(|(uid, gid, _)| (uid, gid)))?;
     let file = std::path::absolute(&file).map_err(Failure::io(file.display()))?;
     warn(&warnings);
     // With invalid certificates, the agent would fail at every start, so report them now.
@@ -78,6 +81,27 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
     let code = howdah_guard::run(options, agent)
         .map_err(|error| Failure::Error(format!("cannot run the guard: {error}")))?;
     Ok(u8::try_from(code).unwrap_or(INTERNAL))
+}
+
+/// `owner` is the user and the group that get them, if this process is root.
+fn create_secrets(files: &[PathBuf], owner: Option<(u32, u32)>) -> Result<(), Failure> {
+    let give = |file: &PathBuf| {
+        let Some((uid, gid)) = owner else { return Ok(()) };
+        let mut paths = file.ancestors().take(2);
+        paths
+            .try_for_each(|it| std::os::unix::fs::lchown(it, Some(uid), Some(gid)))
+            .map_err(|why| (file.clone(), why))
+    };
+    let created =
+        howdah_config::create_secrets(files).and_then(|()| files.iter().try_for_each(give));
+    created.map_err(|(file, why)| {
+        Failure::Unusable(format!(
+            "cannot generate the secret in {} ({why}); mount a volume to which user {} can write, or start the container \
+             with `--user root`, which changes the owner of its volumes",
+            file.display(),
+            Uid::effective()
+        ))
+    })
 }
 
 pub(super) fn warn(warnings: &[Warning]) {

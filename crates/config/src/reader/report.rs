@@ -44,6 +44,8 @@ pub(crate) struct Report {
     pub(crate) container: Container,
     /// See `Sources::has_both_families`.
     pub(crate) has_both_families: bool,
+    /// See `Config::missing_secrets`.
+    pub(crate) missing_secrets: RefCell<Vec<PathBuf>>,
 }
 
 impl Report {

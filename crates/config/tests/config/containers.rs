@@ -115,3 +115,49 @@ fn a_single_container_is_refused_where_that_is_dangerous() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn containers_that_share_a_volume_generate_the_same_secrets() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut sources = Sources { shared_secrets: Some(dir.path().to_owned()), ..image(&[]) };
+    assert!(Config::from_sources(&sources).unwrap().0.missing_secrets.is_empty());
+    sources.variables.remove("HOWDAH_RAFT_PASSWORD");
+    sources.other_variables.remove("POSTGRES_PASSWORD");
+    let missing = Config::from_sources(&sources).unwrap().0.missing_secrets;
+    assert_eq!(missing.len(), 2);
+    let secrets = [(); 2].map(|()| {
+        howdah_config::create_secrets(&missing).unwrap();
+        let config = Config::from_sources(&sources).unwrap().0;
+        [config.raft.password, config.postgresql.authentication.superuser.password]
+            .map(|it| it.unwrap().reveal().to_owned())
+    });
+    let proxy = SeparateProxyConfig::from_sources(sources).unwrap().0;
+    let of_proxy = [proxy.password, proxy.superuser.1].map(|it| it.unwrap().reveal().to_owned());
+    assert!(secrets[0] == secrets[1] && secrets[0] == of_proxy && of_proxy[0] != of_proxy[1]);
+    assert!(of_proxy[1].chars().all(|it| it.is_ascii_hexdigit()));
+}
+
+#[test]
+fn only_a_container_without_partners_generates_a_secret_of_its_own() {
+    let mut sources = image(&[]);
+    sources.variables.remove("HOWDAH_RAFT_PASSWORD");
+    assert!(messages(&Config::from_sources(&sources)).contains("HOWDAH_RAFT_PASSWORD: is not set"));
+    sources.variables.remove("HOWDAH_RAFT_MEMBERS");
+    let missing = Config::from_sources(&sources).unwrap().0.missing_secrets;
+    assert_eq!(missing, [std::path::Path::new("/volume/data.tls/raft")]);
+}
+
+#[test]
+fn only_a_member_that_has_run_keeps_a_boolean_as_its_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut sources = image(&[
+        "HOWDAH_RAFT_MEMBERS=on=n1,n2,n3",
+        &format!("HOWDAH_RAFT_DATA_DIR={}", dir.path().display()),
+    ]);
+    sources.ask_postgres = true;
+    add_file(&mut sources, "t.yml", "name: true");
+    let error = Config::from_sources(&sources).unwrap_err().to_string();
+    assert!(error.contains("write it in quotes: \"true\""), "{error}");
+    std::fs::write(dir.path().join("log"), "").unwrap();
+    assert_eq!(Config::from_sources(&sources).unwrap().0.name.as_str(), "on");
+}
