@@ -4,7 +4,7 @@ SHELL := /bin/bash
 export CARGO_TERM_COLOR ?= auto
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
-.PHONY: help demo tour build release image images dist check test test-deploy compat lint supply perf compare idle jepsen takeover long
+.PHONY: help demo tour build release image images dist docs check test test-deploy compat lint supply perf compare idle jepsen takeover long
 
 # Like a cluster from `howdah init`. `howdah demo` itself keeps the default on which existing scripts rely.
 DEMO_ARGS = $(if $(findstring --synchronous-mode,$(ARGS)),,--synchronous-mode quorum) $(ARGS)
@@ -30,7 +30,7 @@ release: ## build target/release/howdah
 image: release ## build the container image howdah:PG; PG (17), BASE (debian:trixie-slim), IMAGE
 	tools/image target/release/howdah
 
-# For the release workflow: the image of each version, as a file for `docker load`.
+# The image of each version, as a file for `docker load`.
 images: release
 	mkdir -p target/images
 	set -eo pipefail; for major in $(or $(PG),14 15 16 17 18); do \
@@ -45,6 +45,9 @@ dist: ## build the archive, the .deb and the .rpm in target/dist
 	tools/sbom
 	rm -rf target/dist
 	tools/dist target/release/howdah target/dist target/sbom/howdah.cdx.json
+
+docs: ## build the manual as a book with a search, in target/book
+	@tools/docs
 
 check: export HOWDAH_SIM_SEED = 0-20
 check: ## run lints, unit tests, golden scripts and a short simulation, for use while editing
@@ -68,7 +71,9 @@ compat: build ## check the compatibility with earlier versions; PARTS selects so
 # The lints use no features, so that they compile the code of a release, which the tests do not.
 # With --examples, rustdoc selects the same features of the dependencies as clippy, and can use its results.
 lint: ## run rustfmt, clippy, rustdoc, shellcheck and the linters of other languages, and check the terms of the glossary
-	@tools/needs build shellcheck javascript pools
+	@tools/needs build shellcheck javascript pools actionlint mdbook
+	actionlint
+	tools/docs
 	tests/pools/lint
 	NODE_PATH=/usr/share/nodejs:/usr/lib/nodejs eslint --format unix crates/api/src/ui/ui.js
 	tsc --noEmit --strict --allowJs --checkJs --target es2017 crates/api/src/ui/ui.js

@@ -24,10 +24,11 @@ from_conda() {
   micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$1" "${@:2}" >/dev/null
 }
 
-install_deny() {
-  from_conda "$PWD/target/tools/cargo-deny" 'cargo-deny>=0.19'
+# tool_from_conda PROGRAM PACKAGE
+tool_from_conda() {
+  from_conda "$PWD/target/tools/$1" "$2"
   mkdir -p target/tools/bin
-  ln -sf ../cargo-deny/bin/cargo-deny target/tools/bin/
+  ln -sf "../$1/bin/$1" target/tools/bin/
 }
 
 # link_program PROGRAM DIRECTORY
