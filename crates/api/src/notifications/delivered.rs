@@ -8,7 +8,10 @@ use howdah_core::level::V0_4_0;
 use howdah_node::{NodeHandle, Proposer};
 use parking_lot::Mutex;
 
-const FILE: &str = "notified.json";
+/// Beside the Raft directory, because no version of Howdah opens that directory if it contains an unknown file.
+fn file_for(raft_dir: &Path) -> PathBuf {
+    raft_dir.with_added_extension("notified")
+}
 
 pub(super) struct Delivered {
     file: PathBuf,
@@ -20,7 +23,7 @@ pub(super) struct Delivered {
 impl Delivered {
     /// The file is small, and is read only at the start.
     pub fn load(raft_dir: &Path) -> Self {
-        let file = raft_dir.join(FILE);
+        let file = file_for(raft_dir);
         let records = std::fs::read(&file).ok().and_then(|json| serde_json::from_slice(&json).ok());
         Self { file, records: Mutex::new(records.unwrap_or_default()), saving: Default::default() }
     }
@@ -70,6 +73,18 @@ impl Delivered {
         };
         if let Ok(Err(why)) = tokio::task::spawn_blocking(save).await {
             tracing::debug!(%why, "cannot save which notifications were delivered");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_is_outside_the_raft_directory() {
+        for dir in ["/a/raft.1", "/a/raft.1/"] {
+            assert_eq!(Delivered::load(Path::new(dir)).file, Path::new("/a/raft.1.notified"));
         }
     }
 }
