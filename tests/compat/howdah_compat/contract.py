@@ -113,8 +113,22 @@ class Contract(Observations):
     chart: NotRequired[Chart]
 
 
+# Findings that 0.3.0 and earlier versions wrongly call errors: nothing is failing, or the member
+# was fenced on purpose. Each must now be a warning; the exit code of `howdah doctor` is the same.
+NOW_WARNINGS = (
+    "doctor [key not exported]: error 1 about the leader",
+    "doctor [restored]: error 1 about the leader",
+    "doctor [no majority]: error 1 about the first standby",
+)
+
+
 def read_contract(path: Path) -> Contract:
     contract = cast(Contract, json.loads(path.read_text()))
     if contract["format"] != FORMAT:
         raise ValueError(f"{path}: unsupported format {contract['format']}, expected {FORMAT}")
+    if "operations" in contract:
+        values = contract["operations"]["values"]
+        for name in NOW_WARNINGS:
+            if name in values:
+                values[name.replace(": error ", ": warning ")] = values.pop(name)
     return contract
