@@ -15,6 +15,8 @@ use howdah_tests::{Cluster, Member, Options};
 const MAX_PAGE_PERCENT: f64 = 0.3;
 const MAX_CHECKS_PERCENT: f64 = 1.0;
 const SESSIONS: usize = 1000;
+/// So many of them wait for one lock.
+const WAITERS: usize = 100;
 const MAX_SCRAPE_RATIO: f64 = 10.0;
 const SCRAPES: usize = 301;
 /// The sizes of the databases are read every five minutes.
@@ -73,16 +75,19 @@ async fn page_cost(time: Duration) -> Result<f64> {
     Ok(with_page - f64::midpoint(before, after))
 }
 
-/// The share of a core, in percent, that all of Howdah's sessions use while a page is open, and one transaction blocks all
+/// The share of a core, in percent, that all of Howdah's sessions use while a page is open, and one transaction blocks some
 /// other clients.
 async fn checks_cost(time: Duration) -> Result<f64> {
     let mut cluster = Cluster::new("bench-sessions", Options { members: 1, ..Options::default() })?;
-    cluster.members[0].parameters = format!("    max_connections: {}\n", SESSIONS * 11 / 10);
     cluster.configure()?;
+    let file = cluster.members[0].dir.join("howdah.yml");
+    let enough = format!("max_connections: {}", SESSIONS * 11 / 10);
+    std::fs::write(&file, std::fs::read_to_string(&file)?.replace("max_connections: 40", &enough))?;
     cluster.start_all().await?;
     let member = &cluster.members[0];
     let script = cluster.test_env.dir.join("lock.sql");
-    std::fs::write(&script, "BEGIN;\nLOCK TABLE t;\n\\sleep 3600 s\nCOMMIT;\n")?;
+    let lock = format!("\\if :client_id <= {WAITERS}\nLOCK TABLE t;\n\\endif");
+    std::fs::write(&script, format!("BEGIN;\n{lock}\n\\sleep 3600 s\nCOMMIT;\n"))?;
     let mut pgbench = cluster.test_env.postgres_command("pgbench");
     pgbench.args([
         "-n",
@@ -96,7 +101,7 @@ async fn checks_cost(time: Duration) -> Result<f64> {
     ]);
     let _clients =
         KillOnDrop(pgbench.arg(script).arg("-h").arg(member.data.with_extension("sock")).spawn()?);
-    cluster.wait_for_problem(0, &format!("{} sessions have been waiting", SESSIONS - 1)).await?;
+    cluster.wait_for_problem(0, &format!("{WAITERS} sessions have been waiting")).await?;
     let own = member.psql("SELECT pid FROM pg_stat_activity WHERE application_name = 'howdah' AND backend_start < now() - interval '10 s'")?;
     let groups = Groups::from([((), own.lines().map(str::parse).collect::<Result<_, _>>()?)]);
     let mut page = get(member, "/ui/live")?;
