@@ -87,7 +87,7 @@ async fn checks_cost(time: Duration) -> Result<f64> {
     let member = &cluster.members[0];
     let script = cluster.test_env.dir.join("lock.sql");
     let lock = format!("\\if :client_id <= {WAITERS}\nLOCK TABLE t;\n\\endif");
-    std::fs::write(&script, format!("BEGIN;\n{lock}\n\\sleep 3600 s\nCOMMIT;\n"))?;
+    std::fs::write(&script, format!("BEGIN;\n{lock}\n\\sleep 1800 s\nCOMMIT;\n"))?;
     let mut pgbench = cluster.test_env.postgres_command("pgbench");
     pgbench.args([
         "-n",
