@@ -15,7 +15,7 @@ use howdah_tests::{Cluster, Member, Options};
 const MAX_PAGE_PERCENT: f64 = 0.3;
 const MAX_CHECKS_PERCENT: f64 = 1.0;
 const SESSIONS: usize = 1000;
-/// So many of them wait for one lock.
+/// The number of those that wait for one lock.
 const WAITERS: usize = 100;
 const MAX_SCRAPE_RATIO: f64 = 10.0;
 const SCRAPES: usize = 301;
