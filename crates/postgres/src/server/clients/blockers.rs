@@ -76,17 +76,18 @@ fn roots(queues: &[Queue]) -> BTreeMap<i32, Vec<&Queue>> {
     roots
 }
 
-/// The rows of `pg_stat_activity`, by their processes.
+/// The rows of `pg_stat_activity`, by their processes. The view would build those of all sessions.
 async fn activity(
     session: &Session,
     pids: BTreeSet<i32>,
 ) -> Result<BTreeMap<i32, TextRow>, SessionError> {
     let pids = pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let sql = format!(
-        "SELECT pid, usename, datname, application_name, {BEGAN_MS}, greatest(extract(epoch FROM now() - xact_start), 0)::int8,
+        "SELECT pid, (SELECT rolname FROM pg_roles WHERE oid = usesysid), (SELECT datname FROM pg_database WHERE oid = datid), application_name,
+            {BEGAN_MS}, greatest(extract(epoch FROM now() - xact_start), 0)::int8,
            backend_type = 'client backend', wait_event IS NOT DISTINCT FROM 'SyncRep', state, left(query, 400),
            {CAN_BE_CANCELED}
-         FROM pg_stat_activity WHERE pid = ANY ('{{{pids}}}')"
+         FROM unnest('{{{pids}}}'::int4[]) wanted CROSS JOIN pg_stat_get_activity(wanted)"
     );
     session
         .rows(&sql)

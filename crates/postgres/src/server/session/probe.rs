@@ -156,9 +156,11 @@ const RECEIVER: &str = "SELECT pid, status, sender_host, sender_port,
   (extract(epoch FROM last_msg_receipt_time) * 1000)::int8
 FROM pg_stat_wal_receiver WHERE pid IS NOT NULL";
 
-const SENDERS: &str = "SELECT pid, coalesce(usename::text, ''), coalesce(application_name, ''),
-  host(client_addr), coalesce(state, ''), sent_lsn::text, flush_lsn::text, replay_lsn::text,
-  coalesce(sync_state, '') FROM pg_stat_replication ORDER BY pid";
+/// The columns of `pg_stat_replication`. That view builds a row for each session first, which costs milliseconds with 1000.
+const SENDERS: &str = "SELECT w.pid, coalesce(r.rolname::text, ''), coalesce(a.application_name, ''),
+  host(a.client_addr), coalesce(w.state, ''), sent_lsn::text, flush_lsn::text, replay_lsn::text, coalesce(sync_state, '')
+FROM pg_stat_get_wal_senders() w CROSS JOIN pg_stat_get_activity(w.pid) a LEFT JOIN pg_roles r ON r.oid = a.usesysid
+ORDER BY w.pid";
 
 // Only newer versions have the columns `synced` and `failover`.
 const SLOTS: &str = "SELECT slot_name::text, slot_type = 'physical', active, restart_lsn::text,
