@@ -12,6 +12,7 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::report::{
     Blocker, BlockerState, ClientSession, Clients, Delay, MemberState, Reported, Usage,
 };
+use howdah_core::support::{Support, Terms};
 use howdah_core::{
     Bootstrap, ClusterState, Epoch, Incarnation, Operation, Position, Problem, Reason, Switchover,
     Timeline, WallTime,
@@ -80,7 +81,7 @@ const ALL: [(&str, Change); 19] = [
     ("backup_overdue", backup_overdue),
     ("problem", full_volume),
     ("initializing", initializing),
-    ("healthy", |it| back_up(it, 3)),
+    ("healthy", healthy),
 ];
 
 pub fn all() -> Vec<(&'static str, Situation)> {
@@ -95,6 +96,16 @@ pub fn named(name: &str) -> Situation {
         &mut situation,
     );
     situation
+}
+
+/// With a backup, and with early elections.
+fn healthy(it: &mut Situation) {
+    back_up(it, 3);
+    let supporters = ["n2", "n3"].map(|name| (name.into(), Default::default())).into();
+    let terms = Terms { supporters, withdrawals: 2 };
+    if let Some(record) = &mut it.state.leader {
+        record.support = Some(Support { terms, withdrawn: Default::default(), has_ended: false });
+    }
 }
 
 fn no_majority(it: &mut Situation) {
