@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::command::{SetSecrets, UpsertMember, UpsertWitness};
+use howdah_core::record::{NODE, ZONE};
 use howdah_core::report::Detector;
 use howdah_core::{ClusterId, ClusterState, Command, Member, MemberName, Problem, Rejection, Tags};
 use howdah_node::{NodeHandle, NotApplied, Proposer, clock, secrets};
@@ -63,6 +64,7 @@ fn next_command(
         return None;
     }
     let mut member = member_record(node, raft.node_id);
+    add_zone(&mut member.tags, node, state);
     let Some(postgres) = postgres else {
         // The cluster has a feature level once a member with PostgreSQL has joined.
         let is_due =
@@ -80,6 +82,17 @@ fn next_command(
         return Some(UpsertMember { name, member, at }.into());
     }
     state.secrets.is_none().then(|| SetSecrets { secrets: secrets::generate() }.into())
+}
+
+/// In Kubernetes, the zone is that of the node. While it is not known, the recorded one stays, unless the pod has moved.
+fn add_zone(tags: &mut Tags, node: &NodeHandle, state: &ClusterState) {
+    let recorded = state.any_member(&node.me).map(|member| &member.tags);
+    let recorded = recorded.filter(|it| it.other.get(NODE) == tags.other.get(NODE));
+    let recorded = recorded.and_then(Tags::zone).filter(|_| node.config.finds_zone());
+    let zone = node.observations.zone.lock().clone().or(recorded.map(str::to_owned));
+    if let Some(zone) = zone.filter(|zone| !zone.is_empty()) {
+        tags.other.entry(ZONE.to_owned()).or_insert(zone);
+    }
 }
 
 /// Adds the tags that follow from what the server shows. While that is not known, they stay as they are recorded.

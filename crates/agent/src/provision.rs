@@ -12,10 +12,6 @@ pub async fn run(context: &Context, objects: &Objects, dry_run: bool) -> TaskRes
         return Err(Diagnostic(format!("roles and databases cannot be changed now: {why}")));
     }
     let config = context.node.configured();
-    let roles = &config.postgresql.authentication;
-    let reserved = [&roles.superuser, &roles.replication, &roles.rewind].into_iter();
-    let reserved: Vec<&str> =
-        reserved.chain(&roles.monitoring).map(|role| role.username.as_str()).collect();
-    let changes = provision(&context.postgres, objects, &reserved, dry_run).await;
+    let changes = provision(&context.postgres, objects, &config.own_roles(), dry_run).await;
     changes.map_err(|why| Diagnostic(why.to_string()))
 }

@@ -67,6 +67,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
         roles.rewind.password = given.rewind.password;
     }
     roles.monitoring = given.monitoring;
+    postgres.configuration.try_parameters_again();
     let reconfigure = |config: &Config| postgres.reconfigure(local_config(config));
     match reconfigure(&config).await {
         Ok(pending) => reloaded.needs_restart = pending.into_keys().collect(),

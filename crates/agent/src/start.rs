@@ -196,7 +196,7 @@ impl Agent {
         let install = install.map_err(|why| StartError::Foreign(why.to_string()))?;
         warn_if_unencrypted(&config, &install);
         directories::prepare(&config, install.major).map_err(StartError::Directory)?;
-        let (node, commands) = open_node(config).await?;
+        let (node, commands) = Box::pin(open_node(config)).await?;
         let data_lock = lock_data_dir(&node.config).await?;
         let (local, cluster) = (local_config(&node.config), KnownCluster(node.clone()));
         let postgres = LocalPostgres::new(
@@ -254,7 +254,7 @@ async fn run_witness(
     events: std::sync::mpsc::Receiver<Event>,
 ) -> Result<End, StartError> {
     directories::prepare_witness(&config).map_err(StartError::Directory)?;
-    let (node, commands) = open_node(config).await?;
+    let (node, commands) = Box::pin(open_node(config)).await?;
     let witness = Witness { node: node.clone(), metrics: Arc::default(), guard, program };
     start_node(&node, &witness.metrics, None).await?;
     let (inbox_sender, inbox) = mpsc::unbounded_channel();

@@ -133,6 +133,7 @@ impl Witness {
                     settings_version: view.state.settings_history.version(),
                     agent: Some(self.program.facts.clone()),
                     notifies: node.config.webhook.is_some(),
+                    file: *node.observations.file.lock(),
                     ..MemberFacts::default()
                 },
                 ..MemberStatus::default()

@@ -1,6 +1,7 @@
 //! What a member serves: gRPC for operators and for the other members, REST, metrics, the web page and
 //! notifications. Only drills, some metrics and the clients need a local PostgreSQL.
 
+pub mod apply_file;
 #[doc(hidden)]
 pub mod fuzzing;
 mod http_client;

@@ -11,9 +11,8 @@ use howdah_core::report::{ClusterView, Detector, ProblemStore as _, uncopied_slo
 use howdah_core::schedule::{MAX_DELAY_MS, Plan, Scheduled};
 use howdah_core::{MemberName, Problem, level};
 use howdah_node::{NodeHandle, Proposer, clock};
-use howdah_pki::Role;
 use howdah_postgres::local::LocalPostgres;
-use howdah_rpc::access::{AuthMethod, Caller, Principal, Subject};
+use howdah_rpc::access::{AuthMethod, Caller};
 use howdah_rpc::control::SwitchoverRequest;
 
 use crate::operations::drill::RunDrill;
@@ -84,8 +83,7 @@ pub(crate) async fn run_drills((node, postgres): (Arc<NodeHandle>, Arc<LocalPost
 }
 
 fn scheduled_caller(node: &NodeHandle) -> Caller {
-    let subject = Subject { role: Role::Member, name: node.me.0.clone(), by: AuthMethod::Schedule };
-    Caller { principal: Principal::Authenticated(subject), from: None }
+    Caller::member(&node.me, AuthMethod::Schedule)
 }
 
 async fn carry_out(node: &Arc<NodeHandle>, entries: Vec<Scheduled>) {

@@ -23,7 +23,7 @@ use crate::peer_service::PeerService;
 use crate::rest::serve::OwnCertificates;
 use crate::rest::{self, Rest};
 use crate::tokens::TokenStore;
-use crate::{kubernetes, notifications, scheduler};
+use crate::{apply_file, kubernetes, notifications, scheduler};
 
 /// Concurrent calls on one connection. A member needs only a few.
 const MAX_STREAMS: u32 = 256;
@@ -87,13 +87,28 @@ pub async fn serve(
     if let Some(postgres) = postgres {
         node.tasks.spawn("scheduled drills", (node.clone(), postgres), scheduler::run_drills);
     }
-    if node.config.labels_pods && !node.config.is_witness {
-        node.tasks.spawn("labels of the pods", node.clone(), kubernetes::labels::run);
-    }
+    keep_in_force(node);
     if let Some(webhook) = node.config.webhook.clone() {
         node.tasks.spawn("notifications", (node.clone(), webhook), notifications::run);
     }
     Ok(())
+}
+
+/// Starts the tasks for `apply_file` and for Kubernetes.
+fn keep_in_force(node: &Arc<NodeHandle>) {
+    let (config, tasks) = (&node.config, &node.tasks);
+    if config.finds_zone() {
+        tasks.spawn("zone of the pod", node.clone(), kubernetes::pod::find_zone);
+    }
+    if config.labels_pods && !config.is_witness {
+        tasks.spawn("labels of the pods", node.clone(), kubernetes::labels::run);
+    }
+    if let Some(file) = config.apply_file.clone() {
+        tasks.spawn("apply_file", (node.clone(), file), apply_file::run);
+        if !config.pgbouncer.addresses.is_empty() && !config.is_witness {
+            tasks.spawn("poolers of the pod", node.clone(), kubernetes::pod::watch_poolers);
+        }
+    }
 }
 
 /// A port that stays open if the task that serves it must be started again.

@@ -90,7 +90,7 @@ impl Endpoints {
         Self { addresses, access, token: BearerToken::default() }
     }
 
-    fn client(&self, address: &str) -> Result<Client, String> {
+    pub fn client(&self, address: &str) -> Result<Client, String> {
         let channel =
             channel::with_silence_limit(address, CONNECT_TIMEOUT, SILENCE_LIMIT, &self.access);
         let channel = channel.map_err(|error| error.to_string())?;

@@ -61,7 +61,9 @@ const USES: &str = "
     RunAction: the actions of `top` and `ui`
     RestartAgent: `restart --agents`
     EditConfig: `edit-config`, `config rollback`
-    Provision: `apply`
+    Provision:
+    Objects:
+    Apply: `apply`
     AddMember: `member add`, `member replace`
     BackupSection:
     RemoveMember: `member remove`

@@ -9,8 +9,10 @@ use std::fs::Metadata;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use howdah_core::Settings;
 use howdah_pki::{Paths, TlsStore};
 use howdah_postgres::settings::replaces_tls;
+use howdah_postgres::trial::{RefusedChange, Trial};
 use howdah_postgres::{datadir, judge};
 use nix::unistd::{Uid, User};
 
@@ -28,7 +30,7 @@ impl Config {
     }
 
     /// Checks the parameters in these cluster-wide settings with this machine's PostgreSQL.
-    pub fn check_parameters(&self, settings: &howdah_core::Settings) -> Vec<Finding> {
+    pub fn check_parameters(&self, settings: &Settings) -> Vec<Finding> {
         let mut config = self.clone();
         config.bootstrap.settings = settings.clone();
         config.postgresql.parameters.clear();
@@ -40,6 +42,27 @@ impl Config {
             checker.memory(&user, true);
         }
         checker.findings
+    }
+
+    /// Tries whether this machine's PostgreSQL starts after this change of the cluster-wide settings.
+    pub(crate) fn try_parameters(&self, old: &Settings, new: &Settings) -> Vec<Finding> {
+        let Some(user) = judge::server_user(&self.user) else { return Vec::new() };
+        let judge = judge::Judge { bin_dir: &self.postgresql.bin_dir, user: &user };
+        let Some(known) = judge::parameter_names(judge.bin_dir, &self.user) else {
+            return Vec::new();
+        };
+        // A parameter of another version is never passed to the server.
+        let [old, new] = [old, new].map(|settings| {
+            let all = settings.parameters.clone().into_iter();
+            all.filter(|(name, _)| known.contains(name)).collect()
+        });
+        let trial = Trial { judge, data_dir: &self.postgresql.data_dir, tls: self.tls.as_ref() };
+        let finding = |RefusedChange { names, cause }| {
+            let key = format!("bootstrap.dcs.postgresql.parameters.{}", names.join(", "));
+            let what = crate::reader::one_line(&format!("PostgreSQL would not start: {cause}"));
+            self.finding(&key, what, "correct or remove it".to_owned())
+        };
+        trial.refused_changes(&old, &new).into_iter().map(finding).collect()
     }
 
     /// Checks whether the other members and PostgreSQL accept the certificates that [`Config::access`] has loaded.

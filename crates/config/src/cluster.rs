@@ -1,6 +1,7 @@
 //! The cluster-wide settings as a document with Patroni's names and units, for `/config`, `show-config` and `edit-config`.
 
 mod edit;
+mod risks;
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use howdah_core::provision::{ATTRIBUTES, Database, Objects, Password, Role};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::reader::{boolean, nearest};
 use crate::value::joined;
@@ -53,6 +53,15 @@ impl<'a> At<'a> {
         }
     }
 
+    /// Comments often leave a key without a value. To read that as "none" would drop slots, or turn synchronous replication
+    /// off.
+    fn with_value(&self) -> Result<&Self> {
+        match self.value {
+            Value::Null => self.error("is empty; write its value, or remove the key"),
+            _ => Ok(self),
+        }
+    }
+
     fn unknown<T>(&self, name: &str, known: &[&str]) -> Result<T> {
         self.error(match nearest(name, known) {
             Some(similar) => format!("unknown key; did you mean `{similar}`?"),
@@ -98,18 +107,14 @@ impl Desired {
                     names if names.is_empty() => return at.error("must name at least one member"),
                     names => desired.members = Some(names),
                 },
-                "settings" => {
-                    let entries = at.entries()?.into_iter();
-                    let entries = entries.map(|(key, at)| (key.clone(), at.value.clone()));
-                    desired.settings = Some(entries.collect::<Map<_, _>>().into());
-                }
+                "settings" => desired.settings = Some(settings(&at)?),
                 "roles" => {
-                    for (name, at) in at.entries()? {
+                    for (name, at) in at.with_value()?.entries()? {
                         desired.objects.roles.insert(at.name(name)?, role(name, &at, dir)?);
                     }
                 }
                 "databases" => {
-                    for (name, at) in at.entries()? {
+                    for (name, at) in at.with_value()?.entries()? {
                         desired.objects.databases.insert(at.name(name)?, database(&at)?);
                     }
                 }
@@ -117,6 +122,68 @@ impl Desired {
             }
         }
         Ok(desired)
+    }
+
+    /// The document that [`Self::read`] turns into this, but without passwords.
+    pub fn document(&self) -> Value {
+        let Objects { roles, databases } = &self.objects;
+        let roles: Map<_, _> =
+            roles.iter().map(|(name, it)| (name.clone(), role_section(it))).collect();
+        let mut document = json!({
+            "members": self.members, "settings": self.settings, "roles": roles, "databases": databases
+        });
+        remove_nulls(&mut document);
+        document
+    }
+}
+
+/// Removes the keys without a value, in all sections.
+pub fn remove_nulls(document: &mut Value) {
+    if let Value::Object(entries) = document {
+        entries.retain(|_, value| !value.is_null());
+        entries.values_mut().for_each(remove_nulls);
+    }
+}
+
+fn role_section(role: &Role) -> Value {
+    let mut section = json!({ "connection_limit": role.connection_limit });
+    for (attribute, default) in ATTRIBUTES {
+        if role.attributes.contains(attribute) != default {
+            section[attribute] = json!(!default);
+        }
+    }
+    if !role.in_roles.is_empty() {
+        section["in_roles"] = json!(role.in_roles);
+    }
+    section
+}
+
+fn settings(section: &At<'_>) -> Result<Value> {
+    if section.entries()?.is_empty() {
+        return section
+            .error("is empty, which would reset all settings; write them, or remove the key");
+    }
+    let mut open = section.entries()?;
+    while let Some((_, at)) = open.pop() {
+        // A parameter without a value has always meant PostgreSQL's default.
+        if at.with_value()?.value.is_object() && at.key != "settings.postgresql.parameters" {
+            open.extend(at.entries()?);
+        }
+    }
+    Ok(section.value.clone())
+}
+
+/// Refuses what its writer probably does not mean as the password.
+fn password(at: &At<'_>, text: &str) -> Result<Password> {
+    let is_placeholder = [("${", "}"), ("$(", ")"), ("{{", "}}")]
+        .iter()
+        .any(|(open, close)| text.starts_with(open) && text.ends_with(close));
+    if text.contains(['\r', '\n', '\0']) {
+        at.error("contains a line break or a zero byte; write the password on one line")
+    } else if is_placeholder {
+        at.error("looks like a variable, which Howdah does not expand; use password_file")
+    } else {
+        Ok(Password(text.to_owned()))
     }
 }
 
@@ -133,7 +200,7 @@ fn role(name: &str, section: &At<'_>, dir: &Path) -> Result<Role> {
             "password" | "password_file" if role.password.is_some() => {
                 return at.error("use either password or password_file");
             }
-            "password" => role.password = Some(Password(at.text()?.to_owned())),
+            "password" => role.password = Some(password(&at, at.text()?)?),
             "password_file" => role.password = Some(password_in(&at, dir)?),
             "in_roles" => role.in_roles = at.names()?,
             "connection_limit" => match at.value.as_str().and_then(|text| text.parse::<i32>().ok())
@@ -159,17 +226,20 @@ fn password_in(at: &At<'_>, dir: &Path) -> Result<Password> {
     let text = text.or_else(|why| at.error(why.to_string()))?;
     match text.trim_end_matches(['\r', '\n']) {
         "" => at.error("the file is empty"),
-        password => Ok(Password(password.to_owned())),
+        text => password(at, text),
     }
 }
 
 fn database(section: &At<'_>) -> Result<Database> {
     let mut database = Database::default();
     for (key, at) in section.entries()? {
-        if key != "owner" {
-            return at.unknown(key, &["owner"]);
+        match key.as_str() {
+            "owner" => database.owner = Some(at.name(at.text()?)?),
+            "encoding" => database.encoding = Some(at.name(at.text()?)?),
+            "locale" => database.locale = Some(at.text()?.to_owned()),
+            "extensions" => database.extensions = at.names()?,
+            other => return at.unknown(other, &["owner", "encoding", "locale", "extensions"]),
         }
-        database.owner = Some(at.name(at.text()?)?);
     }
     Ok(database)
 }
@@ -196,6 +266,32 @@ mod tests {
     }
 
     #[test]
+    fn no_text_is_read_as_another() {
+        let text = |password| format!("roles:\n  a:\n    password: {password}\n");
+        for password in ["!env DB", "!Xy7 pass", "! pass", "&Xy7 pass", "!!binary aGk=", "!a [b]"] {
+            let refusal = crate::cluster::from_yaml(Path::new("f.yml"), &text(password));
+            assert!(refusal.unwrap_err().to_string().contains("drops it"), "{password}");
+        }
+        for (written, meant) in [("'!env DB'", "!env DB"), ("!!str 010", "010"), ("1e3", "1e3")] {
+            let role = &read(&text(written)).unwrap().objects.roles["a"];
+            assert_eq!(role.password, Some(Password(meant.into())));
+        }
+        let roles = read("roles: {1.10: , 0x1F: , True: , b: {password: &p x}, c: {password: *p}}");
+        assert_eq!(
+            Vec::from_iter(roles.unwrap().objects.roles.keys()),
+            ["0x1F", "1.10", "True", "b", "c"]
+        );
+    }
+
+    #[test]
+    fn the_document_describes_the_same_cluster() {
+        let text = "members: [n1]\nsettings: {ttl: 5}\nroles: {a: , b: {login: no, connection_limit: 5, in_roles: [a]}}\n\
+                    databases: {d: , e: {owner: a, encoding: UTF8, locale: C, extensions: [citext]}}";
+        let desired = read(text).unwrap();
+        assert_eq!(read(&desired.document().to_string()), Ok(desired));
+    }
+
+    #[test]
     fn mistakes_name_their_key() {
         for (text, message) in [
             ("member: [n1]", "member: unknown key; did you mean `members`?"),
@@ -212,7 +308,31 @@ mod tests {
                 "roles.a.password: must be a text; write it in quotes",
             ),
             ("roles: {pg_a: }", "roles.pg_a: this name is reserved for PostgreSQL; choose another"),
-            ("databases: {d: {size: 1}}", "databases.d.size: unknown key; the keys are owner"),
+            (
+                "databases: {d: {size: 1}}",
+                "databases.d.size: unknown key; the keys are owner, encoding, locale, extensions",
+            ),
+            (
+                "settings:\n#  ttl: 10",
+                "settings: is empty, which would reset all settings; write them, or remove the key",
+            ),
+            (
+                "settings: {ttl: 5, slots: }",
+                "settings.slots: is empty; write its value, or remove the key",
+            ),
+            (
+                "settings: {postgresql: {pg_hba: }}",
+                "settings.postgresql.pg_hba: is empty; write its value, or remove the key",
+            ),
+            ("roles:", "roles: is empty; write its value, or remove the key"),
+            (
+                "roles:\n  a:\n    password: |\n      x\n",
+                "roles.a.password: contains a line break or a zero byte; write the password on one line",
+            ),
+            (
+                "roles: {a: {password: '${DB}'}}",
+                "roles.a.password: looks like a variable, which Howdah does not expand; use password_file",
+            ),
         ] {
             assert_eq!(read(text).unwrap_err(), message);
         }

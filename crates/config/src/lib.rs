@@ -74,6 +74,7 @@ pub use proxy::ProxyConfig;
 pub use rest::{Allowed, Allowlist, Anonymous, BasicAuth, PATRONI_VERSION, RestConfig};
 pub use secret::{Secret, shown_change};
 pub use separate_proxy::SeparateProxyConfig;
+use source::Replacement;
 pub use source::{SourceFile, Sources, backup_section, default_path};
 pub use tags::{KNOWN_TAGS, Tags};
 pub use value::Place;
@@ -96,6 +97,8 @@ pub struct Config {
     pub is_witness: bool,
     /// As the leader, this member labels the pods in Kubernetes.
     pub labels_pods: bool,
+    /// The file for `howdah apply` that the leader keeps in force.
+    pub apply_file: Option<PathBuf>,
     /// The timers of Raft, and the default `ttl` of a new cluster.
     pub profile: Profile,
     pub log: LogConfig,
@@ -276,7 +279,7 @@ impl Config {
     /// Like [`Config::from_sources`], but also returns the merged tree, in which [`Config::explain`] finds the position
     /// of a value.
     fn read(sources: &Sources) -> Result<(Config, Vec<Warning>, value::Node), ConfigError> {
-        let read_with = |server_parameters, dynamic: Option<&value::Node>| {
+        let read_with = |server_parameters, dynamic: Option<&Replacement>| {
             let mut report = sources.report();
             report.server_parameters = server_parameters;
             let root = sources.complete_tree(dynamic, &report)?;
@@ -289,9 +292,20 @@ impl Config {
         let is_outdated =
             report.origin.get() == reader::Origin::Patroni || !config.bootstrap.has_dcs;
         let dynamic = is_outdated.then(|| sources.settings_of_patroni(&config.postgresql.data_dir));
-        let dynamic = dynamic.transpose()?.flatten();
+        let mut dynamic = dynamic.transpose()?.flatten().map(Replacement::OfPatroni);
         if dynamic.is_some() {
             (config, report, root) = read_with(None, dynamic.as_ref())?;
+        } else if sources.ask_postgres && !config.bootstrap.has_dcs {
+            // A mistake in that file must not stop a member whose cluster has its settings already.
+            let is_new = sections::is_new_member(&config);
+            let settings = source::settings_to_apply(config.apply_file.as_deref());
+            let settings = settings.or_else(|why| if is_new { Err(why) } else { Ok(None) })?;
+            if let Some(settings) = settings.map(Replacement::OfFile) {
+                let tried = read_with(None, Some(&settings))?;
+                if is_new || tried.1.errors.borrow().is_empty() {
+                    ((config, report, root), dynamic) = (tried, Some(settings));
+                }
+            }
         }
         // Minor releases and forks of PostgreSQL add parameters.
         if sources.ask_postgres
@@ -303,6 +317,10 @@ impl Config {
         }
         if sources.ask_postgres {
             sections::refuse_boolean_names(&root, &config, &report);
+        }
+        if matches!(dynamic, Some(Replacement::OfFile(_))) {
+            // Unlike `bootstrap.dcs`, these settings do have an effect on an existing cluster.
+            config.bootstrap.dcs_keys.clear();
         }
         config.missing_secrets = report.missing_secrets.take();
         config.files = sources.files.iter().map(|file| file.path.clone()).collect();
@@ -379,6 +397,18 @@ impl Config {
     pub fn has_configured_passwords(&self) -> bool {
         let roles = &self.postgresql.authentication;
         roles.replication.password.is_some() || roles.rewind.password.is_some()
+    }
+
+    /// Whether the member asks Kubernetes for the zone of its node.
+    pub fn finds_zone(&self) -> bool {
+        self.labels_pods && self.tags.all.contains_key(howdah_core::record::NODE)
+    }
+
+    /// The names of the roles that Howdah manages.
+    pub fn own_roles(&self) -> Vec<&str> {
+        let roles = &self.postgresql.authentication;
+        let all = [&roles.superuser, &roles.replication, &roles.rewind].into_iter();
+        all.chain(&roles.monitoring).map(|role| role.username.as_str()).collect()
     }
 
     /// The socket through which root and howdah's own user connect to the agent on this machine.

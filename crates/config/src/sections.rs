@@ -35,6 +35,7 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
         name,
         is_witness: top.value("witness"),
         labels_pods: top.value("label_pods"),
+        apply_file: top.get("apply_file"),
         profile,
         log: log::read(&top),
         restapi: rest::read(&top, &raft, tls.is_some()),
@@ -69,13 +70,18 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
     config
 }
 
-/// `name: true` is read as `on`. A member that has run with this name keeps it, but no new member gets one.
-pub(super) fn refuse_boolean_names(root: &Node, config: &Config, report: &Report) {
-    let is_new = match std::fs::read_dir(&config.raft.data_dir) {
+/// Whether the member has neither a replicated log nor data.
+pub(super) fn is_new_member(config: &Config) -> bool {
+    let has_no_log = match std::fs::read_dir(&config.raft.data_dir) {
         Ok(mut entries) => entries.next().is_none(),
         Err(why) => why.kind() == std::io::ErrorKind::NotFound,
     };
-    if !is_new || config.postgresql.data_dir.join("PG_VERSION").exists() {
+    has_no_log && !config.postgresql.data_dir.join("PG_VERSION").exists()
+}
+
+/// `name: true` is read as `on`. A member that has run with this name keeps it, but no new member gets one.
+pub(super) fn refuse_boolean_names(root: &Node, config: &Config, report: &Report) {
+    if !is_new_member(config) {
         return;
     }
     for key in ["scope", "name"] {

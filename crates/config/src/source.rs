@@ -35,6 +35,11 @@ impl SourceFile {
         value::parse(&path, &self.text)
             .map_err(|error| ConfigError::syntax(&path, &self.text, &error))
     }
+
+    /// The places where YAML takes a part of a value for its own syntax.
+    pub(super) fn dropped_text(&self) -> Vec<(Place, &'static str)> {
+        value::dropped_text(&Arc::from(self.path.as_path()), &self.text)
+    }
 }
 
 /// The section `backup` as the files at `path` have it, for the file of another member. It is null if there is none.
@@ -51,6 +56,19 @@ pub fn backup_section(path: &Path) -> Result<serde_json::Value, ConfigError> {
         }
     }
     Ok(section)
+}
+
+/// Cluster-wide settings that take the place of `bootstrap.dcs`.
+pub(super) enum Replacement {
+    OfPatroni(Node),
+    /// Of `apply_file`.
+    OfFile(Node),
+}
+
+/// The section `settings` of a file for `howdah apply`.
+pub(super) fn settings_to_apply(file: Option<&Path>) -> Result<Option<Node>, ConfigError> {
+    let Some(file) = file else { return Ok(None) };
+    Ok(read_file(file.to_owned())?.parse()?.remove(&["settings"]).map(|entry| entry.node))
 }
 
 /// The sources of a configuration.
@@ -134,11 +152,10 @@ impl Sources {
         }
     }
 
-    /// Merges the files and the variables into one tree, with each key in its usual place. `dynamic` replaces
-    /// `bootstrap.dcs`.
+    /// Merges the files and the variables into one tree, with each key in its usual place.
     pub(super) fn complete_tree(
         &self,
-        dynamic: Option<&Node>,
+        replacement: Option<&Replacement>,
         report: &Report,
     ) -> Result<Node, ConfigError> {
         let (mut root, mut duplicates) =
@@ -147,6 +164,17 @@ impl Sources {
             let mut node = file.parse()?;
             node.remove_duplicates("", &mut duplicates);
             root.merge(node);
+            for (place, what) in file.dropped_text() {
+                report.fail_check(&place, "", what, value::QUOTE_IT);
+            }
+        }
+        let mut dynamic = None;
+        match replacement {
+            Some(Replacement::OfFile(settings)) => {
+                root.put(&["bootstrap", "dcs"], settings.clone())
+            }
+            Some(Replacement::OfPatroni(settings)) => dynamic = Some(settings),
+            None => {}
         }
         if let Some(dynamic) = dynamic {
             root.put(&["bootstrap", "dcs"], dynamic.clone());

@@ -1,24 +1,25 @@
 //! Operators' commands as typed facts: what was requested, and how it ended.
 
 mod check;
+mod error;
 
 pub use check::{Check, Found, PossibleLoss, Precondition, Unhealthy};
+pub use error::{
+    LocalRefusal, OperationError, RestartCondition, Unchanged, WaitingFor, postgres_version_number,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::Task;
 use crate::command::Rejection;
-use crate::eligibility::Ineligible;
 use crate::event::Event;
 use crate::format1::Format1Text;
 use crate::ids::{Epoch, MemberName, WallTime};
 use crate::journal::DrillKind;
 use crate::level::levels;
-use crate::membership::MembershipRefusal;
 use crate::procedure::Kind;
 use crate::reason::Diagnostic;
 use crate::report::MemberState;
 use crate::text::clip;
-use crate::view::Job;
 
 /// What an operator requested. Names are as the operator wrote them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +81,7 @@ pub enum Operation {
     Drill(DrillKind),
     BeginProcedure(Kind),
     CancelProcedure,
+    Apply,
     EndSession {
         /// Its process, user, database and application.
         session: String,
@@ -98,7 +100,7 @@ levels!(enum Operation {
         Schedule { operation }, CancelScheduled(operation),
     ],
     V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision, Drill(kind)],
-    V0_4_0: [BeginProcedure(kind), CancelProcedure, EndSession],
+    V0_4_0: [BeginProcedure(kind), CancelProcedure, EndSession, Apply],
 });
 
 impl Operation {
@@ -129,6 +131,7 @@ impl Operation {
             | Self::EditConfig
             | Self::Recover
             | Self::Provision
+            | Self::Apply
             | Self::Drill(_)
             | Self::BeginProcedure(_)
             | Self::CancelProcedure
@@ -173,6 +176,8 @@ pub enum Step {
     /// The leader of a drill has killed its PostgreSQL, and is silent.
     DrillFails(MemberName),
     DrillAwaitsReturn(MemberName),
+    /// What `howdah apply` does now.
+    Applying(String),
 }
 
 /// What a client receives while an operation is carried out.
@@ -260,6 +265,7 @@ pub enum Success {
     ProcedureCancelled(Kind),
     SessionEnded,
     StatementCanceled,
+    Applied,
 }
 
 levels!(enum Success {
@@ -269,7 +275,7 @@ levels!(enum Success {
         Cancelled, TaskBegun, RestoreCancelled, KeyExported,
     ],
     V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned, DrillPassed],
-    V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled],
+    V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled, Applied],
 });
 
 /// What a reload of the configuration changed: names of settings.
@@ -301,249 +307,6 @@ pub enum ReloadError {
 impl From<OperationError> for ReloadError {
     fn from(error: OperationError) -> Self {
         Self::Failed(error)
-    }
-}
-
-/// Why an operation was not carried out, or is not known to have been.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OperationError {
-    NoMajority,
-    /// The command could not be recorded in the audit log, so it was not started.
-    NotRecorded,
-    NoLeader,
-    /// The operator named another member as the leader.
-    OtherLeader {
-        leader: MemberName,
-    },
-    SwitchoverPending {
-        from: MemberName,
-        to: MemberName,
-    },
-    IsLeader {
-        member: MemberName,
-    },
-    NoSuchMember {
-        member: String,
-    },
-    NoCandidate,
-    CandidateNotReady {
-        member: MemberName,
-        reason: Ineligible,
-    },
-    /// The replicated state does not allow it.
-    Rejected(Rejection),
-    /// The command may or may not have been written to the log.
-    OutcomeUnknown,
-    /// The command was applied, but not yet on the member that received it.
-    MemberBehindLog,
-    RestartCondition(RestartCondition),
-    /// No recent status was received from the member.
-    MemberUnreachable {
-        member: MemberName,
-    },
-    /// The member that is concerned refuses the command.
-    RefusedByMember(LocalRefusal),
-    InvalidConfiguration,
-    /// The configuration was reloaded, except for parameters or lines that PostgreSQL refuses.
-    PartlyReloaded,
-    /// Not all members run a version that supports the command.
-    MembersTooOld,
-    InvalidRequest,
-    TimeHasPassed,
-    /// Operations are neither scheduled nor carried out on schedule in maintenance mode.
-    InMaintenanceMode,
-    PasswordsInConfiguration,
-    NoPasswords,
-    NoChange(Unchanged),
-    /// Another member than the requested one won the election.
-    OtherWinner {
-        leader: MemberName,
-        candidate: MemberName,
-    },
-    LeaderUnchanged,
-    /// A job that the command needs has failed on the member.
-    JobFailed {
-        member: MemberName,
-        job: Job,
-        cause: Diagnostic,
-    },
-    TimedOut {
-        waiting_for: WaitingFor,
-        seconds: u64,
-    },
-    ClientDisconnected,
-    /// The task ended without a result; the member's log has the cause.
-    Interrupted,
-    Membership(MembershipRefusal),
-    /// The member could not carry out its part.
-    FailedOn {
-        member: MemberName,
-        cause: Diagnostic,
-    },
-    /// A drill needs a cluster in which all members are running, and nothing else is in progress.
-    NotHealthy(Unhealthy),
-    /// A failover drill could lose the commits of other clients.
-    MayLoseCommits,
-    /// The new leader lacks this many acknowledged commits of a drill.
-    CommitsLost(u64),
-    /// A scheduled restart was skipped, because this member does not serve again after its own.
-    AwaitedRestart(MemberName),
-    /// A drill or a scheduled switchover would lose these logical slots.
-    MayLoseSlots(Vec<String>),
-    /// An operator has cancelled the procedure during this step.
-    Cancelled,
-    /// The procedure had made no progress for too long before this step.
-    Expired,
-}
-
-levels!(enum OperationError {
-    V0_2_0: [
-        NoMajority, NotRecorded, NoLeader, OtherLeader, SwitchoverPending, IsLeader, NoSuchMember,
-        NoCandidate, CandidateNotReady { reason }, Rejected(rejection), OutcomeUnknown,
-        MemberBehindLog, RestartCondition(condition), MemberUnreachable, RefusedByMember(refusal),
-        InvalidConfiguration, PartlyReloaded, MembersTooOld, InvalidRequest, TimeHasPassed,
-        InMaintenanceMode, PasswordsInConfiguration, NoPasswords, NoChange(unchanged), OtherWinner,
-        LeaderUnchanged, JobFailed { job }, TimedOut { waiting_for }, ClientDisconnected,
-        Interrupted,
-    ],
-    V0_3_0: [
-        Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost, AwaitedRestart,
-        MayLoseSlots,
-    ],
-    V0_4_0: [Cancelled, Expired],
-});
-
-/// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
-pub fn postgres_version_number(text: &str) -> Option<u32> {
-    let (major, minor) = text.split_once('.').unwrap_or((text, "0"));
-    let (major, minor): (u32, u32) = (major.parse().ok()?, minor.parse().ok()?);
-    major.checked_mul(10_000)?.checked_add(minor)
-}
-
-/// A condition of `restart` that is not met.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RestartCondition {
-    OtherRole {
-        expected: String,
-    },
-    UnknownRole {
-        role: String,
-    },
-    NoParameterPending,
-    /// PostgreSQL already has this version; 150018 is version 15.18.
-    Version {
-        installed: u32,
-    },
-    InvalidVersion {
-        version: String,
-    },
-}
-
-levels!(enum RestartCondition {
-    V0_2_0: [OtherRole, UnknownRole, NoParameterPending, Version, InvalidVersion],
-});
-
-/// Why a member refuses a command that concerns its own PostgreSQL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LocalRefusal {
-    Busy(Job),
-    Fenced,
-    NoData,
-    ChangingLeader,
-    IsLeader,
-    NoLeader,
-    Stopping,
-    /// The member runs a version that does not report the reason in typed form.
-    Unspecified,
-}
-
-levels!(enum LocalRefusal {
-    V0_2_0: [Busy(job), Fenced, NoData, ChangingLeader, IsLeader, NoLeader, Stopping, Unspecified],
-});
-
-/// The cluster is already in the requested state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Unchanged {
-    AlreadyPaused,
-    NotPaused,
-    AlreadyFenced {
-        member: MemberName,
-    },
-    NotFenced {
-        member: MemberName,
-    },
-    NoProcedure,
-    /// The session blocks no other one, or has begun another transaction.
-    NotBlocking,
-}
-
-levels!(enum Unchanged {
-    V0_2_0: [AlreadyPaused, NotPaused, AlreadyFenced, NotFenced],
-    V0_4_0: [NoProcedure, NotBlocking],
-});
-
-/// What an operation was waiting for when its time limit expired.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WaitingFor {
-    NewLeader,
-    Status { member: MemberName },
-    Restart { member: MemberName },
-    Pause,
-    Resume,
-    Stop { member: MemberName },
-    Start { member: MemberName },
-    Passwords,
-    Removal { member: MemberName },
-    CatchUp { member: MemberName },
-    Step { member: MemberName },
-}
-
-levels!(enum WaitingFor {
-    V0_2_0: [NewLeader, Status, Restart, Pause, Resume, Stop, Start, Passwords],
-    V0_3_0: [Removal],
-    V0_4_0: [CatchUp, Step],
-});
-
-impl OperationError {
-    /// The word that programs read in the field `error` of the last progress message.
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::NoMajority | Self::NotRecorded => "no_quorum",
-            Self::NoLeader => "no_leader",
-            Self::OtherLeader { .. } | Self::OtherWinner { .. } => "other_leader",
-            Self::SwitchoverPending { .. } => "switchover_pending",
-            Self::IsLeader { .. } => "is_leader",
-            Self::NoSuchMember { .. } => "no_such_member",
-            Self::NoCandidate => "no_candidate",
-            Self::CandidateNotReady { .. } => "candidate_not_ready",
-            Self::RestartCondition(_)
-            | Self::Membership(_)
-            | Self::NotHealthy(_)
-            | Self::MayLoseSlots(_)
-            | Self::AwaitedRestart(_)
-            | Self::MayLoseCommits => "condition",
-            Self::CommitsLost(_) => "commits_lost",
-            Self::MemberUnreachable { .. } => "not_heard",
-            Self::PasswordsInConfiguration => "configured",
-            Self::NoPasswords => "no_secrets",
-            Self::NoChange(_) => "no_change",
-            Self::LeaderUnchanged | Self::JobFailed { .. } | Self::FailedOn { .. } => "given_up",
-            Self::TimedOut { .. } => "timeout",
-            Self::Rejected(_)
-            | Self::OutcomeUnknown
-            | Self::MemberBehindLog
-            | Self::RefusedByMember(_)
-            | Self::InvalidConfiguration
-            | Self::PartlyReloaded
-            | Self::MembersTooOld
-            | Self::InvalidRequest
-            | Self::TimeHasPassed
-            | Self::InMaintenanceMode
-            | Self::ClientDisconnected
-            | Self::Cancelled
-            | Self::Expired
-            | Self::Interrupted => "refused",
-        }
     }
 }
 
@@ -597,19 +360,5 @@ impl AuditEnd {
     pub fn new(at: WallTime, result: Result<Success, OperationError>) -> Self {
         let done = result.is_ok();
         Self { at, done, result: result.map_or_else(AuditResult::Failed, AuditResult::Done) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::postgres_version_number;
-
-    #[test]
-    fn versions_are_compared_as_numbers() {
-        assert_eq!(postgres_version_number("15.4"), Some(150_004));
-        assert_eq!(postgres_version_number("16"), Some(160_000));
-        for invalid in ["", "x", "15.", "15.4.1", "-1", "999999999"] {
-            assert_eq!(postgres_version_number(invalid), None, "{invalid}");
-        }
     }
 }

@@ -41,6 +41,16 @@ pub struct Role {
 #[serde(transparent)]
 pub struct Password(pub String);
 
+impl Password {
+    /// Whether PostgreSQL stores this text as it is, because it has the form of a SCRAM verifier or of an MD5 hash.
+    pub fn is_hashed(&self) -> bool {
+        let is_md5 = |hash: &str| {
+            hash.len() == 32 && hash.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+        };
+        self.0.starts_with("SCRAM-SHA-256$") || self.0.strip_prefix("md5").is_some_and(is_md5)
+    }
+}
+
 impl Debug for Password {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.write_str("Password(hidden)")
@@ -52,9 +62,16 @@ impl Debug for Password {
 pub struct Database {
     /// `None` leaves the owner as it is; a new database then belongs to the superuser.
     pub owner: Option<String>,
+    /// This and the locale cannot change. `None` accepts any; a new database then gets that of its template.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encoding: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub extensions: BTreeSet<String>,
 }
 
-/// No change drops a role or a database.
+/// No change drops a role, a database or an extension.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Too few standbys have confirmed the present roles and databases.
@@ -82,6 +99,41 @@ pub enum Change {
         database: String,
         owner: String,
     },
+    CreateExtension {
+        database: String,
+        name: String,
+    },
+}
+
+impl Change {
+    /// The role that is created or changed.
+    pub fn role(&self) -> Option<&String> {
+        match self {
+            Self::CreateRole(role)
+            | Self::SetPassword(role)
+            | Self::SetAttributes { role, .. }
+            | Self::Grant { role, .. }
+            | Self::Revoke { role, .. } => Some(role),
+            _ => None,
+        }
+    }
+
+    /// What an operator may have overlooked. A file takes from a role what it does not mention.
+    pub fn warning(&self) -> Option<String> {
+        match self {
+            Self::Revoke { role, group } => {
+                Some(format!("role {role} loses the rights of {group}"))
+            }
+            Self::SetAttributes { role, keywords } => {
+                let lost: Vec<_> = keywords.iter().filter_map(|it| it.strip_prefix("NO")).collect();
+                let loses = (!lost.is_empty()).then(|| format!("loses {}", lost.join(", ")));
+                let gains = keywords.iter().any(|it| it == "SUPERUSER");
+                let what = loses.or(gains.then(|| "becomes a superuser".to_owned()))?;
+                Some(format!("role {role} {what}"))
+            }
+            _ => None,
+        }
+    }
 }
 
 impl Objects {
@@ -106,15 +158,36 @@ impl Objects {
         for (name, role) in &self.roles {
             changes.extend(role.changes_from(name, present.roles.get(name).unwrap_or(&created)));
         }
-        changes.extend(self.databases.iter().filter_map(|(name, Database { owner })| {
-            let (name, owner) = (name.clone(), owner.clone());
-            match present.databases.get(&name) {
-                None => Some(Change::CreateDatabase { name, owner }),
-                Some(database) if database.owner == owner => None,
-                Some(_) => owner.map(|owner| Change::SetOwner { database: name, owner }),
-            }
-        }));
+        for (name, database) in &self.databases {
+            changes.extend(database.changes_from(name, present.databases.get(name)));
+        }
         changes
+    }
+
+    /// Leaves out the roles and the passwords that these changes do not concern.
+    #[must_use]
+    pub fn reduced_to(mut self, changes: &[Change]) -> Self {
+        let changed: BTreeSet<&String> = changes.iter().filter_map(Change::role).collect();
+        self.roles.retain(|name, _| changed.contains(name));
+        for (name, role) in &mut self.roles {
+            role.password.take_if(|_| !changes.contains(&Change::SetPassword(name.clone())));
+        }
+        self
+    }
+}
+
+impl Database {
+    fn changes_from(&self, name: &str, present: Option<&Self>) -> Vec<Change> {
+        let (database, owner) = (|| name.to_owned(), self.owner.clone());
+        let first = match present {
+            None => Some(Change::CreateDatabase { name: database(), owner }),
+            Some(present) if present.owner == owner => None,
+            Some(_) => owner.map(|owner| Change::SetOwner { database: database(), owner }),
+        };
+        let is_missing = |name: &&String| present.is_none_or(|it| !it.extensions.contains(*name));
+        let missing = self.extensions.iter().filter(is_missing).cloned();
+        let created = missing.map(|name| Change::CreateExtension { database: database(), name });
+        first.into_iter().chain(created).collect()
     }
 }
 
@@ -159,6 +232,9 @@ impl Display for Change {
             Self::CreateDatabase { name, owner: Some(owner) } => {
                 write!(f, "create database {name} with the owner {owner}")
             }
+            Self::CreateExtension { database, name } => {
+                write!(f, "create extension {name} in database {database}")
+            }
             Self::Replicate => f.write_str("wait until the standbys have the roles and databases"),
             Self::SetOwner { database, owner } => {
                 write!(f, "change the owner of database {database} to {owner}")
@@ -178,7 +254,7 @@ mod tests {
             password: Some(Password("secret".into())),
             connection_limit: None,
         };
-        let database = Database { owner: Some(owner.into()) };
+        let database = Database { owner: Some(owner.into()), ..Database::default() };
         Objects {
             roles: [("app".into(), role)].into(),
             databases: [("shop".into(), database)].into(),
@@ -212,5 +288,18 @@ mod tests {
         );
         assert_eq!(wanted.missing_role(&Objects::default()).unwrap(), "readers");
         assert!(!format!("{wanted:?}").contains("secret"));
+    }
+
+    #[test]
+    fn lost_rights_are_warnings_and_only_new_passwords_remain() {
+        let wanted = objects(&["login", "inherit"], "readers", "app");
+        let changes = wanted.changes_from(&objects(&["replication", "inherit"], "writers", "app"));
+        let warnings: Vec<_> = changes.iter().filter_map(Change::warning).collect();
+        assert_eq!(
+            warnings,
+            ["role app loses REPLICATION", "role app loses the rights of writers"]
+        );
+        assert_eq!(wanted.clone().reduced_to(&changes).roles["app"].password, None);
+        assert!(wanted.reduced_to(&[]).roles.is_empty());
     }
 }

@@ -1,5 +1,6 @@
 //! The tests of the rules. They are one program, because each would compile the same generic code again.
 
+mod apply;
 mod closed_loop;
 #[cfg(feature = "fault-injection")]
 mod fault_injection;

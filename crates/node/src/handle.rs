@@ -98,6 +98,7 @@ impl NodeHandle {
         self.tasks.spawn("presence of the members", self.clone(), journal::record_presence);
         self.tasks.spawn("observations", self.clone(), observations::run);
         self.tasks.spawn("procedures", self.clone(), crate::procedures::run_sequences);
+        self.tasks.spawn("howdah apply", self.clone(), crate::procedures::run_applies);
     }
 
     /// The replicated state as this member has applied it.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::incident::Incident;
-use howdah_core::report::{ClientHistory, ClusterView, Detector, clock_problem};
+use howdah_core::report::{ClientHistory, ClusterView, Detector, FileFacts, clock_problem};
 use howdah_core::{EventDetail, MemberName, Problem, WallTime};
 use parking_lot::Mutex;
 
@@ -25,6 +25,10 @@ pub struct Observations {
     /// How far the clock of each member was ahead in its last messages, in milliseconds.
     clocks: Mutex<BTreeMap<MemberName, VecDeque<i64>>>,
     pub clients: Mutex<ClientHistory>,
+    /// For the status.
+    pub file: Mutex<Option<FileFacts>>,
+    /// The zone of its node in Kubernetes. It is empty if the node has none, and `None` while this is unknown.
+    pub zone: Mutex<Option<String>>,
 }
 
 impl Observations {

@@ -3,7 +3,8 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use howdah_core::procedure::{CurrentStep, Next, Procedure, Runner, TaskAction};
+use howdah_core::ClusterState;
+use howdah_core::procedure::{CurrentStep, Next, Procedure, Provision, Runner, TaskAction};
 
 use crate::clock;
 use crate::handle::{NodeHandle, Proposer};
@@ -36,27 +37,45 @@ impl NodeHandle {
     }
 }
 
-/// This member's part in the sequences. Runs until the agent ends.
+/// Runs a procedure at each position that the state has, until the agent ends.
+async fn run_all<P: Procedure, F: Future<Output = P::Answer>>(
+    node: &NodeHandle,
+    position_in: impl Fn(&ClusterState) -> Option<P>,
+    perform: impl Fn(P::Action) -> F,
+) {
+    let mut applied = node.log.applied();
+    loop {
+        let position = position_in(&applied.borrow_and_update().state);
+        let run = async {
+            match position.clone() {
+                Some(position) => node.run_procedure(position, &perform).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            Ok(_) = applied.wait_for(|applied| position_in(&applied.state) != position) => {}
+            never = run => match never {},
+        }
+    }
+}
+
+/// This member's part in the sequences.
 pub(crate) async fn run_sequences(node: Arc<NodeHandle>) {
-    let (node, mut applied) = (&node, node.log.applied());
+    let node = &node;
     let perform = |action| async move {
         match action {
             TaskAction::RestartPostgres => node.request_restart(&node.me).await,
             TaskAction::RestartAgent => node.request_new_agent(&node.me).await,
         }
     };
-    loop {
-        let step = CurrentStep::of(&applied.borrow_and_update().state);
-        let run = async {
-            match step.clone() {
-                Some(step) => node.run_procedure(step, perform).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            biased;
-            Ok(_) = applied.wait_for(|applied| CurrentStep::of(&applied.state) != step) => {}
-            never = run => match never {},
-        }
-    }
+    run_all(node, CurrentStep::of, perform).await;
+}
+
+/// This member's part in `howdah apply`.
+pub(crate) async fn run_applies(node: Arc<NodeHandle>) {
+    let node = &node;
+    let perform =
+        |Provision(objects)| async move { node.provision(objects, false).await.map(drop) };
+    run_all(node, |state| state.running_apply().cloned(), perform).await;
 }

@@ -149,6 +149,12 @@ impl CertificateAuthority {
         &self.cert
     }
 
+    /// Whether this certificate in PEM format has the key of this CA.
+    pub fn has_key_of(&self, certificate: &str) -> bool {
+        let all = pem::certificates(certificate).unwrap_or_default();
+        all.iter().any(|der| belongs_to_key(der, self.issuer.key()))
+    }
+
     /// Issues a certificate with a new key.
     ///
     /// # Errors

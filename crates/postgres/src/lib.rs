@@ -27,7 +27,7 @@ pub mod versions;
 mod wal;
 
 // What other crates and the tests use of the folders.
-pub use conf::{args, hba, judge, passfile, prepare, running, settings, sockets};
+pub use conf::{args, hba, judge, passfile, prepare, running, settings, sockets, trial};
 pub use data::{
     SideFile, adopt, clone, control, datadir, first_contents, identity, initdb, layout, lock,
     modes, mounts, restored, rewind, signals, swap,

@@ -14,6 +14,11 @@ pub fn has_checkpoint_role(major: u32) -> bool {
     major >= 15
 }
 
+/// Whether a role can be a member of another one several times, and `REVOKE` must name each grantor.
+pub fn has_several_grantors(major: u32) -> bool {
+    major >= 16
+}
+
 /// Whether `promote_trigger_file` exists. Whatever creates that file promotes the server.
 pub fn has_promote_trigger_file(major: u32) -> bool {
     major <= 15

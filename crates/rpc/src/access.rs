@@ -20,6 +20,8 @@ pub enum AuthMethod {
     Socket,
     /// A member carries out what an authenticated operator has scheduled.
     Schedule,
+    /// A member carries out what the file in `apply_file` describes.
+    File,
 }
 
 impl fmt::Display for AuthMethod {
@@ -30,6 +32,7 @@ impl fmt::Display for AuthMethod {
             Self::Password => "password",
             Self::Socket => "socket",
             Self::Schedule => "schedule",
+            Self::File => "file",
         })
     }
 }
@@ -118,6 +121,12 @@ impl fmt::Display for Subject {
 }
 
 impl Caller {
+    /// A member that acts without a client.
+    pub fn member(name: &MemberName, by: AuthMethod) -> Self {
+        let subject = Subject { role: Role::Member, name: name.0.clone(), by };
+        Self { principal: Principal::Authenticated(subject), from: None }
+    }
+
     /// The caller in the request's extensions; anonymous if the request has not passed
     /// [`crate::auth_layer::AuthLayer`].
     pub fn from_request<T>(request: &tonic::Request<T>) -> Self {

@@ -1,6 +1,7 @@
 //! Ordinary administration of PostgreSQL. Clients must get in, and standbys must keep their data.
 
 mod accounts;
+mod apply;
 mod patroni_file;
 mod random_settings;
 mod refused;

@@ -108,6 +108,7 @@ impl ControlLoop {
             support_ms: self.member.support_ms(),
             is_suspended: self.member.is_suspended(),
             notifies: context.node.config.webhook.is_some(),
+            file: *context.node.observations.file.lock(),
         }
     }
 

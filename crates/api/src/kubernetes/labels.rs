@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::{ClusterView, Detector};
 use howdah_core::{Incarnation, MemberName, Problem};
@@ -58,7 +59,15 @@ pub(crate) async fn run(node: Arc<NodeHandle>) {
             result = result.and_then(|are_done| Ok(is_done? && are_done));
         }
         failing_since = result.is_err().then(|| failing_since.unwrap_or_else(Instant::now));
-        let pause = if matches!(result, Ok(true)) { CHECK_INTERVAL } else { RETRY_PAUSE };
+        let pause = match (&result, failing_since) {
+            (Ok(true), _) => CHECK_INTERVAL,
+            // An API server that refuses or throttles gains nothing from quick repetitions.
+            (
+                Err(ApiError::Status(StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS, _)),
+                Some(since),
+            ) => since.elapsed().clamp(RETRY_PAUSE, CHECK_INTERVAL),
+            _ => RETRY_PAUSE,
+        };
         let lasting =
             result.err().filter(|_| failing_since.is_some_and(|it| it.elapsed() > TOLERATED));
         let problem = lasting.map(|why| Problem::PodsNotLabeled(Diagnostic(why.to_string())));

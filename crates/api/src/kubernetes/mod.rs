@@ -1,7 +1,10 @@
-//! A client of the API of Kubernetes, for the pods and Secrets in the namespace of this pod. A `path` is relative to this
-//! namespace, such as `pods/main-1`.
+//! A client of the API of Kubernetes, for the objects in the namespace of this pod. A `path` is relative to this namespace,
+//! such as `pods/main-1`.
 
 pub(crate) mod labels;
+pub(crate) mod pod;
+pub mod release;
+pub mod secrets;
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +12,7 @@ use std::time::Duration;
 use axum::http::{Method, Request, StatusCode, header};
 use howdah_config::HostPort;
 use howdah_pki::files::{self, FileError};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::http_client::{HttpError, Server};
 
@@ -52,6 +55,24 @@ pub async fn delete(path: &str) -> Result<(), ApiError> {
     call(Method::DELETE, path, None).await.map(drop)
 }
 
+/// Records an event about this object, for `kubectl get events`.
+pub(crate) async fn record_event(object: &Value, is_warning: bool, reason: &str, message: &str) {
+    let (about, now) = (&object["metadata"], jiff::Timestamp::now().strftime("%FT%TZ").to_string());
+    let event = json!({
+        "metadata": { "generateName": format!("{}-", about["name"].as_str().unwrap_or("howdah")) },
+        "involvedObject": {
+            "apiVersion": object["apiVersion"], "kind": object["kind"],
+            "namespace": about["namespace"], "name": about["name"], "uid": about["uid"],
+        },
+        "type": if is_warning { "Warning" } else { "Normal" },
+        "reason": reason, "message": message, "source": { "component": "howdah" },
+        "count": 1, "firstTimestamp": now, "lastTimestamp": now,
+    });
+    if let Err(why) = create("events", &event).await {
+        tracing::warn!(%why, "cannot record an event in Kubernetes");
+    }
+}
+
 /// The kubelet replaces the token regularly, so it is read for each call.
 async fn call(method: Method, path: &str, body: Option<&Value>) -> Result<Value, ApiError> {
     let variable = |name| std::env::var(format!("KUBERNETES_SERVICE_{name}")).ok();
@@ -60,9 +81,10 @@ async fn call(method: Method, path: &str, body: Option<&Value>) -> Result<Value,
     let file = |name| Path::new(ACCOUNT).join(name);
     let (namespace, token) = (files::read(&file("namespace"))?, files::read(&file("token"))?);
     let format = if method == Method::PATCH { "merge-patch+json" } else { "json" };
+    let group = if path.starts_with("endpointslices") { "apis/discovery.k8s.io" } else { "api" };
     let request = Request::builder()
         .method(method)
-        .uri(format!("/api/v1/namespaces/{}/{path}", namespace.trim()))
+        .uri(format!("/{group}/v1/namespaces/{}/{path}", namespace.trim()))
         .header(header::AUTHORIZATION, format!("Bearer {}", token.trim()))
         .header(header::CONTENT_TYPE, format!("application/{format}"));
     let (address, ca) = (HostPort { host, port }, file("ca.crt"));

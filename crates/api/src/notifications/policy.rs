@@ -29,6 +29,7 @@ fn follows_leader(code: &Code) -> bool {
             | ReadOnlyDefault
             | MonitoringRole
             | PodsNotLabeled
+            | FileNotApplied
             | SlotNotCreated
             | LogicalSlotMissing
             | NotArchiving
@@ -135,6 +136,7 @@ fn has_planned_work(state: &ClusterState, now: WallTime) -> bool {
                 | O::RestartAgent { .. }
                 | O::Unfence { .. }
                 | O::RemoveMember { .. }
+                | O::Apply
         )
     };
     let is_new = |change: &Change| {

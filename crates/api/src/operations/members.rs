@@ -15,7 +15,7 @@ use crate::runner::{Outcome, Perform, Run};
 /// A removal continues after this time without progress, but the command ends.
 const REMOVAL_LIMIT: Duration = Duration::from_secs(60);
 
-pub(super) struct Add(pub MemberName);
+pub(crate) struct Add(pub MemberName);
 
 impl Perform for Add {
     const LEVEL: u32 = level::V0_3_0;
@@ -32,19 +32,22 @@ impl Perform for Add {
     }
 }
 
-pub(super) struct Remove {
+/// The member that has the directory of the backups.
+pub(crate) fn backup_host(node: &NodeHandle) -> Option<MemberName> {
+    match &node.configured().backup.as_ref()?.store {
+        Store::Directory { host, .. } => host.clone(),
+        _ => None,
+    }
+}
+
+pub(crate) struct Remove {
     member: MemberName,
     backup_host: Option<MemberName>,
 }
 
 impl Remove {
     pub fn new(node: &NodeHandle, member: &str) -> Self {
-        let backup_host =
-            node.configured().backup.as_ref().and_then(|backup| match &backup.store {
-                Store::Directory { host, .. } => host.clone(),
-                _ => None,
-            });
-        Self { member: member.into(), backup_host }
+        Self { member: member.into(), backup_host: backup_host(node) }
     }
 
     pub fn checks(&self, view: &ClusterView<'_>) -> Vec<Check> {

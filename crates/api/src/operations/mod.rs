@@ -5,13 +5,14 @@
 //! out. The comment of a method in the `.proto` file names the role that it requires.
 
 pub(crate) mod actions;
+mod apply;
 pub(crate) mod backups;
 pub(crate) mod drill;
 pub(crate) mod end_session;
 mod failover;
 pub(crate) mod fence;
 mod leader_change;
-mod members;
+pub(crate) mod members;
 mod passwords;
 pub(crate) mod pause;
 pub(crate) mod procedure;
@@ -339,6 +340,16 @@ impl Control for ControlService {
     type CancelProcedureStream = Steps;
     async fn cancel_procedure(&self, request: Request<CancelProcedureRequest>) -> Answer<Steps> {
         self.start(request, |cancel| cancel)
+    }
+
+    type ApplyStream = Steps;
+    async fn apply(&self, request: Request<ApplyRequest>) -> Answer<Steps> {
+        let apply = apply::Apply::requested(request.get_ref().clone())?;
+        self.start(request, |_| apply)
+    }
+
+    async fn objects(&self, _: Request<ObjectsRequest>) -> Answer<ObjectsResponse> {
+        provision::export(&self.local()).await.map(Response::new)
     }
 
     async fn provision(&self, request: Request<ProvisionRequest>) -> Answer<ProvisionResponse> {

@@ -1,9 +1,9 @@
 //! Begins or cancels a sequence. The members carry out its steps, and a client finds the results in the status.
 
 use howdah_core::command::{BeginSequence, EndStep};
+use howdah_core::level;
 use howdah_core::operation::{Operation, OperationError, Success, Unchanged};
 use howdah_core::procedure::Sequence;
-use howdah_core::{Audit, level};
 use howdah_node::clock;
 use howdah_pki::Role;
 use howdah_rpc::access::Caller;
@@ -44,15 +44,7 @@ impl Perform for Begin {
     }
 
     async fn perform(self, run: &Run) -> Outcome {
-        let audit = Audit {
-            id: rand::random(),
-            at: clock::wall(),
-            who: run.caller.name(),
-            from: run.caller.address(),
-            through: run.node.me.clone(),
-            operation: Operation::BeginProcedure(self.0.kind),
-            end: None,
-        };
+        let audit = run.audit(Operation::BeginProcedure(self.0.kind));
         let id = self.0.id;
         run.apply(BeginSequence(Box::new(Sequence { audit: Some(audit), ..self.0 }))).await?;
         Ok(Success::TaskBegun { id })

@@ -1,17 +1,19 @@
-//! Creates or changes roles and databases on the leader.
+//! Creates or changes roles and databases on the leader, or lists them.
 
 use howdah_core::level;
 use howdah_core::operation::{Operation, OperationError, Success};
-use howdah_core::provision::Objects;
-use howdah_rpc::control::ProvisionResponse;
+use howdah_core::provision::{Change, Objects};
+use howdah_rpc::control::{ObjectsResponse, ProvisionResponse};
+use howdah_rpc::error_reason::ErrorReason;
 use tonic::Status;
 
+use crate::Local;
 use crate::runner::{ForAudit, Perform, Run};
 
 /// The limit of a request's document, in bytes.
 const MAX_DOCUMENT: usize = 1 << 20;
 
-pub(super) struct Provision {
+pub(crate) struct Provision {
     pub objects: Objects,
     pub dry_run: bool,
 }
@@ -45,6 +47,22 @@ impl Perform for Provision {
 
     async fn perform(self, run: &Run) -> Result<ProvisionResponse, OperationError> {
         let changes = run.node.provision(self.objects, self.dry_run).await?;
-        Ok(ProvisionResponse { changes: changes.iter().map(ToString::to_string).collect() })
+        let warnings = changes.iter().filter_map(Change::warning).collect();
+        Ok(ProvisionResponse {
+            changes: changes.iter().map(ToString::to_string).collect(),
+            warnings,
+        })
     }
+}
+
+pub(super) async fn export(local: &Local) -> Result<ObjectsResponse, Status> {
+    let refused = |why: &dyn std::fmt::Display| {
+        ErrorReason::Refused.status(format!("cannot read the roles and databases: {why}"))
+    };
+    let postgres =
+        local.postgres.as_ref().ok_or_else(|| refused(&"a witness has no PostgreSQL"))?;
+    let config = local.node.configured();
+    let objects = howdah_postgres::provision::export(postgres, &config.own_roles()).await;
+    let json = serde_json::to_string(&objects.map_err(|why| refused(&why))?);
+    Ok(ObjectsResponse { json: json.map_err(|why| refused(&why))? })
 }

@@ -114,37 +114,57 @@ impl Perform for EditConfigRequest {
 
     async fn perform(self, run: &Run) -> Result<EditConfigResponse, EditError> {
         // The audit entry was written before, so this member's state is recent.
-        let (state, config) = (run.node.state(), run.node.configured());
-        let seen = state.settings_history.version();
-        if ![0, seen].contains(&self.expected_version) {
-            return Err(OperationError::Rejected(Rejection::OtherSettings(seen)).into());
+        let (mut response, change) = checked(&run.node, &self, &run.caller).await?;
+        if let Some(file) = run.node.config.apply_file.as_ref().filter(|_| change.is_some()) {
+            response.warnings.push(format!(
+                "the leader keeps {} in force, and undoes a change that is not made there, too",
+                file.display()
+            ));
         }
-        let (edit, old) = (requested(&state, &self)?, state.settings.clone());
-        // PostgreSQL's programs validate the parameters.
-        let check = move || cluster::edit(&old, edit, Some(&*config).filter(|it| !it.is_witness));
-        let checked = tokio::task::spawn_blocking(check).await;
-        let edited =
-            checked.map_err(|_| OperationError::Interrupted)?.map_err(EditError::Invalid)?;
-        let changes = cluster::changes(&state.settings, &edited.settings);
-        let mut response = EditConfigResponse {
-            version: seen,
-            changes: changes.iter().cloned().map(shown).collect(),
-            warnings: edited.warnings.iter().map(Finding::message).collect(),
-            json: cluster::shown(&edited.settings).to_string(),
-            pending_members: Vec::new(),
-        };
-        response.warnings.extend(strict_warning(&state, &edited.settings));
-        if self.dry_run || changes.is_empty() {
-            return Ok(response);
+        if let Some(change) = change.filter(|_| !self.dry_run) {
+            run.apply(change).await?;
+            response.version += 1;
+            response.pending_members = until_in_force(&run.node, response.version).await;
         }
-        let mut keys = changes.iter().map(|it| it.key.as_str()).collect::<Vec<_>>().join(", ");
-        clip(&mut keys);
-        let (settings, by) = (edited.settings, run.caller.name());
-        run.apply(ChangeSettings { seen, settings, keys, by, at: clock::wall() }).await?;
-        response.version = seen + 1;
-        response.pending_members = until_in_force(&run.node, response.version).await;
         Ok(response)
     }
+}
+
+/// The answer to a dry run, and the command that makes the change, unless nothing differs.
+pub(crate) async fn checked(
+    node: &NodeHandle,
+    request: &EditConfigRequest,
+    caller: &Caller,
+) -> Result<(EditConfigResponse, Option<ChangeSettings>), EditError> {
+    let (state, config) = (node.state(), node.configured());
+    let seen = state.settings_history.version();
+    if ![0, seen].contains(&request.expected_version) {
+        return Err(OperationError::Rejected(Rejection::OtherSettings(seen)).into());
+    }
+    let (edit, old) = (requested(&state, request)?, state.settings.clone());
+    // PostgreSQL's programs validate the parameters.
+    let check = move || cluster::edit(&old, edit, Some(&*config).filter(|it| !it.is_witness));
+    let checked = tokio::task::spawn_blocking(check).await;
+    let edited = checked.map_err(|_| OperationError::Interrupted)?.map_err(EditError::Invalid)?;
+    let changes = cluster::changes(&state.settings, &edited.settings);
+    let mut response = EditConfigResponse {
+        version: seen,
+        changes: changes.iter().cloned().map(shown).collect(),
+        warnings: edited.warnings.iter().map(Finding::message).collect(),
+        json: cluster::shown(&edited.settings).to_string(),
+        pending_members: Vec::new(),
+    };
+    response.warnings.extend(strict_warning(&state, &edited.settings));
+    let mut keys = changes.iter().map(|it| it.key.as_str()).collect::<Vec<_>>().join(", ");
+    clip(&mut keys);
+    let (settings, by) = (edited.settings, caller.name());
+    let change = ChangeSettings { seen, settings, keys, by, at: clock::wall() };
+    Ok((response, Some(change).filter(|_| !changes.is_empty())))
+}
+
+/// A request that replaces all settings. `expected_version` can be 0.
+pub(crate) fn replacement(json: String, expected_version: u64) -> EditConfigRequest {
+    EditConfigRequest { json, replace: true, expected_version, ..EditConfigRequest::default() }
 }
 
 /// Says so if the change makes commits depend on every standby.

@@ -18,8 +18,8 @@ use howdah_core::operation::{
     Ending, Operation, OperationError, Progress, Step, Success, WaitingFor,
 };
 use howdah_core::report::ClusterView;
-use howdah_core::{Command, level};
-use howdah_node::{NodeHandle, Proposer, Seen};
+use howdah_core::{Audit, Command, level};
+use howdah_node::{NodeHandle, Proposer, Seen, clock};
 use howdah_rpc::access::Caller;
 use tokio::sync::mpsc;
 
@@ -78,6 +78,13 @@ impl Run {
     /// Returns when this member has applied the command.
     pub async fn apply(&self, command: impl Into<Command>) -> Result<(), OperationError> {
         self.node.apply(command, Proposer::Operator).await
+    }
+
+    /// The caller of a procedure, under whose name the audit log records its steps.
+    pub fn audit(&self, operation: Operation) -> Audit {
+        let (who, from, through) =
+            (self.caller.name(), self.caller.address(), self.node.me.clone());
+        Audit { id: rand::random(), at: clock::wall(), who, from, through, operation, end: None }
     }
 
     pub fn step(&self, step: Step) {

@@ -1,30 +1,48 @@
 //! `howdah apply`: makes members, cluster-wide settings, roles and databases equal to a file.
 //!
-//! Each step is one that another command can take, too. If one fails, a repetition continues with what still differs.
+//! This program finds and shows the difference, and the cluster carries out the steps. If one fails, a repetition continues with
+//! what still differs.
+
+mod by_client;
+mod export;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use howdah_config::cluster::Change;
 use howdah_config::desired::Desired;
+use howdah_core::level::V0_4_0;
 use howdah_core::report::ClusterReport;
-use howdah_rpc::control::{EditConfigRequest, EditConfigResponse, ProvisionRequest};
+use howdah_core::text::plain;
+use howdah_core::{OperationError, millis};
+use howdah_rpc::control::{
+    ApplyRequest, EditConfigRequest, EditConfigResponse, ProvisionRequest, ProvisionResponse,
+    SettingChange,
+};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::act::{Confirm, confirm, say};
-use super::restart::{self, RestartArgs};
-use super::{edit_config, member};
+use super::act::{Confirm, LOST_CONNECTION, confirm, result, say};
+use super::edit_config;
 use crate::args::{Format, Global, seconds};
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::output::{self, settings};
 
 const PAUSE: Duration = Duration::from_millis(500);
+/// How long the client waits for a member with a majority, after it has lost its connection.
+const SILENCE_LIMIT: Duration = Duration::from_secs(120);
+/// A server needs a moment to report that no restart is pending any longer.
+const SETTLING_LIMIT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, clap::Args)]
 pub struct ApplyArgs {
     /// A file with the keys `members`, `settings`, `roles` and `databases`, or - for the standard input
-    pub file: PathBuf,
+    #[arg(required_unless_present = "export")]
+    pub file: Option<PathBuf>,
+    /// Describe the present cluster instead, without passwords, in this new file or on the standard output
+    #[arg(long, conflicts_with_all = ["dry_run", "wait", "no_restart", "yes"])]
+    pub export: bool,
     /// Show the difference, and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -53,6 +71,11 @@ pub struct ApplyView {
     /// Whether PostgreSQL is restarted.
     restart: bool,
     warnings: Vec<String>,
+    /// The version of the settings with which the file was compared.
+    #[serde(skip)]
+    version: u64,
+    #[serde(skip)]
+    setting_changes: Vec<SettingChange>,
 }
 
 struct Apply<'a> {
@@ -63,30 +86,43 @@ struct Apply<'a> {
 }
 
 pub(super) async fn run(global: &Global, args: &ApplyArgs) -> Result<u8, Failure> {
-    to(read(&args.file)?, global, args).await
-}
-
-pub(super) fn read(file: &Path) -> Result<Desired, Failure> {
+    let Some(file) = args.file.as_deref().filter(|_| !args.export) else {
+        return export::run(global, args.file.as_deref()).await;
+    };
     let desired = Desired::read(&edit_config::read(file)?, file.parent().unwrap_or(Path::new("")));
-    desired.map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))
+    to(desired.map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))?, global, args)
+        .await
 }
 
 pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> Result<u8, Failure> {
-    let apply = Apply { global, args, endpoints: client::endpoints(global)?, desired };
-    let (view, settings) = apply.difference().await?;
+    let mut apply = Apply { global, args, endpoints: client::endpoints(global)?, desired };
+    let status = apply.reach().await?.status;
+    // The member that has answered may be one that is removed.
+    let others: Vec<_> = status.all_members().map(|it| it.control_address.clone()).collect();
+    for address in others {
+        if !apply.endpoints.addresses.contains(&address) {
+            apply.endpoints.addresses.push(address);
+        }
+    }
+    let view = apply.difference(&status).await?;
     if global.output == Format::Table {
-        output::print(&for_people(&view, &settings))?;
+        output::print(&for_people(&view))?;
+    }
+    let has_procedure = status.feature_level >= V0_4_0;
+    if has_procedure && !view.removed_members.is_empty() {
+        apply.check(&view).await?;
     }
     if view.changed && !args.dry_run {
         confirm("Apply these changes?", &Confirm::Yes, args.yes)?;
-        let code = apply.carry_out(&view, settings.version).await?;
-        if code != DONE {
-            return Ok(code);
+        if !(has_procedure && apply.carry_out(&view, &status).await?) {
+            let code = apply.carry_out_here(&view).await?;
+            if code != DONE {
+                return Ok(code);
+            }
         }
+        let status = apply.compare_again().await?;
         say(global.output, "The cluster is now as the file describes it.")?;
-        if let Ok(reached) = apply.reach().await {
-            say(global.output, &reached.status.prospect(&[], &view.removed_members).to_string())?;
-        }
+        say(global.output, &status.prospect(&[], &view.removed_members).to_string())?;
     }
     output::print(&output::render_one_of_several(global.output, &view, String::new)?)?;
     Ok(DONE)
@@ -101,10 +137,14 @@ impl Apply<'_> {
         client::reach(&self.endpoints).await
     }
 
-    async fn difference(&self) -> Result<(ApplyView, EditConfigResponse), Failure> {
-        let status = self.reach().await?.status;
+    /// A restart can be pending for another reason, and planned for the night.
+    fn may_restart(&self) -> bool {
+        self.desired.settings.is_some() && !self.args.no_restart
+    }
+
+    async fn difference(&self, status: &ClusterReport) -> Result<ApplyView, Failure> {
         if !status.voters.has_quorum {
-            return Err(Failure::Refused(howdah_core::OperationError::NoMajority.to_string()));
+            return Err(Failure::Refused(OperationError::NoMajority.to_string()));
         }
         let mut view = ApplyView { dry_run: self.args.dry_run, ..ApplyView::default() };
         if let Some(wanted) = &self.desired.members {
@@ -115,16 +155,24 @@ impl Apply<'_> {
             view.removed_members =
                 present.filter(|name| !wanted.contains(*name)).cloned().collect();
         }
-        let settings = self.edit_settings(None).await?;
+        let (settings, objects) = (self.edit_settings(None).await?, self.provision(true).await?);
+        let risk = |change: &SettingChange| {
+            let SettingChange { key, old, new, needs_restart } = change.clone();
+            Change { key, old, new, needs_restart }.risk()
+        };
+        let removals =
+            view.removed_members.iter().map(|name| format!("{name} is removed from the cluster"));
+        let risks = settings.changes.iter().filter_map(risk).chain(removals);
+        view.warnings = risks.chain(objects.warnings).chain(settings.warnings).collect();
         view.settings = settings.changes.iter().map(Into::into).collect();
-        view.warnings.clone_from(&settings.warnings);
-        view.objects = self.provision(true).await?;
-        view.restart = !self.args.no_restart
-            && (has_pending_restart(&status) || settings.changes.iter().any(|it| it.needs_restart));
+        view.restart = self.may_restart()
+            && (has_pending_restart(status) || settings.changes.iter().any(|it| it.needs_restart));
+        (view.version, view.setting_changes, view.objects) =
+            (settings.version, settings.changes, objects.changes);
         let lists = [&view.added_members, &view.removed_members, &view.objects];
         view.changed =
             view.restart || !view.settings.is_empty() || lists.iter().any(|it| !it.is_empty());
-        Ok((view, settings))
+        Ok(view)
     }
 
     /// Without the version that the operator has seen, this is a dry run.
@@ -142,78 +190,110 @@ impl Apply<'_> {
         Ok(self.reach().await?.client.edit_config(request).await?.into_inner())
     }
 
-    async fn provision(&self, dry_run: bool) -> Result<Vec<String>, Failure> {
+    fn objects_json(&self) -> Result<String, Failure> {
+        serde_json::to_string(&self.desired.objects).map_err(|why| Failure::Error(why.to_string()))
+    }
+
+    async fn provision(&self, dry_run: bool) -> Result<ProvisionResponse, Failure> {
         if self.desired.objects.is_empty() {
-            return Ok(Vec::new());
+            return Ok(ProvisionResponse::default());
         }
-        let json = serde_json::to_string(&self.desired.objects)
-            .map_err(|why| Failure::Error(why.to_string()))?;
-        let answer =
-            self.reach().await?.client.provision(ProvisionRequest { json, dry_run }).await?;
-        Ok(answer.into_inner().changes)
+        let request = ProvisionRequest { json: self.objects_json()?, dry_run };
+        Ok(self.reach().await?.client.provision(request).await?.into_inner())
     }
 
-    /// New members come before the settings and the removals, both of which can need them.
-    async fn carry_out(&self, view: &ApplyView, version: u64) -> Result<u8, Failure> {
-        for name in &view.added_members {
-            member::admit(&mut self.reach().await?, name).await?;
-        }
-        self.wait_for(&view.added_members).await?;
-        if !view.settings.is_empty() {
-            self.edit_settings(Some(version)).await?;
-        }
-        if !view.objects.is_empty() {
-            self.provision(false).await?;
-        }
-        let (status, removed) = (self.reach().await?.status, &view.removed_members);
-        let code =
-            member::remove_all(self.global, &self.endpoints, &status, removed, false).await?;
-        if code != DONE || self.args.no_restart || !has_pending_restart(&self.reach().await?.status)
-        {
-            return Ok(code);
-        }
-        let rolling =
-            RestartArgs { pending: true, rolling: true, yes: true, ..RestartArgs::default() };
-        restart::run(self.global, &rolling).await
+    fn request(&self, view: &ApplyView) -> Result<ApplyRequest, Failure> {
+        let settings = self.desired.settings.as_ref().filter(|_| !view.settings.is_empty());
+        Ok(ApplyRequest {
+            added_members: view.added_members.clone(),
+            wait_ms: millis(self.args.wait),
+            settings_json: settings.map(ToString::to_string).unwrap_or_default(),
+            expected_version: view.version,
+            objects_json: if view.objects.is_empty() {
+                String::new()
+            } else {
+                self.objects_json()?
+            },
+            removed_members: view.removed_members.clone(),
+            restart: self.may_restart(),
+            dry_run: false,
+        })
     }
 
-    async fn wait_for(&self, names: &[String]) -> Result<(), Failure> {
-        let deadline = Instant::now().checked_add(self.args.wait);
-        for name in names {
-            say(
-                self.global.output,
-                &format!("waiting for {name}; start Howdah there if it is not running"),
-            )?;
-            while !self.reach().await?.status.any_member(name).is_some_and(|it| it.is_ready) {
-                if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-                    return Err(Failure::Refused(format!(
-                        "{name} is not ready after {} s, so nothing else was changed; see `howdah list`, and run this \
-                         command again",
-                        self.args.wait.as_secs()
-                    )));
+    /// Checks the steps together, because the removals depend on the others.
+    async fn check(&self, view: &ApplyView) -> Result<(), Failure> {
+        let request = ApplyRequest { dry_run: true, ..self.request(view)? };
+        let end = result(self.reach().await?.client.apply(request).await?.into_inner()).await?;
+        if end.done {
+            Ok(())
+        } else {
+            Err(Failure::Refused(format!("nothing was changed: {}", end.text)))
+        }
+    }
+
+    /// Returns false if the changes are too large for the procedure.
+    async fn carry_out(&self, view: &ApplyView, status: &ClusterReport) -> Result<bool, Failure> {
+        let leaving = view.removed_members.first().map_or("", String::as_str);
+        let mut client = client::reach_other(&self.endpoints, status, leaving).await?.client;
+        let mut stream = client.apply(self.request(view)?).await?.into_inner();
+        while let Ok(Some(step)) = stream.message().await {
+            match step.finished {
+                false => say(self.global.output, &step.text)?,
+                true if step.done || step.error == OperationError::TooLarge.code() => {
+                    return Ok(step.done);
                 }
-                sleep(PAUSE).await;
+                true => return Err(Failure::Refused(step.text)),
             }
         }
-        Ok(())
+        say(self.global.output, "lost the connection to the member; the others continue")?;
+        let mut heard = Instant::now();
+        while heard.elapsed() < SILENCE_LIMIT {
+            sleep(PAUSE).await;
+            match self.reach().await.map(|it| it.status) {
+                Ok(status) if status.voters.has_quorum && status.is_applying() => {
+                    heard = Instant::now()
+                }
+                Ok(status) if status.voters.has_quorum => return Ok(true),
+                _ => {}
+            }
+        }
+        Err(Failure::Error(LOST_CONNECTION.to_owned()))
+    }
+
+    /// Fails if something still differs, for example after a failover, or after a change by another operator.
+    async fn compare_again(&self) -> Result<ClusterReport, Failure> {
+        let began = Instant::now();
+        loop {
+            let status = self.reach().await?.status;
+            let rest = self.difference(&status).await;
+            let why = match rest {
+                Ok(rest) if !rest.changed => return Ok(status),
+                Ok(rest) => format!("still differs from the file:\n{}", for_people(&rest)),
+                Err(why) => format!("cannot be compared with the file again: {why}\n"),
+            };
+            if began.elapsed() > SETTLING_LIMIT {
+                return Err(Failure::Refused(format!(
+                    "the cluster {why}See `howdah doctor`, and run this command again"
+                )));
+            }
+            sleep(PAUSE).await;
+        }
     }
 }
 
-fn for_people(view: &ApplyView, answer: &EditConfigResponse) -> String {
+fn for_people(view: &ApplyView) -> String {
     if !view.changed {
         return "The cluster is as the file describes it; nothing was changed.\n".to_owned();
     }
-    let mut text = String::new();
-    if !answer.changes.is_empty() {
-        text = settings::review(&answer.changes, &view.warnings);
-    }
+    let mut text =
+        settings::review(&[], &view.warnings) + &settings::review(&view.setting_changes, &[]);
     let added = view.added_members.iter().map(|name| format!("add member {name}"));
     let removed = view.removed_members.iter().map(|name| format!("remove member {name}"));
     let restart = view
         .restart
         .then(|| "restart PostgreSQL where parameters need it, one member at a time".to_owned());
     for line in added.chain(view.objects.iter().cloned()).chain(removed).chain(restart) {
-        output::push_line(&mut text, format_args!("{line}"));
+        output::push_line(&mut text, format_args!("{}", plain(&line)));
     }
     text
 }

@@ -1,15 +1,17 @@
-//! `howdah chart`: what the Jobs of the Helm chart do before and after Kubernetes changes the pods.
+//! `howdah chart`: what the Jobs and the pods of the Helm chart do around a change of the release.
 //!
-//! The directory has the new values as `howdah.yml`, as `cluster.yml` for `howdah apply`, and as `release.json`. The Jobs
-//! use the members' image, which can be of another version than the chart, so the keys of that file must not change.
+//! A Job's directory has the new values as `howdah.yml`, as `cluster.yml` for `howdah apply`, and as `release.json`.
 
-mod release;
-mod secrets;
+mod finish;
+mod in_pod;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use howdah_api::kubernetes::{self, ApiError};
+use howdah_api::apply_file::{CHART_FILE, Source};
+use howdah_api::kubernetes::ApiError;
+use howdah_api::kubernetes::release::{self, Release};
+use howdah_api::kubernetes::secrets::{self, SecretError};
 use howdah_config::Config;
 use howdah_config::desired::Desired;
 use howdah_core::report::ClusterReport;
@@ -22,26 +24,36 @@ use super::{member, switchover};
 use crate::args::{Format, Global};
 use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure};
-use release::Release;
 
 const PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub struct ChartArgs {
+    /// What to do; the chart itself uses further steps
     step: Step,
+    #[arg(default_value = "/etc/howdah", hide = true)]
     dir: PathBuf,
     /// The directory with the installed values; it is empty before the first installation
+    #[arg(default_value = "/etc/howdah", hide = true)]
     installed: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Step {
     /// Create the missing Secrets
+    #[value(hide = true)]
     Secrets,
     /// Refuse what cannot work, and remove the members whose pods will be deleted
+    #[value(hide = true)]
     Prepare,
-    /// Wait for the new pods, and apply settings, roles and databases
+    /// For the chart of version 0.3.0: wait for the new pods, and apply settings, roles and databases
+    #[value(hide = true)]
     Finish,
+    /// Keep a pod that the release no longer has until its member is removed
+    #[value(hide = true)]
+    Leave,
+    /// Wait until the cluster is as the values describe it
+    Wait,
 }
 
 impl From<ApiError> for Failure {
@@ -64,31 +76,39 @@ fn succeeded(code: u8) -> Result<(), Failure> {
 }
 
 pub(super) async fn run(global: &Global, args: &ChartArgs) -> Result<u8, Failure> {
-    let release = Release::read(&args.dir)?.ok_or_else(|| error("release.json is missing"))?;
-    let installed = Release::read(&args.installed)?;
+    let read =
+        |dir: &Path| Release::read(dir).map_err(Failure::io(dir.join(release::FILE).display()));
+    let release = read(&args.dir)?.ok_or_else(|| error("release.json is missing"))?;
     match args.step {
-        Step::Secrets => secrets::ensure(&release).await?,
-        Step::Prepare => Job::new(global, &args.dir, release)?.prepare(installed).await?,
+        Step::Secrets => {
+            let done = secrets::ensure(&release).await.map_err(|why| match why {
+                SecretError::Api(why) => error(why),
+                refusal => Failure::Refused(refusal.to_string()),
+            });
+            done?.iter().try_for_each(|line| report(line))?;
+        }
+        // Without hooks, as with `kubectl apply`, it is too late for a refusal. The leader reports what it cannot apply.
+        Step::Prepare if values_in(&args.dir) == values_in(&args.installed) => {
+            report("these values are installed already")?;
+        }
+        Step::Prepare => {
+            Job::new(global, &args.dir, release).await?.prepare(read(&args.installed)?).await?
+        }
         Step::Finish => {
-            let job = Job::new(global, &args.dir, release)?;
+            let job = Job::new(global, &args.dir, release).await?;
             tokio::select! {
                 result = job.finish() => result?,
-                () = until_superseded(args) => report("the release has been changed or uninstalled since")?,
+                () = finish::until_superseded(args) => report("the release has been changed or uninstalled since")?,
             }
         }
+        Step::Leave => in_pod::leave(global, &args.dir, &release).await?,
+        Step::Wait => in_pod::wait(global, &args.dir, &release).await?,
     }
     Ok(DONE)
 }
 
-/// A Job continues when Helm stops waiting for it, and must not apply its values after the next upgrade.
-async fn until_superseded(args: &ChartArgs) {
-    let values =
-        |dir: &Path| ["release.json", "cluster.yml"].map(|name| std::fs::read(dir.join(name)).ok());
-    // The kubelet can still show the previous values at first.
-    let known = [values(&args.dir), values(&args.installed)];
-    while known.contains(&values(&args.installed)) {
-        sleep(PAUSE).await;
-    }
+fn values_in(dir: &Path) -> [Option<Vec<u8>>; 2] {
+    [release::FILE, CHART_FILE].map(|name| std::fs::read(dir.join(name)).ok())
 }
 
 struct Job {
@@ -101,7 +121,7 @@ struct Job {
 }
 
 impl Job {
-    fn new(global: &Global, dir: &Path, release: Release) -> Result<Self, Failure> {
+    async fn new(global: &Global, dir: &Path, release: Release) -> Result<Self, Failure> {
         let loaded = Config::load(&dir.join("howdah.yml"));
         let (config, mut findings) = loaded.map_err(|why| Failure::Usage(why.to_string()))?;
         findings.extend(config.check_parameters(&config.bootstrap.settings));
@@ -117,8 +137,11 @@ impl Job {
             keys: Some(keys.path().to_owned()),
             ..global.clone()
         };
+        let source = Source::read(&dir.join(CHART_FILE), None).await;
+        let desired = source.and_then(|source| source.desired()).map_err(Failure::Usage)?;
+        // `resize` adds and removes the members.
         let (desired, endpoints) =
-            (apply::read(&dir.join("cluster.yml"))?, client::endpoints(&global)?);
+            (Desired { members: None, ..desired }, client::endpoints(&global)?);
         Ok(Self { release, config, desired, global, endpoints, _keys: keys })
     }
 
@@ -135,28 +158,18 @@ impl Job {
         if status.not_writable.is_some() {
             desired.objects = Default::default();
         }
+        // The present pods would judge without the libraries and the files of the new ones.
+        if installed.revision != self.release.revision {
+            desired = Desired::default();
+        }
         self.apply(desired, Applying::DryRun).await?;
         self.resize(&status).await
     }
 
-    async fn finish(&self) -> Result<(), Failure> {
-        let release = &self.release;
-        // `prepare` has done this, unless the cluster was down.
-        let no_leader = |it: &ClusterReport| it.leader.is_none().then(|| it.reason.to_string());
-        self.resize(&self.wait(no_leader).await?).await?;
-        self.wait(|status| release.awaited(status, &release.servers, !release.supervised)).await?;
-        if let Some(witness) = &release.witness {
-            let is_new = !release.supervised && self.update_witness(witness).await?;
-            self.wait(|status| release.awaited(status, std::slice::from_ref(witness), is_new))
-                .await?;
-        }
-        let how = if release.supervised { Applying::WithoutRestart } else { Applying::Completely };
-        self.apply(self.desired.clone(), how).await
-    }
-
     async fn apply(&self, desired: Desired, how: Applying) -> Result<(), Failure> {
         let args = ApplyArgs {
-            file: PathBuf::new(),
+            file: None,
+            export: false,
             dry_run: how == Applying::DryRun,
             no_restart: how == Applying::WithoutRestart,
             wait: Duration::ZERO,
@@ -193,46 +206,6 @@ impl Job {
             sleep(self.config.proxy.stop_delay).await;
         }
         Ok(())
-    }
-
-    /// Kubernetes would replace the witness together with a server, which would cost the majority. Returns whether its
-    /// pod gets the new values.
-    async fn update_witness(&self, name: &str) -> Result<bool, Failure> {
-        if !self.config.labels_pods {
-            return Ok(false);
-        }
-        let path = format!("pods/{name}");
-        let is_old = |pod: serde_json::Value| {
-            pod["metadata"]["annotations"]["howdah/revision"] != *self.release.revision
-        };
-        if kubernetes::get(&path).await?.is_some_and(is_old) {
-            report(&format!("replacing the pod {name}"))?;
-            kubernetes::delete(&path).await?;
-        }
-        Ok(true)
-    }
-
-    /// A copy or a restore can take hours, so only the deadline of the Job limits the wait.
-    async fn wait(
-        &self,
-        obstacle: impl Fn(&ClusterReport) -> Option<String>,
-    ) -> Result<ClusterReport, Failure> {
-        let mut last = String::new();
-        loop {
-            let why = match client::reach(&self.endpoints).await.map(|it| it.status) {
-                Ok(status) if !status.voters.has_quorum => "there is no majority".to_owned(),
-                Ok(status) => match obstacle(&status) {
-                    Some(why) => why,
-                    None => return Ok(status),
-                },
-                Err(_) => "no member answers; see `kubectl get pods`".to_owned(),
-            };
-            if why != last {
-                report(&format!("waiting: {why}"))?;
-                last = why;
-            }
-            sleep(PAUSE).await;
-        }
     }
 }
 

@@ -79,8 +79,8 @@ pub enum Command {
     /// The agent, started by the guard
     #[command(hide = true)]
     Agent(agent::StartedAgentArgs),
-    /// A step of the Helm chart, started by its Jobs
-    #[command(hide = true)]
+    /// In a pod of the Helm chart, wait until the values of the release are in force
+    #[command(after_long_help = "Examples:\n  howdah chart wait")]
     Chart(chart::ChartArgs),
     /// Run only the proxy, without PostgreSQL and without a vote
     #[command(after_long_help = "Examples:\n  howdah proxy -c /etc/howdah/proxy.yml")]
@@ -191,7 +191,7 @@ pub enum Command {
     Adopt(adopt::AdoptArgs),
     /// Make members, cluster-wide settings, roles and databases equal to a file
     #[command(
-        after_long_help = "Examples:\n  howdah apply cluster.yml --dry-run\n  howdah apply cluster.yml --yes"
+        after_long_help = "Examples:\n  howdah apply --export cluster.yml\n  howdah apply cluster.yml --dry-run\n  howdah apply cluster.yml --yes"
     )]
     Apply(apply::ApplyArgs),
     /// Take, list, verify and test backups

@@ -162,15 +162,11 @@ fn server_restarts(
     if args.rolling {
         check_reachable(order.members.iter().filter_map(|name| status.member(name.as_str())))?;
     }
-    // With these options, a server is skipped if it has restarted for another reason, such as a switchover. This does not
-    // apply to a lower limit, which a standby gets only if it restarts after the leader.
-    let is_conditional = (args.pending || !args.pg_version.is_empty()) && order.lowered.is_none();
+    // With these options, a server is skipped if it has restarted for another reason, such as a switchover.
+    let is_conditional = args.pending || !args.pg_version.is_empty();
     let restart = |name: &MemberName| Task::RestartPostgres {
         timeout_ms: args.timeout.map_or(0, millis),
-        only: status
-            .member(name.as_str())
-            .filter(|_| is_conditional)
-            .and_then(|member| member.started_at),
+        only: order.outdated_server(status, name).filter(|_| is_conditional),
     };
     let kind = if args.rolling { Kind::RollingRestart } else { Kind::Restart };
     let mut steps = order.steps(status, kind, restart);

@@ -4,6 +4,7 @@ pub mod advice;
 #[cfg(test)]
 mod tests;
 
+use howdah_core::text::encoded;
 use std::time::Duration;
 
 use howdah_config::HostPort;
@@ -195,19 +196,6 @@ fn sqlalchemy(target: &Target) -> String {
     text.extend(
         target.libpq_options().iter().map(|(name, value)| format!("&{name}={}", encoded(value))),
     );
-    text
-}
-
-/// Percent-encodes characters that are special in a URI.
-pub fn encoded(value: &str) -> String {
-    let mut text = String::new();
-    for byte in value.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            text += &format!("%{byte:02X}");
-        }
-    }
     text
 }
 

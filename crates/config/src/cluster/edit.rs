@@ -104,6 +104,9 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
         let of_change =
             |it: &Finding| it.key.rsplit_once(PARAMETERS).is_some_and(|(_, name)| is_changed(name));
         findings.extend(config.check_parameters(&settings).into_iter().filter(of_change));
+        if !findings.iter().any(|it| it.fails_check && of_change(it)) {
+            findings.extend(config.try_parameters(current, &settings));
+        }
     }
     for finding in &mut findings {
         finding.key = finding.key.strip_prefix(PREFIX).unwrap_or("").to_owned();
@@ -223,13 +226,17 @@ fn json(node: &Node) -> Json {
 /// Parses YAML or JSON. Numbers become strings, because their spelling can matter. `name` is used in messages.
 ///
 /// # Errors
-/// If the syntax is wrong, or if a key occurs twice.
+/// If the syntax is wrong, if a key occurs twice, or if YAML would drop a part of a value.
 pub fn from_yaml(name: &Path, text: &str) -> Result<Json, ConfigError> {
-    let mut root = SourceFile { path: name.to_owned(), text: text.to_owned(), mode: 0 }.parse()?;
+    let file = SourceFile { path: name.to_owned(), text: text.to_owned(), mode: 0 };
+    let mut root = file.parse()?;
     let (report, mut duplicates) = (Report::new(name.to_owned(), BTreeMap::new()), Vec::new());
     root.remove_duplicates("", &mut duplicates);
     for (key, place) in duplicates {
         report.error(&place, &key, "duplicate key", "remove one of them");
+    }
+    for (place, what) in file.dropped_text() {
+        report.error(&place, "", what, crate::value::QUOTE_IT);
     }
     match report.into_findings() {
         (findings, _) if findings.is_empty() => Ok(json(&root)),

@@ -45,6 +45,7 @@ pub const KEYS: &[Key] = &[
     key("name", Name(46), Required("write this member's name, for example `name: n1`"), Restart, "Name of this member, unique in the cluster."),
     own("witness", Boolean, Fixed("false"), Restart, "This member is a [witness](members.md#witness): it votes, but has no PostgreSQL and no proxy. It needs no section `postgresql`."),
     own("label_pods", Boolean, Fixed("false"), Restart, "In Kubernetes, the leader [labels the pods](kubernetes.md#services) of the members, which must have their names."),
+    own("apply_file", Path, Nothing, Restart, "A file for `howdah apply` that the leader [keeps in force](apply.md#a-file-that-stays-in-force). Without `bootstrap.dcs`, a new cluster gets its `settings`."),
     own("profile", Choice(&["default", "fast"]), Fixed("default"), Restart, "Timers of Raft, and the default `ttl` of a new cluster: 5 s or 2 s."),
     own("user", Text("name"), Fixed("postgres"), Restart, "If root starts Howdah, the agent and PostgreSQL run as this OS user."),
     own("insecure", Boolean, Fixed("false"), Restart, "Allows access without authentication: to REST and, if `tls` is not set, also to gRPC. Anyone who can connect can then control the cluster."),

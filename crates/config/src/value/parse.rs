@@ -1,11 +1,13 @@
 //! Parses YAML into a tree.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
 use serde::Deserialize;
 use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_saphyr::granit_parser::{Event, Parser};
 use serde_saphyr::{Location, Spanned};
 
 use super::{Entry, Node, Place, Value};
@@ -30,6 +32,38 @@ pub(crate) fn parse(file: &Arc<Path>, text: &str) -> Result<Node, serde_saphyr::
     Ok(Source { file, text }.node(raw))
 }
 
+pub(crate) const QUOTE_IT: &str =
+    "write the value in quotes; Howdah reads no variable or file in its place";
+
+/// Finds the tags that the parser would ignore, as in `!env NAME`, and the anchors of texts that nothing uses, as in `&x y`.
+/// Both can be the beginning of a password. The text must have been parsed before.
+pub(crate) fn dropped_text(file: &Arc<Path>, text: &str) -> Vec<(Place, &'static str)> {
+    let (mut found, mut unused) = (Vec::new(), BTreeMap::new());
+    for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
+        let start = span.tag_start().unwrap_or(span.start);
+        let (line, column) = (start.line() as u64, start.col() as u64 + 1);
+        let place = || Place::Line { file: Arc::clone(file), line, column };
+        let tag = match event {
+            Event::Alias(anchor) => unused.remove(&anchor).and(None),
+            Event::Scalar(_, _, anchor, tag) => {
+                unused.extend((anchor != 0).then(|| (anchor, place())));
+                tag
+            }
+            Event::SequenceStart(.., tag) | Event::MappingStart(.., tag) => tag,
+            _ => None,
+        };
+        if tag.is_some_and(|tag| !tag.is_yaml_core_schema() && tag.suffix() != "merge") {
+            found.push((
+                place(),
+                "YAML takes the word that begins with `!` for a tag, and drops it",
+            ));
+        }
+    }
+    let what = "YAML takes the word that begins with `&` for an anchor, and drops it";
+    found.extend(unused.into_values().map(|place| (place, what)));
+    found
+}
+
 /// A node from the parser, without the name of the file.
 struct RawNode(Spanned<RawValue>);
 
@@ -39,7 +73,13 @@ enum RawValue {
     Number(String),
     Text(String),
     List(Vec<RawNode>),
-    Map(Vec<(String, Location, RawNode)>),
+    Map(Vec<(RawKey, Location, RawNode)>),
+}
+
+enum RawKey {
+    Text(String),
+    /// A name can look like a number or a boolean.
+    Parsed(String, Location),
 }
 
 struct Source<'a> {
@@ -65,8 +105,11 @@ impl Source<'_> {
                 Value::List(items.into_iter().map(|item| self.node(item)).collect())
             }
             RawValue::Map(entries) => {
-                let entry = |(key, at, node): (String, Location, RawNode)| Entry {
-                    key,
+                let entry = |(key, at, node): (RawKey, Location, RawNode)| Entry {
+                    key: match key {
+                        RawKey::Text(key) => key,
+                        RawKey::Parsed(key, at) => self.original_spelling(&at).unwrap_or(key),
+                    },
                     place: self.place(&at),
                     node: self.node(node),
                 };
@@ -153,9 +196,9 @@ impl<'de> Visitor<'de> for ValueVisitor {
         while let Some(key) = map.next_key::<Spanned<RawValue>>()? {
             let at = key.referenced;
             let key = match key.value {
-                RawValue::Text(key) | RawValue::Number(key) => key,
-                // The name of a parameter or tag can be a boolean in YAML.
-                RawValue::Bool(key) => key.to_string(),
+                RawValue::Text(text) => RawKey::Text(text),
+                RawValue::Number(parsed) => RawKey::Parsed(parsed, key.defined),
+                RawValue::Bool(parsed) => RawKey::Parsed(parsed.to_string(), key.defined),
                 RawValue::Null | RawValue::List(_) | RawValue::Map(_) => {
                     return Err(de::Error::custom("a key must be a string"));
                 }

@@ -50,6 +50,7 @@ const LEAVING: &str = "leaving";
 pub const OTHER_COLLATION: &str = "other_collation";
 const MISSING_EXTENSIONS: &str = "missing_extensions";
 pub const ZONE: &str = "zone";
+pub const NODE: &str = "node";
 
 impl Tags {
     pub fn zone(&self) -> Option<&str> {

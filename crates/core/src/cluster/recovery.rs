@@ -255,6 +255,7 @@ impl ClusterState {
             record.support = None;
         }
         (self.election, self.switchover, self.transfer, self.sequence) = (None, None, None, None);
+        self.applying = None;
         let (candidate, allow_data_loss, holder_is_stopped) = (None, true, true);
         self.failover =
             Some(FailoverRequest { epoch, candidate, allow_data_loss, holder_is_stopped });

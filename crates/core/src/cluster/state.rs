@@ -19,7 +19,7 @@ use crate::ids::{ClusterId, Epoch, MemberName, NodeId, WallTime};
 use crate::journal::Journal;
 use crate::lineage::{LogPosition, Timelines};
 use crate::membership::Membership;
-use crate::procedure::Sequence;
+use crate::procedure::{Applying, Sequence};
 use crate::record::{
     Bootstrap, Change, Election, FailoverRequest, LeaderRecord, LeaseState, Member, Secrets,
     Switchover, Transfer,
@@ -146,6 +146,9 @@ pub struct ClusterState {
     /// The sequence that is in progress, or else the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sequence: Option<Sequence>,
+    /// The `howdah apply` that is in progress, or else the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applying: Option<Applying>,
     #[serde(skip_serializing_if = "Backups::is_unused")]
     pub backups: Backups,
     pub transfer: Option<Transfer>,

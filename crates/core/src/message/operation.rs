@@ -33,6 +33,7 @@ impl Display for Operation {
             Self::Recover => f.write_str("recover from the loss of the majority"),
             Self::RestartAgent { member } => write!(f, "restart the agent of {member}"),
             Self::Provision => f.write_str("change roles and databases"),
+            Self::Apply => f.write_str("apply a file"),
             Self::Drill(kind) => write!(f, "run a {} drill", kind.name()),
             Self::BeginProcedure(kind) => write!(f, "begin a {kind}"),
             Self::CancelProcedure => f.write_str("cancel the procedure in progress"),
@@ -90,6 +91,7 @@ impl Display for Step {
             Self::FenceRequested { member, fenced: false } => {
                 write!(f, "{member} starts its PostgreSQL")
             }
+            Self::Applying(stage) => f.write_str(stage),
             Self::DrillWrites(leader) => write!(f, "a client commits on {leader}"),
             Self::DrillFails(leader) => {
                 write!(f, "{leader} has killed its PostgreSQL, and is silent")
@@ -129,6 +131,7 @@ impl Display for Success {
                 write!(f, "{member} runs Howdah {version}")
             }
             Self::Provisioned { changes } => write!(f, "changes made: {changes}"),
+            Self::Applied => f.write_str("all changes were made"),
             Self::DrillPassed { outage_ms } => {
                 write!(
                     f,
@@ -245,9 +248,7 @@ impl Display for OperationError {
             ),
             Self::NoPasswords => f.write_str("refused: the cluster has no passwords yet"),
             Self::NoChange(unchanged) => unchanged.fmt(f),
-            Self::OtherWinner { leader, candidate } => {
-                write!(f, "{leader} leads instead of {candidate}")
-            }
+            Self::OtherWinner { leader, candidate } => write!(f, "{leader} leads instead of {candidate}"),
             Self::JobFailed { member, job, cause } => write!(f, "{member}: {job} failed: {cause}"),
             Self::LeaderUnchanged => {
                 f.write_str("cancelled: the leader has not changed; see `howdah events`")
@@ -265,6 +266,8 @@ impl Display for OperationError {
             Self::AwaitedRestart(member) => write!(f, "skipped, because the restart of {member} is not complete"),
             Self::CommitsLost(count) => write!(f, "the new leader lacks acknowledged commits: {count}"),
             Self::Cancelled => f.write_str("cancelled by an operator; this step may still take effect"),
+            Self::Superseded => f.write_str("ended by another `howdah apply`, or by a recovery; see `howdah audit`"),
+            Self::TooLarge => f.write_str("the changes do not fit into one entry of the replicated log"),
             Self::Expired => f.write_str("skipped, because the previous step was more than an hour ago; run the command again"),
             Self::ClientDisconnected => f.write_str("the client disconnected before the end"),
             Self::Interrupted => f.write_str("ended without a result; see the member's log"),
@@ -336,6 +339,10 @@ impl Display for WaitingFor {
             Self::NewLeader => f.write_str("no new leader accepts writes yet"),
             Self::Status { member } => write!(f, "no status received from {member}"),
             Self::Restart { member } => write!(f, "{member} has not restarted yet"),
+            Self::Join { member } => write!(
+                f,
+                "{member} is not ready, so nothing else was changed; see `howdah list`, and run this command again"
+            ),
             Self::Step { member } => write!(f, "{member} has not completed its step"),
             Self::CatchUp { member } => write!(f, "{member} is not streaming, or lags behind"),
             Self::Pause => {

@@ -3,7 +3,7 @@
 use std::fmt::{Display, Formatter, Result};
 
 use crate::ClusterState;
-use crate::procedure::{Kind, Step, Task};
+use crate::procedure::{Applying, Kind, Stage, Step, Task};
 
 impl Display for Kind {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -32,6 +32,37 @@ impl Display for Step {
     }
 }
 
+/// The beginning of the line about `howdah apply`.
+const APPLYING: &str = "howdah apply: ";
+
+impl crate::report::ClusterReport {
+    /// Whether a `howdah apply` is in progress.
+    pub fn is_applying(&self) -> bool {
+        self.steps_in_progress.iter().any(|line| line.starts_with(APPLYING))
+    }
+}
+
+impl Applying {
+    /// What happens in the present stage; `None` if this stage has nothing to do.
+    pub fn stage_text(&self) -> Option<String> {
+        let (added, removed) = (&self.changes.added, &self.changes.removed);
+        match self.stage {
+            Stage::Join if !added.is_empty() => Some(format!(
+                "waiting for {}; start Howdah there if it is not running",
+                super::list(added)
+            )),
+            Stage::Objects if !self.changes.objects.is_empty() => {
+                Some("changing roles and databases".to_owned())
+            }
+            Stage::Removal if !removed.is_empty() => {
+                Some(format!("removing {}", super::list(removed)))
+            }
+            Stage::Restarting(_) => Some("restarting PostgreSQL, one member at a time".to_owned()),
+            _ => None,
+        }
+    }
+}
+
 /// One line for each procedure of an operator that is in progress, with its step.
 pub(crate) fn steps_in_progress(state: &ClusterState) -> Vec<String> {
     let line = |what: &dyn Display, index: usize, count: usize, step: &dyn Display| {
@@ -50,5 +81,8 @@ pub(crate) fn steps_in_progress(state: &ClusterState) -> Vec<String> {
         };
         line(&"restore", index, 3, &step)
     });
-    sequence.into_iter().chain(restore).collect()
+    let applying = state.running_apply().map(|applying| {
+        format!("{APPLYING}{}", applying.stage_text().as_deref().unwrap_or("in progress"))
+    });
+    applying.into_iter().chain(sequence).chain(restore).collect()
 }

@@ -7,6 +7,7 @@
 //! An agent can end at any moment, and the next one starts without its memory. Every action must therefore be safe to
 //! repeat, and every command must name the position that its proposer saw.
 
+mod apply;
 mod restart;
 mod restore;
 mod sequence;
@@ -16,6 +17,7 @@ mod withdrawal;
 use std::fmt::Debug;
 use std::time::Duration;
 
+pub use apply::{Applying, Changes, Provision, Stage};
 pub use restore::{Restore, RestoreAction, RestoreAnswer};
 pub use sequence::{CurrentStep, Sequence, Start, Step, StepResult};
 pub use tasks::{Kind, Task, TaskAction};

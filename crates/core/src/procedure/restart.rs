@@ -1,15 +1,23 @@
 //! The steps of restarts, and how a member's status shows that a restart has ended.
 
-use super::{Kind, Step, Task};
+use super::{Kind, Sequence, Step, Task};
 use crate::operation::{OperationError, Success};
-use crate::report::{ClusterReport, ClusterView, MemberState, MemberStatus, RestartOrder};
+use crate::report::{
+    ClusterReport, ClusterView, MemberState, MemberStatus, Reported, RestartOrder,
+};
 use crate::view::Job;
-use crate::{MemberName, WallTime};
+use crate::{MemberName, Problem, WallTime};
 
 /// After this number of failed starts, a restart is reported as failed. The member continues to try.
 const FAILED_STARTS: u32 = 3;
 
 impl RestartOrder {
+    /// The start time of the member's server, if any later one has the new parameters. This does not apply to a lower limit,
+    /// which a standby gets only if it restarts after the leader.
+    pub fn outdated_server(&self, report: &ClusterReport, name: &MemberName) -> Option<WallTime> {
+        report.member(name.as_str()).filter(|_| self.lowered.is_none())?.started_at
+    }
+
     /// The steps that restart PostgreSQL in this order. `restart` returns the task for one member.
     pub fn steps(
         &self,
@@ -36,6 +44,21 @@ impl RestartOrder {
     }
 }
 
+impl Sequence {
+    /// The rolling restart of the servers whose parameters need one; `None` if there is no such server.
+    pub fn for_pending_restarts(report: &ClusterReport) -> Option<Self> {
+        let pending = report.members.iter().filter(|member| !member.pending_restart.is_empty());
+        let order = RestartOrder::of(&pending.collect::<Vec<_>>());
+        let restart = |name: &MemberName| Task::RestartPostgres {
+            timeout_ms: 0,
+            only: order.outdated_server(report, name),
+        };
+        let steps = order.steps(report, Kind::RollingRestart, restart);
+        (!steps.is_empty())
+            .then(|| Self::after(report.sequence.as_ref(), Kind::RollingRestart, steps))
+    }
+}
+
 impl MemberStatus {
     /// The number of failures of the job that keeps failing; 0 if there is none.
     pub fn failure_count(&self) -> u32 {
@@ -52,7 +75,16 @@ impl MemberStatus {
         let member = self.member.clone();
         let is_new = self.started_at.is_some_and(|time| time != started_at);
         if is_new && self.running && self.admits_clients {
-            return Some(Ok(Success::Restarted { member }));
+            // The next member would refuse the same parameters.
+            let refusal =
+                self.problems.iter().filter_map(Reported::known).find_map(|it| match it {
+                    Problem::EarlierParameters { cause, .. } => Some(cause.clone()),
+                    _ => None,
+                });
+            return Some(match refusal {
+                Some(cause) => Err(OperationError::JobFailed { member, job: Job::Start, cause }),
+                None => Ok(Success::Restarted { member }),
+            });
         }
         let (job, count, cause) = self.failing_job()?;
         let has_failed = matches!(job, Job::Start | Job::StartInPlace)

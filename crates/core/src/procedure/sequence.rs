@@ -93,6 +93,11 @@ impl Sequence {
         self.steps.iter().position(stops)
     }
 
+    /// The failure that has ended the sequence.
+    pub fn failure(&self) -> Option<&OperationError> {
+        self.steps.get(self.stopped_at()?)?.result.as_ref()?.as_ref().err()
+    }
+
     /// The index of the step that is in progress; `None` if the sequence has ended.
     pub fn position(&self) -> Option<usize> {
         let next = self.steps.iter().position(|step| step.result.is_none());

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::problem::Problem;
 use super::{ClusterReport, Level, MemberReport, MemberState, ProblemCode, RaftRole, Reported};
 use crate::message::{Description, describe};
+use crate::record::{NODE, ZONE};
 use crate::{MemberName, Reason};
 
 /// A standby whose replay is further behind is reported.
@@ -124,7 +125,27 @@ impl ClusterReport {
             let voter = self.members.iter().find(|member| member.raft_role == RaftRole::Voter);
             found.extend(voter.map(|voter| Problem::OneVoter(voter.name.clone())));
         }
+        found.extend([NODE, ZONE].into_iter().find_map(|tag| self.shared_place(tag)));
         found
+    }
+
+    /// A node or a zone without which no majority or no server remains. Fewer than three voters are a problem of their own.
+    fn shared_place(&self, tag: &str) -> Option<Problem> {
+        let votes = |member: &&MemberReport| member.raft_role == RaftRole::Voter;
+        let voters = Some(self.all_members().filter(votes).count()).filter(|count| *count > 2)?;
+        let mut places = self.all_members().filter_map(|member| member.tags.get(tag));
+        places.find_map(|place| {
+            let is_there = |member: &&MemberReport| member.tags.get(tag) == Some(place);
+            let there = self.all_members().filter(is_there);
+            let has_all_servers =
+                self.members.len() > 1 && self.members.iter().all(|member| is_there(&member));
+            let is_vital = has_all_servers || there.clone().filter(votes).count() * 2 >= voters;
+            (is_vital && !place.is_empty()).then(|| Problem::SharedPlace {
+                kind: tag.to_owned(),
+                place: place.clone(),
+                members: there.map(|member| member.name.clone()).collect(),
+            })
+        })
     }
 
     /// With fewer than three voters, the loss of the majority is a problem of its own, with a better remedy. Only the
@@ -241,6 +262,25 @@ mod tests {
     #[test]
     fn healthy_cluster_has_no_problems() {
         assert_eq!(healthy().diagnose(), []);
+    }
+
+    #[test]
+    fn a_node_or_a_zone_with_the_majority_is_reported() {
+        for (nodes, zones, expected) in [
+            (["a", "b", "c"], ["x", "y", "z"], ""),
+            (["a", "b", "c"], ["", "", ""], ""),
+            (["a", "b", "a"], ["x", "y", "x"], "if the node a failed, because n1, n3 run there"),
+            (["a", "b", "c"], ["x", "y", "y"], "if the zone y failed, because n2, n3 run there"),
+        ] {
+            let mut report = healthy();
+            for (nth, member) in report.members.iter_mut().enumerate() {
+                member.raft_role = RaftRole::Voter;
+                member.tags.insert(NODE.to_owned(), nodes[nth].to_owned());
+                member.tags.insert(ZONE.to_owned(), zones[nth].to_owned());
+            }
+            let found: String = report.diagnose().into_iter().map(|it| it.what).collect();
+            assert_eq!(found.trim_start_matches("the cluster would stop "), expected);
+        }
     }
 
     #[test]

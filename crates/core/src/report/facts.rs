@@ -50,6 +50,19 @@ pub struct MemberFacts {
     /// It has a section `notifications`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub notifies: bool,
+    /// `None` without `apply_file`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<FileFacts>,
+}
+
+/// The file that `apply_file` names, as this member has read it last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FileFacts {
+    /// It is short, so that it does not help to guess a password in the file.
+    pub checksum: u16,
+    /// This member has found the cluster as the file describes it.
+    pub is_applied: bool,
 }
 
 /// How much of its connections and of its fullest volume a member uses. `None` means unknown.

@@ -36,7 +36,7 @@ pub use cluster::{
     ClusterReport, Lag, MemberReport, NotWritable, PendingChange, ScheduledOperation, Synchrony,
 };
 pub use diagnosis::{AppliedLog, ProblemReport, Severity, different_states};
-pub use facts::{AgentFacts, Load, MemberFacts, Usage};
+pub use facts::{AgentFacts, FileFacts, Load, MemberFacts, Usage};
 pub use left_behind::{LeftBehind, UnloggedTables};
 pub(crate) use names::named;
 pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
@@ -47,6 +47,7 @@ pub use progress::{Delay, DelayWatch, WalClock};
 pub use prospect::{Prospect, Takeover};
 pub use raft::{GroupNode, RaftStatus, Voters};
 pub use readiness::{Readiness, ReadinessHistory};
+pub use removal::Removal;
 pub use restart::{RestartConditions, RestartOrder};
 pub use status::{BackupFacts, MemberStatus, ProxyReport, ReceivedStatus, WalSender};
 pub use summary::{Level, Situation, Summary};

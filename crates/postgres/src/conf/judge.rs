@@ -210,7 +210,7 @@ impl Judge<'_> {
 }
 
 /// Returns the messages in the server's log, without their prefixes and without those about the temporary file.
-fn messages(log: &str) -> String {
+pub(super) fn messages(log: &str) -> String {
     let texts = log.lines().map(|line| line.split_once(":  ").map_or(line, |(_, text)| text));
     let texts = texts.filter(|text| {
         !text.contains("postgresql.auto.conf") && !text.ends_with("contains errors")

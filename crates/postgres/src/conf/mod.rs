@@ -13,3 +13,4 @@ pub mod prepare;
 pub mod running;
 pub mod settings;
 pub mod sockets;
+pub mod trial;

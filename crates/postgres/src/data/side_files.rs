@@ -14,6 +14,8 @@ pub enum SideFile {
     Members,
     /// PostgreSQL's `config_file`.
     MainConf,
+    /// The parameters with which PostgreSQL has last started.
+    Parameters,
     /// Passwords for libpq.
     Passwords,
     /// The proof that the commit quorum is in force.
@@ -54,6 +56,7 @@ impl SideFile {
             Self::Identity => ".howdah",
             Self::Members => ".members",
             Self::MainConf => ".howdah.conf",
+            Self::Parameters => ".parameters",
             Self::Passwords => ".pgpass",
             Self::QuorumProof => ".sync",
             Self::Sockets => ".sock",

@@ -3,25 +3,27 @@
 //! As in [`super::roles`], only SCRAM verifiers are sent. A password is compared with the stored verifier here, so that a
 //! repetition changes nothing.
 
-use std::num::NonZeroU32;
+mod catalog;
+mod passwords;
+
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use howdah_core::provision::{ATTRIBUTES, Change, Database, Objects, Password, Role};
-use ring::{hmac, pbkdf2};
+pub use catalog::export;
+use howdah_core::provision::{Change, Database, Objects};
+pub use passwords::verifier;
 
 use crate::server::local::LocalPostgres;
 use crate::server::roles::UNLOGGED;
 use crate::server::session::{Session, SessionError, get, identifier, literal};
+use crate::versions;
 
 /// Time limit for each statement. `CREATE DATABASE` copies the template.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(120);
 /// Time limit for the standbys to receive the changes.
 const REPLICATION_LIMIT: Duration = Duration::from_secs(15);
 const PLANNING_LIMIT: Duration = Duration::from_secs(3);
-/// A verifier with more iterations is replaced, because any role can choose its own, and thereby the time of the check.
-const MAX_ITERATIONS: u32 = 100_000;
+/// The SQLSTATE of a transaction that needs more locks than the server has.
+const OUT_OF_MEMORY: &str = "53200";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProvisionError {
@@ -29,10 +31,20 @@ pub enum ProvisionError {
     Reserved(String),
     #[error("role {0} does not exist; add it to `roles`")]
     MissingRole(String),
+    #[error(
+        "extension {0} is not installed on the leader's machine; install it on all members, or correct the name"
+    )]
+    MissingExtension(String),
+    #[error("database {name}: {what}")]
+    Database { name: String, what: String },
     #[error("cannot read the roles and databases: {0}")]
     Read(#[from] SessionError),
-    #[error("cannot {change}: {cause}; correct the cause, and run `howdah apply` again")]
+    #[error("cannot {change}: {cause}")]
     Change { change: Change, cause: SessionError },
+    #[error(
+        "PostgreSQL has accepted the statement to {0}, but it has had no effect; make this change with SQL"
+    )]
+    NoEffect(Change),
     #[error(
         "the leader has the roles and databases, but too few standbys have confirmed them, so a failover can undo \
          them; see `howdah doctor`, and run `howdah apply` again"
@@ -52,78 +64,157 @@ pub async fn provision(
     }
     let session = postgres.sessions.session(STATEMENT_LIMIT).await?;
     session.execute(UNLOGGED).await?;
-    let present = read(&session, wanted).await?;
-    if let Some(name) = wanted.missing_role(&present) {
-        return Err(ProvisionError::MissingRole(name.clone()));
-    }
-    let changes = wanted.changes_from(&present);
-    for change in changes.iter().filter(|_| !dry_run) {
-        let made = session.execute(&statement(change, wanted)).await;
-        made.map_err(|cause| ProvisionError::Change { change: change.clone(), cause })?;
-    }
+    let present = catalog::read(postgres, &session, wanted).await?;
+    let (changes, work) = (wanted.changes_from(&present), Work { postgres, session, wanted });
+    work.check(&present, &changes).await?;
     if dry_run {
         // An earlier attempt may have made changes that only the leader has.
-        let is_pending =
-            changes.is_empty() && !postgres.probes.is_replicated(&session, PLANNING_LIMIT).await?;
+        let is_pending = changes.is_empty()
+            && !postgres.probes.is_replicated(&work.session, PLANNING_LIMIT).await?;
         return Ok(if is_pending { vec![Change::Replicate] } else { changes });
     }
-    if !postgres.probes.is_replicated(&session, REPLICATION_LIMIT).await? {
+    for change in &changes {
+        work.make(change).await?;
+    }
+    let present = catalog::read(postgres, &work.session, wanted).await?;
+    if let Some(change) = wanted.changes_from(&present).into_iter().next() {
+        return Err(ProvisionError::NoEffect(change));
+    }
+    if !postgres.probes.is_replicated(&work.session, REPLICATION_LIMIT).await? {
         return Err(ProvisionError::NotReplicated);
     }
     Ok(changes)
 }
 
-async fn read(session: &Session, wanted: &Objects) -> Result<Objects, SessionError> {
-    // In the order of `ATTRIBUTES`.
-    let sql = "SELECT rolname::text, ARRAY[rolcanlogin, rolsuper, rolcreatedb, rolcreaterole, rolreplication, \
-               rolbypassrls, rolinherit], rolconnlimit, rolpassword, \
-               ARRAY(SELECT pg_get_userbyid(roleid)::text FROM pg_auth_members WHERE member = a.oid) FROM pg_authid a";
-    let mut present = Objects::default();
-    for row in session.query(sql, &[]).await? {
-        let name: String = get(&row, 0, "a role")?;
-        let flags = ATTRIBUTES.iter().zip(get::<Vec<bool>>(&row, 1, "its attributes")?);
-        let verifier: Option<String> = get(&row, 3, "its password")?;
-        let password = wanted.roles.get(&name).and_then(|role| role.password.clone());
-        // The agent has only one thread for its tasks.
-        let checked = tokio::task::spawn_blocking(move || {
-            password.filter(|it| verifier.is_some_and(|stored| matches(&stored, it) == Some(true)))
-        });
-        let role = Role {
-            attributes: flags.filter(|(_, is_on)| *is_on).map(|(it, _)| it.0.to_owned()).collect(),
-            connection_limit: get::<i32>(&row, 2, "its limit")?.try_into().ok(),
-            in_roles: get::<Vec<String>>(&row, 4, "its groups")?.into_iter().collect(),
-            password: checked.await.ok().flatten(),
-        };
-        present.roles.insert(name, role);
-    }
-    let sql = "SELECT datname::text, pg_get_userbyid(datdba)::text FROM pg_database";
-    for row in session.query(sql, &[]).await? {
-        let owner = get(&row, 1, "its owner")?;
-        present.databases.insert(get(&row, 0, "a database")?, Database { owner });
-    }
-    Ok(present)
+struct Work<'a> {
+    postgres: &'a LocalPostgres,
+    session: Session,
+    wanted: &'a Objects,
 }
 
-/// Whether the verifier `SCRAM-SHA-256$ITERATIONS:SALT$STORED:SERVER` belongs to the password (RFC 5802). `None` if it has
-/// another form.
-fn matches(verifier: &str, password: &Password) -> Option<bool> {
-    let (parameters, keys) = verifier.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
-    let (iterations, salt) = parameters.split_once(':')?;
-    let iterations =
-        iterations.parse::<NonZeroU32>().ok().filter(|it| it.get() <= MAX_ITERATIONS)?;
-    let (salt, server_key) =
-        (STANDARD.decode(salt).ok()?, STANDARD.decode(keys.split_once(':')?.1).ok()?);
-    let normalized = stringprep::saslprep(&password.0).unwrap_or(password.0.as_str().into());
-    let mut salted = [0; 32];
-    pbkdf2::derive(
-        pbkdf2::PBKDF2_HMAC_SHA256,
-        iterations,
-        &salt,
-        normalized.as_bytes(),
-        &mut salted,
-    );
-    let key = hmac::Key::new(hmac::HMAC_SHA256, &salted);
-    Some(hmac::verify(&key, b"Server Key", &server_key).is_ok())
+impl Work<'_> {
+    /// Finds what would fail, before anything changes.
+    async fn check(&self, present: &Objects, changes: &[Change]) -> Result<(), ProvisionError> {
+        if let Some(name) = self.wanted.missing_role(present) {
+            return Err(ProvisionError::MissingRole(name.clone()));
+        }
+        for (name, database) in &self.wanted.databases {
+            if let Some(what) = self.obstacle_to(database, present, name).await? {
+                return Err(ProvisionError::Database { name: name.clone(), what });
+            }
+        }
+        for change in changes {
+            let Change::CreateExtension { name, .. } = change else { continue };
+            let sql = "SELECT FROM pg_available_extensions WHERE name::text = $1";
+            if self.session.query(sql, &[name]).await?.is_empty() {
+                return Err(ProvisionError::MissingExtension(name.clone()));
+            }
+        }
+        self.rehearse(changes).await
+    }
+
+    /// Changes the roles in a transaction, and rolls it back.
+    async fn rehearse(&self, changes: &[Change]) -> Result<(), ProvisionError> {
+        self.session.execute("BEGIN").await?;
+        for change in changes.iter().filter(|change| change.role().is_some()) {
+            match self.make(change).await {
+                Err(ProvisionError::Change {
+                    cause: SessionError::Statement { code, .. }, ..
+                }) if code == OUT_OF_MEMORY => break,
+                other => other?,
+            }
+        }
+        Ok(self.session.execute("ROLLBACK").await?)
+    }
+
+    /// Why the database cannot have the wanted encoding and locale.
+    async fn obstacle_to(
+        &self,
+        wanted: &Database,
+        present: &Objects,
+        name: &str,
+    ) -> Result<Option<String>, SessionError> {
+        let mut encoding = None;
+        if let Some(written) = &wanted.encoding {
+            let sql = "SELECT pg_encoding_to_char(pg_char_to_encoding($1::text::name))::text";
+            let row = self.session.query(sql, &[written]).await?.pop();
+            encoding = row.map(|row| get::<String>(&row, 0, "an encoding")).transpose()?;
+            if encoding.as_ref().is_none_or(String::is_empty) {
+                return Ok(Some(format!(
+                    "PostgreSQL has no encoding `{written}`; correct the name"
+                )));
+            }
+        }
+        let wanted = Database { encoding, ..wanted.clone() };
+        if let Some(existing) = present.databases.get(name) {
+            return Ok(unchangeable(&wanted, existing));
+        }
+        if let Some(locale) = &wanted.locale {
+            let sql = "SELECT set_config('lc_monetary', $1, true)";
+            if let Err(SessionError::Statement { .. }) = self.session.query(sql, &[locale]).await {
+                return Ok(Some(format!(
+                    "the locale `{locale}` does not exist on the leader's machine; install it on all members, or write \
+                     one that `locale -a` shows"
+                )));
+            }
+        }
+        Ok(present.databases.get("template0").and_then(|template| mismatch(&wanted, template)))
+    }
+
+    async fn make(&self, change: &Change) -> Result<(), ProvisionError> {
+        let (sql, major) = (statement(change, self.wanted), self.postgres.install().major);
+        let made = async {
+            match change {
+                Change::CreateExtension { database, .. } => {
+                    let session = self.postgres.sessions.session_in(database, STATEMENT_LIMIT);
+                    session.await?.execute(&sql).await
+                }
+                Change::Revoke { role, group } if versions::has_several_grantors(major) => {
+                    let query = format!(
+                        "SELECT pg_get_userbyid(grantor)::text FROM pg_auth_members \
+                         WHERE pg_get_userbyid(member) = {} AND pg_get_userbyid(roleid) = {}",
+                        literal(role),
+                        literal(group)
+                    );
+                    for grantor in catalog::names(&self.session, &query).await? {
+                        let sql = format!("{sql} GRANTED BY {}", identifier(&grantor));
+                        self.session.execute(&sql).await?;
+                    }
+                    Ok(())
+                }
+                _ => self.session.execute(&sql).await,
+            }
+        };
+        made.await.map_err(|cause| ProvisionError::Change { change: change.clone(), cause })
+    }
+}
+
+/// The C library accepts both `en_US.UTF-8` and `en_US.utf8`.
+fn normalized(name: &str) -> String {
+    name.to_ascii_lowercase().replace('-', "")
+}
+
+fn unchangeable(wanted: &Database, existing: &Database) -> Option<String> {
+    let properties = [
+        ("encoding", &wanted.encoding, &existing.encoding),
+        ("locale", &wanted.locale, &existing.locale),
+    ];
+    properties.into_iter().find_map(|(what, wanted, existing)| {
+        let existing = existing.as_deref().unwrap_or("a mixed one");
+        (normalized(wanted.as_ref()?) != normalized(existing)).then(|| {
+            format!(
+                "its {what} is {existing}, and cannot change; correct the file, or copy the data to a new database"
+            )
+        })
+    })
+}
+
+/// A locale for UTF-8 works only with that encoding, and for a superuser with `SQL_ASCII`.
+fn mismatch(wanted: &Database, template: &Database) -> Option<String> {
+    let encoding = wanted.encoding.as_ref().or(template.encoding.as_ref())?;
+    let locale = wanted.locale.as_ref().or(template.locale.as_ref())?;
+    (normalized(locale).contains(".utf8") && !["UTF8", "SQL_ASCII"].contains(&encoding.as_str()))
+        .then(|| format!("the locale {locale} does not fit the encoding {encoding}; write both `encoding` and `locale`"))
 }
 
 fn statement(change: &Change, wanted: &Objects) -> String {
@@ -136,20 +227,35 @@ fn statement(change: &Change, wanted: &Objects) -> String {
         }
         Change::SetPassword(role) => {
             let password = wanted.roles.get(role).and_then(|role| role.password.as_ref());
-            let verifier =
-                password.map(|it| postgres_protocol::password::scram_sha_256(it.0.as_bytes()));
-            let value = verifier.map_or("NULL".to_owned(), |verifier| literal(&verifier));
+            let value = password.map_or("NULL".to_owned(), |it| literal(&verifier(it).0));
             format!("ALTER ROLE {} PASSWORD {value}", quoted(role))
         }
         Change::Grant { role, group } => format!("GRANT {} TO {}", quoted(group), quoted(role)),
         Change::Revoke { role, group } => format!("REVOKE {} FROM {}", quoted(group), quoted(role)),
         Change::CreateDatabase { name, owner } => {
-            let owner = owner.as_ref().map(|owner| format!(" OWNER {}", quoted(owner)));
-            format!("CREATE DATABASE {}{}", quoted(name), owner.unwrap_or_default())
+            let Database { encoding, locale, .. } =
+                wanted.databases.get(name).cloned().unwrap_or_default();
+            let options = [
+                owner.as_ref().map(|owner| format!(" OWNER {}", quoted(owner))),
+                // Only this template can be copied with another encoding or locale.
+                (encoding.is_some() || locale.is_some()).then(|| " TEMPLATE template0".to_owned()),
+                encoding.map(|encoding| format!(" ENCODING {}", literal(&encoding))),
+                locale.map(|locale| format!(" LOCALE {}", literal(&locale))),
+            ];
+            format!(
+                "CREATE DATABASE {}{}",
+                quoted(name),
+                String::from_iter(options.into_iter().flatten())
+            )
         }
         Change::SetOwner { database, owner } => {
             format!("ALTER DATABASE {} OWNER TO {}", quoted(database), quoted(owner))
         }
+        // The agent's sessions would otherwise create it in pg_catalog.
+        Change::CreateExtension { name, .. } => format!(
+            "SET search_path = public; CREATE EXTENSION IF NOT EXISTS {} CASCADE",
+            quoted(name)
+        ),
     }
 }
 
@@ -158,18 +264,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_verifier_matches_only_its_password() {
-        for text in ["secret", "gr\u{fc}n\u{a0}", "\u{7}"] {
-            let verifier = postgres_protocol::password::scram_sha_256(text.as_bytes());
-            assert_eq!(matches(&verifier, &Password(text.into())), Some(true), "{text:?}");
-            assert_eq!(matches(&verifier, &Password("other".into())), Some(false));
-        }
-        assert_eq!(matches("md5abc", &Password("secret".into())), None);
-    }
-
-    #[test]
     fn names_stay_names() {
         let change = Change::Grant { role: "a\"; DROP".into(), group: "B".into() };
         assert_eq!(statement(&change, &Objects::default()), r#"GRANT "B" TO "a""; DROP""#);
+    }
+
+    #[test]
+    fn encodings_and_locales_are_compared_by_their_meaning() {
+        let database = |encoding: &str, locale: &str| Database {
+            encoding: Some(encoding.to_owned()).filter(|it| !it.is_empty()),
+            locale: Some(locale.to_owned()).filter(|it| !it.is_empty()),
+            ..Database::default()
+        };
+        let existing = database("UTF8", "en_US.utf8");
+        assert_eq!(unchangeable(&database("", "en_US.UTF-8"), &existing), None);
+        assert!(unchangeable(&database("LATIN1", ""), &existing).is_some());
+        assert!(mismatch(&database("LATIN1", ""), &existing).is_some());
+        assert_eq!(mismatch(&database("LATIN1", "C"), &existing), None);
     }
 }

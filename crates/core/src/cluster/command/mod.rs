@@ -8,6 +8,7 @@ mod dispatch;
 mod outcome;
 
 mod access_control;
+mod applying;
 mod audit;
 mod backup;
 mod bootstrap;
@@ -33,6 +34,7 @@ use dispatch::{Apply, DuringRestore, commands};
 pub use outcome::*;
 
 pub use access_control::*;
+pub use applying::*;
 pub use audit::*;
 pub use bootstrap::*;
 pub use election::*;
@@ -102,4 +104,6 @@ commands! {
     BeginStep(BeginStep),
     EndStep(EndStep),
     RecordNotification(RecordNotification),
+    BeginApply(BeginApply),
+    AdvanceApply(AdvanceApply),
 }

@@ -73,6 +73,17 @@ problems! {
             "{name} is the only voter, so no other member takes over automatically if its machine fails",
             "add a witness with `howdah member add NAME=HOST --witness`; until then, a failover needs `howdah recover`"
         }
+        /// The [tags](members.md#voters) `node` and `zone` say where a member runs. An empty tag says nothing.
+        SharedPlace = "shared_place", Warning, Problem::SharedPlace { kind, place, members } => {
+            let members = list(members);
+            "the cluster would stop if the {kind} {place} failed, because {members} run there",
+            "move a member to another {kind}; in Kubernetes, see the values in `spread`"
+        }
+        /// See [A file that stays in force](apply.md#a-file-that-stays-in-force).
+        FileNotApplied = "file_not_applied", Warning, Problem::FileNotApplied(cause) => {
+            "the cluster differs from its file: {cause}",
+            "correct the file, or in Kubernetes the values of the release; the leader tries again within two minutes"
+        }
         /// A [minor upgrade](upgrade.md#postgresql-minor-version) is incomplete.
         DifferentVersions = "different_versions", Warning, Problem::DifferentVersions([(old, one), (new, other)]) => {
             let old = postgres_version(*old);
@@ -257,6 +268,12 @@ problems! {
         ConfigurationRefused = "configuration_refused", ErrorOnLeader, Problem::LeftOut(places) => {
             "a part of the configuration is not in force, because PostgreSQL refuses it",
             "correct {places}, then run `howdah reload`"
+        }
+        /// See [Refused configuration](postgresql.md#refused-configuration).
+        EarlierParameters = "earlier_parameters", ErrorOnLeader, Problem::EarlierParameters { names, cause } => {
+            let names = names.join(", ");
+            "PostgreSQL does not start with the configured {names}, so it uses the last values that worked ({cause})",
+            "correct the parameters; if they need only a file or a directory, provide it, and run `howdah reload`"
         }
         /// `postgresql.conf` or `postgresql.auto.conf` has a wrong line.
         PostgresFileErrors = "postgres_file_errors", ErrorOnLeader, Problem::FileErrors(lines) => {
@@ -744,6 +761,11 @@ problems! {
         PodsNotLabeled = "pods_not_labeled", Error, Problem::PodsNotLabeled(cause) => {
             "the pods cannot be labeled, so a Service may route clients to one that has failed ({cause})",
             "check that the API server of Kubernetes is reachable, and that the chart's Role permits patching the pods"
+        }
+        /// The chart's PgBouncer has ended, or runs with earlier parameters.
+        PoolerFails = "pooler_fails", Warning, Problem::PoolerFails(cause) => {
+            "{cause}",
+            "see the log of its container, and correct `pooler.parameters` or `pooler.resources`"
         }
         /// It has rejected a [notification](notifications.md), or three attempts have failed.
         NotificationsFail = "notifications_fail", Warning, Problem::NotificationsFail(cause) => {

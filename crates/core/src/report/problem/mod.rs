@@ -216,6 +216,13 @@ pub enum Problem {
         count: usize,
         minutes: u64,
     },
+    /// PostgreSQL does not start with the configured values of these parameters.
+    EarlierParameters {
+        names: Vec<String>,
+        cause: Diagnostic,
+    },
+    FileNotApplied(Diagnostic),
+    PoolerFails(Diagnostic),
 
     // `ClusterReport::diagnose` concludes these from the state of the cluster.
     NoRaftLeader(MemberName),
@@ -235,6 +242,13 @@ pub enum Problem {
     NoCandidate,
     TwoVoters,
     OneVoter(MemberName),
+    /// The cluster stops if the node or the zone of these members fails.
+    SharedPlace {
+        /// The name of the tag.
+        kind: String,
+        place: String,
+        members: Vec<MemberName>,
+    },
     /// The oldest and the newest version of PostgreSQL, each with a member that runs it.
     DifferentVersions([(u32, MemberName); 2]),
     Unreachable(String),
@@ -406,6 +420,9 @@ pub enum Detector {
     LockWaits,
     Clock,
     Flapping,
+    EarlierParameters,
+    ApplyFile,
+    Pooler,
     /// The background task with this name.
     Task(String),
 }

@@ -10,7 +10,7 @@ use super::SettingsError;
 use crate::versions;
 
 /// Parameters of a server that presents these certificates and requires certificates from members.
-pub(super) fn parameters(tls: &Paths) -> Result<[(&'static str, String); 4], SettingsError> {
+pub(crate) fn parameters(tls: &Paths) -> Result<[(&'static str, String); 4], SettingsError> {
     Ok([
         ("ssl", "on".to_owned()),
         ("ssl_ca_file", text(&tls.ca)?),

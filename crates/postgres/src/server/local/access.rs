@@ -14,8 +14,14 @@ use crate::conf::sockets;
 use crate::data::SideFile;
 
 impl Configuration {
-    /// The parameters of the cluster, overridden by those of this member.
+    /// The configured parameters, as far as PostgreSQL starts with them.
     pub(super) fn parameters(&self) -> BTreeMap<String, String> {
+        let configured = self.configured_parameters();
+        lock(&self.fallback).applied_to(configured)
+    }
+
+    /// The parameters of the cluster, overridden by those of this member.
+    pub(super) fn configured_parameters(&self) -> BTreeMap<String, String> {
         let mut parameters = self.context.state().settings.parameters.clone();
         parameters.extend(self.context.current_config().parameters.clone());
         let exists = self.context.config.has_parameter;
@@ -94,8 +100,13 @@ impl Configuration {
             .parameters
             .iter()
             .filter(|(name, _)| !own.parameters.contains_key(*name));
-        let is_replaced =
-            common.chain(&own.parameters).any(|(name, value)| replaces_tls(name, value));
+        let replaces = |(name, value): (&String, &String)| replaces_tls(name, value);
+        // Each status needs the result, so the parameters are usually not copied.
+        let is_as_configured = lock(&self.fallback).is_unused();
+        let is_replaced = match is_as_configured {
+            true => common.chain(&own.parameters).any(replaces),
+            false => self.parameters().iter().any(replaces),
+        };
         self.context.config.tls.is_some() && self.context.install().has_tls && !is_replaced
     }
 

@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex};
 
 use howdah_core::sync::CommitQuorum;
 
-use super::{Context, Proofs, RequestError, Server, Sessions, catch_up, derived, lock, refusals};
+use super::{
+    Context, Proofs, RequestError, Server, Sessions, catch_up, derived, fallback, lock, refusals,
+};
 use crate::conf::adopted_values;
 use crate::conf::hba::HbaMode;
 use crate::conf::settings::{Dynamic, MemberAddresses, Upstream, sync_names};
@@ -37,6 +39,7 @@ pub struct Configuration {
     /// See [`Self::keep_certificates`].
     pub(super) kept_certificates: Mutex<Option<howdah_pki::Paths>>,
     pub(super) refused: Mutex<refusals::Refused>,
+    pub(super) fallback: Mutex<fallback::Fallback>,
     pub(super) catch_up: Mutex<catch_up::CatchUp>,
     /// Parameters that require a restart, as `old->new`.
     pending_restart: Mutex<BTreeMap<String, String>>,
@@ -61,6 +64,7 @@ impl Configuration {
             addresses: Mutex::default(),
             kept_certificates: Mutex::default(),
             refused: Mutex::default(),
+            fallback: Mutex::default(),
             catch_up: Mutex::default(),
             pending_restart: Mutex::default(),
         }

@@ -21,6 +21,7 @@ mod details;
 mod diagnosis;
 mod disk;
 mod error;
+mod fallback;
 mod files;
 mod first_start;
 mod inspect;

@@ -11,6 +11,7 @@ use super::{Configuration, RequestError, lock};
 use crate::conf::hba::{HBA_FILE, IDENT_FILE};
 use crate::conf::judge::{Judge, LeftOut};
 use crate::conf::settings::{PgSettings, tls};
+use crate::conf::trial;
 use crate::server::problems::Detector;
 use crate::server::session::{Session, SessionError};
 use crate::{files, versions};
@@ -43,13 +44,17 @@ impl Refused {
         self.previous_hba.as_deref().filter(|_| is_useless).unwrap_or(configured).to_vec()
     }
 
-    pub fn leave_out(&self, settings: &mut PgSettings) {
+    pub fn leave_out_of(&self, parameters: &mut BTreeMap<String, String>) {
         for one in &self.parameters {
-            if settings.parameters.get(&one.name) == Some(&one.value) {
-                settings.parameters.remove(&one.name);
-                settings.parameters.extend(one.rest.clone().map(|rest| (one.name.clone(), rest)));
+            if parameters.get(&one.name) == Some(&one.value) {
+                parameters.remove(&one.name);
+                parameters.extend(one.rest.clone().map(|rest| (one.name.clone(), rest)));
             }
         }
+    }
+
+    pub fn leave_out(&self, settings: &mut PgSettings) {
+        self.leave_out_of(&mut settings.parameters);
         if let Some(paths) = &self.spare_certificate {
             let paths = crate::data::modes::with_private_key(paths, &settings.data_dir);
             let files = [paths.cert, paths.key].map(|path| path.display().to_string());
@@ -112,8 +117,29 @@ impl Configuration {
 
     /// Lets the installed server judge the parameters, unless it has accepted the same ones before.
     pub(super) async fn judge_parameters(&self) -> Result<(), RequestError> {
+        self.judge_values().await?;
+        let (data_dir, configured) = (self.context.data_dir(), self.configured_parameters());
+        let mut left_out: Vec<String> =
+            lock(&self.refused).parameters.iter().map(|it| it.name.clone()).collect();
+        if !tls::unreadable_files(&configured, &data_dir).is_empty() {
+            // The trial would fail because of a file, which has a remedy of its own.
+            left_out.extend(configured.into_keys().filter(|name| name.starts_with("ssl")));
+        }
+        self.try_parameters(&left_out).await;
+        // The directory of the last start can be gone, too.
+        let parameters = self.parameters();
+        let cause = trial::unusable_log_directory(&parameters, &data_dir);
+        if let Some((cause, (name, value))) = cause.zip(parameters.get_key_value("log_directory")) {
+            let (name, value) = (name.clone(), value.clone());
+            lock(&self.refused).parameters.push(LeftOut { name, value, rest: None, cause });
+        }
+        self.report_refusals();
+        Ok(())
+    }
+
+    async fn judge_values(&self) -> Result<(), RequestError> {
         let mut parameters = crate::conf::adopted_values::kept(&self.context.data_dir());
-        parameters.extend(self.parameters());
+        parameters.extend(self.configured_parameters());
         let is_known = {
             let refused = lock(&self.refused);
             refused.judged.as_ref() == Some(&parameters) && refused.parameters.is_empty()
@@ -162,11 +188,8 @@ impl Configuration {
             (Some(parameters), left_out)
         };
         let judged = tokio::task::spawn_blocking(judge).await?;
-        {
-            let refused = &mut *lock(&self.refused);
-            (refused.judged, refused.parameters) = judged;
-        }
-        self.report_refusals();
+        let refused = &mut *lock(&self.refused);
+        (refused.judged, refused.parameters) = judged;
         Ok(())
     }
 

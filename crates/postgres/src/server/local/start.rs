@@ -81,6 +81,7 @@ impl LocalPostgres {
             let control = ControlData::read(self.context.install(), &data_dir).await?;
             args.extend(limits::raising_args(self.context.install(), &args, &control).await);
         }
+        self.configuration.start_begins();
         self.diagnosis.begin_diagnosis();
         self.log_copy.skip_copied_log();
         let request = Request::StartPostgres(StartPostgres {
@@ -126,15 +127,21 @@ impl LocalPostgres {
             // The answer can be that of a server which was started by hand.
             match (result, postmaster) {
                 (_, Ok(found)) if found != Some(pid) => {
-                    let cause = self.diagnosis.cause_of_end().await.map(|cause| cause.text);
-                    let cause = cause.unwrap_or_else(|| {
+                    let cause = self.diagnosis.cause_of_end().await;
+                    if let Some(cause) = &cause {
+                        self.configuration.start_has_failed(cause).await;
+                    }
+                    let cause = cause.map(|cause| cause.text).unwrap_or_else(|| {
                         format!("see {}/log", self.context.config.data_dir.display())
                     });
                     return Err(RequestError::Failed(format!(
                         "PostgreSQL ended during its start: {cause}"
                     )));
                 }
-                (Ok(seen), Ok(_)) if is_ready(&seen) => return Ok(()),
+                (Ok(seen), Ok(_)) if is_ready(&seen) => {
+                    self.configuration.start_has_succeeded();
+                    return Ok(());
+                }
                 (Err(NoStatus::LoginRefused(why)), _)
                     if refused_since.get_or_insert_with(Instant::now).elapsed() >= login_limit =>
                 {

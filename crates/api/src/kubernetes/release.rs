@@ -1,34 +1,48 @@
-//! What the chart tells its Jobs, and which changes of it a cluster can survive.
+//! What the chart tells its Jobs and the leader, and which changes of it a cluster can survive.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 
 use howdah_core::report::{ClusterReport, MemberReport};
 use serde::Deserialize;
 
 use super::secrets::Login;
-use crate::failure::Failure;
 
+pub const FILE: &str = "release.json";
+
+/// The image can be of another version than the chart, so the keys must not change.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Release {
+pub struct Release {
     pub scope: String,
     /// In the order of their ordinals.
     pub servers: Vec<String>,
     pub witness: Option<String>,
-    /// A hash of the pod templates. Each member has that of its pod in the tag `revision`.
+    /// A hash of the servers' pod template. Each member has that of its pod in the tag `revision`.
     pub revision: String,
-    /// Neither Kubernetes nor a Job restarts a member.
+    /// The chart of version 0.3.0 has one revision for all pods.
+    pub witness_revision: Option<String>,
+    /// Neither Kubernetes nor Howdah restarts a member.
     pub supervised: bool,
     pub hibernates: bool,
     /// The Secrets that get a generated password.
     pub secrets: BTreeMap<String, Option<Login>>,
     pub raft_secret: String,
     pub ca_secret: String,
+    /// By the names of the roles.
+    pub passwords: BTreeMap<String, PasswordSource>,
+}
+
+#[derive(Clone, Deserialize)]
+pub struct PasswordSource {
+    pub secret: String,
+    /// Where a pod without access to the API has it.
+    pub file: std::path::PathBuf,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub enum Refusal {
     #[error(
         "{0} cannot be removed while the cluster hibernates or has no majority; start it with its present members first"
     )]
@@ -51,14 +65,11 @@ pub(super) enum Refusal {
 
 impl Release {
     /// `None` if the directory has no release.
-    pub fn read(dir: &Path) -> Result<Option<Self>, Failure> {
-        let file = dir.join("release.json");
-        let bytes = match std::fs::read(&file) {
-            Err(why) if why.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(Failure::io(file.display()))?,
-        };
-        serde_json::from_slice(&bytes)
-            .map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))
+    pub fn read(dir: &Path) -> io::Result<Option<Self>> {
+        match std::fs::read(dir.join(FILE)) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => Ok(serde_json::from_slice(&read?)?),
+        }
     }
 
     /// In the reverse order of an update.
@@ -70,8 +81,14 @@ impl Release {
         names.filter(|name| self.members().all(|own| own != *name)).cloned().collect()
     }
 
-    fn is_current(&self, member: &MemberReport) -> bool {
-        member.tags.get("revision") == Some(&self.revision)
+    pub fn is_current(&self, member: &MemberReport) -> bool {
+        member.tags.get("revision") == Some(self.revision_of(member.name.as_str()))
+    }
+
+    pub fn revision_of(&self, name: &str) -> &String {
+        let of_witness =
+            self.witness_revision.as_ref().filter(|_| self.witness.as_deref() == Some(name));
+        of_witness.unwrap_or(&self.revision)
     }
 
     /// `status` is `None` if the cluster has no majority. `major` is the version of PostgreSQL in the new image.

@@ -1,0 +1,195 @@
+//! The decisions about the file, as functions of what the member knows.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use howdah_core::procedure::Sequence;
+use howdah_core::report::{ClusterReport, ClusterView, ProblemCode};
+use howdah_core::{Audit, MemberName, OperationError, Settings, WallTime, level};
+use howdah_rpc::access::AuthMethod;
+
+/// A failure is reported when a repetition has failed, too.
+const FAILURE_PATIENCE: Duration = Duration::from_secs(5);
+/// Kubernetes needs up to 90 s to update a mounted file, and longer to provide a node.
+const PATIENCE: Duration = Duration::from_secs(180);
+/// A rolling restart that has failed is repeated after this time.
+const RESTART_PAUSE: Duration = Duration::from_secs(300);
+/// How the audit log names the chart's Job, and for how long its changes stay if the file does not follow.
+const JOB: &str = "admin helm ";
+const JOB_PATIENCE: Duration = Duration::from_secs(120);
+
+/// Why the cluster still differs from the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// It will pass, or it is a problem of its own.
+    Passing,
+    /// It is a problem if it lasts.
+    Waiting(String),
+    Failed(String),
+}
+
+impl Obstacle {
+    /// The text of the problem, and how long the obstacle must have lasted.
+    pub fn problem(&self) -> Option<(&str, Duration)> {
+        match self {
+            Self::Passing => None,
+            Self::Waiting(text) => Some((text, PATIENCE)),
+            Self::Failed(text) => Some((text, FAILURE_PATIENCE)),
+        }
+    }
+}
+
+impl From<OperationError> for Obstacle {
+    fn from(why: OperationError) -> Self {
+        Self::Failed(why.to_string())
+    }
+}
+
+/// Whether this member applies the file. Without a leader, the first reachable server does, because the file may be the repair.
+pub(super) fn is_in_charge(view: &ClusterView<'_>) -> bool {
+    let first = || view.state.members.keys().find(|name| view.recent_status(name).is_some());
+    view.voters().has_quorum && view.leader().or_else(first) == Some(view.me)
+}
+
+/// Whether an operator is at work, or the cluster cannot take changes. `changed_at` is when this member saw the file change.
+pub(super) fn must_rest(view: &ClusterView<'_>, changed_at: WallTime, now: WallTime) -> bool {
+    let state = view.state;
+    // The chart's Job removes members before the file changes, and can need new settings for that.
+    let is_ahead_of_file = |audit: &Audit| {
+        audit.who.starts_with(JOB) && audit.at > changed_at && now.since(audit.at) < JOB_PATIENCE
+    };
+    state.backups.restore().is_some()
+        || state.running_apply().is_some()
+        || state.feature_level < level::V0_3_0
+        || state.audits.iter().any(is_ahead_of_file)
+}
+
+/// A file counts when a majority of the members has it. A new leader with an outdated copy would otherwise undo the last change.
+pub(super) fn check_agreement(view: &ClusterView<'_>, checksum: u16) -> Result<(), Obstacle> {
+    let members = view.state.all_members().map(|(name, _)| name);
+    let agrees = |name: &&MemberName| {
+        let file = view.recent_status(name).and_then(|status| status.facts.file);
+        *name == view.me || file.is_some_and(|file| file.checksum == checksum)
+    };
+    if members.clone().filter(agrees).count() * 2 > members.count() {
+        return Ok(());
+    }
+    Err(Obstacle::Waiting(format!("most members do not have the same file as {}", view.me)))
+}
+
+/// Whether the change would make all commits wait, for example after `howdah recover --allow-async`.
+pub(super) fn would_block_commits(view: &ClusterView<'_>, new: &Settings) -> bool {
+    let members = view.state.members.keys().filter(|name| view.may_acknowledge(name));
+    let standbys = members.count().saturating_sub(1);
+    let blocks =
+        |settings: &Settings| settings.is_strict() && standbys < settings.sync_policy().count;
+    blocks(new) && !blocks(&view.state.settings)
+}
+
+/// The members that the file does not name.
+pub(super) fn surplus(view: &ClusterView<'_>, wanted: &BTreeSet<String>) -> BTreeSet<MemberName> {
+    let nodes = view.raft.voters.iter().chain(&view.raft.learners);
+    let removed = nodes.map(|node| MemberName(node.member.clone()));
+    let removed = removed.filter(|name| view.state.membership.removed.contains(name));
+    let all = view.state.all_members().map(|(name, _)| name.clone()).chain(removed);
+    all.filter(|name| !wanted.contains(&name.0)).collect()
+}
+
+/// The rolling restart that the settings need; `None` if they need none. A restart that is pending for another reason, such as
+/// `ALTER SYSTEM`, is left to the operator.
+pub(super) fn restart(
+    view: &ClusterView<'_>,
+    report: &ClusterReport,
+    now: WallTime,
+) -> Result<Option<Sequence>, Obstacle> {
+    let versions = view.state.settings_history.all(&view.state.settings);
+    let is_of_settings = |name: &String| {
+        name == "synchronous_commit"
+            || versions.iter().any(|it| it.settings.parameters.contains_key(name))
+    };
+    if view.awaits_settings() || view.state.running_sequence().is_some() {
+        return Err(Obstacle::Passing);
+    }
+    let mut pending = report.members.iter().flat_map(|member| member.pending_restart.keys());
+    let Some(name) = pending.find(|name| is_of_settings(name)) else { return Ok(None) };
+    // Each further server would fail its start, too.
+    if let Some(problem) =
+        report.problems.iter().find(|it| it.code == ProblemCode::EarlierParameters)
+    {
+        return Err(Obstacle::Failed(problem.what.clone()));
+    }
+    let changed_at = versions.last().map(|version| version.at).unwrap_or_default();
+    let own = report.sequence.as_ref().filter(|sequence| {
+        let audit = sequence.audit.as_ref().filter(|audit| audit.at >= changed_at);
+        audit.is_some_and(|audit| audit.who.ends_with(&format!("({})", AuthMethod::File)))
+    });
+    match own.map(|sequence| (sequence.failure(), now.since(sequence.progressed_at))) {
+        Some((None | Some(OperationError::Cancelled), _)) => Err(Obstacle::Waiting(format!(
+            "{name} still needs a restart; run `howdah restart --pending --rolling`"
+        ))),
+        Some((Some(why), age)) if age < RESTART_PAUSE => {
+            Err(Obstacle::Failed(format!("the restart for {name} has failed: {why}")))
+        }
+        _ if report.all_members().any(|member| !member.is_ready) => Err(Obstacle::Passing),
+        _ => Ok(Sequence::for_pending_restarts(report)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use howdah_core::report::{FileFacts, PendingChange, Readiness};
+    use howdah_core::sync::choose::Mode;
+    use howdah_testkit::situations::Situation;
+
+    use super::*;
+
+    #[test]
+    fn a_file_that_only_this_member_has_does_not_count() {
+        let mut it = Situation::healthy();
+        let set = |it: &mut Situation, name, checksum| {
+            it.status(name, |status| {
+                status.facts.file = Some(FileFacts { checksum, is_applied: false })
+            });
+        };
+        set(&mut it, "n1", 2);
+        assert!(check_agreement(&it.view(), 1).is_err());
+        set(&mut it, "n3", 1);
+        assert_eq!(check_agreement(&it.view(), 1), Ok(()));
+    }
+
+    #[test]
+    fn strict_mode_waits_for_its_standbys() {
+        let mut it = Situation { me: "n1".into(), ..Situation::healthy() };
+        let strict = Settings {
+            synchronous_mode: Mode::Quorum,
+            synchronous_mode_strict: true,
+            ..Settings::default()
+        };
+        assert!(!would_block_commits(&it.view(), &strict));
+        ["n2", "n3"].into_iter().for_each(|name| it.silence(name, 60_000));
+        assert!(would_block_commits(&it.view(), &strict));
+        it.state.settings = strict.clone();
+        assert!(!would_block_commits(&it.view(), &strict));
+    }
+
+    #[test]
+    fn only_parameters_of_the_settings_restart_and_only_while_all_members_are_ready() {
+        let mut it = Situation::healthy();
+        let planned = |it: &Situation| {
+            restart(&it.view(), &it.view().report(), it.wall).map(|it| it.is_some())
+        };
+        for name in ["n1", "n2", "n3"] {
+            it.status(name, |status| {
+                (status.facts.settings_version, status.readiness) = (1, Some(Readiness::Ready));
+                status
+                    .pending_restart
+                    .insert("shared_buffers".into(), PendingChange::parse("1->2"));
+            });
+        }
+        assert_eq!(planned(&it), Ok(false));
+        it.state.settings.parameters.insert("shared_buffers".into(), "2".into());
+        assert_eq!(planned(&it), Ok(true));
+        it.silence("n3", 60_000);
+        assert_eq!(planned(&it), Err(Obstacle::Passing));
+    }
+}

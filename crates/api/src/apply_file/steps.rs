@@ -1,0 +1,184 @@
+//! The steps towards the file. Each is an operation that an operator could request, and has its entry in the audit log.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use howdah_config::cluster::{self, Change};
+use howdah_core::provision::{self, Objects};
+use howdah_core::report::Removal;
+use howdah_core::{MemberName, level};
+use howdah_node::{NodeHandle, clock};
+use howdah_rpc::access::{AuthMethod, Caller};
+use howdah_rpc::control::SwitchoverRequest;
+use serde_json::Value;
+
+use super::Source;
+use super::plan::{self, Obstacle};
+use crate::kubernetes::{self, release::Release};
+use crate::operations::settings::{self, EditError};
+use crate::operations::{members, procedure, provision::Provision};
+use crate::runner;
+
+impl From<EditError> for Obstacle {
+    fn from(why: EditError) -> Self {
+        Self::Failed(tonic::Status::from(why).message().replace('\n', "; "))
+    }
+}
+
+pub(super) struct Steps<'a> {
+    pub node: &'a Arc<NodeHandle>,
+    pub source: &'a Source,
+    pub release: Option<&'a Release>,
+}
+
+impl Steps<'_> {
+    fn caller(&self) -> Caller {
+        Caller::member(&self.node.me, AuthMethod::File)
+    }
+
+    async fn announce(&self, text: &str, warnings: &[String]) {
+        let text = [&[text.to_owned()], warnings].concat().join("; ");
+        tracing::info!("applied the file: {}", howdah_core::text::plain(&text));
+        if let Some(object) = &self.source.object {
+            kubernetes::record_event(object, !warnings.is_empty(), "Applied", &text).await;
+        }
+    }
+
+    pub async fn settings(&self, mut document: Value) -> Result<(), Obstacle> {
+        let (node, caller, mut result) = (self.node, self.caller(), Ok(()));
+        let request = |document: &Value, seen| settings::replacement(document.to_string(), seen);
+        let mut change = settings::checked(node, &request(&document, 0), &caller).await?.1;
+        let old = node.state().settings.clone();
+        if change
+            .as_ref()
+            .is_some_and(|it| node.with_view(|view| plan::would_block_commits(view, &it.settings)))
+        {
+            for key in ["synchronous_mode", "synchronous_mode_strict", "synchronous_node_count"] {
+                document[key] = cluster::shown(&old)[key].take();
+            }
+            change = settings::checked(node, &request(&document, 0), &caller).await?.1;
+            let why = "too few standbys are streaming for synchronous_mode_strict, so all commits would wait";
+            result = Err(Obstacle::Waiting(why.to_owned()));
+        }
+        if let Some(change) = change {
+            runner::run(node, &caller, request(&document, change.seen)).await?;
+            let changes = cluster::changes(&old, &change.settings);
+            let risks: Vec<_> = changes.iter().filter_map(Change::risk).collect();
+            self.announce(&format!("changed {}", change.keys), &risks).await;
+        }
+        result
+    }
+
+    /// A role whose Secret is missing keeps its password, and delays no other role.
+    pub async fn objects(&self, mut objects: Objects) -> Result<(), Obstacle> {
+        let (node, mut result) = (self.node, Ok(()));
+        if objects.is_empty() {
+            return Ok(());
+        } else if node.with_view(|view| view.why_not_serving().is_some()) {
+            return Err(Obstacle::Passing);
+        }
+        for (name, role) in &mut objects.roles {
+            let Some(release) = self.release else { break };
+            let Some(source) = release.passwords.get(name) else { continue };
+            match self.source.password(release, source).await {
+                Ok(password) => role.password = Some(password),
+                Err(why) => result = Err(Obstacle::Failed(format!("role {name}: {why}"))),
+            }
+        }
+        // If a failover undoes a change, the next leader repeats it.
+        let changes = node.provision(objects.clone(), true).await?;
+        if changes.iter().any(|change| *change != provision::Change::Replicate) {
+            let made =
+                runner::run(node, &self.caller(), Provision { objects, dry_run: false }).await?;
+            self.announce(&made.changes.join(", "), &made.warnings).await;
+        }
+        result
+    }
+
+    /// Lets the members of the file return that were removed earlier.
+    pub async fn admit(&self, names: impl Iterator<Item = MemberName>) -> Result<(), Obstacle> {
+        let state = self.node.state();
+        for name in
+            names.filter(|name| state.membership.removed.contains(name) || state.is_leaving(name))
+        {
+            runner::run(self.node, &self.caller(), members::Add(name)).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes at most one member.
+    pub async fn members(&self, wanted: Option<&BTreeSet<String>>) -> Result<(), Obstacle> {
+        let (Some(wanted), report) = (wanted, self.node.report()) else { return Ok(()) };
+        if let Some(name) = wanted.iter().find(|name| report.any_member(name).is_none()) {
+            return Err(Obstacle::Waiting(format!("{name} has not joined")));
+        }
+        let (node, host) = (self.node, members::backup_host(self.node));
+        let next = node.with_view(|view| {
+            let surplus = plan::surplus(view, wanted);
+            let obstacle =
+                view.obstacle_to_removals((0, &surplus), &view.state.settings, host.as_ref());
+            obstacle.map_or_else(|| view.next_removal(&surplus, host.as_ref()), Removal::Blocked)
+        });
+        match next {
+            Removal::Done => return Ok(()),
+            Removal::Leaving(name) => {
+                return Err(Obstacle::Waiting(format!("the cluster still needs {name}")));
+            }
+            Removal::Blocked(why) => {
+                return Err(Obstacle::Waiting(format!("cannot remove a member: {why}")));
+            }
+            // The proxy of a removed member ends at once, so its clients must have left it by then.
+            Removal::Begin(name) if report.is_leader(name.as_str()) => {
+                runner::run(node, &self.caller(), SwitchoverRequest::default()).await?;
+            }
+            Removal::Begin(name) => {
+                tokio::time::sleep(node.config.proxy.stop_delay).await;
+                runner::run(node, &self.caller(), members::Remove::new(node, name.as_str()))
+                    .await?;
+                self.announce(&format!("removed {name}"), &[]).await;
+            }
+        }
+        Err(Obstacle::Passing)
+    }
+
+    /// Waits until Kubernetes has replaced the pods of the servers. It would replace that of the witness at the same time,
+    /// which would cost the majority, so that pod is deleted here: last, or at once if it is down.
+    pub async fn pods(&self, release: &Release) -> Result<(), Obstacle> {
+        let report = self.node.report();
+        let servers = release
+            .awaited(&report, &release.servers, true)
+            .map_or(Ok(()), |_| Err(Obstacle::Passing));
+        let Some(name) = release.witness.as_ref().filter(|_| self.source.object.is_some()) else {
+            return servers;
+        };
+        let ready = report.any_member(name).filter(|witness| witness.is_ready);
+        if ready.is_some_and(|witness| servers.is_err() || release.is_current(witness)) {
+            return servers;
+        }
+        let is_due = |pod: Value| {
+            // A new agent has not heard of the witness yet, but Kubernetes has.
+            let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+            let is_up = conditions.any(|it| it["type"] == "Ready" && it["status"] == "True");
+            pod["metadata"]["annotations"]["howdah/revision"] != **release.revision_of(name)
+                && pod["metadata"]["deletionTimestamp"].is_null()
+                && (servers.is_ok() || !is_up)
+        };
+        let path = format!("pods/{name}");
+        let failed = |why| Obstacle::Failed(format!("cannot replace the pod {name}: {why}"));
+        if kubernetes::get(&path).await.map_err(failed)?.is_some_and(is_due) {
+            kubernetes::delete(&path).await.map_err(failed)?;
+        }
+        Err(Obstacle::Passing)
+    }
+
+    pub async fn restart(&self) -> Result<(), Obstacle> {
+        let report = self.node.report();
+        let planned = self.node.with_view(|view| plan::restart(view, &report, clock::wall()));
+        let Some(sequence) = planned? else { return Ok(()) };
+        if report.feature_level >= level::V0_4_0 {
+            runner::run(self.node, &self.caller(), procedure::Begin(sequence)).await?;
+            self.announce("began a rolling restart", &[]).await;
+        }
+        Err(Obstacle::Passing)
+    }
+}

@@ -1,0 +1,87 @@
+//! The steps that run in the pod of a member.
+
+use std::path::Path;
+use std::time::Duration;
+
+use howdah_api::apply_file::{CHART_FILE, Source};
+use howdah_api::kubernetes::release::Release;
+use howdah_core::report::{FileFacts, ProblemCode};
+use tokio::time::{Instant, sleep};
+
+use super::{PAUSE, error, report};
+use crate::args::Global;
+use crate::client;
+use crate::failure::Failure;
+
+/// The rest of the grace period remains for an orderly stop.
+const REMOVAL_LIMIT: Duration = Duration::from_secs(90);
+const RETRIES: u32 = 4;
+const TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+
+/// The installed values. `mounted` can be a minute old.
+async fn installed(dir: &Path, mounted: &Release) -> Result<(Source, Release), Failure> {
+    let config_map = Path::new(TOKEN).exists().then_some(mounted.scope.as_str());
+    let source = Source::read(&dir.join(CHART_FILE), config_map).await.map_err(error)?;
+    let release = source.release().map_err(error)?.unwrap_or_else(|| mounted.clone());
+    Ok((source, release))
+}
+
+/// Without a hook, Kubernetes deletes the surplus pods at once, although they may be the majority. The leader removes their
+/// members in the meantime.
+pub(super) async fn leave(global: &Global, dir: &Path, mounted: &Release) -> Result<(), Failure> {
+    let mut values = installed(dir, mounted).await;
+    for _ in 0..RETRIES {
+        if values.is_err() {
+            sleep(PAUSE * 2).await;
+            values = installed(dir, mounted).await;
+        }
+    }
+    // After `helm uninstall`, there is nothing to wait for.
+    let Ok((_, release)) = values else { return Ok(()) };
+    let me = std::env::var("HOWDAH_NAME").map_err(error)?;
+    if release.members().any(|name| *name == me) {
+        return Ok(());
+    }
+    let (began, endpoints) = (Instant::now(), client::endpoints(global)?);
+    let is_member = async || {
+        client::reach(&endpoints).await.is_ok_and(|it| it.status.any_member(&me).is_some())
+    };
+    while began.elapsed() < REMOVAL_LIMIT && is_member().await {
+        sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Fails if the leader reports that it cannot apply the values.
+pub(super) async fn wait(global: &Global, dir: &Path, mounted: &Release) -> Result<(), Failure> {
+    let (endpoints, mut last) = (client::endpoints(global)?, String::new());
+    loop {
+        let (source, release) = installed(dir, mounted).await?;
+        let checksum = source.checksum(&[]);
+        let status = client::reach(&endpoints).await?.status;
+        let leader = status.members.iter().find(|member| member.leads());
+        let file =
+            leader.and_then(|leader| leader.facts.file).filter(|file| file.checksum == checksum);
+        let problem =
+            status.problems.iter().find(|problem| problem.code == ProblemCode::FileNotApplied);
+        let members: Vec<String> = release.members().cloned().collect();
+        let why = match (file, problem, release.awaited(&status, &members, false)) {
+            (Some(_), Some(problem), _) => return Err(Failure::Refused(problem.what.clone())),
+            (.., Some(why)) => why,
+            (Some(FileFacts { is_applied: true, .. }), ..) => {
+                return report("The cluster is as its values describe it.");
+            }
+            _ if status.pause_wanted => "maintenance mode is on; run `howdah resume`".to_owned(),
+            _ => status
+                .steps_in_progress
+                .first()
+                .cloned()
+                .unwrap_or_else(|| "the leader applies the values".to_owned()),
+        };
+        if why != last {
+            report(&format!("waiting: {why}"))?;
+            last = why;
+        }
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,85 @@
+//! The changes of settings that lower safety, or that destroy something. A file causes them by omitting a key, too.
+
+use super::Change;
+
+impl Change {
+    /// What this change costs; `None` if it is harmless.
+    pub fn risk(&self) -> Option<String> {
+        let (key, old, new) = (self.key.as_str(), self.old.as_deref(), self.new.as_deref());
+        let number = |value: Option<&str>| value?.parse::<f64>().ok();
+        let is_off =
+            |value: Option<&str>| value.is_some_and(|it| crate::reader::boolean(it) == Some(false));
+        let stops = new.is_none_or(|it| it.is_empty() || it == "never") || is_off(new);
+        let trusts = |lines: Option<&str>| {
+            let lines = lines.unwrap_or_default().lines().filter(|line| line.starts_with("host"));
+            lines.filter(|line| line.split_whitespace().skip(4).any(|word| word == "trust")).count()
+        };
+        if let Some(slot) = key.strip_prefix("slots.").and_then(|rest| rest.strip_suffix(".type")) {
+            return new.is_none().then(|| {
+                format!("the slot {slot} is dropped, and its consumer loses its position")
+            });
+        }
+        let what = match key.trim_start_matches("postgresql.").trim_start_matches("parameters.") {
+            "synchronous_mode" if is_off(new) => "a failover can lose acknowledged commits",
+            "synchronous_mode_strict" if is_off(new) => {
+                "commits continue without a synchronous standby"
+            }
+            "synchronous_node_count" if number(new) < number(old) => {
+                "fewer standbys have each commit"
+            }
+            "maximum_lag_on_failover" if number(new) > number(old) => {
+                "a failover can lose more commits"
+            }
+            "synchronous_commit" if is_off(new) || new == Some("local") => {
+                "a crash or a failover can lose commits"
+            }
+            "use_slots" if is_off(new) => "a standby that falls behind needs a new copy",
+            "archive_mode" | "archive_command" | "archive_library" if stops && old.is_some() => {
+                "WAL may no longer be archived"
+            }
+            "backup.schedule" | "backup.full_schedule"
+                if stops && old.is_some_and(|it| it != "never") =>
+            {
+                "scheduled backups may stop"
+            }
+            "backup.retention_policy" if old.is_some() => "backups may be removed earlier",
+            "pg_hba" if trusts(new) > trusts(old) => "clients can log in without a password",
+            "pg_hba" if new.is_none() => "the default lines decide who can log in",
+            _ => return None,
+        };
+        Some(format!("{key}: {what}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use howdah_core::Settings;
+
+    use crate::cluster::{Edit, changes, edit, from_yaml};
+
+    fn risks(old: &str, new: &str) -> Vec<String> {
+        let [old, new] = [old, new].map(|text| {
+            let document = from_yaml(Path::new("f"), text).unwrap();
+            edit(&Settings::default(), Edit::Replace(document), None).unwrap().settings
+        });
+        changes(&old, &new).iter().filter_map(super::Change::risk).collect()
+    }
+
+    #[test]
+    fn omitted_keys_are_risks_and_added_ones_are_not() {
+        let safe = "{synchronous_mode: quorum, synchronous_mode_strict: true, synchronous_node_count: 2, \
+                    slots: {cdc: {type: physical}}}";
+        let expected = [
+            "the slot cdc is dropped, and its consumer loses its position",
+            "synchronous_mode: a failover can lose acknowledged commits",
+            "synchronous_mode_strict: commits continue without a synchronous standby",
+            "synchronous_node_count: fewer standbys have each commit",
+        ];
+        assert_eq!(risks(safe, "ttl: 6"), expected);
+        assert!(risks("ttl: 6", safe).is_empty());
+        let open = risks("ttl: 6", "postgresql: {pg_hba: [host all all all trust]}");
+        assert_eq!(open, ["postgresql.pg_hba: clients can log in without a password"]);
+    }
+}

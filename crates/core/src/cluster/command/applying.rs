@@ -1,0 +1,105 @@
+//! `howdah apply` begins, and advances from stage to stage (see [`crate::procedure`]).
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{AdmitMember, Apply, BeginSequence, DuringRestore, Rejection};
+use crate::cluster::apply::Entry;
+use crate::level::{V0_4_0, Versioned};
+use crate::procedure::{Applying, Changes, Sequence, Stage};
+use crate::{Audit, ClusterState, OperationError, WallTime};
+
+/// The time limits of the stages do not run while the cluster is down. After this time, the operator no longer expects the
+/// next stage.
+const EXPIRES_AFTER: Duration = Duration::from_secs(3600);
+
+/// Replaces the `howdah apply` that is in progress, because the newer file counts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BeginApply {
+    pub audit: Box<Audit>,
+    pub changes: Box<Changes>,
+}
+
+impl Apply for BeginApply {
+    const LEVEL: u32 = V0_4_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let (audit, changes) = (self.audit.clipped(), *self.changes);
+        if state.applying.as_ref().is_some_and(|applying| applying.audit.id == audit.id) {
+            return Ok(());
+        }
+        for member in changes.added.iter().cloned() {
+            AdmitMember { member, at: audit.at }.apply(state, entry)?;
+        }
+        let progressed_at = audit.at;
+        state.applying = Some(Applying { audit, changes, stage: Stage::Join, progressed_at });
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        (&self.audit, self.changes.settings.as_ref().map(|change| &change.settings))
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.audit.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("begin-apply {}", self.audit.id)
+    }
+}
+
+/// The stage `seen` has ended. What the next one changes in the state is a part of this command, and thus happens only once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvanceApply {
+    pub id: u64,
+    pub seen: Stage,
+    pub next: Stage,
+    /// The restarts that begin.
+    pub sequence: Option<Box<Sequence>>,
+    pub at: WallTime,
+}
+
+impl Apply for AdvanceApply {
+    const LEVEL: u32 = V0_4_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { id, seen, mut next, sequence, at } = self;
+        let running = state.running_apply().filter(|it| it.audit.id == id && it.stage == seen);
+        let Applying { audit, mut changes, progressed_at, .. } =
+            running.ok_or(Rejection::SequenceChanged)?.clone();
+        let patience = EXPIRES_AFTER.saturating_add(Duration::from_millis(changes.wait_ms));
+        if !matches!(next, Stage::Ended(_)) && at.since(progressed_at) > patience {
+            next = Stage::Ended(Err(OperationError::Expired));
+        } else if let Some(sequence) = sequence {
+            let audit = Some(audit.clone());
+            BeginSequence(Box::new(Sequence { audit, progressed_at: at, ..*sequence }))
+                .apply(state, entry)?;
+        } else if let Some(mut change) = changes.settings.take_if(|_| next == Stage::Settings) {
+            change.at = at;
+            if let Err(why) = change.apply(state, entry) {
+                next = Stage::Ended(Err(OperationError::Rejected(why)));
+            }
+        }
+        if matches!(next, Stage::Ended(_)) {
+            changes = Changes::default();
+        }
+        state.applying = Some(Applying { audit, changes, stage: next, progressed_at: at });
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {
+        ((&self.seen, &self.next), &self.sequence)
+    }
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("advance-apply {}", self.id)
+    }
+}
