@@ -1,5 +1,8 @@
 # docs/kubernetes.md explains the chart. NAME stands for the name of the release.
 
+# Replaces NAME, for example in a release that also has an application. This cannot be changed later.
+fullnameOverride: ""
+
 # The number of PostgreSQL servers. Two need a witness.
 instances: 3
 
@@ -14,14 +17,20 @@ witness:
   storage: { size: 1Gi, storageClass: "" }
   resources:
     requests: { cpu: 20m, memory: 96Mi }
+  # These replace the values of the same names for the servers.
+  nodeSelector: {}
+  tolerations: []
+  nodeAffinity: {}
 
+# Each volume can also have `labels`, which cannot be changed later.
 storage: { size: 10Gi, storageClass: "" }
 # A second volume for the WAL. This cannot be changed later.
 walStorage: { enabled: false, size: 4Gi, storageClass: "" }
+# With a CPU limit, `settings.failover_after` is 3s unless you set it.
 resources:
   requests: { cpu: 250m, memory: 512Mi }
 
-# The cluster-wide settings, as `howdah show-config` prints them. Each upgrade replaces what `howdah edit-config` has set.
+# The cluster-wide settings, as `howdah show-config` prints them. The leader undoes what `howdah edit-config` has set.
 settings:
   synchronous_mode: quorum
   postgresql:
@@ -30,19 +39,23 @@ settings:
       - local all all trust
       - host all all all scram-sha-256
 
-# Further keys of each member's configuration, such as `drills`, `notifications` or `bootstrap.initdb`.
+# Further keys of each member's configuration, such as `drills`, `notifications` or `bootstrap.initdb`. They are in an
+# annotation of each pod, so use the keys that end in `_file` for secrets.
 config: {}
 
 # Each existingSecret has the key `password`. Without it, the chart generates the Secret once, and never deletes it.
 app: { database: app, owner: app, existingSecret: "" } # NAME-app
-superuser: { existingSecret: "" } # NAME-superuser; only a new cluster reads it
+superuser:
+  existingSecret: "" # NAME-superuser; only a new cluster reads it
+  # With false, `postgres` can log in only within the pod of a server.
+  remoteLogin: true
 raft: { existingSecret: "" } # NAME-raft; the members derive their certificates from it
 
 # Further roles and databases, as for `howdah apply`. A role that can log in gets the Secret NAME-role-ROLE.
 #   roles:
 #     reports: { in_roles: [pg_read_all_data], existingSecret: reports }
 #   databases:
-#     shop: { owner: app }
+#     shop: { owner: app, encoding: UTF8, locale: C, extensions: [pg_trgm] }
 roles: {}
 databases: {}
 
@@ -97,7 +110,7 @@ monitoring:
     enabled: false
     labels: { grafana_dashboard: "1" }
 
-# Only the pods of the release reach the servers directly. The lists are peers of a NetworkPolicy.
+# Only the pods of the release reach the ports of Howdah. The lists are peers of a NetworkPolicy.
 networkPolicy:
   enabled: false
   clients: [{ podSelector: {} }]
@@ -107,12 +120,21 @@ networkPolicy:
 rbac: { create: true }
 serviceAccount: { annotations: {} }
 # Applies to the Services for clients.
-service: { type: ClusterIP, annotations: {} }
+service:
+  type: ClusterIP
+  annotations: {}
+  ipFamilyPolicy: ""
+  # These three keys for one of them, for example rw: { type: LoadBalancer }
+  overrides: {}
 clusterDomain: cluster.local
 
-# The members are spread evenly over the available nodes and, if possible, over zones. With onePerNode, a member rather
-# waits than shares a node.
-spread: { onePerNode: false }
+# The members are spread evenly over the available nodes and, if possible, over zones.
+spread:
+  # By default, members share a node only if three nodes are available; otherwise, one waits. With true, they never share one.
+  # With false, they always may, for example on a single node.
+  onePerNode: null
+  # Members share a zone only if three zones are available.
+  requireZones: false
 podDisruptionBudget: { enabled: true }
 nodeSelector: {}
 tolerations: []
@@ -133,10 +155,12 @@ terminationGracePeriodSeconds: 180
 env: []
 extraVolumes: []
 extraVolumeMounts: []
+# Further containers beside each server. While one is down, its pod is not ready.
+sidecars: []
 
 jobs:
-  # Includes the time for copying or restoring the data.
   activeDeadlineSeconds: 86400
+  podLabels: {}
   # The sidecar of a service mesh would keep a Job from ending.
   podAnnotations: { linkerd.io/inject: disabled, sidecar.istio.io/inject: "false" }
   resources:

@@ -7,6 +7,8 @@ storage: { storageClass: fast-ssd, size: 100Gi }
 resources:
   requests: { memory: 2Gi }
 
+spread: { onePerNode: true }
+
 app: { database: linkdb, owner: linkuser }
 roles: { user_svc: {}, chat_svc: {}, discovery_svc: {}, search_svc: {}, ai_svc: {} }
 
@@ -36,6 +38,7 @@ pooler:
 
 backup:
   destinationPath: s3://link-app-backups-production/howdah
+  region: us-east-1
   s3Credentials:
     accessKeyId: { name: backup-credentials, key: ACCESS_KEY_ID }
     secretAccessKey: { name: backup-credentials, key: SECRET_ACCESS_KEY }

@@ -4,17 +4,21 @@
 {{- end }}
 
 {{- define "howdah.ownConfig" -}}
-scope: {{ .Release.Name | quote }}
+scope: {{ include "howdah.name" . | quote }}
 label_pods: {{ .Values.rbac.create }}
 raft: { password_file: /run/secrets/howdah/raft }
 # The ports stay open until the Services have left a pod that stops.
 proxy: { read_write: "*:5000", read_only: "*:5001", any: "*:5002", stop_delay: 4s }
 postgresql:
   authentication: { superuser: { password_file: /run/secrets/howdah/superuser } }
+  {{- /* On a node with huge pages, PostgreSQL would take them, and be killed because its pod has none. */}}
+  {{- if not (or (contains "hugepages-" (toJson .Values.resources)) (hasKey (.Values.settings.postgresql.parameters | default dict) "huge_pages")) }}
+  parameters: { huge_pages: "off" }
+  {{- end }}
 tls:
   extra_hosts:
     {{- range $suffix, $_ := include "howdah.services" . | fromYaml }}
-    {{- $name := printf "%s-%s" $.Release.Name $suffix }}
+    {{- $name := printf "%s-%s" (include "howdah.name" $) $suffix }}
     - {{ $name }}
     - {{ $name }}.{{ $.Release.Namespace }}
     - {{ $name }}.{{ $.Release.Namespace }}.svc
@@ -60,69 +64,93 @@ backup:
       "full_schedule" (.fullSchedule | default "never") "drill" (.drill | default "never") "retention_policy" .retentionPolicy)) }}
   {{- end }}
 {{- end }}
+{{- /* A CPU limit can stop the guard together with the sessions, for longer than the default permits. */}}
+{{- $isSynchronous := not (has $settings.synchronous_mode (list "off" false nil)) }}
+{{- $hasOwnTimes := or (hasKey $settings "failover_after") $settings.ttl $settings.failover_delay .Values.config.profile }}
+{{- if and ((.Values.resources).limits).cpu $isSynchronous (not $hasOwnTimes) }}
+  {{- $_ := set $settings "failover_after" "3s" }}
+{{- end }}
 {{- /* This role can read everything, in order to look up passwords. It remains when the pooler is turned off. */}}
 {{- $own := list "host all howdah_pooler all reject" }}
 {{- if .Values.pooler.enabled }}{{ $own = prepend $own "hostssl postgres howdah_pooler all scram-sha-256" }}{{ end }}
+{{- if eq (toString .Values.superuser.remoteLogin) "false" }}{{ $own = append $own "host all postgres all reject" }}{{ end }}
 {{- $_ := set $settings.postgresql "pg_hba" (concat $own $settings.postgresql.pg_hba) }}
 {{- toJson $settings }}
 {{- end }}
 
-{{- define "howdah.howdah.yml" -}}
-{{- $config := merge (include "howdah.memberConfig" . | fromJson) (dict "bootstrap" dict) }}
+{{/* The part of a member's configuration that changes without new pods. Each version of Howdah must be able to read it. */}}
+{{- define "howdah.members.yml" -}}
 {{- $members := list }}
 {{- range include "howdah.members" . | fromJsonArray }}
   {{- $members = append $members (printf "%s.%s" . (include "howdah.domain" $)) }}
 {{- end }}
-{{- $_ := set $config.raft "members" $members }}
-{{- $_ := set $config.tls "extra_hosts" (concat (include "howdah.ownConfig" . | fromYaml).tls.extra_hosts $config.tls.extra_hosts | uniq) }}
-{{- $_ := set $config.bootstrap "dcs" (include "howdah.settings" . | fromJson) }}
-{{- if .Values.walStorage.enabled }}
-  {{- $options := $config.bootstrap.initdb | default (list (dict "encoding" "UTF8") "data-checksums") }}
-  {{- $_ := set $config.bootstrap "initdb" (append $options (dict "waldir" "/var/lib/postgresql-wal/pg_wal")) }}
-{{- end }}
+{{- $config := dict "raft" (dict "members" $members) }}
 {{- if .Values.backup.bootstrap.archive }}
-  {{- $_ := merge $config (dict "backup" (dict "bootstrap" .Values.backup.bootstrap)) }}
+  {{- $_ := set $config "backup" (dict "bootstrap" .Values.backup.bootstrap) }}
 {{- end }}
 {{- toPrettyJson $config }}
 {{- end }}
 
-{{/* The file for `howdah apply`. */}}
+{{/* The rest. It is in an annotation of the pod, so that a pod never reads that of another revision. */}}
+{{- define "howdah.podConfig" -}}
+{{- $config := merge (include "howdah.memberConfig" . | fromJson) (dict "bootstrap" dict) }}
+{{- $_ := set $config.tls "extra_hosts" (concat (include "howdah.ownConfig" . | fromYaml).tls.extra_hosts $config.tls.extra_hosts | uniq) }}
+{{- if .Values.walStorage.enabled }}
+  {{- $options := $config.bootstrap.initdb | default (list (dict "encoding" "UTF8") "data-checksums") }}
+  {{- $_ := set $config.bootstrap "initdb" (append $options (dict "waldir" "/var/lib/postgresql-wal/pg_wal")) }}
+{{- end }}
+{{- toJson $config }}
+{{- end }}
+
+{{/* Both parts and the settings, for the Job that checks them, and for the pods of version 0.3.0 until they are replaced. */}}
+{{- define "howdah.howdah.yml" -}}
+{{- $config := merge (include "howdah.podConfig" . | fromJson) (include "howdah.members.yml" . | fromJson) }}
+{{- $_ := set $config.bootstrap "dcs" (include "howdah.settings" . | fromJson) }}
+{{- toPrettyJson $config }}
+{{- end }}
+
+{{/* The file that the leader keeps in force. */}}
 {{- define "howdah.cluster.yml" -}}
 {{- $roles := dict .Values.app.owner dict }}
 {{- range $name, $role := .Values.roles }}{{ $_ := set $roles $name (omit $role "existingSecret") }}{{ end }}
-{{- range $file, $it := include "howdah.secrets" . | fromJson }}
-  {{- if $it.role }}{{ $_ := set (get $roles $it.role) "password_file" (print "/run/secrets/howdah/" $file) }}{{ end }}
-{{- end }}
 {{- if .Values.pooler.enabled }}
-  {{- $_ := set $roles "howdah_pooler" (dict "password_file" "/run/secrets/howdah/pooler" "in_roles" (list "pg_read_all_data")) }}
+  {{- $_ := set $roles "howdah_pooler" (dict "in_roles" (list "pg_read_all_data")) }}
 {{- end }}
-{{- $databases := merge (dict .Values.app.database (dict "owner" .Values.app.owner)) .Values.databases }}
-{{- toPrettyJson (dict "settings" (include "howdah.settings" . | fromJson) "roles" $roles "databases" $databases) }}
+{{- $databases := merge (dict .Values.app.database (dict "owner" .Values.app.owner)) (deepCopy .Values.databases) }}
+{{- toPrettyJson (dict "members" (include "howdah.members" . | fromJsonArray) "settings" (include "howdah.settings" . | fromJson)
+  "roles" $roles "databases" $databases) }}
 {{- end }}
 
-{{/* crates/cli/src/commands/chart/release.rs describes the keys. */}}
+{{/* crates/api/src/kubernetes/release.rs describes the keys. */}}
 {{- define "howdah.release.json" -}}
 {{- $secrets := include "howdah.secrets" . | fromJson }}
-{{- $login := dict "host" (print .Release.Name "-rw") "namespace" .Release.Namespace "domain" .Values.clusterDomain
+{{- $login := dict "host" (print (include "howdah.name" .) "-rw") "namespace" .Release.Namespace "domain" .Values.clusterDomain
   "database" .Values.app.database }}
 {{- $generated := dict }}
-{{- range $secrets }}
+{{- $passwords := dict }}
+{{- range $file, $it := $secrets }}
+  {{- with $it.role | default (eq $file "pooler" | ternary "howdah_pooler" "") }}
+    {{- $_ := set $passwords . (dict "secret" $it.name "file" (print "/run/secrets/howdah/" $file)) }}
+  {{- end }}
   {{- if .generated }}{{ $_ := set $generated .name (empty .user | ternary nil (merge (pick . "user") $login)) }}{{ end }}
 {{- end }}
 {{- toPrettyJson (dict
-  "scope" .Release.Name
+  "scope" (include "howdah.name" .)
   "servers" (include "howdah.servers" . | fromYamlArray)
   "witness" (include "howdah.witness" . | default nil)
-  "revision" (include "howdah.revision" .)
+  "revision" (include "howdah.revision" (list . "server"))
+  "witness_revision" (include "howdah.revision" (list . "witness"))
   "supervised" (eq .Values.primaryUpdateStrategy "supervised")
   "hibernates" .Values.hibernate
+  "spreads" (include "howdah.spreads" . | eq "true")
   "secrets" $generated
+  "passwords" $passwords
   "raft_secret" $secrets.raft.name
-  "ca_secret" (print .Release.Name "-ca")) }}
+  "ca_secret" (print (include "howdah.name" .) "-ca")) }}
 {{- end }}
 
 {{- define "howdah.files" -}}
-{{- range list "howdah.yml" "cluster.yml" "release.json" }}
+{{- range list "howdah.yml" "members.yml" "cluster.yml" "release.json" }}
 {{ . }}: | {{- include (print "howdah." .) $ | nindent 2 }}
 {{- end }}
 {{- end }}
@@ -154,6 +182,7 @@ pooler-{{ .pools }}.ini: |
   ignore_startup_parameters = extra_float_digits,options
   log_connections = 0
   log_disconnections = 0
+  ; pooler.parameters
   {{- range $name, $value := $.Values.pooler.parameters }}
   {{ $name }} = {{ kindIs "string" $value | ternary $value (toJson $value) }}
   {{- end }}

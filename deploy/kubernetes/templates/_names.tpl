@@ -1,6 +1,11 @@
+{{/* The name of the cluster, which begins those of all objects. */}}
+{{- define "howdah.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
 {{- define "howdah.selector" -}}
 app.kubernetes.io/name: howdah
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/instance: {{ include "howdah.name" . | quote }}
 {{- end }}
 
 {{/* The servers and the witness, but not the Jobs. */}}
@@ -9,10 +14,10 @@ matchLabels: {{- include "howdah.selector" . | nindent 2 }}
 matchExpressions: [{ key: app.kubernetes.io/component, operator: In, values: [server, witness] }]
 {{- end }}
 
-{{/* Arguments: the root, and what follows the release's name. The result ends within the labels. */}}
+{{/* Arguments: the root, and what follows the cluster's name. The result ends within the labels. */}}
 {{- define "howdah.metadata" -}}
 {{- $ := first . -}}
-name: {{ print $.Release.Name (last .) | quote }}
+name: {{ print (include "howdah.name" $) (last .) | quote }}
 namespace: {{ $.Release.Namespace | quote }}
 labels: {{- include "howdah.selector" $ | nindent 2 }}
 {{- end }}
@@ -20,16 +25,23 @@ labels: {{- include "howdah.selector" $ | nindent 2 }}
 {{/* This and the other templates that compute values return JSON or YAML. */}}
 {{- define "howdah.servers" -}}
 {{- range until (int .Values.instances) }}
-- {{ $.Release.Name }}-{{ add1 . }}
+- {{ include "howdah.name" $ }}-{{ add1 . }}
 {{- end }}
 {{- end }}
 
 {{- define "howdah.witness" -}}
-{{ if .Values.witness.enabled }}{{ .Release.Name }}-witness-1{{ end }}
+{{ if .Values.witness.enabled }}{{ include "howdah.name" . }}-witness-1{{ end }}
 {{- end }}
 
 {{- define "howdah.members" -}}
 {{ append (include "howdah.servers" . | fromYamlArray) (include "howdah.witness" .) | compact | toJson }}
+{{- end }}
+
+{{/* All pods that the release can have. A Role must also name those that are being deleted. */}}
+{{- define "howdah.possiblePods" -}}
+{{- $names := list (print (include "howdah.name" $) "-witness-1") }}
+{{- range until 50 }}{{ $names = append $names (printf "%s-%d" (include "howdah.name" $) (add1 .)) }}{{ end }}
+{{- toJson $names }}
 {{- end }}
 
 {{- define "howdah.domain" -}}
@@ -51,7 +63,7 @@ pooler-ro: { port: 6433, labels: { howdah/role: replica }, pools: ro }
 
 {{/*
 The keys of Secrets that the release uses, by the names of their files. `value` says where the values name the Secret.
-Only the Jobs read those with a `role`.
+The leader reads those with a `role` from the API, so that a new role needs no new pods.
 */}}
 {{- define "howdah.secrets" -}}
 {{- $v := .Values }}
@@ -73,7 +85,7 @@ Only the Jobs read those with a `role`.
 {{- end }}
 {{- range $file, $it := $all }}
   {{- $_ := mergeOverwrite $it (dict "key" "password" "generated" (empty $it.name) "value" (print $it.value ".existingSecret")) }}
-  {{- $_ := set $it "name" ($it.name | default (printf "%s-%s" $.Release.Name $file)) }}
+  {{- $_ := set $it "name" ($it.name | default (printf "%s-%s" (include "howdah.name" $) $file)) }}
 {{- end }}
 {{- if $v.backup.destinationPath }}
   {{- $s3 := $v.backup.s3Credentials }}
@@ -85,7 +97,7 @@ Only the Jobs read those with a `role`.
 {{- toJson $all }}
 {{- end }}
 
-{{/* The volumes of each StatefulSet, by what follows the release's name. */}}
+{{/* The volumes of each StatefulSet, by what follows the cluster's name. */}}
 {{- define "howdah.volumes" -}}
 "":
   data: {{ merge (dict "value" "storage") .Values.storage | toJson }}

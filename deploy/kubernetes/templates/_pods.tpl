@@ -1,19 +1,27 @@
-{{/* Changes whenever Kubernetes must replace the pods. The members and the settings are not a part of it. */}}
+{{/*
+Changes whenever Kubernetes must replace these pods. The members and the settings are not a part of it. Arguments: the root,
+and `server` or `witness`.
+*/}}
 {{- define "howdah.revision" -}}
-{{- $parts := list (include "howdah.memberConfig" .) (include "howdah.poolerFiles" .) }}
-{{- range list "server" "witness" }}
-  {{- $parts = append $parts (include "howdah.memberPod" (list $ . "") | fromYaml) }}
-{{- end -}}
-r{{ toJson $parts | sha256sum | trunc 7 }}
+r{{ include "howdah.memberPod" (append . "") | fromYaml | toJson | sha256sum | trunc 7 }}
 {{- end }}
 
-{{/* What the pods of members and of Jobs have in common. */}}
+{{/*
+Whether a member waits instead of joining another one on its node, while fewer than three nodes are available. A release of
+version 0.3.0 does not, because its volumes may be bound to a common node.
+*/}}
+{{- define "howdah.spreads" -}}
+{{- $installed := dig "data" "release.json" "" (lookup "v1" "ConfigMap" .Release.Namespace (include "howdah.name" .)) | default "{}" | fromJson }}
+{{- and (not (kindIs "bool" .Values.spread.onePerNode)) (or (empty $installed) (eq (toString $installed.spreads) "true")) }}
+{{- end }}
+
+{{/* What the pods of members and of Jobs have in common. Arguments: the root, and the values for the placement. */}}
 {{- define "howdah.pod" -}}
 enableServiceLinks: false
-securityContext: {{ toJson .Values.podSecurityContext }}
+securityContext: {{ toJson (first .).Values.podSecurityContext }}
 # The names of the members are complete, so no search domain must delay their lookup.
 dnsConfig: { options: [{ name: ndots, value: "3" }] }
-{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- range $key, $value := pick (last .) "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
 {{- if $value }}
 {{ $key }}: {{ toJson $value }}
 {{- end }}
@@ -44,8 +52,8 @@ securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true
     defaultMode: 288 # 0440
     sources:
       {{- range $file, $it := include "howdah.secrets" $ | fromJson }}
-      {{- if or $isJob (not $it.role) }}
-      - secret: { name: {{ quote $it.name }}, optional: {{ $isJob }}, items: [{ key: {{ quote $it.key }}, path: {{ $file }} }] }
+      {{- if not (and $it.role $.Values.rbac.create) }}
+      - secret: { name: {{ quote $it.name }}, optional: {{ or $isJob (hasKey $it "role") }}, items: [{ key: {{ quote $it.key }}, path: {{ $file }} }] }
       {{- end }}
       {{- end }}
 - { name: tmp, emptyDir: { medium: Memory } }
@@ -60,34 +68,49 @@ securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true
 {{- $revision := index . 2 }}
 {{- $isServer := eq $component "server" }}
 {{- $ := first . }}
-{{- $v := $.Values -}}
+{{- $v := $.Values }}
+{{- $placement := pick $v "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" "nodeAffinity" }}
+{{- range $key, $value := pick $v.witness "nodeSelector" "tolerations" "nodeAffinity" }}
+  {{- if and $value (not $isServer) }}{{ $_ := set $placement $key $value }}{{ end }}
+{{- end }}
+{{- $files := dict "howdah.yml" (include "howdah.podConfig" $) }}
+{{- if $isServer }}{{ $files = merge $files (include "howdah.poolerFiles" $ | fromYaml) }}{{ end }}
+{{- $annotations := dict "howdah/revision" $revision "kubectl.kubernetes.io/default-container" "postgres" }}
+{{- range $name, $text := $files }}{{ $_ := set $annotations (print "howdah/" $name) $text }}{{ end -}}
 metadata:
   labels: {{ merge (include "howdah.selector" $ | fromYaml) (dict "app.kubernetes.io/component" $component) $v.podLabels | toJson }}
-  annotations: {{ merge (dict "howdah/revision" $revision "kubectl.kubernetes.io/default-container" "postgres") $v.podAnnotations | toJson }}
+  annotations: {{ merge $annotations $v.podAnnotations | toJson }}
 spec:
-  {{- include "howdah.pod" $ | nindent 2 }}
-  automountServiceAccountToken: {{ and $isServer $v.rbac.create }}
-  serviceAccountName: {{ $.Release.Name | quote }}
+  {{- include "howdah.pod" (list $ $placement) | nindent 2 }}
+  automountServiceAccountToken: {{ $v.rbac.create }}
+  serviceAccountName: {{ include "howdah.name" $ | quote }}
   terminationGracePeriodSeconds: {{ int $v.terminationGracePeriodSeconds }}
   topologySpreadConstraints:
-    {{- range $key, $otherwise := dict "kubernetes.io/hostname" "DoNotSchedule" "topology.kubernetes.io/zone" "ScheduleAnyway" }}
+    {{- $waits := dict "kubernetes.io/hostname" (include "howdah.spreads" $ | eq "true") "topology.kubernetes.io/zone" $v.spread.requireZones }}
+    {{- range $key, $isRequired := $waits }}
     - topologyKey: {{ $key }}
       maxSkew: 1
-      whenUnsatisfiable: {{ $otherwise }}
+      whenUnsatisfiable: {{ if or $isRequired (hasSuffix "hostname" $key) }}DoNotSchedule{{ else }}ScheduleAnyway{{ end }}
+      {{- if $isRequired }}
+      minDomains: 3
+      {{- end }}
       nodeTaintsPolicy: Honor
       labelSelector: {{- include "howdah.memberSelector" $ | nindent 8 }}
     {{- end }}
   affinity:
-    nodeAffinity: {{ toJson $v.nodeAffinity }}
+    nodeAffinity: {{ toJson $placement.nodeAffinity }}
     {{- if $v.spread.onePerNode }}
     podAntiAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:
         - topologyKey: kubernetes.io/hostname
           labelSelector: {{- include "howdah.memberSelector" $ | nindent 12 }}
     {{- end }}
-  {{- if and $isServer $v.pooler.enabled }}
+  {{- if and $isServer (or $v.pooler.enabled $v.sidecars) }}
   # As sidecars, they end after the member.
   initContainers:
+    {{- range $v.sidecars }}
+    - {{ merge (dict "restartPolicy" "Always") . | toJson }}
+    {{- end }}
     {{- range $name, $it := include "howdah.services" $ | fromYaml }}
     {{- if $it.pools }}
     - name: {{ $name }}
@@ -95,9 +118,9 @@ spec:
       {{- include "howdah.container" $ | nindent 6 }}
       args: [bash, /etc/howdah/pooler.sh, {{ $it.pools }}]
       resources: {{ toJson $v.pooler.resources }}
-      readinessProbe: { tcpSocket: { port: {{ $it.port }} }, periodSeconds: 2 }
       volumeMounts:
         - { name: data, mountPath: /var/lib/postgresql, readOnly: true }
+        - { name: data, mountPath: /mnt, subPath: .pooler }
         - { name: config, mountPath: /etc/howdah }
         - { name: sockets, mountPath: /run/postgresql }
         {{- include "howdah.mounts" $ | nindent 8 }}
@@ -109,6 +132,9 @@ spec:
       {{- include "howdah.container" $ | nindent 6 }}
       env:
         - { name: HOWDAH_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+        - { name: HOWDAH_CONFIG, value: /etc/howdah/member }
+        - { name: HOWDAH_APPLY_FILE, value: /etc/howdah/cluster.yml }
+        - { name: HOWDAH_TAGS_NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
         - { name: HOWDAH_WITNESS, value: {{ not $isServer | quote }} }
         - { name: HOWDAH_TAGS_REVISION, value: {{ quote $revision }} }
         {{- range $v.env }}
@@ -116,6 +142,9 @@ spec:
         {{- end }}
       ports: [{ name: rest, containerPort: 8008 }]
       resources: {{ ternary $v.resources $v.witness.resources $isServer | toJson }}
+      {{- if $v.rbac.create }}
+      lifecycle: { preStop: { exec: { command: [howdah, chart, leave] } } }
+      {{- end }}
       # There is no liveness probe: the guard restarts an agent that hangs, and the kubelet would kill PostgreSQL, too.
       readinessProbe:
         httpGet: { path: /ready, port: rest, scheme: {{ if dig "restapi" "tls" false $v.config }}HTTPS{{ else }}HTTP{{ end }} }
@@ -133,7 +162,21 @@ spec:
         - { name: shm, mountPath: /dev/shm }
         {{- include "howdah.mounts" $ | nindent 8 }}
   volumes:
-    - { name: config, configMap: { name: {{ $.Release.Name | quote }} } }
+    - name: config
+      projected:
+        sources:
+          - downwardAPI:
+              items:
+                {{- range $name, $_ := $files }}
+                - path: {{ if eq $name "howdah.yml" }}member/{{ end }}{{ $name }}
+                  fieldRef: { fieldPath: "metadata.annotations['howdah/{{ $name }}']" }
+                {{- end }}
+          - configMap:
+              name: {{ include "howdah.name" $ | quote }}
+              items:
+                - { key: members.yml, path: member/members.yml }
+                - { key: cluster.yml, path: cluster.yml }
+                - { key: release.json, path: release.json }
     - { name: sockets, emptyDir: { medium: Memory } }
     - { name: shm, emptyDir: { medium: Memory } }
     {{- include "howdah.podVolumes" (list $ false) | nindent 4 }}

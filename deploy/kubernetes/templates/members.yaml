@@ -11,22 +11,28 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "howdah.metadata" (list $ $suffix) | nindent 2 }}
 spec:
-  serviceName: {{ $.Release.Name | quote }}
+  serviceName: {{ include "howdah.name" $ | quote }}
   replicas: {{ if $.Values.hibernate }}0{{ else if $suffix }}1{{ else }}{{ int $.Values.instances }}{{ end }}
   ordinals: { start: 1 }
   # A new cluster waits for all its members, and a stopped one for a majority.
   podManagementPolicy: Parallel
-  # A Job replaces the witness after the servers.
   updateStrategy:
-    type: {{ if or $suffix (eq $.Values.primaryUpdateStrategy "supervised") }}OnDelete{{ else }}RollingUpdate{{ end }}
+    {{- if or $suffix (eq $.Values.primaryUpdateStrategy "supervised") }}
+    # The leader replaces the witness after the servers.
+    type: OnDelete
+    {{- else }}
+    type: RollingUpdate
+    # Without a partition, a pod that is deleted during an update could return with the previous values.
+    rollingUpdate: { partition: 0 }
+    {{- end }}
   selector:
     matchLabels:
       {{- include "howdah.selector" $ | nindent 6 }}
       app.kubernetes.io/component: {{ $component }}
-  template: {{- include "howdah.memberPod" (list $ $component (include "howdah.revision" $)) | nindent 4 }}
+  template: {{- include "howdah.memberPod" (list $ $component (include "howdah.revision" (list $ $component))) | nindent 4 }}
   volumeClaimTemplates:
     {{- range $name, $it := $volumes }}
-    - metadata: { name: {{ $name }} }
+    - metadata: { name: {{ $name }}{{ with $it.labels }}, labels: {{ toJson . }}{{ end }} }
       spec:
         accessModes: [ReadWriteOnce]
         resources: { requests: { storage: {{ $it.size }} } }
@@ -55,15 +61,29 @@ metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
+{{- $release := include "howdah.release.json" . | fromJson }}
+{{- $read := list }}
+{{- range $release.passwords }}{{ $read = append $read .secret }}{{ end }}
+{{- $written := list }}
+{{- range $read }}{{ if get $release.secrets . }}{{ $written = append $written . }}{{ end }}{{ end }}
 rules:
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [get, patch]
-    resourceNames: {{- include "howdah.servers" . | indent 6 }}
+  - { apiGroups: [""], resources: [pods], verbs: [get, patch], resourceNames: {{ include "howdah.possiblePods" . }} }
+  {{- with $release.witness }}
+  - { apiGroups: [""], resources: [pods], verbs: [delete], resourceNames: [{{ . }}] }
+  {{- end }}
+  - { apiGroups: [""], resources: [configmaps], verbs: [get], resourceNames: [{{ quote $release.scope }}] }
+  - { apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: {{ toJson $read }} }
+  {{- with $written }}
+  # Keys such as `uri` follow the password.
+  - { apiGroups: [""], resources: [secrets], verbs: [patch], resourceNames: {{ toJson . }} }
+  {{- end }}
+  - { apiGroups: [""], resources: [events], verbs: [create] }
+  # They have the zones of the nodes.
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
-roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .Release.Name | quote }} }
-subjects: [{ kind: ServiceAccount, name: {{ .Release.Name | quote }} }]
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "howdah.name" . | quote }} }
+subjects: [{ kind: ServiceAccount, name: {{ include "howdah.name" . | quote }} }]
 {{- end }}

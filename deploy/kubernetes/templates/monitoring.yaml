@@ -11,16 +11,16 @@ spec:
       interval: {{ .podMonitor.interval }}
       {{- if dig "restapi" "tls" false $.Values.config }}
       scheme: https
-      tlsConfig: { serverName: {{ $.Release.Name }}-r, ca: { secret: { name: {{ $.Release.Name }}-ca, key: ca.crt } } }
+      tlsConfig: { serverName: {{ include "howdah.name" $ }}-r, ca: { secret: { name: {{ include "howdah.name" $ }}-ca, key: ca.crt } } }
       {{- end }}
 {{- end }}
 
 {{- /* A cluster that hibernates must not page. */}}
 {{- if and .rules.enabled (not $.Values.hibernate) }}
-{{- $spec := $.Files.Get "files/monitoring/rules.yml" | fromYaml }}
+{{- $spec := $.Files.Get "files/monitoring/rules.yml" | required "the chart lacks files/monitoring/rules.yml" | fromYaml }}
 {{- $overrides := deepCopy .rules.overrides }}
 {{- /* Each release has its own rules, which select only its samples. */}}
-{{- $selector := printf "${0}{namespace=%q,scope=%q}" $.Release.Namespace $.Release.Name }}
+{{- $selector := printf "${0}{namespace=%q,scope=%q}" $.Release.Namespace (include "howdah.name" $) }}
 {{- range $group := $spec.groups }}
   {{- $rules := list }}
   {{- range $rule := $group.rules }}
@@ -59,6 +59,6 @@ kind: ConfigMap
 metadata: {{- include "howdah.metadata" (list $ "-dashboard") | nindent 2 }}
     {{- with .dashboard.labels }}{{ toYaml . | nindent 4 }}{{ end }}
 data:
-  howdah.json: {{ $.Files.Get "files/monitoring/dashboards/howdah.json" | fromJson | toJson | toJson }}
+  howdah.json: {{ $.Files.Get "files/monitoring/dashboards/howdah.json" | required "the chart lacks its dashboard" | fromJson | toJson | toJson }}
 {{- end }}
 {{- end }}

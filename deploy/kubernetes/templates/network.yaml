@@ -12,7 +12,7 @@ spec:
 # The address of a member. The name of its pod would lead to the previous pod for as long as it is cached.
 apiVersion: v1
 kind: Service
-metadata: {{- include "howdah.metadata" (list $ (trimPrefix $.Release.Name .)) | nindent 2 }}
+metadata: {{- include "howdah.metadata" (list $ (trimPrefix (include "howdah.name" $) .)) | nindent 2 }}
 spec:
   publishNotReadyAddresses: true
   selector: { statefulset.kubernetes.io/pod-name: {{ . }} }
@@ -27,10 +27,18 @@ spec:
 ---
 apiVersion: v1
 kind: Service
+{{- $service := mergeOverwrite (deepCopy $.Values.service) (dig "overrides" $suffix dict $.Values.service) }}
 metadata: {{- include "howdah.metadata" (list $ (print "-" $suffix)) | nindent 2 }}
-  annotations: {{ toJson $.Values.service.annotations }}
+  annotations: {{ toJson $service.annotations }}
 spec:
-  type: {{ $.Values.service.type }}
+  type: {{ $service.type }}
+  {{- with $service.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
+  {{- if and (eq $suffix "rw") $.Values.rbac.create }}
+  # Only the label counts. A pod is also not ready while one of its sidecars is down.
+  publishNotReadyAddresses: true
+  {{- end }}
   {{- if has $suffix (list "ro" "r") }}
   # The further connections of a client, such as those of `pg_dump --jobs`, must reach the same server.
   sessionAffinity: ClientIP
@@ -58,6 +66,7 @@ spec:
     {{- with .Values.networkPolicy.clients }}
     - from: {{ toJson . }}
       ports:
+        - port: 5432
         {{- range $services }}
         - port: {{ .port }}
         {{- end }}

@@ -1,4 +1,4 @@
-{{/* Refuses values before anything changes. `lookup` finds nothing in `helm template`. */}}
+{{/* Refuses values before anything changes. `lookup` finds nothing in `helm template`; the Jobs or the leader then report them. */}}
 
 {{- define "howdah.bytes" -}}
 {{- $factors := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
@@ -6,10 +6,10 @@
 {{- end }}
 
 {{- $v := .Values }}
-{{- $name := .Release.Name }}
+{{- $name := include "howdah.name" . }}
 {{- $namespace := .Release.Namespace }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,35}$" $name) }}
-  {{- fail "the name of the release begins those of Services and members; use up to 36 letters, digits and dashes, beginning with a letter" }}
+  {{- fail "the name of the release begins those of Services and members; use up to 36 letters, digits and dashes, beginning with a letter, or set fullnameOverride" }}
 {{- end }}
 {{- if and (eq (int $v.instances) 2) (not $v.witness.enabled) }}
   {{- fail "two instances cannot fail over without a witness; set witness.enabled=true, or instances=3" }}
@@ -24,6 +24,13 @@
 {{- range concat (keys $v.roles) (list $v.app.owner) }}
   {{- if has . (list "postgres" "replicator" "rewinder" "howdah_pooler") }}
     {{- fail (printf "Howdah manages the role %s itself; choose another name in app.owner or roles" .) }}
+  {{- end }}
+{{- end }}
+{{- $buffers := ($v.settings.postgresql.parameters).shared_buffers | toString | replace " " "" }}
+{{- $memory := dig "memory" "" (($v.resources).limits | default dict) | toString }}
+{{- if and (regexMatch "^[0-9.]+[kMGT]B$" $buffers) (regexMatch "^[0-9.]+[MGT]i?$" $memory) }}
+  {{- if ge (include "howdah.bytes" ($buffers | upper | replace "B" "i") | int64) (include "howdah.bytes" $memory | int64) }}
+    {{- fail (printf "shared_buffers (%s) does not fit into resources.limits.memory (%s); a quarter of it is usual" $buffers $memory) }}
   {{- end }}
 {{- end }}
 {{- with $v.backup }}

@@ -14,6 +14,9 @@ CHART = Path("deploy/kubernetes")
 # Keywords of the schema that restrict nothing, or that `restrictions` compares itself.
 NO_LIMITS = {"$schema", "definitions", "description", "title", "properties"}
 SUBSCHEMAS = ("additionalProperties", "items", "propertyNames")
+# The old default let a drain put the majority on one node. A release that exists, or that sets it,
+# keeps that behavior.
+CORRECTED_DEFAULTS = {"spread.onePerNode": None}
 
 
 def read_chart(checkout: Path) -> Chart:
@@ -42,7 +45,8 @@ def check_chart(recorded: Chart, current: Chart, report: Report) -> None:
     for path, value in leaves("", recorded["defaults"]):
         # An empty map can have got keys.
         if value != {} or not any(other.startswith(f"{path}.") for other in defaults):
-            report.check_equal(f"default of chart value `{path}`", value, defaults.get(path))
+            expected = CORRECTED_DEFAULTS.get(path, value)
+            report.check_equal(f"default of chart value `{path}`", expected, defaults.get(path))
 
 
 def leaves(path: str, value: Any) -> Iterator[tuple[str, Any]]:

@@ -2,6 +2,7 @@
 
 mod backups;
 mod failures;
+mod gitops;
 mod operations;
 mod release;
 mod templates;
@@ -20,8 +21,9 @@ use release::Release;
 
 const TOOLS: &str = "/var/tmp/howdah-kubernetes/conda/bin";
 const SHORT: &str = "wrong_values,delete_leader,cut_leader,parameter";
-const ALL: &str = "wrong_values,delete_leader,kill_leader,cut_leader,cut_standby,drain,lost_node,\
-    rolling_update,parameter,scale,hibernate,supervised,larger_volumes,without_api,witness,no_rights,backups";
+const ALL: &str = "wrong_values,delete_leader,kill_leader,cut_leader,cut_standby,drain,three_drains,lost_node,\
+    rolling_update,parameter,passwords,scale,hibernate,supervised,larger_volumes,without_api,witness,no_rights,\
+    templates_alone,dependency,from_0_3_0,backups";
 
 /// A shell with Helm and kubectl, in which `$CHART` is the chart.
 fn shell(test: &str) -> Result<Shell> {
@@ -66,6 +68,8 @@ async fn on_release(it: &Release, scenario: &str) -> Result<()> {
         "wrong_values" => operations::wrong_values(it),
         "delete_leader" => operations::delete_leader(it).await,
         "drain" => operations::drain(it).await,
+        "three_drains" => operations::three_drains(it).await,
+        "passwords" => gitops::passwords(it).await,
         "rolling_update" => operations::rolling_update(it).await,
         "parameter" => operations::parameter(it).await,
         "scale" => operations::scale(it).await,
@@ -86,6 +90,9 @@ async fn run(shell: &Shell, scenario: &str, shared: &mut Option<Release>) -> Res
     match scenario {
         "witness" => variants::witness(alone()?).await,
         "no_rights" => variants::no_rights(alone()?).await,
+        "templates_alone" => gitops::templates_alone(alone()?).await,
+        "dependency" => gitops::dependency(alone()?),
+        "from_0_3_0" => gitops::from_0_3_0(alone()?).await,
         "backups" => backups::backups(alone()?).await,
         _ => match shared {
             Some(release) => on_release(release, scenario).await,

@@ -1,10 +1,12 @@
 //! What an operator does on purpose.
 
 use anyhow::{Result, ensure};
+use howdah_tests::ProxyClients;
 
 use super::Release;
 use crate::deploy::Shell;
 
+const NODES: [&str; 3] = ["node1", "node2", "node3"];
 pub(super) const LAST_CHANGE: &str = "howdah history -o json | jq -r '.[-1].kind'";
 
 pub(super) async fn install(shell: &Shell) -> Result<Release> {
@@ -17,9 +19,12 @@ pub(super) async fn install(shell: &Shell) -> Result<Release> {
         psql "host=pg-r.db.svc hostaddr=$(address pg-r) user=app passfile=pgpass sslmode=verify-full sslrootcert=ca.crt" -wc ''"#,
     )?;
     it.expect("howdah psql -- -Atc 'SELECT current_user'", "postgres")?;
-    let rights = r#"for right in "patch pod/pg-1" "patch pod/other" "delete pod/pg-1" "get secret/pg-app"; do
+    let rights = r#"for right in "patch pod/pg-1" "patch pod/other" "delete pod/pg-1" "get secret/pg-superuser"; do
         kubectl auth can-i --as system:serviceaccount:db:pg $right || true; done | xargs"#;
     it.expect(rights, "yes no no no")?;
+    let places =
+        "howdah list -o json | jq -r '[.members[].tags | .node + .zone] | sort | join(\" \")'";
+    it.eventually(places, "node1zone1 node2zone2 node3zone3").await?;
     Ok(it)
 }
 
@@ -35,6 +40,12 @@ pub(super) fn wrong_values(it: &Release) -> Result<()> {
         ("storage.size=20Gi", "Larger volumes"),
         ("walStorage.enabled=true", "cannot be changed"),
         ("instances=1,settings.postgresql.parameters.work_mem=much", "work_mem"),
+        ("settings.postgresql.parameters.ssl_ciphers=HIHG", "could not set the cipher list"),
+        (
+            "settings.postgresql.parameters.log_directory=/var/log/absent/pg",
+            "cannot create the log",
+        ),
+        ("pooler.enabled=true,pooler.parameters.pool_mode=fast", "PgBouncer refuses"),
     ] {
         it.expect(&format!("! upgrade --set {values}"), cause)?;
     }
@@ -52,18 +63,40 @@ pub(super) async fn delete_leader(it: &Release) -> Result<()> {
 
 /// The budget lets the leader go, but no second member.
 pub(super) async fn drain(it: &Release) -> Result<()> {
-    let (pod, node) = (it.run("leader")?, it.run("node_of $(leader)")?);
+    let node = it.run("node_of $(leader)")?;
     let drain = format!(
         "other=$(node_of $(standby))
-         kubectl drain {node} --delete-emptydir-data --timeout 120s & drain=$!
-         kubectl wait pdb/pg --for jsonpath={{.status.disruptionsAllowed}}=0
+         kubectl drain {node} --delete-emptydir-data --timeout 120s
          (! kubectl drain $other --delete-emptydir-data --dry-run=server --timeout 3s 2>&1) | grep 'disruption budget'
-         wait $drain"
+         kubectl uncordon {node}"
     );
     it.planned("the leader's node is drained", &drain).await?;
-    it.expect(LAST_CHANGE, "switchover")?;
-    let back = format!("kubectl uncordon {node}; kubectl delete pod {pod}");
-    it.planned("a standby's pod is deleted", &back).await
+    it.expect(LAST_CHANGE, "switchover")
+}
+
+/// As in an upgrade of Kubernetes. Afterwards, any node may fail.
+pub(super) async fn three_drains(it: &Release) -> Result<()> {
+    for node in NODES {
+        let line = format!(
+            "pod=$(kubectl get pods -l app.kubernetes.io/component=server --field-selector spec.nodeName={node} -o name)
+             kubectl drain {node} --delete-emptydir-data --timeout 120s
+             kubectl wait $pod --for create
+             kubectl wait $pod --for 'jsonpath={{.status.conditions[?(@.type==\"PodScheduled\")].reason}}=Unschedulable'
+             kubectl uncordon {node}"
+        );
+        it.planned(&format!("{node} is drained"), &line).await?;
+    }
+    it.eventually("howdah doctor", "No problems").await?;
+    for node in NODES {
+        let action = async |clients: &ProxyClients| {
+            it.run(&format!("ip link set {node} down"))?;
+            it.eventually("pods '!howdah/role'", "pg-").await?;
+            clients.wait_for_writes(10).await?;
+            it.run(&format!("ip link set {node} up")).map(drop)
+        };
+        it.observe(&format!("{node} is cut off"), action).await?;
+    }
+    Ok(())
 }
 
 /// With this policy, the kubelet changes the modes of all files at each start. No password may change.
@@ -89,9 +122,10 @@ pub(super) async fn parameter(it: &Release) -> Result<()> {
 /// The second time, the new members find the volumes of the removed ones.
 pub(super) async fn scale(it: &Release) -> Result<()> {
     let pods = it.run("uids pg-{1,2,3}")?;
-    for shrink in
-        ["upgrade --set instances=3", "howdah switchover --candidate pg-5 --yes; helm rollback pg"]
-    {
+    for shrink in [
+        "upgrade --set instances=3",
+        "howdah switchover --candidate pg-5 --yes; helm rollback pg; applied",
+    ] {
         it.planned("3 to 5 members", "upgrade --set instances=5").await?;
         it.eventually("howdah list", "quorum 5/5").await?;
         it.planned(&format!("5 to 3 members ({shrink})"), shrink).await?;
@@ -103,7 +137,7 @@ pub(super) async fn scale(it: &Release) -> Result<()> {
 pub(super) async fn hibernate(it: &Release) -> Result<()> {
     let action = async |_: &_| {
         it.run(
-            "upgrade --set hibernate=true; kubectl wait --for delete pod pg-{1,2,3} --timeout 100s",
+            "change --set hibernate=true; kubectl wait --for delete pod pg-{1,2,3} --timeout 100s",
         )?;
         it.expect("! upgrade --set instances=1", "pg-2, pg-3 cannot be removed")?;
         let began = std::time::Instant::now();

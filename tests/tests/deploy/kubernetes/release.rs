@@ -14,7 +14,13 @@ use tokio_postgres::{Client, Config};
 use crate::deploy::Shell;
 
 const FUNCTIONS: &str = r#"
-upgrade() { helm upgrade $NAME "$CHART" --reset-then-reuse-values "$@" 2>&1; }
+applied() {
+    [ "$(kubectl get statefulset $NAME -o jsonpath={.spec.updateStrategy.type})" = OnDelete ] ||
+        kubectl rollout status statefulset $NAME --timeout 4m || return
+    kubectl wait pod/$NAME-1 --for condition=Ready --timeout 4m && timeout 240 kubectl exec $NAME-1 -- howdah chart wait
+}
+change() { helm upgrade $NAME "$CHART" --reset-then-reuse-values "$@" 2>&1; }
+upgrade() { change "$@" && applied 2>&1; }
 pods() { kubectl get pods -l "app.kubernetes.io/instance=$NAME,$1" -o jsonpath='{range .items[*]}{.metadata.name}{"\n"}{end}'; }
 leader() { pods howdah/role=primary; }
 standby() { pods howdah/role=replica | sed -n 1p; }
@@ -41,13 +47,20 @@ impl Deref for Release {
 }
 
 impl Release {
-    pub fn install(shell: &Shell, name: &str, options: &str) -> Result<Self> {
+    /// It does not exist yet.
+    pub fn named(shell: &Shell, name: &str) -> Self {
         let mut shell = shell.clone();
         shell.prelude += FUNCTIONS;
         shell.variables.insert("NAME", name.to_owned());
-        shell
-            .run(&format!("helm install $NAME \"$CHART\" {options} --set image=howdah-test:17"))?;
-        Ok(Self(shell))
+        Self(shell)
+    }
+
+    pub fn install(shell: &Shell, name: &str, options: &str) -> Result<Self> {
+        let it = Self::named(shell, name);
+        it.run(&format!(
+            "helm install $NAME \"$CHART\" {options} --set image=howdah-test:17; applied"
+        ))?;
+        Ok(it)
     }
 
     pub fn uninstall(&self) -> Result<()> {

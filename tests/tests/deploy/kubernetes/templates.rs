@@ -19,6 +19,10 @@ fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
         ("storage.size=10", "storage/size"),
         ("rbac.create=false", "set app.existingSecret"),
         ("instances=1,settings.synchronous_mode_strict=true", "more standbys than exist"),
+        (
+            "resources.limits.memory=1Gi,settings.postgresql.parameters.shared_buffers=1GB",
+            "does not fit",
+        ),
         ("app.owner=postgres", "manages the role postgres"),
         ("roles.a_b.login=true,roles.A-b.login=true", "would share a Secret"),
         ("backup.destinationPath=s3://a", "s3Credentials"),
@@ -26,6 +30,21 @@ fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
     ] {
         it.expect(&format!("! helm template pg \"$CHART\" --set {values} 2>&1"), cause)?;
     }
+    for (values, part) in [
+        ("instances=3", "minDomains: 3"),
+        ("resources.limits.cpu=1", r#""failover_after": "3s""#),
+        ("service.overrides.rw.type=LoadBalancer", "type: LoadBalancer"),
+        ("fullnameOverride=db", r#"name: "db-rw""#),
+        ("superuser.remoteLogin=false", "host all postgres all reject"),
+    ] {
+        it.expect(&format!("helm template pg \"$CHART\" --set {values}"), part)?;
+    }
+    it.run(r#"! helm template pg "$CHART" --set spread.onePerNode=false | grep minDomains"#)?;
+    // A tool that packs the chart can drop links, so the chart has copies.
+    it.run(
+        r#"cd "$CHART"; [ -z "$(find . -type l)" ]
+        for file in rules.yml dashboards/howdah.json; do cmp ../monitoring/$file files/monitoring/$file; done"#,
+    )?;
     // The rules of a release work for its own samples only, with its thresholds.
     it.run(
         r#"helm template pg "$CHART" -n db -f "$CHART/examples/small.yaml" -s templates/monitoring.yaml |

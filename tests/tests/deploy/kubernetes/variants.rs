@@ -31,6 +31,7 @@ pub(super) async fn witness(shell: &Shell) -> Result<()> {
     ensure!(!attempts.is_empty() && writes(&attempts).len() == attempts.len(), "{attempts:?}");
     it.planned("rolling update with a witness", "upgrade --set podLabels.new=a").await?;
     it.expect("pods new=a | xargs", "two-1 two-2 two-witness-1")?;
+    crash_pooler(&it).await?;
     failures::cut_leader(&it).await?;
     it.planned(
         "a server replaces the witness",
@@ -38,6 +39,19 @@ pub(super) async fn witness(shell: &Shell) -> Result<()> {
     )
     .await?;
     it.uninstall()
+}
+
+/// Its container ends, too, as when it exceeds its memory limit.
+async fn crash_pooler(it: &Release) -> Result<()> {
+    let line = r#"pod=$(leader); node=$(node_of $pod)
+        cluster on $node pkill -KILL -x pgbouncer
+        until howdah doctor | grep -q 'PgBouncer has ended'; [ ${PIPESTATUS[1]} = 0 ]; do ((SECONDS < 30)); sleep 1; done
+        for count in 1 2; do
+            until cluster on $node pkill -KILL -of 'pooler[.]sh rw'; do ((SECONDS < 90)); sleep 1; done
+            kubectl wait pod/$pod --for "jsonpath={.status.initContainerStatuses[0].restartCount}=$count" --timeout 60s
+        done"#;
+    it.planned("PgBouncer crashes", line).await?;
+    it.eventually("sql pooler-rw 'SELECT 1'", "1").await
 }
 
 pub(super) async fn no_rights(shell: &Shell) -> Result<()> {

@@ -1,0 +1,109 @@
+//! Releases that tools manage: without hooks, as a part of an application, and from an earlier chart.
+
+use anyhow::Result;
+
+use super::Release;
+use crate::deploy::Shell;
+
+/// `sync` is all that a tool without hooks does. It deletes what the manifests no longer have.
+const SYNC: &str = r#"
+manifests() { helm template $NAME "$CHART" -n db --kube-version 1.34.0 --set image=howdah-test:17,pooler.enabled=true "$@"; }
+sync() {
+    manifests "$@" | kubectl apply --prune -l app.kubernetes.io/instance=$NAME -f - \
+        --prune-allowlist core/v1/Service --prune-allowlist policy/v1/PodDisruptionBudget
+}
+"#;
+
+/// A new role and a changed Secret need no new pod, and no upgrade.
+pub(super) async fn passwords(it: &Release) -> Result<()> {
+    let pods = it.run("uids pg-{1,2,3}")?;
+    it.run("upgrade --set roles.reports.login=true,databases.shop.owner=reports,'databases.shop.extensions={citext}'")?;
+    let login = r#"kubectl exec pg-1 -- psql "$(secret pg-role-reports uri | sed s,/app$,/shop,)" -XAtc "SELECT 'A'::citext = 'a'""#;
+    it.expect(login, "t")?;
+    it.run(r#"kubectl patch secret pg-role-reports -p '{"stringData": {"password": "new one"}}'"#)?;
+    it.eventually("secret pg-role-reports uri", "reports:new%20one@").await?;
+    it.eventually(login, "t").await?;
+    it.expect("howdah edit-config --yes -p work_mem=9MB", "undoes a change")?;
+    it.eventually("sql rw 'SHOW work_mem'", "4MB").await?;
+    it.expect("uids pg-{1,2,3}", &pods)
+}
+
+/// The whole life of a release, with `helm template` and `kubectl apply`.
+pub(super) async fn templates_alone(shell: &Shell) -> Result<()> {
+    let mut shell = shell.clone();
+    shell.prelude += SYNC;
+    let it = Release::named(&shell, "git");
+    it.run("sync; applied; sync; kubectl wait job -l app.kubernetes.io/instance=git --for condition=Complete")?;
+    it.run("sql pooler-rw 'CREATE TABLE t (id bigint)'")?;
+    wrong_value_while_a_member_is_down(&it).await?;
+    let values = "--set settings.postgresql.parameters.max_connections=150";
+    let line = format!("sync {values},pooler.parameters.pool_mode=fast; applied");
+    it.planned("new pods with a wrong value for PgBouncer", &line).await?;
+    it.eventually("! howdah doctor", "so it uses the last ones that worked").await?;
+    it.expect("sql pooler-rw 'SHOW max_connections'", "150")?;
+    it.run(&format!(
+        r#"old=$(secret git-raft password); kubectl delete secret git-raft; sync {values},pooler.parameters.pool_mode=fast,jobs.podLabels.run=again
+        job=$(kubectl get jobs --sort-by .metadata.creationTimestamp -o name | grep git-secrets | tail -n 1)
+        kubectl wait $job --for condition=Failed --timeout 60s
+        kubectl logs $job | grep '^  kubectl' | bash; [ "$(secret git-raft password)" = "$old" ]"#
+    ))?;
+    it.run("howdah switchover --candidate git-3 --yes || [ $(leader) = git-3 ]")?;
+    let line = format!("sync {values},pooler.parameters.pool_mode=fast,instances=1; applied");
+    it.planned("3 members to 1, without a hook", &line).await?;
+    it.run(&format!("sync {values},instances=1; applied"))?;
+    it.planned("1 member to 3", &format!("sync {values}; applied")).await?;
+    it.eventually("howdah doctor", "No problems").await?;
+    it.run("manifests | kubectl delete --ignore-not-found --cascade foreground -f -").map(drop)
+}
+
+async fn wrong_value_while_a_member_is_down(it: &Release) -> Result<()> {
+    let (pod, node) = (it.run("standby")?, it.run("node_of $(standby)")?);
+    let action = async |_: &_| {
+        it.run(&format!("ip link set {node} down"))?;
+        it.run("sync --set settings.postgresql.parameters.ssl_ciphers=HIHG,roles.late.login=true")?;
+        it.eventually("! howdah doctor", "could not set the cipher list").await?;
+        it.eventually("kubectl get events --field-selector reason=NotApplied", "ssl_ciphers")
+            .await?;
+        it.eventually(r#"sql rw "SELECT 'late'::regrole""#, "late").await?;
+        it.run("sync --set settings.postgresql.parameters.ssl_ciphers=HIGH")?;
+        it.eventually("howdah psql -- -Atc 'SHOW ssl_ciphers'", "HIGH").await?;
+        it.expect(&format!("pods '!howdah/role'; ip link set {node} up"), &pod)
+    };
+    it.observe("a wrong value and its correction while a member is down", action).await.map(drop)
+}
+
+/// The application is ready only when it can log in, and Helm waits for it.
+pub(super) fn dependency(shell: &Shell) -> Result<()> {
+    let it = Release::named(shell, "shop");
+    it.run(
+        r#"mkdir -p shop/{charts,templates}; helm package "$CHART" -d shop/charts
+        cp "$CHECKOUT/tests/kubernetes/application.yaml" shop/templates
+        printf '%s\n' 'apiVersion: v2' 'name: shop' 'version: 1.0.0' \
+            'dependencies: [{name: howdah, version: "*", condition: howdah.enabled}]' >shop/Chart.yaml
+        helm install shop shop --wait --timeout 4m --set howdah.enabled=true,howdah.fullnameOverride=shop-db \
+            --set howdah.image=howdah-test:17,howdah.instances=1"#,
+    )?;
+    it.uninstall()
+}
+
+/// The first members share a node, which the new chart must not forbid.
+pub(super) async fn from_0_3_0(shell: &Shell) -> Result<()> {
+    let it = Release::named(shell, "old");
+    it.run(
+        r#"mkdir v3; git -C "$CHECKOUT" archive 4ad74821 deploy/kubernetes deploy/monitoring | tar -xC v3
+        kubectl cordon node3
+        helm install old v3/deploy/kubernetes --set image=howdah-test:0.3.0,pooler.enabled=true,roles.reports.login=true \
+            --set settings.postgresql.parameters.work_mem=6MB 2>&1
+        sql rw 'CREATE TABLE t (id bigint)'"#,
+    )?;
+    let secrets = "for name in raft app role-reports; do secret old-$name password; done";
+    let before = it.run(secrets)?;
+    it.expect("! change", "needs an image with Howdah")?;
+    it.planned("an upgrade from the chart of 0.3.0", "upgrade --set image=howdah-test:17").await?;
+    it.expect(secrets, &before)?;
+    it.expect("sql pooler-rw 'SHOW work_mem'", "6MB")?;
+    it.eventually("! howdah doctor", "the cluster would stop if the node").await?;
+    it.run("kubectl uncordon node3; upgrade --set settings.postgresql.parameters.work_mem=7MB")?;
+    it.eventually("sql rw 'SHOW work_mem'", "7MB").await?;
+    it.uninstall()
+}
