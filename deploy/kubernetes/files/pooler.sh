@@ -12,7 +12,7 @@ marker='/^; pooler.parameters/'
 refusal() {
   local dir; dir=$(mktemp -d)
   { echo '[pgbouncer]'; cat; printf '%s =\n' listen_addr unix_socket_dir logfile pidfile; } >"$dir/ini"
-  timeout 1 pgbouncer "$dir/ini" 2>&1 | grep -m 1 -oE '(unknown parameter|invalid value).*' | sed "s| in $dir.*||"
+  timeout 1 pgbouncer "$dir/ini" 2>&1 | grep -m 1 -oE '(unknown parameter|invalid value).*' | sed "s/ in configuration (.*//"
   rm -r "$dir"
 }
 

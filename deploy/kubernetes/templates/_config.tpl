@@ -142,7 +142,7 @@ backup:
   "witness_revision" (include "howdah.revision" (list . "witness"))
   "supervised" (eq .Values.primaryUpdateStrategy "supervised")
   "hibernates" .Values.hibernate
-  "spreads" (include "howdah.spreads" . | eq "true")
+  "keeps_placement" (include "howdah.keepsPlacement" . | eq "true")
   "secrets" $generated
   "passwords" $passwords
   "raft_secret" $secrets.raft.name

@@ -7,12 +7,12 @@ r{{ include "howdah.memberPod" (append . "") | fromYaml | toJson | sha256sum | t
 {{- end }}
 
 {{/*
-Whether a member waits instead of joining another one on its node, while fewer than three nodes are available. A release of
-version 0.3.0 does not, because its volumes may be bound to a common node.
+Whether a release of version 0.3.0 keeps its placement, because its volumes may be bound to a common node. This lasts until it
+sets spread.onePerNode.
 */}}
-{{- define "howdah.spreads" -}}
-{{- $installed := dig "data" "release.json" "" (lookup "v1" "ConfigMap" .Release.Namespace (include "howdah.name" .)) | default "{}" | fromJson }}
-{{- and (not (kindIs "bool" .Values.spread.onePerNode)) (or (empty $installed) (eq (toString $installed.spreads) "true")) }}
+{{- define "howdah.keepsPlacement" -}}
+{{- $installed := dig "data" "release.json" "" (lookup "v1" "ConfigMap" .Release.Namespace (include "howdah.name" .)) }}
+{{- and (not (empty $installed)) (dig "keeps_placement" true ($installed | default "{}" | fromJson)) (not (kindIs "bool" .Values.spread.onePerNode)) }}
 {{- end }}
 
 {{/* What the pods of members and of Jobs have in common. Arguments: the root, and the values for the placement. */}}
@@ -86,7 +86,9 @@ spec:
   serviceAccountName: {{ include "howdah.name" $ | quote }}
   terminationGracePeriodSeconds: {{ int $v.terminationGracePeriodSeconds }}
   topologySpreadConstraints:
-    {{- $waits := dict "kubernetes.io/hostname" (include "howdah.spreads" $ | eq "true") "topology.kubernetes.io/zone" $v.spread.requireZones }}
+    {{- /* With minDomains, a member waits instead of joining another one while fewer than three nodes are available. */}}
+    {{- $isDefault := and (not (kindIs "bool" $v.spread.onePerNode)) (include "howdah.keepsPlacement" $ | ne "true") }}
+    {{- $waits := dict "kubernetes.io/hostname" $isDefault "topology.kubernetes.io/zone" $v.spread.requireZones }}
     {{- range $key, $isRequired := $waits }}
     - topologyKey: {{ $key }}
       maxSkew: 1

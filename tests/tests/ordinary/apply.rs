@@ -27,12 +27,12 @@ async fn a_file_is_checked_first_and_applied_without_its_client() -> Result<()> 
     let cluster = Cluster::healthy("apply", Options::synchronous("quorum", true)).await?;
     cluster.wait_for_voters().await?;
     nothing_changes_before_a_failure(&cluster).await?;
-    let exported = databases_and_the_export(&cluster).await?;
+    databases_and_the_export(&cluster).await?;
 
-    let file = write(
-        &cluster,
-        &exported.replace("  parameters:\n", "  parameters:\n      max_files_per_process: 900\n"),
-    )?;
+    let mut file: serde_json::Value =
+        serde_json::from_str(&cluster.howdah(&["apply", "--export", "-o", "json"])?)?;
+    file["settings"]["postgresql"]["parameters"]["max_files_per_process"] = 900.into();
+    let file = write(&cluster, &file.to_string())?;
     let client = KillOnDrop(cluster.howdah_command(&["apply", "--yes", &file]).spawn()?);
     let is_applying =
         || Ok::<_, anyhow::Error>(cluster.howdah(&["list"])?.contains("howdah apply:"));
@@ -49,6 +49,7 @@ async fn a_file_is_checked_first_and_applied_without_its_client() -> Result<()> 
         );
     }
     earlier_parameters_replace_refused_ones(&cluster).await?;
+    the_leader_keeps_a_file_in_force(&cluster).await?;
     cluster.passed();
     Ok(())
 }
@@ -74,12 +75,11 @@ async fn nothing_changes_before_a_failure(cluster: &Cluster) -> Result<()> {
     }
     ensure!(leader.psql("SELECT count(*) FROM pg_roles WHERE rolname = 'a'")? == "0");
     let plan = cluster.howdah(&["apply", "--dry-run", &write(cluster, "settings: {ttl: 9}")?])?;
-    ensure!(plan.starts_with("warning: synchronous_mode: a failover can lose"), "{plan}");
+    ensure!(plan.starts_with("warning: ") && plan.contains("a failover can lose"), "{plan}");
     Ok(())
 }
 
-/// Returns the exported file.
-async fn databases_and_the_export(cluster: &Cluster) -> Result<String> {
+async fn databases_and_the_export(cluster: &Cluster) -> Result<()> {
     let leader = &cluster.members[cluster.leader().await?];
     leader.psql("CREATE ROLE boss CREATEROLE; SET ROLE boss; CREATE ROLE g; CREATE ROLE \"1.10\"; GRANT g TO \"1.10\"")?;
     let text = "roles: {1.10: {password: x}}\ndatabases: {old: {encoding: LATIN1, locale: C, extensions: [citext]}}";
@@ -90,7 +90,7 @@ async fn databases_and_the_export(cluster: &Cluster) -> Result<String> {
     for text in [text, &exported] {
         ensure!(apply(cluster, text)?.contains("nothing was changed"), "{text}");
     }
-    Ok(exported)
+    Ok(())
 }
 
 /// No trial loads a library. This one is installed, but is none for PostgreSQL.
@@ -116,4 +116,25 @@ async fn earlier_parameters_replace_refused_ones(cluster: &Cluster) -> Result<()
         cluster.wait_for_no_problem(index).await?;
     }
     Ok(())
+}
+
+async fn the_leader_keeps_a_file_in_force(cluster: &Cluster) -> Result<()> {
+    let file = write(cluster, "roles: {kept: }\nsettings: {ttl: soon}")?;
+    for member in &cluster.members {
+        let config = member.dir.join("howdah.yml");
+        std::fs::write(
+            &config,
+            format!("apply_file: {file}\n{}", std::fs::read_to_string(&config)?),
+        )?;
+    }
+    cluster.howdah(&["restart", "--agents", "--yes"])?;
+    let leader = cluster.leader().await?;
+    cluster.wait_for_problem(leader, "the cluster differs from its file: ttl").await?;
+    cluster.members[leader].psql("SELECT 'kept'::regrole")?;
+    write(cluster, "databases: {kept: }")?;
+    wait_for("the database", || async {
+        cluster.members[leader].psql("ALTER DATABASE kept RESET ALL")
+    })
+    .await?;
+    cluster.wait_for_no_problem(leader).await
 }

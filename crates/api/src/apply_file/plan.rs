@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use howdah_core::procedure::Sequence;
 use howdah_core::report::{ClusterReport, ClusterView, ProblemCode};
-use howdah_core::{Audit, MemberName, OperationError, Settings, WallTime, level};
+use howdah_core::{Audit, MemberName, Operation, OperationError, Settings, WallTime, level};
 use howdah_rpc::access::AuthMethod;
 
 /// A failure is reported when a repetition has failed, too.
@@ -56,7 +56,10 @@ pub(super) fn must_rest(view: &ClusterView<'_>, changed_at: WallTime, now: WallT
     let state = view.state;
     // The chart's Job removes members before the file changes, and can need new settings for that.
     let is_ahead_of_file = |audit: &Audit| {
-        audit.who.starts_with(JOB) && audit.at > changed_at && now.since(audit.at) < JOB_PATIENCE
+        matches!(audit.operation, Operation::EditConfig | Operation::RemoveMember { .. })
+            && audit.who.starts_with(JOB)
+            && audit.at > changed_at
+            && now.since(audit.at) < JOB_PATIENCE
     };
     state.backups.restore().is_some()
         || state.running_apply().is_some()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use howdah_config::cluster::{self, Change};
 use howdah_core::provision::{self, Objects};
-use howdah_core::report::Removal;
+use howdah_core::report::{Removal, first_unmet};
 use howdah_core::{MemberName, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::access::{AuthMethod, Caller};
@@ -129,7 +129,21 @@ impl Steps<'_> {
             }
             // The proxy of a removed member ends at once, so its clients must have left it by then.
             Removal::Begin(name) if report.is_leader(name.as_str()) => {
-                runner::run(node, &self.caller(), SwitchoverRequest::default()).await?;
+                let can_lead = |name: &&String| {
+                    let checks = node.with_view(|view| {
+                        view.switchover_checks(None, Some(&name.as_str().into())).0
+                    });
+                    first_unmet(&checks).is_none()
+                };
+                // The other members that leave may have lost their addresses already.
+                let candidate = wanted.iter().find(can_lead).cloned();
+                let missing =
+                    || Obstacle::Waiting(format!("no member that stays can take over from {name}"));
+                let request = SwitchoverRequest {
+                    candidate: candidate.ok_or_else(missing)?,
+                    ..Default::default()
+                };
+                runner::run(node, &self.caller(), request).await?;
             }
             Removal::Begin(name) => {
                 tokio::time::sleep(node.config.proxy.stop_delay).await;

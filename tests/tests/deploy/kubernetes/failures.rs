@@ -69,8 +69,10 @@ pub(super) async fn without_api(it: &Release) -> Result<()> {
     it.observe("a failover without the API server", action).await.map(drop)
 }
 
-/// The procedure of the manual. Afterwards, the node returns with the old pod still running.
+/// The procedure of the manual, on a node that is shared for lack of a fourth one. Afterwards, the node returns with the old
+/// pod still running.
 pub(super) async fn lost_node(it: &Release) -> Result<()> {
+    it.run("upgrade --set spread.onePerNode=false")?;
     let (pod, node) = (it.run("leader")?, it.run("node_of $(leader)")?);
     let action = async |_: &_| {
         it.run(&format!(
@@ -84,5 +86,6 @@ pub(super) async fn lost_node(it: &Release) -> Result<()> {
             .await?;
         it.run(&format!("kubectl delete pod {pod}")).map(drop)
     };
-    it.observe("the leader's node and volume are lost", action).await.map(drop)
+    it.observe("the leader's node and volume are lost", action).await?;
+    it.run("upgrade --set spread.onePerNode=null").map(drop)
 }

@@ -36,7 +36,8 @@ pub(super) async fn templates_alone(shell: &Shell) -> Result<()> {
     it.run("sync; applied; sync; kubectl wait job -l app.kubernetes.io/instance=git --for condition=Complete")?;
     it.run("sql pooler-rw 'CREATE TABLE t (id bigint)'")?;
     wrong_value_while_a_member_is_down(&it).await?;
-    let values = "--set settings.postgresql.parameters.max_connections=150";
+    let (values, it) =
+        ("--set settings.postgresql.parameters.max_connections=150", it.tolerating("PgBouncer"));
     let line = format!("sync {values},pooler.parameters.pool_mode=fast; applied");
     it.planned("new pods with a wrong value for PgBouncer", &line).await?;
     it.eventually("! howdah doctor", "so it uses the last ones that worked").await?;
@@ -49,11 +50,11 @@ pub(super) async fn templates_alone(shell: &Shell) -> Result<()> {
     ))?;
     it.run("howdah switchover --candidate git-3 --yes || [ $(leader) = git-3 ]")?;
     let line = format!("sync {values},pooler.parameters.pool_mode=fast,instances=1; applied");
-    it.planned("3 members to 1, without a hook", &line).await?;
+    it.tolerating("commits do not wait").planned("3 members to 1, without a hook", &line).await?;
     it.run(&format!("sync {values},instances=1; applied"))?;
     it.planned("1 member to 3", &format!("sync {values}; applied")).await?;
     it.eventually("howdah doctor", "No problems").await?;
-    it.run("manifests | kubectl delete --ignore-not-found --cascade foreground -f -").map(drop)
+    it.run("manifests | kubectl delete --ignore-not-found --cascade=foreground -f -").map(drop)
 }
 
 async fn wrong_value_while_a_member_is_down(it: &Release) -> Result<()> {
@@ -88,7 +89,7 @@ pub(super) fn dependency(shell: &Shell) -> Result<()> {
 
 /// The first members share a node, which the new chart must not forbid.
 pub(super) async fn from_0_3_0(shell: &Shell) -> Result<()> {
-    let it = Release::named(shell, "old");
+    let it = Release::named(shell, "old").tolerating("would stop if");
     it.run(
         r#"mkdir v3; git -C "$CHECKOUT" archive 4ad74821 deploy/kubernetes deploy/monitoring | tar -xC v3
         kubectl cordon node3

@@ -21,7 +21,7 @@ applied() {
 }
 change() { helm upgrade $NAME "$CHART" --reset-then-reuse-values "$@" 2>&1; }
 upgrade() { change "$@" && applied 2>&1; }
-pods() { kubectl get pods -l "app.kubernetes.io/instance=$NAME,$1" -o jsonpath='{range .items[*]}{.metadata.name}{"\n"}{end}'; }
+pods() { kubectl get pods -l "app.kubernetes.io/instance=$NAME,app.kubernetes.io/component!=job,$1" -o jsonpath='{range .items[*]}{.metadata.name}{"\n"}{end}'; }
 leader() { pods howdah/role=primary; }
 standby() { pods howdah/role=replica | sed -n 1p; }
 uids() { kubectl get pods "$@" -o jsonpath='{..metadata.uid}'; }
@@ -63,6 +63,13 @@ impl Release {
         Ok(it)
     }
 
+    /// The same release, which counts as settled although it has a problem with this text.
+    pub fn tolerating(&self, problem: &str) -> Self {
+        let mut shell = self.0.clone();
+        shell.variables.insert("TOLERATED", problem.to_owned());
+        Self(shell)
+    }
+
     pub fn uninstall(&self) -> Result<()> {
         self.run("helm uninstall $NAME --wait --cascade foreground").map(drop)
     }
@@ -81,8 +88,9 @@ impl Release {
     pub async fn settle(&self) -> Result<()> {
         let line = r#"kubectl get pods -l "app.kubernetes.io/instance=$NAME,app.kubernetes.io/component!=job" -o json |
                 jq -e 'all(.items[]; (.metadata.deletionTimestamp | not) and any(.status.conditions[]; .type == "Ready" and .status == "True"))'
-            howdah list -o json | jq -c '[.summary.state, all(.members[]; .role != "Replica")], .summary'"#;
-        self.eventually(line, r#"["healthy",true]"#).await
+            howdah list -o json | jq -c '[(.summary | .state == "healthy" or .state == "problem" and (.details[0] | contains(env.TOLERATED // "(none)"))),
+                all(.members[]; .role != "Replica")], .summary'"#;
+        self.eventually(line, "[true,true]").await
     }
 
     /// While this happens, a client writes through `NAME-rw`, with a new connection each time. No acknowledged row may be
