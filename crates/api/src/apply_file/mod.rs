@@ -95,7 +95,7 @@ impl Memory {
         source: &Source,
         checksum: u16,
     ) -> Result<(), Obstacle> {
-        if node.with_view(|view| plan::must_rest(view, self.changed_at, clock::wall())) {
+        if node.with_view(plan::must_rest) {
             self.contents = None;
             return Err(Obstacle::Passing);
         }
@@ -105,9 +105,9 @@ impl Memory {
         let desired = source.desired().map_err(Obstacle::Failed)?;
         let release = source.release().map_err(Obstacle::Failed)?;
         let steps = Steps { node, source, release: release.as_ref() };
-        if node.state().pause_wanted {
+        if node.with_view(|view| plan::may_differ(view, self.changed_at, clock::wall())) {
             self.contents = None;
-            // Kubernetes deletes surplus pods in maintenance mode, too, and they may be the majority.
+            // Kubernetes deletes surplus pods nevertheless, and they may be the majority.
             let _ = steps.members(desired.members.as_ref().filter(|_| release.is_some())).await;
             return Err(Obstacle::Passing);
         }

@@ -51,20 +51,24 @@ pub(super) fn is_in_charge(view: &ClusterView<'_>) -> bool {
     view.voters().has_quorum && view.leader().or_else(first) == Some(view.me)
 }
 
-/// Whether an operator is at work, or the cluster cannot take changes. `changed_at` is when this member saw the file change.
-pub(super) fn must_rest(view: &ClusterView<'_>, changed_at: WallTime, now: WallTime) -> bool {
+/// Whether the cluster cannot take changes now.
+pub(super) fn must_rest(view: &ClusterView<'_>) -> bool {
     let state = view.state;
-    // The chart's Job removes members before the file changes, and can need new settings for that.
-    let is_ahead_of_file = |audit: &Audit| {
-        matches!(audit.operation, Operation::EditConfig | Operation::RemoveMember { .. })
-            && audit.who.starts_with(JOB)
-            && audit.at > changed_at
-            && now.since(audit.at) < JOB_PATIENCE
-    };
     state.backups.restore().is_some()
         || state.running_apply().is_some()
         || state.feature_level < level::V0_3_0
-        || state.audits.iter().any(is_ahead_of_file)
+}
+
+/// Whether the cluster differs from the file on purpose: in maintenance mode, or because the chart's Job removes members before
+/// the file changes, and can need new settings for that. `changed_at` is when this member saw the file change.
+pub(super) fn may_differ(view: &ClusterView<'_>, changed_at: WallTime, now: WallTime) -> bool {
+    let of_job = view.state.audits.iter().rfind(|audit| audit.who.starts_with(JOB));
+    let is_ahead_of_file = |audit: &Audit| {
+        matches!(audit.operation, Operation::EditConfig | Operation::RemoveMember { .. })
+            && audit.at > changed_at
+            && now.since(audit.at) < JOB_PATIENCE
+    };
+    view.state.pause_wanted || of_job.is_some_and(is_ahead_of_file)
 }
 
 /// A file counts when a majority of the members has it. A new leader with an outdated copy would otherwise undo the last change.

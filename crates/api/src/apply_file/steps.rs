@@ -117,7 +117,10 @@ impl Steps<'_> {
             let surplus = plan::surplus(view, wanted);
             let obstacle =
                 view.obstacle_to_removals((0, &surplus), &view.state.settings, host.as_ref());
-            obstacle.map_or_else(|| view.next_removal(&surplus, host.as_ref()), Removal::Blocked)
+            // A surplus leader hands over first, because Kubernetes may have deleted its address already.
+            let leader = view.leader().filter(|leader| surplus.contains(*leader)).cloned();
+            let first = obstacle.map(Removal::Blocked).or(leader.map(Removal::Begin));
+            first.unwrap_or_else(|| view.next_removal(&surplus, host.as_ref()))
         });
         match next {
             Removal::Done => return Ok(()),
@@ -127,7 +130,6 @@ impl Steps<'_> {
             Removal::Blocked(why) => {
                 return Err(Obstacle::Waiting(format!("cannot remove a member: {why}")));
             }
-            // The proxy of a removed member ends at once, so its clients must have left it by then.
             Removal::Begin(name) if report.is_leader(name.as_str()) => {
                 let can_lead = |name: &&String| {
                     let checks = node.with_view(|view| {
@@ -135,7 +137,6 @@ impl Steps<'_> {
                     });
                     first_unmet(&checks).is_none()
                 };
-                // The other members that leave may have lost their addresses already.
                 let candidate = wanted.iter().find(can_lead).cloned();
                 let missing =
                     || Obstacle::Waiting(format!("no member that stays can take over from {name}"));
@@ -146,6 +147,7 @@ impl Steps<'_> {
                 runner::run(node, &self.caller(), request).await?;
             }
             Removal::Begin(name) => {
+                // The proxy of a removed member ends at once, so the clients of a former leader must have left it.
                 tokio::time::sleep(node.config.proxy.stop_delay).await;
                 runner::run(node, &self.caller(), members::Remove::new(node, name.as_str()))
                     .await?;
@@ -170,7 +172,7 @@ impl Steps<'_> {
             return servers;
         }
         let is_due = |pod: Value| {
-            // A new agent has not heard of the witness yet, but Kubernetes has.
+            // A new agent has no status of the witness yet, but Kubernetes has one.
             let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
             let is_up = conditions.any(|it| it["type"] == "Ready" && it["status"] == "True");
             pod["metadata"]["annotations"]["howdah/revision"] != **release.revision_of(name)

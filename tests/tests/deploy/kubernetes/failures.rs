@@ -19,8 +19,7 @@ pub(super) async fn kill_leader(it: &Release) -> Result<()> {
 }
 
 pub(super) async fn cut_leader(it: &Release) -> Result<()> {
-    // The supporters of a new leader must have been reliable for a while.
-    it.eventually("howdah list | grep -E 'within about [12] s'", "").await?;
+    it.await_early_elections().await?;
     let (pod, node) = (it.run("leader")?, it.run("node_of $(leader)")?);
     let action = async |clients: &ProxyClients| {
         it.run(&format!("ip link set {node} down"))?;

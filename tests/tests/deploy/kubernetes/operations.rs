@@ -88,6 +88,7 @@ pub(super) async fn three_drains(it: &Release) -> Result<()> {
     }
     it.eventually("howdah doctor", "No problems").await?;
     for node in NODES {
+        it.await_early_elections().await?;
         let action = async |clients: &ProxyClients| {
             it.run(&format!("ip link set {node} down"))?;
             it.eventually("pods '!howdah/role'", "pg-").await?;

@@ -93,6 +93,11 @@ impl Release {
         self.eventually(line, "[true,true]").await
     }
 
+    /// After a change of leader, the supporters must first be reliable for a while.
+    pub async fn await_early_elections(&self) -> Result<()> {
+        self.eventually("howdah list | grep -E 'within about [12] s'", "").await
+    }
+
     /// While this happens, a client writes through `NAME-rw`, with a new connection each time. No acknowledged row may be
     /// lost, and no two servers may be primaries. Returns the longest time without a write, and the failed connections.
     pub async fn observe(
