@@ -250,6 +250,8 @@ class ChartTest(ChecksTest):
             (f"{values}.env.items", {"type": "string"}, ["`env.*`: type was"]),
             (f"{values}.config", {"additionalProperties": False}, ["`config.*`: is no longer"]),
             (f"{values}.config.properties", {"log": False}, ["`config.log`: is no longer"]),
+            ("defaults.spread", {"onePerNode": None}, []),
+            ("defaults.spread", {"onePerNode": True}, ["`spread.onePerNode`: was null, is true"]),
             ("defaults.storage", {"size": "1Gi"}, ['`storage.size`: was "10Gi", is "1Gi"']),
         ]
         for path, keys, expected in changes:

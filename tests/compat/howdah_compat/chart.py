@@ -45,8 +45,9 @@ def check_chart(recorded: Chart, current: Chart, report: Report) -> None:
     for path, value in leaves("", recorded["defaults"]):
         # An empty map can have got keys.
         if value != {} or not any(other.startswith(f"{path}.") for other in defaults):
-            expected = CORRECTED_DEFAULTS.get(path, value)
-            report.check_equal(f"default of chart value `{path}`", expected, defaults.get(path))
+            now = defaults.get(path)
+            expected = value if now == value else CORRECTED_DEFAULTS.get(path, value)
+            report.check_equal(f"default of chart value `{path}`", expected, now)
 
 
 def leaves(path: str, value: Any) -> Iterator[tuple[str, Any]]:
