@@ -14,8 +14,8 @@ CHART = Path("deploy/kubernetes")
 # Keywords of the schema that restrict nothing, or that `restrictions` compares itself.
 NO_LIMITS = {"$schema", "definitions", "description", "title", "properties"}
 SUBSCHEMAS = ("additionalProperties", "items", "propertyNames")
-# The old default let a drain put the majority on one node. A release that exists, or that sets it,
-# keeps that behavior.
+# Defaults that may differ from the released ones. With null, a new Helm release has one member on
+# each node, so that no drain puts the majority on one. An existing release keeps its placement.
 CORRECTED_DEFAULTS = {"spread.onePerNode": None}
 
 
