@@ -12,6 +12,7 @@ pub mod calls;
 pub mod checks;
 pub mod cluster;
 pub mod disks;
+pub mod failpoint;
 pub mod fault;
 pub mod haproxy;
 pub mod keys;
@@ -34,6 +35,7 @@ pub mod spec;
 pub mod subscriber;
 pub mod systemd_machine;
 pub mod test_env;
+pub mod versions;
 pub mod volume;
 pub mod writer;
 

@@ -44,8 +44,10 @@ pub struct Member {
     pub netns: Option<String>,
     /// Additional environment variables of this member.
     pub env: BTreeMap<String, String>,
+    /// The member sees the first directory at the second path, as on a machine of its own. This needs root.
+    pub private_mount: Option<(PathBuf, PathBuf)>,
     is_witness: bool,
-    test_env: TestEnv,
+    pub test_env: TestEnv,
     child: Option<Child>,
     starts: u32,
     /// The length of the log at the last call of [`Self::mark_log`].
@@ -68,6 +70,7 @@ impl Member {
             write_port: test_env.port + 40 + index,
             read_port: test_env.port + 50 + index,
             netns: None,
+            private_mount: None,
             env: BTreeMap::new(),
             is_witness: false,
             test_env: test_env.clone(),
@@ -170,6 +173,16 @@ impl Member {
         self.starts += 1;
         let log = File::create(self.logs.join(format!("howdah.{}.log", self.starts)))?;
         let mut command = net::command(self.netns.as_deref(), &self.test_env.howdah);
+        if let Some((dir, path)) = &self.private_mount {
+            command = Command::new("unshare");
+            command.args([
+                "--mount",
+                "sh",
+                "-c",
+                r#"mount --bind "$0" "$1" && shift && exec "$@""#,
+            ]);
+            command.args([dir, path, &self.test_env.howdah]);
+        }
         command.arg("run").arg("-c").arg(self.dir.join("howdah.yml")).args(flags);
         command.env(
             "HOWDAH_LOG",

@@ -5,16 +5,14 @@
 //! The points are those of `howdah_postgres::failpoint`, which needs the feature `fault-injection`. A point consists of
 //! a name and a stage. The name is that of a `Request` or, if the request proposes a `Command`, that of the command.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{
     check_nothing_lost, start_writer, wait_for_ack_after, wait_until_unsupported,
 };
-use howdah_tests::{Cluster, Options, Writer, wait_for};
+use howdah_tests::failpoint::Failpoint;
+use howdah_tests::{Cluster, Options, Writer};
 
 /// The change of leader during which the members reach a point.
 #[derive(Clone, Copy, Debug)]
@@ -22,37 +20,6 @@ enum Change {
     Switchover,
     /// All processes of the leader are killed.
     Failover,
-}
-
-/// The file that names the point. The agent that reaches the point removes the file and is killed.
-struct Failpoint(PathBuf);
-
-impl Failpoint {
-    fn new(cluster: &mut Cluster) -> Result<Self> {
-        let dir = cluster.test_env.dir.join("failpoint");
-        fs::create_dir_all(&dir)?;
-        // Members run as another user.
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o777))?;
-        let file = dir.join("point");
-        for member in &mut cluster.members {
-            member.env.insert("HOWDAH_TEST_DIE_AT".to_owned(), file.display().to_string());
-        }
-        Ok(Self(file))
-    }
-
-    fn set(&self, point: &str) -> Result<()> {
-        let fresh = self.0.with_extension("fresh");
-        fs::write(&fresh, point)?;
-        Ok(fs::rename(&fresh, &self.0)?)
-    }
-
-    async fn wait_until_reached(&self) -> Result<()> {
-        wait_for("an agent reaches the point", || async {
-            ensure!(!self.0.exists(), "no agent has reached it");
-            Ok(())
-        })
-        .await
-    }
 }
 
 /// Changes the leader, while an agent is killed at the given point, and checks the result. Returns how many seconds

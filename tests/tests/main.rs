@@ -35,4 +35,5 @@ mod sync;
 mod tls;
 mod tour;
 mod unit_file;
+mod upgrade;
 mod vip;

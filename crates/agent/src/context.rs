@@ -20,4 +20,6 @@ pub struct Context {
     pub settings_version: AtomicU64,
     /// See `MemberFacts::last_commit`.
     pub last_commit: tokio::sync::watch::Sender<Option<howdah_core::WallTime>>,
+    /// Notified when a step of a major upgrade has ended, and may have left files.
+    pub upgrade_step_ended: tokio::sync::Notify,
 }

@@ -30,9 +30,7 @@ pub async fn run(
     let is_needed = |member: &MemberName| member == to || between.contains(member);
     let dispensable = stop::other_walsenders(&session, is_needed).await?;
 
-    // The proxies of all members hold new connections until the job `SwitchOver` ends.
-    context.node.statuses.update_proxy(|report| report.handing_over = true);
-    wait_for_proxies(context, epoch).await;
+    hold_connections(context, epoch).await;
     if !must_stop {
         end_sessions::end_long_queries(postgres, &session).await?;
     }
@@ -50,10 +48,10 @@ pub async fn run(
     Ok(Answer::HandedOver { end: end.lsn, ballot })
 }
 
-/// Waits until the proxies of all reachable members hold new connections. The time is limited,
-/// because a PgBouncer pauses only when its clients' transactions have ended, and one of them may
-/// never end.
-async fn wait_for_proxies(context: &Context, epoch: Epoch) {
+/// Makes the proxies hold new connections until the job ends, and waits for those of all reachable members. The time is
+/// limited, because a PgBouncer pauses only when its clients' transactions have ended, and one of them may never end.
+pub async fn hold_connections(context: &Context, epoch: Epoch) {
+    context.node.statuses.update_proxy(|report| report.handing_over = true);
     // A member without an epoch never reports that it holds connections.
     let holds = |it: &MemberStatus| it.proxy.epoch.is_none() || it.proxy.hold_epoch == Some(epoch);
     let all_hold = |view: &ClusterView<'_>| {
@@ -65,12 +63,12 @@ async fn wait_for_proxies(context: &Context, epoch: Epoch) {
             .then_some(())
     };
     if context.node.wait_until(context.node.timings().proxies_hold, all_hold).await.is_none() {
-        tracing::info!("continuing the switchover although not all proxies hold new connections");
+        tracing::info!("stopping PostgreSQL although not all proxies hold new connections");
     }
 }
 
 /// The end of the WAL after a clean shutdown of a primary.
-async fn shutdown_end(context: &Context) -> Result<Position, RequestError> {
+pub async fn shutdown_end(context: &Context) -> Result<Position, RequestError> {
     let postgres = &context.postgres;
     let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
     if control.state != ClusterControlState::ShutDown {

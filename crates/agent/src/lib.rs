@@ -31,6 +31,7 @@ mod reload;
 mod settings;
 mod start;
 mod support;
+mod upgrade;
 mod vip;
 mod witness;
 

@@ -201,7 +201,7 @@ impl Agent {
         let (local, cluster) = (local_config(&node.config), KnownCluster(node.clone()));
         let postgres = LocalPostgres::new(
             local,
-            Programs::new(install, !node.config.postgresql.has_bin_dir),
+            Programs::new(install, node.config.postgresql.programs.clone()),
             guard.clone(),
             Box::new(cluster),
             node.problems.clone(),
@@ -216,6 +216,7 @@ impl Agent {
             reloading: tokio::sync::Mutex::default(),
             settings_version: 1.into(),
             last_commit: Default::default(),
+            upgrade_step_ended: Default::default(),
         });
         let client_access = ClientAccess::open(&node.config).await.map_err(other)?;
         start_node(&node, &context.metrics, Some(context.postgres.clone())).await?;
@@ -333,6 +334,7 @@ fn start_tasks(
     });
     tasks.spawn("last commit", context.clone(), crate::last_commit::run);
     tasks.spawn("orphaned sessions", context.clone(), crate::orphans::run);
+    tasks.spawn("major upgrades", context.clone(), crate::upgrade::watch);
     tasks.spawn("passwords", context.clone(), passwords::run);
     tasks.spawn("cluster-wide settings", context.clone(), settings::run);
     if context.node.config.log.with_postgresql {

@@ -10,6 +10,10 @@ use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch, WallTime};
 use howdah_proxy::{ListenerStatus, Proxy, SessionStatus};
 use parking_lot::Mutex;
 
+const KINDS: [ChangeKind; 7] = {
+    use ChangeKind::{Bootstrap, Election, Reclaim, Restore, Switchover, Upgrade, UpgradeUndo};
+    [Bootstrap, Election, Switchover, Reclaim, Restore, Upgrade, UpgradeUndo]
+};
 /// In milliseconds.
 const BUCKET_BOUNDS_MS: [u64; 12] =
     [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 60_000];
@@ -52,7 +56,7 @@ pub struct Metrics {
     pub elections: Histogram,
     /// How long writes were impossible.
     pub outages: Histogram,
-    changes: [AtomicU64; 5],
+    changes: [AtomicU64; KINDS.len()],
     rewinds: AtomicU64,
     suspensions: AtomicU64,
     is_suspended: std::sync::atomic::AtomicBool,
@@ -134,10 +138,11 @@ impl Metrics {
     }
 
     /// The number of changes of each kind.
-    pub fn leader_changes(&self) -> [(ChangeKind, u64); 5] {
-        use ChangeKind::{Bootstrap, Election, Reclaim, Restore, Switchover};
-        [Bootstrap, Election, Switchover, Reclaim, Restore]
-            .map(|kind| (kind, self.changes[kind as usize].load(Ordering::Relaxed)))
+    pub fn leader_changes(&self) -> impl Iterator<Item = (ChangeKind, u64)> {
+        KINDS
+            .into_iter()
+            .zip(&self.changes)
+            .map(|(kind, count)| (kind, count.load(Ordering::Relaxed)))
     }
 
     /// The number of rewinds, and of copies.
@@ -193,7 +198,11 @@ impl Metrics {
         // Changes from before the start of this agent are not counted.
         if epoch != Epoch(0) {
             for change in state.changes.iter().filter(|change| change.epoch > epoch) {
-                self.changes[change.kind as usize].fetch_add(1, Ordering::Relaxed);
+                for (_, count) in
+                    KINDS.iter().zip(&self.changes).filter(|(kind, _)| **kind == change.kind)
+                {
+                    count.fetch_add(1, Ordering::Relaxed);
+                }
             }
         }
         let opened = BootInstant(self.opened.load(Ordering::Relaxed));

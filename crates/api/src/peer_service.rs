@@ -11,11 +11,12 @@ use howdah_rpc::access::Caller;
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer::peer_server::Peer;
 use howdah_rpc::peer::{
-    self, BlockingQueriesResponse, EndSessionRequest, ProvisionRequest, ReinitRequest,
-    ReinitResponse, ReloadRequest, ReloadResponse, RestartRequest, RestartResponse, TaskResponse,
-    WatchRequest,
+    self, BlockingQueriesResponse, CheckUpgradeRequest, CheckUpgradeResponse, EndSessionRequest,
+    FetchUpgradeRequest, FilePart, ProvisionRequest, ReinitRequest, ReinitResponse, ReloadRequest,
+    ReloadResponse, RestartRequest, RestartResponse, TaskResponse, WatchRequest,
 };
 use howdah_rpc::status_stream::StatusSender;
+use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
@@ -24,6 +25,8 @@ use tonic::{Request, Response, Status};
 const MAX_NAME_BYTES: usize = 63;
 /// The shortest time between two messages with a status.
 const STATUS_INTERVAL: Duration = Duration::from_millis(2);
+/// The size of a message with a part of a file.
+const PART_BYTES: usize = 256 << 10;
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -135,6 +138,43 @@ impl Peer for PeerService {
             only_statement,
         );
         Ok(Response::new(result.await.into()))
+    }
+
+    async fn check_upgrade(
+        &self,
+        request: Request<CheckUpgradeRequest>,
+    ) -> Answer<CheckUpgradeResponse> {
+        let CheckUpgradeRequest { scope, member, question } = request.into_inner();
+        self.check_target(&scope, &member)?;
+        let question = serde_json::from_slice(&question)
+            .map_err(|why| Status::invalid_argument(why.to_string()))?;
+        let local = crate::Local { node: self.0.clone(), postgres: self.1.clone() };
+        Ok(Response::new(
+            match Box::pin(crate::operations::upgrade::questions::answer(&local, question)).await {
+                Ok(answer) => CheckUpgradeResponse { answer, error: String::new() },
+                Err(why) => CheckUpgradeResponse { answer: Vec::new(), error: why.0 },
+            },
+        ))
+    }
+
+    type FetchUpgradeStream = Pin<Box<dyn Stream<Item = Result<FilePart, Status>> + Send>>;
+
+    async fn fetch_upgrade(
+        &self,
+        request: Request<FetchUpgradeRequest>,
+    ) -> Answer<Self::FetchUpgradeStream> {
+        let FetchUpgradeRequest { scope, member, id } = request.into_inner();
+        self.check_target(&scope, &member)?;
+        let path = howdah_postgres::upgrade::bundle_file(self.0.data_dir(), id)
+            .map_err(|why| Status::not_found(why.to_string()))?;
+        let parts = futures::stream::try_unfold(
+            tokio::fs::File::open(path).await?,
+            |mut file| async move {
+                let mut bytes = Vec::with_capacity(PART_BYTES);
+                Ok((file.read_buf(&mut bytes).await? > 0).then_some((FilePart { bytes }, file)))
+            },
+        );
+        Ok(Response::new(Box::pin(parts)))
     }
 
     async fn reload(&self, request: Request<ReloadRequest>) -> Answer<ReloadResponse> {

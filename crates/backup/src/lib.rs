@@ -63,6 +63,8 @@ pub type Result<T> = std::result::Result<T, BackupError>;
 /// What an archive contains.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
+    /// The major version of PostgreSQL.
+    pub major: Option<u32>,
     /// It has no segments unless [`Engine::contents`] has returned it.
     pub catalog: Catalog,
     pub history_files: BTreeSet<Timeline>,

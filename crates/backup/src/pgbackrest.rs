@@ -50,6 +50,19 @@ pub fn own_fetch_command(program: &Path, data_dir: &Path) -> Vec<String> {
         .into()
 }
 
+/// Fails unless the program can archive the stopped cluster in `data_dir`. It writes only to the directory `empty`.
+pub async fn try_out(program: &Path, data_dir: &Path, empty: &Path) -> Result<()> {
+    let config = empty.join("pgbackrest.conf");
+    files::overwrite(&config, b"[global]\nlog-level-file=off\nlog-level-console=off\nlog-level-stderr=warn\nlog-timestamp=n\n", 0o600)?;
+    let engine =
+        PgBackRest { program: program.to_owned(), config, stanza: "trial".to_owned(), local: None };
+    let tool = engine.command("stanza-create").arg("--no-online").path_arg("--pg1-path", data_dir);
+    let tool = tool
+        .path_arg("--repo1-path", &empty.join("store"))
+        .path_arg("--lock-path", &empty.join("locks"));
+    engine.output(tool.with_stall_limit(STALL)).await.map(drop)
+}
+
 impl PgBackRest {
     /// Writes the configuration file for the cluster's own archive.
     pub fn new(stanza: &str, local: Local) -> Result<Self> {
@@ -177,7 +190,11 @@ impl PgBackRest {
 
     async fn read_contents(&self, with_segments: bool) -> Result<Contents> {
         let info = self.info(None).await?;
-        let mut contents = Contents { segment_size: info.segment_size(), ..Contents::default() };
+        let mut contents = Contents {
+            major: info.archive_id().split('-').next().and_then(|it| it.parse().ok()),
+            segment_size: info.segment_size(),
+            ..Contents::default()
+        };
         contents.catalog.backups = self.backups_of(&info).await?;
         let list = self.list(&self.archive_dir(&info));
         let list = if with_segments { list.arg("--recurse") } else { list };

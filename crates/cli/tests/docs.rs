@@ -69,6 +69,7 @@ const USES: &str = "
     RemoveMember: `member remove`
     Recover: `recover`
     Restore: `restore`
+    Upgrade: `upgrade`
     BackupKey: `backup key`
     CreateToken: `token create`
     ListTokens: `token list`

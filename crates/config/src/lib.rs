@@ -77,6 +77,7 @@ pub use separate_proxy::SeparateProxyConfig;
 use source::Replacement;
 pub use source::{SourceFile, Sources, backup_section, default_path};
 pub use tags::{KNOWN_TAGS, Tags};
+pub use units::duration as parse_duration;
 pub use value::Place;
 
 /// The default path of the configuration.
@@ -176,8 +177,8 @@ pub struct PostgresqlConfig {
     pub data_dir: PathBuf,
     /// The directory of `postgres`, `initdb` and the other programs.
     pub bin_dir: PathBuf,
-    /// The key `bin_dir` is set. Otherwise, the programs were searched for the version of the data.
-    pub has_bin_dir: bool,
+    /// Where those of other versions are. The version of the data can change while the member runs.
+    pub programs: howdah_postgres::install::Search,
     pub authentication: Authentication,
     /// Parameters of this member. The names are in lower case.
     pub parameters: BTreeMap<String, String>,

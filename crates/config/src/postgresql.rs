@@ -14,6 +14,7 @@ use super::{
     Authentication, Config, HostPort, PostgresqlConfig, RaftConfig, Role, hba, hooks, options,
     parameters, password,
 };
+use howdah_postgres::install::Search;
 
 const PORT: u16 = 5432;
 
@@ -27,10 +28,9 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
     let section = top.section("postgresql");
     let data_dir: PathBuf = section.value("data_dir");
     let (listen_hosts, port) = parse_listen_address(&section);
-    let configured_bin_dir: Option<PathBuf> = section.get("bin_dir");
-    let has_bin_dir = configured_bin_dir.is_some();
+    let (programs, major) = (Search::of(section.get("bin_dir")), data_major(&data_dir));
     let bin_dir =
-        configured_bin_dir.or_else(|| find_bin_dir(data_major(&data_dir))).unwrap_or_else(|| {
+        programs.configured_dir(major).or_else(|| find_bin_dir(major)).unwrap_or_else(|| {
             let remedy = "install it, or write the directory that contains `postgres`";
             section.error("bin_dir", "cannot find PostgreSQL on this machine", remedy);
             PathBuf::new()
@@ -42,7 +42,7 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
         port,
         connect_address: section.resolved("connect_address", connect_address(&section, raft, port)),
         bin_dir,
-        has_bin_dir,
+        programs,
         authentication: authentication(&section),
         parameters: parameters::read(&section.section("parameters")),
         pg_hba: hba::lines(&section, "pg_hba"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// Parses a number with `us`, `ms`, `s`, `min`, `h` or `d`. The default unit is seconds.
-pub(super) fn duration(text: &str) -> Option<Duration> {
+pub fn duration(text: &str) -> Option<Duration> {
     let (number, unit) = split(text)?;
     let factor = match unit {
         "us" => 0.000_001,

@@ -26,7 +26,7 @@ pub mod timings;
 pub use cluster::{
     access_control, backup, command, election, eligibility, event, incident, journal, level,
     lineage, membership, protection, record, recovery, schedule, settings, settings_history, state,
-    succession, support, sync, voters,
+    succession, support, sync, upgrade, voters,
 };
 pub use compat::format1;
 pub use member::decide::{self, decide};

@@ -82,6 +82,12 @@ pub enum Operation {
     BeginProcedure(Kind),
     CancelProcedure,
     Apply,
+    /// To this major version of PostgreSQL.
+    Upgrade {
+        to: u32,
+    },
+    UndoUpgrade,
+    FinishUpgrade,
     EndSession {
         /// Its process, user, database and application.
         session: String,
@@ -100,7 +106,7 @@ levels!(enum Operation {
         Schedule { operation }, CancelScheduled(operation),
     ],
     V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision, Drill(kind)],
-    V0_4_0: [BeginProcedure(kind), CancelProcedure, EndSession, Apply],
+    V0_4_0: [BeginProcedure(kind), CancelProcedure, EndSession, Apply, Upgrade, UndoUpgrade, FinishUpgrade],
 });
 
 impl Operation {
@@ -132,6 +138,9 @@ impl Operation {
             | Self::Recover
             | Self::Provision
             | Self::Apply
+            | Self::Upgrade { .. }
+            | Self::UndoUpgrade
+            | Self::FinishUpgrade
             | Self::Drill(_)
             | Self::BeginProcedure(_)
             | Self::CancelProcedure
@@ -178,6 +187,8 @@ pub enum Step {
     DrillAwaitsReturn(MemberName),
     /// What `howdah apply` does now.
     Applying(String),
+    /// A remark of `howdah upgrade`.
+    Upgrading(String),
 }
 
 /// What a client receives while an operation is carried out.
@@ -266,6 +277,15 @@ pub enum Success {
     SessionEnded,
     StatementCanceled,
     Applied,
+    /// After an upgrade, or its undo.
+    RunsVersion {
+        leader: MemberName,
+        major: u32,
+    },
+    AlreadyRuns {
+        major: u32,
+    },
+    UpgradeFinished,
 }
 
 levels!(enum Success {
@@ -275,7 +295,7 @@ levels!(enum Success {
         Cancelled, TaskBegun, RestoreCancelled, KeyExported,
     ],
     V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned, DrillPassed],
-    V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled, Applied],
+    V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled, Applied, RunsVersion, AlreadyRuns, UpgradeFinished],
 });
 
 /// What a reload of the configuration changed: names of settings.
@@ -341,6 +361,7 @@ impl AuditEnd {
             AuditResult::Format1(text) => clip(&mut text.0),
             AuditResult::Failed(OperationError::NoSuchMember { member: text })
             | AuditResult::Failed(OperationError::FailedOn { cause: Diagnostic(text), .. })
+            | AuditResult::Failed(OperationError::CannotUpgrade(Diagnostic(text)))
             | AuditResult::Done(Success::MemberAdmitted { member: MemberName(text) })
             | AuditResult::Failed(OperationError::RestartCondition(
                 RestartCondition::OtherRole { expected: text }

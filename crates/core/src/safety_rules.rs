@@ -2,7 +2,7 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S13 are rules in docs/protocol.md,
+//! names, both when it decides and when it applies the log. S2 to S13 and U1 to U5 are rules in docs/protocol.md,
 //! and F1 to F6 in docs/early-elections.md.
 
 /// Declares each rule once.
@@ -149,6 +149,16 @@ rules! {
     drop_last,
     /// A renewal names new supporters only if it has seen the previous renewal (F5).
     supporters_seen,
+    /// A member builds the data of a new major version only if it has stopped at the leader's shutdown checkpoint (U1).
+    upgrade_checkpoint,
+    /// The leader does not start the old version again while the upgrade can still be completed (U2).
+    upgrade_stops_leader,
+    /// After an upgrade, the members that have linked their files are the election quorum (U3).
+    upgrade_quorum,
+    /// A member does not judge its system identifier by a state that is older than its promise (U4).
+    upgrade_known_state,
+    /// An upgrade is undone only after the lease was released or revoked (U5).
+    undo_after_release,
 }
 
 /// The rules in force: all of them.

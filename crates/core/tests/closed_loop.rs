@@ -186,6 +186,34 @@ fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
     assert!(seeds().count() <= 100 || restores > 100, "only {restores} restores have succeeded");
 }
 
+fn upgrades_lose_no_commit(settings: &Settings, prepare: fn(Sim) -> Sim) {
+    let Totals { changes, .. } = run_all(settings, prepare);
+    let count = |kind| changes.get(kind).copied().unwrap_or(0);
+    assert!(
+        seeds().count() <= 100 || count("upgrade") > 30 && count("upgrade-undo") > 3,
+        "only {changes:?}"
+    );
+}
+
+#[test]
+fn upgrades_in_mode_off() {
+    upgrades_lose_no_commit(&Settings::default(), Sim::with_upgrades);
+}
+
+#[test]
+fn upgrades_in_mode_quorum_strict() {
+    upgrades_lose_no_commit(&in_mode(Mode::Quorum, true), |sim| {
+        sim.with_cascading().with_upgrades()
+    });
+}
+
+#[test]
+fn upgrades_with_mistakes() {
+    upgrades_lose_no_commit(&in_mode(Mode::Quorum, false), |sim| {
+        sim.with_careless_operator().with_upgrades()
+    });
+}
+
 #[test]
 fn restarts_of_all_members_end_and_lose_no_commit() {
     let totals = run_all(&in_mode(Mode::Quorum, false), Sim::with_sequences);

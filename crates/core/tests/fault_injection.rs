@@ -127,6 +127,43 @@ fn mistakes() {
     }
 }
 
+#[test]
+fn upgrades() {
+    use crate::upgrades::{outcomes, upgrade};
+    use howdah_testkit::sim::upgrade_trials::{Disturbance, UpgradeTrial, Victim};
+
+    let (undo, upgrade) = (upgrade().undo().unwrap(), upgrade());
+    let asynchronous = UpgradeTrial::upgrade(settings(Mode::Off, false)).unwrap();
+    for (name, trial, disturbance, message) in [
+        (
+            "upgrade_checkpoint",
+            &upgrade,
+            Disturbance::StandbyLags,
+            "from other data than the leader",
+        ),
+        (
+            "upgrade_stops_leader",
+            &asynchronous,
+            Disturbance::MachineCrashes(Victim::Standby),
+            "uses files with WAL up to",
+        ),
+        ("upgrade_quorum", &upgrade, Disturbance::LeaderIsLost, "did not recover"),
+        (
+            "undo_after_release",
+            &undo,
+            Disturbance::Isolation(Victim::Leader),
+            "more than one primary",
+        ),
+    ] {
+        let rules = SafetyRules::all_but(name).expect("the rule exists");
+        let error = with_rules(rules, || outcomes(trial, disturbance)).expect_err(name);
+        assert!(error.contains(message), "{name}: {error}");
+    }
+    assert_seed_detects("upgrade_known_state", |seed| {
+        Sim::with(seed, settings(Mode::Quorum, false)).with_upgrades()
+    });
+}
+
 /// Few seeds cut off the leader just before a short restore on another member, so a script does.
 #[test]
 fn restore_after_release() {

@@ -13,3 +13,4 @@ mod pure;
 mod released;
 mod sync_walk;
 mod timings;
+mod upgrades;

@@ -17,7 +17,11 @@ pub const fn of_request(_: &Request, _: &str) {}
 #[cfg(feature = "fault-injection")]
 pub fn of_request(request: &Request, stage: &str) {
     let name = match request {
-        Request::Propose { command, .. } => format!("{command:?}"),
+        Request::Propose { command, .. } => match &**command {
+            howdah_core::Command::AdvanceUpgrade(step) => format!("Upgrade{:?}", step.change),
+            other => format!("{other:?}"),
+        },
+        Request::Upgrade { step, .. } => format!("Upgrade{step:?}"),
         other => format!("{other:?}"),
     };
     point(name.split([' ', '(']).next().unwrap_or_default(), stage);

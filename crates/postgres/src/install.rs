@@ -20,8 +20,69 @@ pub struct Install {
     pub has_tls: bool,
 }
 
+/// In `postgresql.bin_dir`, this stands for the major version.
+const MAJOR: &str = "{major}";
+
+/// Where the programs of each version are.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Search {
+    /// In the directories of packages, or in PATH.
+    #[default]
+    Usual,
+    /// In a directory whose path contains `{major}`.
+    Pattern(String),
+    /// There is only one version.
+    Only(PathBuf),
+}
+
+impl Search {
+    /// For this value of `postgresql.bin_dir`.
+    pub fn of(bin_dir: Option<PathBuf>) -> Self {
+        match bin_dir {
+            None => Self::Usual,
+            Some(dir) => match dir.to_str().filter(|text| text.contains(MAJOR)) {
+                Some(pattern) => Self::Pattern(pattern.to_owned()),
+                None => Self::Only(dir),
+            },
+        }
+    }
+
+    /// The configured directory for data of this version. Without data, it is that of the newest installed version.
+    pub fn configured_dir(&self, major: Option<u32>) -> Option<PathBuf> {
+        match self {
+            Self::Usual => None,
+            Self::Only(dir) => Some(dir.clone()),
+            Self::Pattern(pattern) => {
+                let dir = |major: u32| PathBuf::from(pattern.replace(MAJOR, &major.to_string()));
+                let newest = || {
+                    (versions::OLDEST..=versions::NEWEST)
+                        .rfind(|it| dir(*it).join("postgres").is_file())
+                };
+                Some(dir(major.or_else(newest).unwrap_or(versions::NEWEST)))
+            }
+        }
+    }
+
+    pub fn find(&self, major: u32) -> Result<Install, InstallError> {
+        let dir = self.configured_dir(Some(major)).or_else(|| search(Some(major)).ok());
+        let found = dir
+            .filter(|dir| dir.join("postgres").is_file())
+            .map(|dir| Install::at(&dir))
+            .transpose()?;
+        found.filter(|install| install.major == major).ok_or_else(|| match self {
+            Self::Only(bin_dir) => InstallError::OnlyOther { bin_dir: bin_dir.clone(), major },
+            Self::Usual | Self::Pattern(_) => InstallError::NotInstalled { major },
+        })
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
+    #[error("PostgreSQL {major} is not installed; install it, or check postgresql.bin_dir")]
+    NotInstalled { major: u32 },
+    #[error("{} does not contain PostgreSQL {major}; remove postgresql.bin_dir, or write {{major}} in it, and run \
+        `howdah restart --agents`", bin_dir.display())]
+    OnlyOther { bin_dir: PathBuf, major: u32 },
     #[error("no PostgreSQL programs found in {searched}; install them or set postgresql.bin_dir")]
     NotFound { searched: String },
     #[error("cannot run {}: {why}; set postgresql.bin_dir to a working installation",

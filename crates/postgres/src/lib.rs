@@ -23,6 +23,7 @@ pub mod hooks;
 pub mod install;
 mod server;
 pub mod tool;
+pub mod upgrade;
 pub mod versions;
 mod wal;
 

@@ -69,6 +69,21 @@ pub fn dropped_statistics_bytes(major: u32) -> usize {
     if major >= 18 { 16 } else { 12 }
 }
 
+/// Whether `pg_upgrade` carries over logical slots and the positions of subscriptions from this version.
+pub fn upgrades_logical_replication(major: u32) -> bool {
+    major >= 17
+}
+
+/// Whether `pg_upgrade` to this version keeps most statistics, and `vacuumdb` has `--missing-stats-only`.
+pub fn upgrade_keeps_statistics(major: u32) -> bool {
+    major >= 18
+}
+
+/// Whether `max_active_replication_origins` exists. In earlier versions, `max_replication_slots` is the limit.
+pub fn limits_origins(major: u32) -> bool {
+    major >= 18
+}
+
 /// Major version in the output of `postgres --version` or in a `PG_VERSION` file.
 pub fn major_of(text: &str) -> Option<u32> {
     let word = text.split_whitespace().find(|w| w.starts_with(|c: char| c.is_ascii_digit()))?;

@@ -13,7 +13,8 @@ use tonic::{Response, Status};
 use crate::convert::decode_refusal;
 use crate::peer::peer_client::PeerClient;
 use crate::peer::{
-    EndSessionRequest, ProvisionRequest, ReinitRequest, ReloadRequest, RestartRequest, WatchRequest,
+    CheckUpgradeRequest, CheckUpgradeResponse, EndSessionRequest, FetchUpgradeRequest, FilePart,
+    ProvisionRequest, ReinitRequest, ReloadRequest, RestartRequest, WatchRequest,
 };
 use crate::status_stream::StatusStream;
 
@@ -112,6 +113,28 @@ impl RemoteMember {
         let (scope, member) = (self.scope.clone(), self.name.0.clone());
         let request = EndSessionRequest { scope, member, pid, began_ms: began.0, only_statement };
         Ok(response(&self.name, limit, self.client.end_session(request)).await?.into())
+    }
+
+    /// Sends a question, and returns the answer; both are JSON.
+    pub async fn check_upgrade(
+        &mut self,
+        question: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Result<Vec<u8>, Diagnostic>, OperationError> {
+        let request = CheckUpgradeRequest {
+            scope: self.scope.clone(),
+            member: self.name.0.clone(),
+            question,
+        };
+        let CheckUpgradeResponse { answer, error } =
+            response(&self.name, limit, self.client.check_upgrade(request)).await?;
+        Ok(if error.is_empty() { Ok(answer) } else { Err(Diagnostic(error)) })
+    }
+
+    pub async fn fetch_upgrade(&mut self, id: u64) -> Result<tonic::Streaming<FilePart>, Status> {
+        let request =
+            FetchUpgradeRequest { scope: self.scope.clone(), member: self.name.0.clone(), id };
+        Ok(self.client.fetch_upgrade(request).await?.into_inner())
     }
 
     /// A member that does not respond may have reloaded its configuration nevertheless.

@@ -137,9 +137,10 @@ const IDENTIFIERS: [&str; 18] = [
 ];
 
 /// Texts that exist only for compatibility with version 0.1.0, except `ReloadResponse.reason` and
-/// `TaskResponse.error`, which say why a member could not do what it was asked.
-const TEXTS: [&str; 8] = [
+/// the fields `error`, which say why a member could not do what it was asked.
+const TEXTS: [&str; 9] = [
     "TaskResponse.error",
+    "CheckUpgradeResponse.error",
     "Status.reason",
     "Status.troubles",
     "Status.writes_wait",

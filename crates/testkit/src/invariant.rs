@@ -26,7 +26,9 @@ pub fn violations(before: &ClusterState, after: &ClusterState) -> Vec<String> {
             found.push("a lease is held again after it had ended".into());
         }
     }
-    for (number, record) in &before.timelines.recorded {
+    // A major upgrade begins other timelines.
+    let is_same_system = before.system_identifier() == after.system_identifier();
+    for (number, record) in before.timelines.recorded.iter().filter(|_| is_same_system) {
         if after.timelines.recorded.get(number) != Some(record) {
             found.push(format!("timeline {number} changed after it was recorded"));
         }
@@ -63,6 +65,7 @@ fn sentences(before: &ClusterState, after: &ClusterState) -> Vec<String> {
             event.detail,
             EventDetail::OperationEnded { .. }
                 | EventDetail::Incident(_)
+                | EventDetail::Upgrade(_)
                 | EventDetail::SettingsChanged { .. }
                 | EventDetail::SwitchoverCancelled { reason: CancelReason::HandoverFailed(_), .. }
         ) {

@@ -13,6 +13,8 @@ pub struct Wal {
     pub history: Vec<HistoryEntry>,
     /// Distinguishes copies of a data directory that have run as primaries independently of each other.
     pub writer: u8,
+    /// Differs after each major upgrade, like the system identifier.
+    pub system: u64,
 }
 
 impl Wal {
@@ -34,7 +36,7 @@ impl Wal {
         let last = HistoryEntry { timeline: other.end.timeline, end: other.end.lsn };
         // The timeline of `other` on which this WAL ends if it is a prefix.
         let branch = branch.unwrap_or(last);
-        self.writer == other.writer
+        (self.writer, self.system) == (other.writer, other.system)
             && depth <= other.history.len()
             && self.history[..] == other.history[..depth]
             && self.end.timeline == branch.timeline
@@ -99,6 +101,7 @@ mod tests {
             end: Lsn(*end),
         };
         Wal {
+            system: 0,
             end: Position { timeline: Timeline(timeline), lsn: Lsn(lsn) },
             history: history.iter().map(entry).collect(),
             writer: 0,

@@ -1,7 +1,7 @@
-//! The identity file, the manifest of saved WAL, and the names of WAL segments.
+//! The identity file, the manifest of saved WAL, the links of a major upgrade, and the names of WAL segments.
 
 use howdah_core::DataId;
-use howdah_postgres::fuzzing::{identity, identity_file};
+use howdah_postgres::fuzzing::{identity, identity_file, linked_paths};
 use howdah_postgres::history::timeline_of;
 use howdah_postgres::saved_wal::{Manifest, segment_of};
 
@@ -21,7 +21,13 @@ pub fn data_files(bytes: &[u8]) -> bool {
     // checksum.
     let whole = check_identity(bytes);
     let repaired = check_identity(&with_header(bytes));
-    whole || repaired || manifest || names.is_ok_and(|names| names > 0)
+    let links = linked_paths(bytes).is_ok_and(|paths| {
+        assert!(
+            paths.iter().all(|path| path.is_relative() && !path.iter().any(|part| part == ".."))
+        );
+        true
+    });
+    whole || repaired || manifest || links || names.is_ok_and(|names| names > 0)
 }
 
 fn check_identity(bytes: &[u8]) -> bool {

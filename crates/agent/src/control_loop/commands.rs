@@ -55,7 +55,8 @@ impl ControlLoop {
         let leads = state.held().is_some_and(|record| record.holder == node.me);
         let is_fresh = |sent| clock::boot().since(sent) < node.timings().renew_every / 2;
         let is_idle = self.requests.is_empty() && self.member.job().is_none();
-        let is_settled = state.election.is_none() && state.switchover.is_none();
+        let is_settled =
+            state.election.is_none() && state.switchover.is_none() && !state.upgrades.is_running();
         is_idle && is_settled && (!leads || lease.renewed.is_some_and(is_fresh))
     }
 }

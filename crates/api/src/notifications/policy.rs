@@ -133,6 +133,8 @@ fn has_planned_work(state: &ClusterState, now: WallTime) -> bool {
                 | O::Reinit { .. }
                 | O::Switchover { .. }
                 | O::Drill(_)
+                | O::Upgrade { .. }
+                | O::UndoUpgrade
                 | O::RestartAgent { .. }
                 | O::Unfence { .. }
                 | O::RemoveMember { .. }
@@ -145,6 +147,7 @@ fn has_planned_work(state: &ClusterState, now: WallTime) -> bool {
     state.running_sequence().is_some()
         || state.changes.back().is_some_and(is_new)
         || state.backups.restore().is_some()
+        || state.upgrades.is_running()
         || state.paused()
         || !state.fenced.is_empty()
         || running(state, now).any(disturbs)

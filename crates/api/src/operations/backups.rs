@@ -52,6 +52,7 @@ pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsR
     let mut response = BackupsResponse {
         destination: backup.destination.clone(),
         archive: store::archive_name(&state),
+        old_archive: store::old_archive_name(&state).unwrap_or_default(),
         waiting_segments,
         next_backup_ms: backup
             .calendar(&state.settings)

@@ -27,6 +27,7 @@ pub(crate) mod schedule;
 pub(crate) mod settings;
 pub(crate) mod switchover;
 mod tokens;
+pub(crate) mod upgrade;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -346,6 +347,16 @@ impl Control for ControlService {
     async fn apply(&self, request: Request<ApplyRequest>) -> Answer<Steps> {
         let apply = apply::Apply::requested(request.get_ref().clone())?;
         self.start(request, |_| apply)
+    }
+
+    type UpgradeStream = Steps;
+
+    async fn upgrade(&self, request: Request<UpgradeRequest>) -> Answer<Steps> {
+        streaming(upgrade::start(
+            self.local(),
+            &Caller::from_request(&request),
+            request.into_inner(),
+        )?)
     }
 
     async fn objects(&self, _: Request<ObjectsRequest>) -> Answer<ObjectsResponse> {

@@ -22,6 +22,8 @@ const SLOW: Duration = Duration::from_secs(10);
 /// How long a missing segment is expected from other members. Afterwards, the archive continues with a gap.
 const MISSING_LIMIT: Duration = Duration::from_secs(30);
 const MAX_PAUSE: Duration = Duration::from_secs(8);
+/// While clients wait, the last segments are tried only this often.
+const LAST_ATTEMPTS: u32 = 3;
 
 impl Worker {
     pub(super) async fn archive(&self, epoch: Epoch) {
@@ -54,6 +56,28 @@ impl Worker {
             sleep(pause).await;
             pause = (pause * 2).min(MAX_PAUSE);
         }
+    }
+
+    pub(super) async fn archive_until(&self, epoch: Epoch, end: Lsn) -> Result<()> {
+        // Two processes that write the same file can damage it, so `archive` must have ended.
+        self.node.until(|view| super::own_epoch(view).is_none().then_some(())).await;
+        let mut failures = 0;
+        while let Some((archive, path)) = self.archive_of(&self.node.state()) {
+            let seen = archive.next;
+            if path.after(seen).lsn > end {
+                break;
+            }
+            let pushed = self.push_segments(epoch, seen, &path, end).await;
+            if self.node.state().backups.archive.as_ref().is_some_and(|it| it.next == seen) {
+                failures += 1;
+                if failures == LAST_ATTEMPTS {
+                    let cause =
+                        pushed.err().map_or("the leader lacks a segment".to_owned(), |why| why.0);
+                    return Err(BackupError(format!("cannot archive the last WAL: {cause}")));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// `Some(None)` if the archive must be opened first.

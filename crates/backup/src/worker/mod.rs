@@ -17,7 +17,7 @@ pub mod survivor;
 mod tasks;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use howdah_config::Config;
@@ -27,7 +27,7 @@ use howdah_core::backup::{Archive, BackupCommand, BackupProblem};
 use howdah_core::level::V0_2_0;
 use howdah_core::member::host::Event;
 use howdah_core::report::{BackupFacts, ClusterView, Detector};
-use howdah_core::{ClusterState, Epoch, Problem};
+use howdah_core::{ClusterState, Epoch, Lsn, Problem};
 use howdah_node::{NodeHandle, Proposer};
 use howdah_postgres::local::LocalPostgres;
 use parking_lot::Mutex;
@@ -52,16 +52,32 @@ pub struct LocalBackups {
     facts: Arc<Mutex<Option<BackupFacts>>>,
     /// When this member last tried to get new data from a backup.
     copied_at: Mutex<Option<Instant>>,
+    worker: OnceLock<Arc<Worker>>,
 }
 
 impl LocalBackups {
     pub fn new(node: Arc<NodeHandle>, postgres: Arc<LocalPostgres>) -> Self {
-        Self { node, postgres, facts: Arc::default(), copied_at: Mutex::default() }
+        Self {
+            node,
+            postgres,
+            facts: Arc::default(),
+            copied_at: Mutex::default(),
+            worker: OnceLock::new(),
+        }
     }
 
     /// What this member tells the others.
     pub fn facts(&self) -> Option<BackupFacts> {
         self.facts.lock().clone()
+    }
+
+    /// Archives the last commits of a leader that has shut down, and whose WAL ends at `end`. With `archive_mode`,
+    /// PostgreSQL begins a new segment for its shutdown checkpoint, so that all commits are in complete segments.
+    pub async fn complete_archive(&self, epoch: Epoch, end: Lsn) -> Result<()> {
+        match self.worker.get() {
+            Some(worker) => Box::pin(worker.archive_until(epoch, end)).await,
+            None => Ok(()),
+        }
     }
 
     /// Starts the background tasks. `notify` passes an event to the member's state machine.
@@ -76,6 +92,7 @@ impl LocalBackups {
             facts.data_dir = it.node.data_dir().to_owned();
             (facts.port, facts.postgres_port) = (it.config.port, it.node.config.postgresql.port);
         });
+        self.worker.get_or_init(|| it.clone());
         let tasks = &self.node.tasks;
         tasks.spawn("WAL archiver", it.clone(), |it| async move { Box::pin(it.lead()).await });
         tasks.spawn("WAL retention", it.clone(), |it| async move { it.follow_archive().await });

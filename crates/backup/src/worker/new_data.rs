@@ -75,6 +75,7 @@ async fn restore_other_cluster(local: &LocalBackups, source: &FirstData) -> Resu
     };
     let engine = own.other_archive(name)?;
     let contents = engine.contents().await?;
+    local.postgres.context.use_programs(contents.major)?;
     let request = Request {
         accept_gap: source.accept_gap,
         replaces_nothing: true,
@@ -125,6 +126,7 @@ pub async fn copy(
     source: &MemberName,
     epoch: Epoch,
 ) -> std::result::Result<Answer, RequestError> {
+    local.postgres.context.use_programs_of_cluster()?;
     match Box::pin(restore_standby(local, epoch)).await {
         Ok(Some(answer)) => return Ok(answer),
         Ok(None) => {}

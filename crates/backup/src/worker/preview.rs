@@ -4,7 +4,6 @@ use howdah_core::MemberName;
 use howdah_core::backup::BackupConflict;
 use howdah_core::report::BackupFacts;
 use howdah_node::NodeHandle;
-use howdah_postgres::install::Install;
 
 use super::{flush, store};
 use crate::forecast::{Forecast, forecast};
@@ -28,8 +27,9 @@ pub async fn preview(node: &NodeHandle, request: Request) -> Result<Preview> {
     let backup = store::configured(config)?;
     store::archive(backup, &state)
         .ok_or_else(|| BackupError(BackupConflict::NoArchive.to_string()))?;
-    let bin_dir = config.postgresql.bin_dir.clone();
-    let install = tokio::task::spawn_blocking(move || Install::find(Some(&bin_dir), None)).await?;
+    let (programs, major) =
+        (config.postgresql.programs.clone(), state.postgres_major().unwrap_or_default());
+    let install = tokio::task::spawn_blocking(move || programs.find(major)).await?;
     let install = &install.map_err(|why| BackupError(why.to_string()))?;
     let engine = &store::engine(node, install.major)?;
     // The leader has all WAL that is not archived yet.

@@ -40,8 +40,12 @@ impl Worker {
                 &data_dir,
                 state.backups.archive.as_ref().map(|it| (it.next, it.segment_size)).or(unused),
             )?;
+            let history = scripts::current_history(&data_dir);
             if let Some(path) = path {
-                scripts::write_history(&scripts::current_history(&data_dir), &path)?;
+                scripts::write_history(&history, &path)?;
+            } else if state.backups.archive.is_none() && !state.upgrades.is_unused() {
+                // It describes the WAL of another major version.
+                howdah_postgres::files::remove_if_there(&history)?;
             }
             if state.backups.running.as_ref().is_some_and(|run| run.task == Task::Discard) {
                 swap::remove_kept_data(&data_dir)?;

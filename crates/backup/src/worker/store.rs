@@ -13,8 +13,18 @@ use crate::{BackupError, Contents, Engine, Remote, Result};
 
 /// It contains a part of the cluster's id, so that a new cluster with the same name does not write to the same archive.
 pub fn archive_name(state: &ClusterState) -> String {
+    name_of(state, state.archive_group())
+}
+
+/// The archive of the major version before the last upgrade.
+pub fn old_archive_name(state: &ClusterState) -> Option<String> {
+    let previous = &state.upgrades.in_force()?.previous;
+    previous.archive.is_some().then(|| name_of(state, previous.archive_group))
+}
+
+fn name_of(state: &ClusterState, group: howdah_core::ClusterId) -> String {
     let scope = state.scope.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
-    format!("{scope}-{}", &format!("{:032x}", state.archive_group().0)[24..])
+    format!("{scope}-{}", &format!("{:032x}", group.0)[24..])
 }
 
 /// The archive and the cluster's history, if the archive is in this destination.

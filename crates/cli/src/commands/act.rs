@@ -100,17 +100,9 @@ pub(crate) async fn result(mut stream: Streaming<Progress>) -> Result<Progress, 
 pub(super) async fn follow(
     format: Format,
     dry_run: bool,
-    mut stream: Streaming<Progress>,
+    stream: Streaming<Progress>,
 ) -> Result<u8, Failure> {
-    let mut printer = Printer::new(format, dry_run);
-    // An error with a source comes from the connection, not from the member.
-    let is_lost = |status: &tonic::Status| std::error::Error::source(status).is_some();
-    while let Some(step) =
-        stream.message().await.or_else(|why| if is_lost(&why) { Ok(None) } else { Err(why) })?
-    {
-        printer.add(&step)?;
-    }
-    printer.end()
+    Printer::new(format, dry_run).follow(stream).await
 }
 
 /// Prints the progress of one operation: a line for each step, or one document at the end.
@@ -135,6 +127,18 @@ impl Printer {
             output::print(&progress::checks(&step.checks))?;
         }
         Ok(())
+    }
+
+    /// Adds the steps until the last one, and ends.
+    pub async fn follow(mut self, mut stream: Streaming<Progress>) -> Result<u8, Failure> {
+        // An error with a source comes from the connection, not from the member.
+        let is_lost = |status: &tonic::Status| std::error::Error::source(status).is_some();
+        while let Some(step) =
+            stream.message().await.or_else(|why| if is_lost(&why) { Ok(None) } else { Err(why) })?
+        {
+            self.add(&step)?;
+        }
+        self.end()
     }
 
     /// Returns `REFUSED` if the operation was not completed.

@@ -42,6 +42,7 @@ mod shell;
 mod show_config;
 mod switchover;
 mod ui;
+mod upgrade;
 pub(crate) mod version;
 
 use std::future::Future;
@@ -158,6 +159,11 @@ pub enum Command {
                                  howdah restart --agents          # runs a newly installed Howdah"
     )]
     Restart(restart::RestartArgs),
+    /// Upgrade PostgreSQL to a new major version, with a pause of seconds and a way back
+    #[command(
+        after_long_help = "Examples:\n  howdah upgrade --to 18 --dry-run\n  howdah upgrade --to 18\n  howdah upgrade --finish\n  howdah upgrade --undo"
+    )]
+    Upgrade(upgrade::UpgradeArgs),
     /// Cancel a scheduled switchover, or scheduled restarts
     #[command(after_long_help = "Examples:\n  howdah flush switchover\n  howdah flush restart n2")]
     Flush(schedule::FlushArgs),
@@ -293,6 +299,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::EditConfig(args) => block_on(edit_config::run(&global, &args)),
         Command::Import(args) => import::run(&args),
         Command::Restart(args) => block_on(restart::run(&global, &args)),
+        Command::Upgrade(args) => block_on(upgrade::run(&global, &args)),
         Command::Flush(args) => block_on(schedule::flush(&global, &args)),
         Command::Reload(args) => block_on(reload::run(&global, &args)),
         Command::Pause(_) => block_on(pause::run(&global, true)),

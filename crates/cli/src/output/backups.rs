@@ -34,6 +34,9 @@ pub struct BackupsView {
     pub store_error: Option<String>,
     tasks: Vec<TaskView>,
     previous_data_on: Vec<String>,
+    /// That of the major version before the last upgrade.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    old_archive: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -97,6 +100,7 @@ impl From<BackupsResponse> for BackupsView {
             store_error: given(it.store_error),
             tasks: it.tasks.into_iter().map(TaskView::from).collect(),
             previous_data_on: it.previous_data_on,
+            old_archive: given(it.old_archive),
         }
     }
 }
@@ -233,6 +237,12 @@ impl BackupsView {
                 ("Next backup", self.next_backup.clone()),
                 ("Last task", self.tasks.last().map(TaskView::sentence)),
                 ("Previous data", (!self.previous_data_on.is_empty()).then_some(previous)),
+                (
+                    "Old archive",
+                    self.old_archive.as_ref().map(|name| {
+                        format!("{name}, from before the upgrade; it is never expired")
+                    }),
+                ),
                 ("Store error", self.store_error.clone()),
             ]);
         let row = |it: &BackupView| {

@@ -53,9 +53,14 @@ impl OperationView {
 pub fn checks(checks: &[Check]) -> String {
     let rows: Vec<Vec<String>> = checks
         .iter()
-        .map(|check| {
-            let met = if check.met { "met" } else { "NOT MET" };
-            vec![met.to_owned(), check.name.clone(), check.detail.clone()]
+        .flat_map(|check| {
+            let (met, mut lines) =
+                (if check.met { "met" } else { "NOT MET" }, check.detail.lines());
+            let first = [met, &check.name, lines.next().unwrap_or_default()];
+            [first]
+                .into_iter()
+                .chain(lines.map(|line| ["", "", line]))
+                .map(|row| row.map(str::to_owned).into())
         })
         .collect();
     table(&["", "Precondition", "Found"], &rows, &[])

@@ -23,6 +23,7 @@ impl ClusterState {
         let result = command.apply(self, Entry { index });
         if result.is_ok() {
             self.raise_feature_level();
+            self.end_void_upgrade(index);
         }
         result.into()
     }

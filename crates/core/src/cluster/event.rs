@@ -176,6 +176,7 @@ pub enum EventDetail {
         former: MemberName,
     },
     DrillEnded(Box<Drill>),
+    Upgrade(crate::upgrade::UpgradeEvent),
     PasswordsReplaced,
     TokenCreated {
         name: String,
@@ -241,6 +242,7 @@ impl EventDetail {
             Self::OperationEnded { .. } => EventKind::Order,
             Self::OutageEnded { .. } => EventKind::Outage,
             Self::DrillEnded(_) => EventKind::Drill,
+            Self::Upgrade(_) => EventKind::Upgrade,
             Self::Format1 { kind, .. } => *kind,
         }
     }
@@ -267,6 +269,7 @@ pub enum EventKind {
     Backup,
     Outage,
     Drill,
+    Upgrade,
 }
 
 impl std::fmt::Display for EventKind {
@@ -290,6 +293,7 @@ impl std::fmt::Display for EventKind {
             EventKind::Backup => "backup",
             EventKind::Outage => "outage",
             EventKind::Drill => "drill",
+            EventKind::Upgrade => "upgrade",
         })
     }
 }
@@ -310,6 +314,15 @@ pub enum ChangeReason {
     Reclaimed,
     Restore {
         position: Position,
+    },
+    /// Between these major versions.
+    Upgrade {
+        from: u32,
+        to: u32,
+    },
+    /// The last upgrade was undone.
+    Undo {
+        to: u32,
     },
     #[serde(untagged)]
     Format1(Format1Text),
@@ -365,6 +378,7 @@ pub enum ReleaseReason {
     Stopping,
     Fenced,
     Restore,
+    UpgradeUndo,
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -377,6 +391,7 @@ levels!(enum ReleaseReason {
         CrashedWithFailoverQuorum, StandbysCannotConnect, UnusableData, OtherSystem, GuardEnded,
         Stopping, Fenced, Restore,
     ],
+    V0_4_0: [UpgradeUndo],
 });
 
 /// Why a switchover was cancelled.

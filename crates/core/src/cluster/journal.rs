@@ -165,6 +165,9 @@ pub enum OutageCause {
     Restore,
     /// The guard has suspended PostgreSQL, because the leader lacked support.
     Suspended,
+    /// A major upgrade of PostgreSQL, or an attempt that was cancelled.
+    Upgrade,
+    UpgradeUndo,
 }
 
 levels!(enum OutageCause {
@@ -173,7 +176,7 @@ levels!(enum OutageCause {
         StandbysMissing, StandbysSilent, Refused(refusal), Released(reason), Switchover,
         FailoverRequested, Restore,
     ],
-    V0_4_0: [Suspended],
+    V0_4_0: [Suspended, Upgrade, UpgradeUndo],
 });
 
 /// Why a primary that admits clients refuses their writes.
@@ -200,6 +203,8 @@ pub enum OutageLoss {
         bytes: u64,
     },
     AfterRestoreTarget,
+    /// The commits since a major upgrade that an operator has undone.
+    SinceUpgrade,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,4 +22,5 @@ pub mod state;
 pub mod succession;
 pub mod support;
 pub mod sync;
+pub mod upgrade;
 pub mod voters;

@@ -323,6 +323,10 @@ pub enum ChangeKind {
     Reclaim,
     /// The leader restored a backup.
     Restore,
+    /// The cluster changed to another major version of PostgreSQL.
+    Upgrade,
+    /// It returned to the data from before the upgrade.
+    UpgradeUndo,
 }
 
 impl std::fmt::Display for ChangeKind {
@@ -333,6 +337,8 @@ impl std::fmt::Display for ChangeKind {
             ChangeKind::Switchover => "switchover",
             ChangeKind::Reclaim => "take-back",
             ChangeKind::Restore => "restore",
+            ChangeKind::Upgrade => "upgrade",
+            ChangeKind::UpgradeUndo => "upgrade-undo",
         })
     }
 }
@@ -393,7 +399,7 @@ pub enum Bootstrap {
     Pending,
     /// One member creates the data, or contributes its own.
     Granted { attempt: u64, member: MemberName, incarnation: Incarnation },
-    /// The cluster has data. This state is final.
+    /// The cluster has data. Only a major upgrade changes the identifier.
     Done { system_identifier: u64 },
 }
 

@@ -178,9 +178,14 @@ impl NewGroup {
 }
 
 impl ClusterState {
-    /// The group whose id is a part of the archive's name.
+    /// The id that is a part of the archive's name: that of a Raft group or, after an upgrade, the system identifier.
     pub fn archive_group(&self) -> ClusterId {
-        self.recovery.as_ref().map_or(self.cluster_id, |recovery| recovery.archive)
+        match (self.upgrades.in_force(), &self.upgrades.last, &self.recovery) {
+            (Some(last), _, _) => ClusterId(last.bundle.system_identifier),
+            (None, Some(undone), _) => undone.previous.archive_group,
+            (None, None, Some(recovery)) => recovery.archive,
+            (None, None, None) => self.cluster_id,
+        }
     }
 
     /// The survivors of a recovery that have not joined this group yet.
@@ -238,6 +243,10 @@ impl ClusterState {
             state.timelines.reserved.insert(last_skipped, epoch);
         }
         state.end_old_epochs(epoch);
+        // The lost members may have completed the upgrade.
+        let bundle = self.upgrades.attempt.as_ref().and_then(|attempt| attempt.bundle.as_ref());
+        state.upgrades.retired.extend(bundle.map(|bundle| bundle.system_identifier));
+        state.cancel_upgrade(group.index(), group.now, crate::upgrade::UpgradeFailure::LeaseEnded);
         let lost = plan.lost.iter().cloned().collect();
         let event = EventDetail::Recovered { lost };
         state.record_event(group.index(), group.now, &MemberName::default(), event);

@@ -32,6 +32,7 @@ use crate::settings_history::SettingsHistory;
 use crate::sync::choose::Mode;
 use crate::sync::{ElectionQuorum, Standby};
 use crate::timings::Timings;
+use crate::upgrade::Upgrades;
 
 /// The number of changes of leader that are kept.
 pub const CHANGES_KEPT: usize = 200;
@@ -151,6 +152,8 @@ pub struct ClusterState {
     pub applying: Option<Applying>,
     #[serde(skip_serializing_if = "Backups::is_unused")]
     pub backups: Backups,
+    #[serde(skip_serializing_if = "Upgrades::is_unused")]
+    pub upgrades: Upgrades,
     pub transfer: Option<Transfer>,
     pub failover: Option<FailoverRequest>,
     /// Maintenance mode is requested. `LeaderRecord::paused` shows whether it is on.

@@ -135,7 +135,9 @@ impl Change {
                 let from = self.from.clone().unwrap_or_default();
                 format!("{from} stopped at {shutdown_lsn} and handed over to {}", self.to)
             }
-            ChangeReason::Restore { .. } => self.reason_text(),
+            ChangeReason::Restore { .. }
+            | ChangeReason::Upgrade { .. }
+            | ChangeReason::Undo { .. } => self.reason_text(),
             ChangeReason::Reclaimed => reclaimed(self.epoch, &self.to),
             ChangeReason::Format1(text) => text.0.clone(),
         };
@@ -161,6 +163,7 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         E::Incident(_)
         | E::OutageEnded { .. }
         | E::DrillEnded(_)
+        | E::Upgrade(_)
         | E::WitnessJoined
         | E::MemberLeaves
         | E::MemberRemoved
@@ -335,7 +338,7 @@ fn release(reason: &ReleaseReason) -> Format1Text {
         }
         R::GuardEnded => "its guard ended, and PostgreSQL with it",
         R::Stopping => "its agent was told to stop",
-        R::Fenced | R::Restore => "an operator fenced it",
+        R::Fenced | R::Restore | R::UpgradeUndo => "an operator fenced it",
         R::Format1(text) => return text.clone(),
     };
     Format1Text::of(text)

@@ -105,6 +105,14 @@ pub enum Action {
         epoch: Epoch,
         to: MemberName,
     },
+    /// Prepare the attempt `id` to upgrade PostgreSQL, while jobs can run.
+    PrepareUpgrade {
+        id: u64,
+    },
+    Upgrade {
+        id: u64,
+        action: crate::member::UpgradeAction,
+    },
     /// End the agent, after PostgreSQL was stopped.
     End,
 }
@@ -174,6 +182,8 @@ impl std::fmt::Display for Action {
             }
             Action::AdmitClients { epoch } => write!(f, "admit clients epoch={epoch}"),
             Action::SwitchOver { epoch, to } => write!(f, "switch over to={to} epoch={epoch}"),
+            Action::PrepareUpgrade { id } => write!(f, "prepare upgrade {id}"),
+            Action::Upgrade { id, action } => write!(f, "upgrade {id} {action:?}"),
             Action::End => f.write_str("end"),
         }
     }

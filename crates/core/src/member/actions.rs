@@ -50,6 +50,11 @@ impl Member {
             Action::UnblockReplay => {
                 self.begin(Purpose::Unblock, [Step::Ask(Request::UnblockReplay)])
             }
+            Action::PrepareUpgrade { .. } if self.runs(Purpose::Preparation) => {}
+            Action::PrepareUpgrade { id } => {
+                let prepare = Request::Upgrade { id: *id, step: super::UpgradeStep::Prepare };
+                self.begin(Purpose::Preparation, [Step::Ask(prepare)]);
+            }
             Action::End => self.effects.push(Effect::End(End::Orderly)),
             other => self.begin_job(other),
         }
@@ -68,6 +73,16 @@ impl Member {
             return;
         };
         steps.extend(foreign.map(|timeline| Step::Record(Change::Foreign(timeline))));
+        // See `has_outdated_state` in `decide`.
+        if let Action::Clone { epoch, .. } = action
+            && self.state.upgrades.last.is_some()
+        {
+            steps.insert(0, Step::Record(Change::Promise(*epoch)));
+        }
+        let is_dispensable = self.data_of_other_system().map(|data| self.is_superseded(data));
+        if let Some(Step::UseCopy { keep_old, .. }) = steps.last_mut() {
+            *keep_old = is_dispensable == Some(false);
+        }
         self.abort_job();
         match action {
             Action::Promote { epoch, .. } => {
@@ -76,6 +91,7 @@ impl Member {
             }
             Action::StartInPlace { .. } => self.postgres.unprepared(),
             Action::SetSynchronousStandbys { .. } => self.postgres.quorum_unproven(self.now),
+            _ if job == Job::Convert => self.upgrade.paused_at = Some(self.now),
             _ if replaces_data(job) => self.postgres.data = DataView::Unknown,
             _ => {}
         }

@@ -116,7 +116,7 @@ impl Member {
             Step::Ask(request) => Next::Ask(request),
             Step::Record(change) => self.record(change),
             Step::CheckOrigin { source, fork } => self.check_origin(source, fork),
-            Step::UseCopy(data_id) => self.use_copy(id, data_id, &found),
+            Step::UseCopy { data_id, keep_old } => self.use_copy(id, data_id, keep_old, &found),
             Step::CastBallot { epoch, ineligible, non_electable } => {
                 let ballot = self.ballot(found, ineligible, non_electable);
                 let member = self.config.me.clone();
@@ -233,6 +233,9 @@ impl Member {
                     self.postgres.sync_settled = Some(generation);
                 }
             }
+            (Request::Upgrade { id, step }, answer) => {
+                return self.upgrade_succeeded(id, step, answer);
+            }
             (Request::FindServer, Answer::Server(None)) => self.no_server(id),
             (Request::FindEnd, answer @ Answer::End { .. }) => {
                 if let Answer::End { position, .. } = &answer {
@@ -340,6 +343,7 @@ impl Member {
                     self.not_recorded(change, &why);
                 }
             }
+            Request::Upgrade { id, step } => self.upgrade_failed(*id, *step, &why),
             Request::FindServer if !safety_rules().guard_answer_required => self.no_server(id),
             // The next step proves that there is no WAL receiver, whether or not a server is running.
             Request::FindServer if self.ends_wal_receiver_next(id) => return Ok(()),
@@ -437,6 +441,7 @@ impl Member {
             | Purpose::Checkpoint(_)
             | Purpose::Unblock
             | Purpose::Deadline
+            | Purpose::Preparation
             | Purpose::Record
             | Purpose::Floor
             | Purpose::Cleanup => {}

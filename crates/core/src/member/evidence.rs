@@ -78,6 +78,7 @@ impl Member {
             || matches!(&local.pg, PgView::Running(pg) if pg.stalled);
         let has_valid_data = matches!(local.data, DataView::Cluster(_) | DataView::Unknown)
             && local.has_known_origin
+            && self.data_of_other_system().is_none()
             && local.promoted_by_hand.is_none()
             && !self.has_diverged();
         let known = self.state.election.as_ref().map_or(self.state.epoch(), |open| open.epoch);

@@ -308,6 +308,11 @@ pub enum Request {
     },
     /// Remove the data that a copy has replaced.
     RemoveOldData,
+    /// A step of the attempt `id` to upgrade PostgreSQL, or to undo this.
+    Upgrade {
+        id: u64,
+        step: super::UpgradeStep,
+    },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -399,4 +404,7 @@ pub enum Answer {
         ballot: Box<Ballot>,
     },
     Data(DataView),
+    Bundle(Box<crate::upgrade::Bundle>),
+    /// The start of the last checkpoint; `None` unless the server was shut down cleanly.
+    Checkpoint(Option<Position>),
 }

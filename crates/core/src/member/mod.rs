@@ -23,6 +23,7 @@ pub mod reason;
 mod start;
 mod status;
 mod task;
+mod upgrade;
 pub mod view;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -47,6 +48,7 @@ pub use identity::{Identity, Origin};
 use lease::{ForGuard, Lease};
 use postgres::Postgres;
 use task::{Purpose, Step, Task};
+pub use upgrade::{UpgradeAction, UpgradeStep, UpgradeWork};
 
 /// Probes update the floor at most this often.
 const FLOOR_INTERVAL: Duration = Duration::from_secs(1);
@@ -107,6 +109,7 @@ pub struct Member {
     record_end: Position,
     floor_recorded: BootInstant,
     evidence: Evidence,
+    upgrade: UpgradeWork,
     decision: Decision,
     effects: Vec<Effect>,
 }
@@ -135,6 +138,7 @@ impl Member {
             record_end: Position::default(),
             floor_recorded: now,
             evidence: Evidence::default(),
+            upgrade: UpgradeWork::default(),
             decision: Decision::wait(Reason::Probing),
             effects: Vec::new(),
         };
@@ -209,6 +213,7 @@ impl Member {
                 if state.epoch() != self.state.epoch() {
                     self.postgres.copies.forget();
                 }
+                self.observe_upgrade(&state);
                 self.state = state;
             }
             Event::Peers(peers) => self.peers = peers,
@@ -431,5 +436,5 @@ impl Member {
 
 /// Whether the job replaces data. Until it has ended, the contents of the data directory are not known.
 fn replaces_data(job: Job) -> bool {
-    matches!(job, Job::Clone | Job::Rewind | Job::Initdb)
+    matches!(job, Job::Clone | Job::Rewind | Job::Initdb | Job::Swap)
 }

@@ -84,8 +84,14 @@ impl Member {
     }
 
     /// Adds the steps that replace the data. The origin is read first, because the new id resets it.
-    pub(super) fn use_copy(&mut self, id: TaskId, data_id: DataId, found: &Found) -> Next {
-        let keep_old = !found.wal_saved || !self.has_data_of_cluster();
+    pub(super) fn use_copy(
+        &mut self,
+        id: TaskId,
+        data_id: DataId,
+        keep_old: bool,
+        found: &Found,
+    ) -> Next {
+        let keep_old = keep_old || !found.wal_saved || !self.has_data_of_cluster();
         if !found.is_restored {
             self.push_front(id, Step::Record(Change::SameWal));
         }

@@ -288,12 +288,17 @@ impl Postgres {
                 (self.failed, self.cannot_rewind) = (None, false);
                 self.end_reinit();
             }
+            Job::Swap => (self.failed, self.cannot_rewind) = (None, false),
             Job::StartInPlace
             | Job::Promote
             | Job::AdmitClients
             | Job::Prepare
             | Job::SwitchOver
-            | Job::Sync => self.failed = None,
+            | Job::Sync
+            | Job::Convert
+            | Job::Link
+            | Job::AddFiles
+            | Job::FindOld => self.failed = None,
         }
     }
 
@@ -353,9 +358,10 @@ impl Postgres {
             has_streamed: identity.standby,
             promise: identity.promise,
             promise_proven: self.promise_proven,
-            // `Member::local` sets these two, because they depend on the replicated state.
+            // `Member::local` sets these three, because they depend on the replicated state.
             promoted_by_hand: None,
             has_known_origin: false,
+            upgrade: super::UpgradeWork::default(),
             inspected_in: self.inspected_in,
             pg: self.pg(now, probe_timeout),
             may_write: self.may_write(),

@@ -30,11 +30,14 @@ pub enum CloneCause {
     WalDoesNotFit(Diagnostic),
     /// A rewind or a comparison of the WAL gets no connection, and the leader's commits wait for a standby.
     LeaderIsFull,
+    /// The data belongs to another major version than the cluster.
+    OtherVersion,
 }
 
 levels!(enum CloneCause {
     V0_2_0: [Damaged, UnreadableWal, CannotRewind, WalRemoved, WalDoesNotFit],
     V0_3_0: [LeaderIsFull],
+    V0_4_0: [OtherVersion],
 });
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,4 +180,11 @@ pub enum Reason {
     RestoresFromArchive,
     /// See `RunningPg::has_unloaded_slot`.
     RestartsToLoadSlot,
+    /// The member waits for other members, or for the log, during a major upgrade.
+    AwaitsUpgrade,
+    /// Proposes that the cluster continue with this major version.
+    CompletesUpgrade(u32),
+    CancelsUpgrade(crate::upgrade::UpgradeFailure),
+    /// The undo of an upgrade has fenced all members.
+    UndoesUpgrade,
 }

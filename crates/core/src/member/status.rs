@@ -54,7 +54,8 @@ impl Member {
             self.was_promoted_by_hand(timeline, history).then_some(timeline)
         };
         let has_known_origin = self.has_known_origin();
-        LocalView { promoted_by_hand: present.and_then(by_hand), has_known_origin, ..view }
+        let upgrade = self.upgrade.clone();
+        LocalView { promoted_by_hand: present.and_then(by_hand), has_known_origin, upgrade, ..view }
     }
 
     /// Whether the data is on a timeline that a promotion by hand began.
@@ -76,7 +77,10 @@ impl Member {
             let mut changes = self.state.changes.iter();
             changes.any(|change| change.epoch == *epoch && change.to == self.config.me)
         };
-        (!self.state.changes.is_empty() && !epoch.is_some_and(mine)).then_some(timeline)
+        // After a restart, the applied state may not have reached the grant yet.
+        let known = self.state.election.as_ref().map_or(self.state.epoch(), |open| open.epoch);
+        let is_current = !self.state.changes.is_empty() && self.identity().promise <= known;
+        (is_current && !epoch.is_some_and(mine)).then_some(timeline)
     }
 
     /// The server's last known status.
@@ -89,7 +93,9 @@ impl Member {
         let (me, local) = (&self.config.me, self.local());
         let server = self.postgres.status();
         let running = matches!(local.pg, PgView::Running(_));
-        let end = self.postgres.cluster().and_then(|data| data.disk_end).unwrap_or_default();
+        // The other members would take a position in the WAL of another system for one in theirs.
+        let cluster = self.postgres.cluster().filter(|_| self.data_of_other_system().is_none());
+        let end = cluster.and_then(|data| data.disk_end).unwrap_or_default();
         let stopping = self.stopping != Stopping::No;
         let is_new = self.state.system_identifier().is_none();
         PeerView {
@@ -159,6 +165,7 @@ impl Member {
             || catches_up
             || self.decision.actions.contains(&Action::UnblockReplay)
             || state.election.is_some()
+            || state.upgrades.attempt.is_some()
             || matches!(reason, Reason::AwaitsFlush(_) | Reason::AwaitsStandbys)
     }
 

@@ -37,6 +37,8 @@ pub(super) enum Purpose {
     Checkpoint(i32),
     /// Ending the queries that hold back the replay.
     Unblock,
+    /// Preparing a major upgrade.
+    Preparation,
     /// Removing the data that a copy has replaced.
     Cleanup,
     /// Replacing the data by that of a restore.
@@ -78,7 +80,11 @@ pub(super) enum Step {
         fork: Option<Position>,
     },
     /// Replace the data with the copy, and give it this id.
-    UseCopy(DataId),
+    UseCopy {
+        data_id: DataId,
+        /// The present data is of another version, and may have commits that exist nowhere else.
+        keep_old: bool,
+    },
     /// Propose the transfer of the lease.
     Transfer {
         epoch: Epoch,
@@ -172,7 +178,10 @@ pub(super) fn job(
             )
         }
         Action::Clone { source, epoch } => {
-            let copy = [Ask(Request::Copy { source, epoch }), Step::UseCopy(new_id())];
+            let copy = [
+                Ask(Request::Copy { source, epoch }),
+                Step::UseCopy { data_id: new_id(), keep_old: false },
+            ];
             (Job::Clone, stop.into_iter().chain(copy).collect())
         }
         Action::PreparePrimary { epoch } => {
@@ -189,12 +198,14 @@ pub(super) fn job(
                 vec![Ask(Request::HandOver { epoch, to, must_stop: false }), transfer],
             )
         }
+        Action::Upgrade { id, action } => super::upgrade::job(id, action, data_id, new_id),
         Action::Renew { .. }
         | Action::Propose(_)
         | Action::Vote { .. }
         | Action::RecordTimeline { .. }
         | Action::Checkpoint
         | Action::UnblockReplay
+        | Action::PrepareUpgrade { .. }
         | Action::End => return None,
     })
 }

@@ -141,6 +141,7 @@ pub struct LocalView {
     pub sync_settled: Option<u64>,
     /// The guard does not answer, so PostgreSQL cannot be started.
     pub guard_hangs: bool,
+    pub upgrade: crate::member::UpgradeWork,
 }
 
 impl LocalView {
@@ -300,6 +301,12 @@ pub enum Job {
     SwitchOver,
     /// Change the synchronous standbys.
     Sync,
+    /// The jobs of a major upgrade; see [`UpgradeAction`](crate::member::UpgradeAction).
+    Convert,
+    Link,
+    AddFiles,
+    Swap,
+    FindOld,
 }
 
 levels!(enum Job {
@@ -307,6 +314,7 @@ levels!(enum Job {
         Start, StartInPlace, Stop, Restart, Kill, Initdb, Promise, Promote, Follow, Rewind, Clone,
         AdmitClients, Prepare, SwitchOver, Sync,
     ],
+    V0_4_0: [Convert, Link, AddFiles, Swap, FindOld],
 });
 
 impl Job {
@@ -324,7 +332,12 @@ impl Job {
             | Self::Promote
             | Self::Rewind
             | Self::Clone
-            | Self::SwitchOver => false,
+            | Self::SwitchOver
+            | Self::Convert
+            | Self::Link
+            | Self::AddFiles
+            | Self::Swap
+            | Self::FindOld => false,
         }
     }
 }
@@ -347,6 +360,11 @@ impl std::fmt::Display for Job {
             Job::Prepare => "creating roles and replication slots",
             Job::SwitchOver => "switching over",
             Job::Sync => "changing the synchronous standbys",
+            Job::Convert => "stopping PostgreSQL, and running pg_upgrade",
+            Job::Link => "building the data of the new version",
+            Job::AddFiles => "copying its own files for the new version",
+            Job::Swap => "changing to the data of the cluster's version",
+            Job::FindOld => "checking the data of the old version",
         })
     }
 }

@@ -92,6 +92,7 @@ impl Event {
                 format!("{member} accepts writes after an outage of {duration}: {cause}")
             }
             E::DrillEnded(drill) => drill.to_string(),
+            E::Upgrade(event) => event.text(member, epoch),
             E::Format1 { text, .. } => text.to_string(),
         }
     }
@@ -213,6 +214,12 @@ impl Change {
             ChangeReason::Restore { position } => {
                 format!("it restored a backup to {}", position.lsn)
             }
+            ChangeReason::Upgrade { from, to } => {
+                format!("PostgreSQL was upgraded from {from} to {to}")
+            }
+            ChangeReason::Undo { to } => {
+                format!("PostgreSQL {to} continues, without the commits since the upgrade")
+            }
             ChangeReason::Reclaimed => "the switchover target did not take over".to_owned(),
             ChangeReason::Format1(text) => text.to_string(),
         }
@@ -288,6 +295,7 @@ impl Display for ReleaseReason {
             Self::Stopping => "the member was stopped",
             Self::Fenced => "an operator fenced the member",
             Self::Restore => "the cluster is being restored",
+            Self::UpgradeUndo => "the upgrade of PostgreSQL is being undone",
             Self::Format1(text) => return text.fmt(f),
         })
     }

@@ -17,6 +17,9 @@ pub fn loss(state: &ClusterState, change: &Change) -> Option<String> {
     if change.kind == ChangeKind::Restore {
         return Some("everything that was written after the target of the restore".to_owned());
     }
+    if change.kind == ChangeKind::UpgradeUndo {
+        return Some("everything that was written after the upgrade".to_owned());
+    }
     // If a leader reclaims its lease, no other member has written in between.
     let planned = matches!(change.kind, ChangeKind::Switchover | ChangeKind::Reclaim);
     let (_, fork) = change.timeline?;

@@ -49,6 +49,8 @@ impl OutageCause {
             ),
             Self::Switchover => format!("{leader} handed over"),
             Self::FailoverRequested => "an operator requested a failover".to_owned(),
+            Self::Upgrade => "an operator requested an upgrade of PostgreSQL".to_owned(),
+            Self::UpgradeUndo => "an operator undid the upgrade of PostgreSQL".to_owned(),
             Self::Restore => "an operator restored a backup".to_owned(),
         }
     }
@@ -80,6 +82,7 @@ impl Display for OutageLoss {
                 "at least {} of WAL was lost; `howdah history --lost` lists its commits",
                 size(*bytes)
             ),
+            Self::SinceUpgrade => f.write_str("the commits since the upgrade were discarded"),
             Self::AfterRestoreTarget => {
                 f.write_str("everything after the target of the restore was undone")
             }

@@ -20,6 +20,7 @@ mod slots;
 mod summary;
 mod switchover;
 mod units;
+mod upgrade;
 
 pub use problem::{DEFINITIONS, Definition, ProblemCode, SeverityRule};
 pub(crate) use problem::{Description, describe};
@@ -29,6 +30,7 @@ pub(crate) use report::{answers_as_other_node, no_status_for, without_last_stand
 pub(crate) use summary::summary;
 use units::seconds;
 pub use units::{duration, precise_duration, size};
+pub(crate) use upgrade::upgrade_in_progress;
 
 use crate::event::Quorum;
 use crate::ids::MemberName;

@@ -34,6 +34,9 @@ impl Display for Operation {
             Self::RestartAgent { member } => write!(f, "restart the agent of {member}"),
             Self::Provision => f.write_str("change roles and databases"),
             Self::Apply => f.write_str("apply a file"),
+            Self::Upgrade { to } => write!(f, "upgrade to PostgreSQL {to}"),
+            Self::UndoUpgrade => f.write_str("undo the upgrade of PostgreSQL"),
+            Self::FinishUpgrade => f.write_str("delete the data from before the upgrade"),
             Self::Drill(kind) => write!(f, "run a {} drill", kind.name()),
             Self::BeginProcedure(kind) => write!(f, "begin a {kind}"),
             Self::CancelProcedure => f.write_str("cancel the procedure in progress"),
@@ -91,7 +94,7 @@ impl Display for Step {
             Self::FenceRequested { member, fenced: false } => {
                 write!(f, "{member} starts its PostgreSQL")
             }
-            Self::Applying(stage) => f.write_str(stage),
+            Self::Applying(text) | Self::Upgrading(text) => f.write_str(text),
             Self::DrillWrites(leader) => write!(f, "a client commits on {leader}"),
             Self::DrillFails(leader) => {
                 write!(f, "{leader} has killed its PostgreSQL, and is silent")
@@ -132,6 +135,11 @@ impl Display for Success {
             }
             Self::Provisioned { changes } => write!(f, "changes made: {changes}"),
             Self::Applied => f.write_str("all changes were made"),
+            Self::RunsVersion { leader, major } => {
+                write!(f, "{leader} accepts writes with PostgreSQL {major}")
+            }
+            Self::AlreadyRuns { major } => write!(f, "the cluster already runs PostgreSQL {major}"),
+            Self::UpgradeFinished => f.write_str("the upgrade is final"),
             Self::DrillPassed { outage_ms } => {
                 write!(
                     f,
@@ -267,6 +275,8 @@ impl Display for OperationError {
             Self::CommitsLost(count) => write!(f, "the new leader lacks acknowledged commits: {count}"),
             Self::Cancelled => f.write_str("cancelled by an operator; this step may still take effect"),
             Self::Superseded => f.write_str("ended by another `howdah apply`, or by a recovery; see `howdah audit`"),
+            Self::CannotUpgrade(why) => write!(f, "refused: {why}"),
+            Self::UpgradeCancelled(cause) => write!(f, "cancelled, and the version is unchanged: {cause}"),
             Self::TooLarge => f.write_str("the changes do not fit into one entry of the replicated log"),
             Self::Expired => f.write_str("skipped, because the previous step was more than an hour ago; run the command again"),
             Self::ClientDisconnected => f.write_str("the client disconnected before the end"),
@@ -382,6 +392,13 @@ impl Display for Precondition {
             Self::NoBackupTask => "no backup or restore is running",
             Self::AllMembersStream => "all other members are running",
             Self::NoCommitAtRisk => "commits wait for a standby, or their loss is allowed",
+            Self::NewVersionInstalled => "all members have the new version",
+            Self::ParametersAccepted => "the new version accepts all parameters",
+            Self::AllIsCarriedOver => "pg_upgrade carries everything over",
+            Self::SchemaUpgrades => "a copy of the schema can be upgraded",
+            Self::PauseWithinLimit => "the pause is within the limit",
+            Self::WayBack => "the way back",
+            Self::Discarded => "what is discarded",
             Self::CatchUp => "the candidate catches up while clients still write",
             Self::PossibleLoss => "possible loss of data",
             Self::LogicalSlots => "logical slots",

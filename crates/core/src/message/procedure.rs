@@ -84,5 +84,10 @@ pub(crate) fn steps_in_progress(state: &ClusterState) -> Vec<String> {
     let applying = state.running_apply().map(|applying| {
         format!("{APPLYING}{}", applying.stage_text().as_deref().unwrap_or("in progress"))
     });
-    applying.into_iter().chain(sequence).chain(restore).collect()
+    applying
+        .into_iter()
+        .chain(sequence)
+        .chain(restore)
+        .chain(super::upgrade_in_progress(state))
+        .collect()
 }

@@ -19,7 +19,8 @@ impl Display for CloneCause {
             Self::LeaderIsFull => f.write_str(
                 "the leader's commits wait for a standby, and its clients leave no connection for the rewind role",
             ),
-            Self::WalRemoved { from } => write!(f, "the leader no longer has the WAL from {from}"),
+            Self::OtherVersion => f.write_str("the local data belongs to another major version than the cluster"),
+Self::WalRemoved { from } => write!(f, "the leader no longer has the WAL from {from}"),
             Self::WalDoesNotFit(cause) => {
                 write!(f, "the leader's WAL does not continue the local data ({cause})")
             }
@@ -54,6 +55,10 @@ impl Display for Reason {
             | Self::RestartsOnRequest
             | Self::RestartsWithHigherLimits
             | Self::Restoring
+            | Self::AwaitsUpgrade
+            | Self::CompletesUpgrade(_)
+            | Self::CancelsUpgrade(_)
+            | Self::UndoesUpgrade
             | Self::Fenced => local(self, f),
             Self::BootstrapAwaitsMembers { .. }
             | Self::BootstrapAwaitsReport(_)
@@ -167,7 +172,11 @@ Reason::KillsStuckQuery => f.write_str("killing PostgreSQL: writes wait for its 
             "restarting PostgreSQL: the primary has raised max_connections or a similar limit",
         ),
         Reason::Restoring => f.write_str("PostgreSQL stays stopped while the cluster is restored"),
-        Reason::Fenced => f.write_str("fenced by an operator: PostgreSQL stays stopped"),
+        Reason::AwaitsUpgrade => f.write_str("waiting until the upgrade of PostgreSQL is complete"),
+Reason::CompletesUpgrade(major) => write!(f, "changing the cluster to PostgreSQL {major}"),
+Reason::CancelsUpgrade(cause) => write!(f, "cancelling the change of version: {cause}"),
+Reason::UndoesUpgrade => f.write_str("PostgreSQL stays stopped while the upgrade is undone"),
+Reason::Fenced => f.write_str("fenced by an operator: PostgreSQL stays stopped"),
         _ => f.write_str("checking the local PostgreSQL"),
     }
 }

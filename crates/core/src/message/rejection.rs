@@ -22,6 +22,7 @@ impl Display for Rejection {
             Self::OtherSettings(version) => {
                 write!(f, "the settings have changed meanwhile, to version {version}; try again")
             }
+            Self::Upgrade(conflict) => conflict.fmt(f),
             Self::Backup(conflict) => conflict.fmt(f),
             Self::AlreadyScheduled => {
                 f.write_str("such an operation is already scheduled; `howdah flush` cancels it")

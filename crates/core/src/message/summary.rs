@@ -85,6 +85,12 @@ impl Writer<'_> {
                 "The other members follow when the restore is complete.",
                 "howdah backup list",
             ),
+            Situation::Upgrading(step) => parts(
+                "Changing the version of PostgreSQL",
+                vec![format!("In progress: {step}.")],
+                "New connections wait in the proxies. If a step fails, the present version continues.",
+                "howdah events",
+            ),
             Situation::Switchover { from, to } => parts(
                 format!("Switching over from {from} to {to}"),
                 vec!["Writes pause briefly; new connections through the proxy wait.".to_owned()],

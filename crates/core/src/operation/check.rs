@@ -34,6 +34,15 @@ pub enum Precondition {
     AllMembersStream,
     NoBackupTask,
     NoCommitAtRisk,
+    NewVersionInstalled,
+    ParametersAccepted,
+    AllIsCarriedOver,
+    SchemaUpgrades,
+    PauseWithinLimit,
+    /// Names the member that keeps the data from before an upgrade.
+    WayBack,
+    /// Not a condition: states what the undo of an upgrade discards.
+    Discarded,
     /// Not a condition: states what the candidate of a switchover replays first.
     CatchUp,
     /// Not a condition: states what a failover may lose.

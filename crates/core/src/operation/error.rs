@@ -105,6 +105,9 @@ pub enum OperationError {
     Superseded,
     /// The changes of `howdah apply` do not fit into one command of the log.
     TooLarge,
+    /// What prevents an upgrade of PostgreSQL or its undo, and the remedy.
+    CannotUpgrade(Diagnostic),
+    UpgradeCancelled(crate::upgrade::UpgradeFailure),
 }
 
 levels!(enum OperationError {
@@ -121,7 +124,7 @@ levels!(enum OperationError {
         Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost, AwaitedRestart,
         MayLoseSlots,
     ],
-    V0_4_0: [Cancelled, Expired, Superseded, TooLarge],
+    V0_4_0: [Cancelled, Expired, Superseded, TooLarge, CannotUpgrade, UpgradeCancelled],
 });
 
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
@@ -232,6 +235,7 @@ impl OperationError {
             | Self::Membership(_)
             | Self::NotHealthy(_)
             | Self::MayLoseSlots(_)
+            | Self::CannotUpgrade(_)
             | Self::AwaitedRestart(_)
             | Self::MayLoseCommits => "condition",
             Self::CommitsLost(_) => "commits_lost",
@@ -239,7 +243,10 @@ impl OperationError {
             Self::PasswordsInConfiguration => "configured",
             Self::NoPasswords => "no_secrets",
             Self::NoChange(_) => "no_change",
-            Self::LeaderUnchanged | Self::JobFailed { .. } | Self::FailedOn { .. } => "given_up",
+            Self::LeaderUnchanged
+            | Self::UpgradeCancelled(_)
+            | Self::JobFailed { .. }
+            | Self::FailedOn { .. } => "given_up",
             Self::TimedOut { .. } => "timeout",
             Self::TooLarge => "too_large",
             Self::Rejected(_)

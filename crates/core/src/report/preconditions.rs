@@ -137,7 +137,8 @@ impl ClusterView<'_> {
         checks
     }
 
-    fn health_checks(&self) -> Vec<Check> {
+    /// Whether all members run, and nothing else is in progress.
+    pub fn health_checks(&self) -> Vec<Check> {
         let (state, report) = (self.state, self.report());
         let is_up = |member: &MemberReport| {
             member.state.is_up() && (member.leads() || member.is_witness() || member.gets_wal())

@@ -54,6 +54,8 @@ pub enum Situation {
     Initializing,
     NoMajority,
     Restoring(MemberName),
+    /// The step of a major upgrade, or of its undo, for which writes have stopped.
+    Upgrading(String),
     Switchover {
         from: MemberName,
         to: MemberName,
@@ -86,6 +88,7 @@ impl Situation {
             Self::Initializing => "initializing",
             Self::NoMajority => "no_majority",
             Self::Restoring(_) => "restoring",
+            Self::Upgrading(_) => "upgrading",
             Self::Switchover { .. } => "switchover",
             Self::CommitsWait(_) => "commits_wait",
             Self::Election => "election",
@@ -120,7 +123,10 @@ impl Situation {
             | Self::BackupOverdue
             | Self::Problems => worst.max(Level::Warning),
             Self::Paused => worst.max(Level::Info),
-            Self::Initializing | Self::Restoring(_) | Self::Switchover { .. } => Level::Info,
+            Self::Initializing
+            | Self::Restoring(_)
+            | Self::Upgrading(_)
+            | Self::Switchover { .. } => Level::Info,
             Self::Healthy => Level::Ok,
         }
     }
@@ -148,6 +154,12 @@ impl ClusterView<'_> {
         let why = report.not_writable.as_ref().and_then(Reported::known);
         let leader = self.leader().and_then(|name| Some((name.clone(), self.status_of(name)?.1)));
         let leader = leader.filter(|(_, age)| *age > late);
+        let upgrade = crate::message::upgrade_in_progress(self.state);
+        if let Some(step) =
+            upgrade.filter(|_| why.is_some_and(|why| !matches!(why, NotWritable::NoMajority(_))))
+        {
+            return Situation::Upgrading(step);
+        }
         match (why, self.state.backups.restore(), self.switchover().filter(|_| leader.is_none())) {
             (Some(NotWritable::NoData), ..) => Situation::Initializing,
             (Some(NotWritable::NoMajority(_)), ..) => Situation::NoMajority,

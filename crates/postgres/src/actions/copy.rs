@@ -12,6 +12,7 @@ use nix::sys::statvfs::statvfs;
 use super::rebuild::{link_wal_dir, require_tablespaces, rewind_source, save_diverged_before_copy};
 use super::until_epoch_ends;
 use crate::data::clone::{self, Destination};
+use crate::data::control::ControlData;
 use crate::data::datadir::Marker;
 use crate::data::{rewind, swap};
 use crate::install;
@@ -34,6 +35,7 @@ pub async fn copy(
     if super::restore::standby(postgres, source).await? {
         return Ok(Answer::Restored);
     }
+    let system = postgres.state().system_identifier();
     let wal_saved = save_diverged_before_copy(postgres, epoch).await?;
     let leader = ask_leader(postgres, source).await.unwrap_or_else(|why| {
         // The copy does not need the rewind role otherwise.
@@ -68,7 +70,12 @@ pub async fn copy(
     });
     let why = tokio::select! {
         result = copying => match result {
-            Ok(()) => return Ok(Answer::Copied { wal_saved }),
+            Ok(()) => match ControlData::read(postgres.install(), &to.new_data()).await {
+                Ok(control) if Some(control.system_identifier) == system => return Ok(Answer::Copied { wal_saved }),
+                // This member has not applied a major upgrade yet.
+                Ok(_) => RequestError::Failed(format!("{source} has another system identifier than the cluster")),
+                Err(why) => why.into(),
+            },
             Err(why) => why.into(),
         },
         why = until_epoch_ends(postgres, epoch) => why,

@@ -242,6 +242,12 @@ pub async fn save_diverged_before_copy(
     postgres: &LocalPostgres,
     epoch: Epoch,
 ) -> Result<bool, RequestError> {
+    // The WAL of another major version belongs to another history. The member's decision says whether such data is kept.
+    let majors =
+        crate::install::data_major(&postgres.data_dir()).zip(postgres.state().postgres_major());
+    if majors.is_some_and(|(own, of_cluster)| own != of_cluster) {
+        return Ok(true);
+    }
     match find_diverged(postgres).await {
         Ok(Some((control, fork, end))) => save_diverged(postgres, &control, epoch, fork, end).await,
         Ok(None) => Ok(true),

@@ -32,7 +32,7 @@ fn own_file(data_dir: &Path) -> Result<PathBuf, FileError> {
     Ok(if is_patronis(&read_text(&main)?) { data_dir.join("postgresql.base.conf") } else { main })
 }
 
-fn values_in(file: &Path) -> Result<Values, FileError> {
+pub(crate) fn values_in(file: &Path) -> Result<Values, FileError> {
     let lines = with_includes(file, 0)?;
     let settings = lines.iter().filter_map(|line| setting(line));
     Ok(settings.map(|(name, value)| (name, value.display().to_string())).collect())

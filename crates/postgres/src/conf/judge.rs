@@ -172,6 +172,17 @@ impl Judge<'_> {
         missing
     }
 
+    /// Whether the library of a C function is installed. If that cannot be determined, it counts as installed.
+    pub(crate) fn has_library(
+        &self,
+        library: &str,
+        parameters: &Parameters<'_>,
+        data_dir: &Path,
+    ) -> bool {
+        let search = parameters.get("dynamic_library_path").copied().unwrap_or("$libdir");
+        self.library_dir().is_none_or(|libdir| has_library(library, search, &libdir, data_dir))
+    }
+
     /// The lists of preloaded libraries that name missing ones. These would prevent the start, or every session.
     pub fn missing_preloaded(&self, parameters: &Parameters<'_>, data_dir: &Path) -> Vec<LeftOut> {
         let missing = self.missing_libraries(parameters, data_dir);

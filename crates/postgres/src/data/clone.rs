@@ -155,7 +155,7 @@ impl Destination {
     pub async fn clear(&self) -> Result<(), CloneError> {
         // The earlier copy can have other tablespaces.
         let linked = tablespace_links(&self.new_data())?.into_iter().map(|(_, dir)| dir);
-        let linked = linked.filter(|dir| Place::of_new_tablespace(dir).is_some());
+        let linked = linked.filter(|dir| Place::of_staged_tablespace(dir, Stage::New).is_some());
         let dirs: Vec<PathBuf> = linked.chain(self.dirs()).collect();
         let remove = move || dirs.iter().try_for_each(|dir| crate::data::layout::remove_stage(dir));
         Ok(tokio::task::spawn_blocking(remove).await??)

@@ -29,6 +29,14 @@ pub enum Stage {
     Diverged,
     /// Data that is being deleted.
     Removed,
+    /// The private servers and the bundle of a major upgrade.
+    Workshop,
+    /// The data of a new major version, until it is put in use.
+    Upgraded,
+    /// The keeper's data from before a major upgrade.
+    Previous,
+    /// Data from before a major upgrade that shares its files with the present data, until it is deleted.
+    Outdated,
 }
 
 impl Stage {
@@ -38,6 +46,10 @@ impl Stage {
             Self::Replaced => SideFile::Replaced,
             Self::Diverged => SideFile::Diverged,
             Self::Removed => SideFile::Removed,
+            Self::Workshop => SideFile::Workshop,
+            Self::Upgraded => SideFile::Upgraded,
+            Self::Previous => SideFile::Previous,
+            Self::Outdated => SideFile::Outdated,
         }
     }
 
@@ -94,10 +106,10 @@ impl Place {
         Self { dir: location, stays: true }
     }
 
-    /// The tablespace whose stage [`Stage::New`] is `path`.
-    pub(crate) fn of_new_tablespace(path: &Path) -> Option<Self> {
+    /// The tablespace that has this stage at `path`.
+    pub(crate) fn of_staged_tablespace(path: &Path, stage: Stage) -> Option<Self> {
         let place = Self::of_tablespace(path.parent()?.parent()?.to_owned());
-        (place.stage(Stage::New) == path).then_some(place)
+        (place.stage(stage) == path).then_some(place)
     }
 
     pub fn stage(&self, stage: Stage) -> PathBuf {

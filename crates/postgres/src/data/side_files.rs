@@ -47,6 +47,11 @@ pub enum SideFile {
     Replaced,
     Diverged,
     Removed,
+    // Those of a major upgrade. They are removed without a question, so no operator may have chosen the same names.
+    Workshop,
+    Upgraded,
+    Previous,
+    Outdated,
 }
 
 impl SideFile {
@@ -74,6 +79,10 @@ impl SideFile {
             Self::Replaced => ".replaced",
             Self::Diverged => ".diverged",
             Self::Removed => ".removed",
+            Self::Workshop => ".howdah-upgrade",
+            Self::Upgraded => ".howdah-new-version",
+            Self::Previous => ".howdah-old-version",
+            Self::Outdated => ".howdah-outdated",
         }
     }
 

@@ -59,10 +59,17 @@ pub fn check_possible(layout: &Layout) -> Result<(), SwapError> {
 }
 
 fn check_complete(data_dir: &Path, new: &Path) -> Result<(), SwapError> {
-    let incomplete = |why| SwapError::Incomplete { path: new.to_owned(), why };
     if Marker::Cloning.is_set(data_dir)? {
-        return Err(incomplete("the copy was not finished"));
+        return Err(SwapError::Incomplete {
+            path: new.to_owned(),
+            why: "the copy was not finished",
+        });
     }
+    check_files(new)
+}
+
+fn check_files(new: &Path) -> Result<(), SwapError> {
+    let incomplete = |why| SwapError::Incomplete { path: new.to_owned(), why };
     if !files::exists(&new.join("global/pg_control"))? {
         return Err(incomplete("it has no global/pg_control"));
     }
@@ -79,10 +86,18 @@ pub fn swap_in(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
     finish(data_dir)
 }
 
+/// Replaces the data with the complete data of another major version in the stage `from`, and moves it to the stage `old`.
+pub(crate) fn exchange(data_dir: &Path, from: Stage, old: Stage) -> Result<(), SwapError> {
+    let layout = Layout::of(data_dir)?;
+    check_files(&layout.data.stage(from))?;
+    save_plan(data_dir, &plan(&layout, from, old)?)?;
+    crate::failpoint::point("Swap", "planned");
+    finish(data_dir)
+}
+
 fn write_plan(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
     let layout = Layout::of(data_dir)?;
-    let new = layout.data.stage(Stage::New);
-    check_complete(data_dir, &new)?;
+    check_complete(data_dir, &layout.data.stage(Stage::New))?;
     let is_empty = matches!(datadir::inspect(data_dir)?, DataDir::Missing | DataDir::Empty);
     // If replaced data exists, the present data is a copy that has never streamed, and is worth less.
     let has_older = files::exists(&layout.data.stage(Stage::Replaced).join("PG_VERSION"))?;
@@ -91,31 +106,40 @@ fn write_plan(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
         (false, false, false) => Stage::Replaced,
         _ => Stage::Removed,
     };
-    let old = layout.data.stage(stage);
+    save_plan(data_dir, &plan(&layout, Stage::New, stage)?)
+}
+
+/// Makes room in `stage`, and returns the steps that move the present data there, and the data in `from` to its place.
+fn plan(layout: &Layout, from: Stage, stage: Stage) -> Result<Vec<Step>, FileError> {
+    let (data_dir, new, old) =
+        (&layout.data.dir, layout.data.stage(from), layout.data.stage(stage));
     if stage == Stage::Diverged && files::exists(&old.join("PG_VERSION"))? {
         set_aside(&old)?;
     }
     remove_data(&old, stage)?;
+
     let mut steps = Vec::new();
-    let mut links = keep_links(&layout.data.dir, &new)?;
+    let mut links = keep_links(data_dir, &new)?;
     if let Some(wal) = &layout.wal {
         wal.remove(stage)?;
-        steps.extend(renames(wal, stage, entries(&wal.dir)?)?);
+        steps.extend(renames(wal, from, stage, entries(&wal.dir)?)?);
         links.push(Step::Link { path: old.join("pg_wal"), target: wal.stage(stage) });
     }
+    let own_dirs =
+        |place: &Place| version_dirs(&place.dir, install::data_major(data_dir).unwrap_or(0));
     let mut replaced = Vec::new();
     for (link, target) in tablespace_links(&new)? {
-        let Some(place) = Place::of_new_tablespace(&target) else { continue };
+        let Some(place) = Place::of_staged_tablespace(&target, from) else { continue };
         replaced.push(place.clone());
         place.remove(stage)?;
-        let same_name = |dir: PathBuf| moved(&dir, &place.dir);
-        steps.extend(renames(
-            &place,
-            stage,
-            entries(&target)?.into_iter().map(same_name).collect(),
-        )?);
+        // The directory of another major version has another name.
+        let same_names = entries(&target)?.into_iter().map(|dir| moved(&dir, &place.dir));
+        let is_own = tablespace_links(data_dir)?.iter().any(|(_, location)| *location == place.dir);
+        let present: BTreeSet<PathBuf> =
+            same_names.chain(own_dirs(&place)?.into_iter().filter(|_| is_own)).collect();
+        steps.extend(renames(&place, from, stage, present.into_iter().collect())?);
         links.push(Step::Link {
-            path: moved(&link, &layout.data.dir.join("pg_tblspc")),
+            path: moved(&link, &data_dir.join("pg_tblspc")),
             target: place.dir.clone(),
         });
         links.push(Step::Link {
@@ -124,26 +148,48 @@ fn write_plan(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
         });
     }
     // A tablespace that only the old data has would stay behind, and block its location.
-    for (link, location) in tablespace_links(&layout.data.dir)? {
+    for (link, location) in tablespace_links(data_dir)? {
         let place = Place::of_tablespace(location);
-        let own = version_dirs(&place.dir, install::data_major(data_dir).unwrap_or(0))?;
+        let own = own_dirs(&place)?;
         if own.is_empty() {
             continue;
         }
         if !replaced.contains(&place) {
             place.remove(stage)?;
-            place.remove(Stage::New)?;
-            steps.extend(renames(&place, stage, own)?);
+            place.remove(from)?;
+            steps.extend(renames(&place, from, stage, own)?);
         }
         let path = moved(&link, &old.join("pg_tblspc"));
         links.push(Step::Link { path, target: place.stage(stage) });
     }
-    steps.extend(renames(&layout.data, stage, entries(&layout.data.dir)?)?);
+    steps.extend(renames(&layout.data, from, stage, entries(data_dir)?)?);
+    // A server that was started there by hand would damage the files that it shares with the new data.
+    let [from, to] = ["global/pg_control", "global/pg_control.old"].map(|name| old.join(name));
+    steps.extend((stage == Stage::Outdated).then_some(Step::Rename { from, to }));
     steps.extend(links);
+    Ok(steps)
+}
+
+fn save_plan(data_dir: &Path, steps: &[Step]) -> Result<(), SwapError> {
     let path = plan_file(data_dir);
     let plan =
-        serde_json::to_vec(&steps).map_err(|why| SwapError::Plan { path: path.clone(), why })?;
+        serde_json::to_vec(steps).map_err(|why| SwapError::Plan { path: path.clone(), why })?;
     Ok(files::write_atomic(&path, &plan, 0o600)?)
+}
+
+fn read_plan(data_dir: &Path) -> Result<Option<Vec<Step>>, SwapError> {
+    let path = plan_file(data_dir);
+    let plan = files::read_if_there(&path)?;
+    plan.map(|plan| serde_json::from_slice(&plan))
+        .transpose()
+        .map_err(|why| SwapError::Plan { path, why })
+}
+
+/// Whether the interrupted swap is an [`exchange`]. The id of its data was saved before it began.
+pub fn changes_version(data_dir: &Path) -> Result<bool, SwapError> {
+    let is_staged = |path: &Path| Stage::Upgraded.is_at(path) || Stage::Previous.is_at(path);
+    let uses_stage = |step: &Step| matches!(step, Step::Rename { from, .. } if from.ancestors().take(2).any(is_staged));
+    Ok(read_plan(data_dir)?.is_some_and(|steps| steps.iter().any(uses_stage)))
 }
 
 /// The path that `entry` has in the directory `dir`.
@@ -152,8 +198,13 @@ fn moved(entry: &Path, dir: &Path) -> PathBuf {
 }
 
 /// The steps that move the entries `old` of a place to `stage`, and the new data to the place.
-fn renames(place: &Place, stage: Stage, old: Vec<PathBuf>) -> Result<Vec<Step>, FileError> {
-    let (new, stage) = (place.stage(Stage::New), place.stage(stage));
+fn renames(
+    place: &Place,
+    from: Stage,
+    stage: Stage,
+    old: Vec<PathBuf>,
+) -> Result<Vec<Step>, FileError> {
+    let (new, stage) = (place.stage(from), place.stage(stage));
     let mut moves = Vec::new();
     if place.stays {
         fs::create_dir_all(&stage).context("create", &stage)?;
@@ -213,9 +264,7 @@ pub fn has_plan(data_dir: &Path) -> Result<bool, FileError> {
 /// Carries out the remaining steps. The marker of a failed rewind is cleared, because it belongs to the replaced data.
 pub fn finish(data_dir: &Path) -> Result<(), SwapError> {
     let path = plan_file(data_dir);
-    let Some(plan) = files::read_if_there(&path)? else { return swap_in(data_dir, false) };
-    let steps: Vec<Step> =
-        serde_json::from_slice(&plan).map_err(|why| SwapError::Plan { path: path.clone(), why })?;
+    let Some(steps) = read_plan(data_dir)? else { return swap_in(data_dir, false) };
     let mut changed = BTreeSet::new();
     for step in &steps {
         let (first, second) = step.take()?;
@@ -226,8 +275,14 @@ pub fn finish(data_dir: &Path) -> Result<(), SwapError> {
     }
     Marker::Rewinding.clear(data_dir)?;
     files::remove_durably(&path)?;
-    for stage in changed.into_iter().filter(|dir| {
-        Stage::New.is_at(dir) && dir.parent().is_some_and(|parent| parent.ends_with(WORK_DIR))
+    // The keeper's old data is the destination of one exchange, and the source of another.
+    let sources = steps.iter().filter_map(|step| match step {
+        Step::Rename { from, .. } => from.parent(),
+        Step::Link { .. } => None,
+    });
+    for stage in sources.collect::<BTreeSet<_>>().into_iter().filter(|dir| {
+        [Stage::New, Stage::Upgraded, Stage::Previous].iter().any(|it| it.is_at(dir))
+            && dir.parent().is_some_and(|parent| parent.ends_with(WORK_DIR))
     }) {
         remove_stage(stage)?;
     }
@@ -312,7 +367,7 @@ pub fn remove_kept_data(data_dir: &Path) -> Result<(), FileError> {
 }
 
 /// Removes a data directory in a stage, with the WAL and the tablespaces that are in the same stage of their places.
-fn remove_data(dir: &Path, stage: Stage) -> Result<(), FileError> {
+pub(crate) fn remove_data(dir: &Path, stage: Stage) -> Result<(), FileError> {
     let tablespaces = tablespace_links(dir)?.into_iter().map(|(_, target)| target);
     for target in tablespaces.chain(fs::read_link(dir.join("pg_wal")).ok()) {
         if stage.is_at(&target) {

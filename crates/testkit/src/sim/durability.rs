@@ -51,6 +51,19 @@ impl Sim {
         self.durable.ended.values_mut().for_each(|are_durable| *are_durable = false);
     }
 
+    /// The first commit that must never be lost, and that this WAL lacks.
+    pub(super) fn first_commit_missing_in(&self, wal: &Wal) -> Option<(Timeline, Lsn)> {
+        let mut commits = self.durable.last.iter().map(|(timeline, lsn)| (*timeline, *lsn));
+        commits.find(|(timeline, lsn)| !wal.holds(*timeline, *lsn))
+    }
+
+    /// With synchronous replication, none of this WAL may be lost from now on.
+    pub(super) fn keep_commits_of(&mut self, wal: &Wal) {
+        if self.state.may_be_synchronous() {
+            self.durable.last.insert(wal.written_on(wal.end), wal.end.lsn);
+        }
+    }
+
     /// Called before a recovery. `before` is what had been acknowledged when the survivors were cut off.
     pub(super) fn keep_only_announced(&mut self, before: DurableCommits, loss: &Loss, plan: &Plan) {
         self.durable.ended.insert(self.state.epoch(), false);
@@ -161,12 +174,7 @@ impl Sim {
             member.is_primary() && primary_epoch == Some(epoch)
         });
         let Some((name, member)) = newest else { return };
-        let lost = self
-            .durable
-            .last
-            .iter()
-            .find(|(timeline, lsn)| !member.disk.wal.holds(**timeline, **lsn));
-        if let Some((timeline, lsn)) = lost {
+        if let Some((timeline, lsn)) = self.first_commit_missing_in(&member.disk.wal) {
             let what = format!(
                 "{name} leads in epoch {epoch} at {}, but does not have the acknowledged commit \
                  at {lsn} of timeline {timeline}",

@@ -64,6 +64,7 @@ impl Sim {
         self.make_mistakes();
         self.request_restores();
         self.request_sequences();
+        self.request_upgrades();
         self.let_outsiders_act();
         if self.datagrams.is_some() && self.chance.once_in(150) {
             let fault = match self.chance.between(0, 4) {
@@ -231,7 +232,7 @@ impl Sim {
     /// After the faults, the operator ends maintenance mode and unfences all members.
     pub(super) fn end_operator_requests(&mut self) {
         let at = WallTime(0);
-        if !self.chance.once_in(20) || self.state.backups.restoring.is_some() {
+        if !self.chance.once_in(20) || self.state.awaits_other_data() {
             return;
         }
         self.restore_settings();
@@ -270,7 +271,7 @@ impl Sim {
             .filter(|(other, _)| *other != name && self.node_of(other).is_some());
         others.all(|(_, Machine { disk, .. })| {
             let is_known = disk.identity.descends_from(self.state.cluster_id);
-            disk.system.is_some() && !disk.incomplete && is_known
+            self.has_current_system(disk) && !disk.incomplete && is_known
         })
     }
 
@@ -295,7 +296,8 @@ impl Sim {
         let has_data = machine.disk.system.is_some() && !machine.disk.incomplete;
         let old = machine.snapshot.replace(machine.disk.clone()).filter(|_| has_data);
         let Some(old) = old.filter(|old| old.system.is_some() && !old.incomplete) else { return };
-        let same_data = old.identity.data_id == machine.disk.identity.data_id;
+        let same_data = old.identity.data_id == machine.disk.identity.data_id
+            && old.wal.system == machine.disk.wal.system;
         let noticeable = old.wal.end.lsn < machine.earlier[0].1.end.lsn
             && now.since(machine.steady_since) > Duration::from_secs(5);
         if leads || needed || !same_data || !noticeable || self.state.election.is_some() {
@@ -344,6 +346,7 @@ impl Sim {
                 machine.disk.identity.data_id = data_id;
             }
             machine.start_agent(config, seed, now);
+            self.start_with_old_state(name);
             self.forget_tasks(name);
             self.record(format!("{name}: its agent started"));
         }

@@ -45,6 +45,17 @@ pub(super) struct Disk {
     pub next_timeline: Option<Timeline>,
     /// A copy of another member's data, which does not replace the present data yet.
     pub copy: Option<Wal>,
+    /// The data that this member has built for a new major version, and the data of the old one that it keeps.
+    pub upgraded: Option<super::upgrade_steps::Staged>,
+    pub previous: Option<(u64, Wal)>,
+    /// The last server was shut down, whatever its role, and had replayed all WAL.
+    pub is_clean: bool,
+}
+
+impl Disk {
+    pub fn system_identifier(&self) -> Option<u64> {
+        self.system.map(|first| first + self.wal.system)
+    }
 }
 
 /// PostgreSQL's configuration files. A running server reads them only after a reload.
@@ -335,6 +346,7 @@ impl Machine {
     /// Shuts the server down. Only a primary writes a shutdown checkpoint.
     pub fn shut_down(&mut self, now: BootInstant, delay: Duration) {
         self.disk.shut_down |= self.is_primary();
+        self.disk.is_clean |= self.server.as_ref().is_some_and(|server| server.report.is_none());
         self.end_server(now, delay);
     }
 
@@ -385,7 +397,7 @@ impl Machine {
         if self.disk.incomplete {
             return DataView::Incomplete;
         }
-        let Some(system_identifier) = self.disk.system else { return DataView::Empty };
+        let Some(system_identifier) = self.disk.system_identifier() else { return DataView::Empty };
         let stopped = self.server.is_none();
         DataView::Cluster(ClusterData {
             system_identifier,

@@ -178,6 +178,8 @@ impl Sim {
                     *self.report.changes.entry(change.kind.to_string()).or_default() += 1;
                     match change.kind {
                         ChangeKind::Restore => self.check_restore(&before),
+                        ChangeKind::Upgrade => self.check_upgrade(),
+                        ChangeKind::UpgradeUndo => self.check_undo(),
                         ChangeKind::Election => _ = self.check_election(&before),
                         ChangeKind::Bootstrap | ChangeKind::Switchover | ChangeKind::Reclaim => {}
                     }
@@ -221,7 +223,7 @@ impl Sim {
     /// Removes the states that are no longer needed, because every member has applied a later one.
     pub(super) fn forget_states(&mut self) {
         let needed = self.machines.values().map(|machine| machine.applied).min().unwrap_or(0);
-        while self.first_state < needed {
+        while self.first_state < needed && !self.upgrades.are_random {
             self.states.pop_front();
             self.first_state += 1;
         }

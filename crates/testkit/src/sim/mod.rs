@@ -30,6 +30,9 @@ mod sequences;
 mod settings;
 mod support;
 mod take_over;
+mod upgrade;
+mod upgrade_steps;
+pub mod upgrade_trials;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -106,6 +109,7 @@ pub struct Sim {
     first_settings: Option<Settings>,
     changes_tags: bool,
     restores: restore::Restores,
+    upgrades: upgrade::Upgrades,
     begins_sequences: bool,
     interruptions: interruptions::Interruptions,
     evidence: evidence::Evidence,
@@ -145,6 +149,7 @@ impl Sim {
             first_settings: None,
             changes_tags: false,
             restores: restore::Restores::default(),
+            upgrades: upgrade::Upgrades::default(),
             begins_sequences: false,
             interruptions: interruptions::Interruptions::default(),
             evidence: evidence::Evidence::default(),
@@ -194,7 +199,8 @@ impl Sim {
             }
             let is_healthy_now = self.now >= faults.1
                 && self.is_healthy()
-                && self.state.running_sequence().is_none();
+                && self.state.running_sequence().is_none()
+                && !self.state.upgrades.is_running();
             healthy_since =
                 if is_healthy_now { Some(healthy_since.unwrap_or(self.now)) } else { None };
             if let Some(since) = healthy_since.filter(|since| self.now.since(*since) >= STABLE_FOR)
@@ -258,6 +264,7 @@ impl Sim {
         }
         self.continue_recovery();
         self.run_strays();
+        self.tidy_after_upgrades();
         self.run_group();
         self.start_agents();
         self.deliver();

@@ -124,11 +124,15 @@ impl Sim {
     }
 
     /// Only a backup can help: the leader was lost for good while all others rewound their data from it, or a snapshot with
-    /// foreign data has replaced the last copy of the cluster's.
+    /// foreign data, or from before an upgrade, has replaced the last copy of the cluster's.
     pub(super) fn has_lost_all_data(&self) -> bool {
         let disks = || self.machines.values().map(|it| &it.disk);
         let is_lost = |disk: &Disk| disk.system.is_none() || disk.incomplete;
-        let is_foreign = |disk: &Disk| !is_lost(disk) && disk.wal.writer != self.outsiders.writer;
+        let is_foreign = |disk: &Disk| {
+            !is_lost(disk)
+                && (disk.wal.writer != self.outsiders.writer
+                    || !self.has_current_system(disk) && disk.upgraded.is_none())
+        };
         let has_cause = self.outsiders.has_lost_leader
             || self.outsiders.has_rolled_back && disks().any(is_foreign);
         has_cause && disks().all(|disk| is_lost(disk) || is_foreign(disk))

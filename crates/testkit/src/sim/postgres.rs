@@ -47,7 +47,7 @@ impl Sim {
             lease.disarm(armed.epoch, armed.renewals, reading(now)).map_err(refused)?;
         }
         machine.servers_started += 1;
-        machine.disk.shut_down = false;
+        (machine.disk.shut_down, machine.disk.is_clean) = (false, false);
         machine.disk.was_writable = start.primary_epoch.is_some();
         machine.disk.files = Files { upstream: start.upstream.clone(), ..Files::default() };
         let pid = machine.servers_started;
@@ -101,6 +101,7 @@ impl Sim {
         let (source, now) = (&self.machines[source], self.now);
         let serves =
             source.serves(now) && !source.is_frozen(now) && !self.machines[name].is_cut(now);
+        let serves = serves && source.disk.wal.system == self.machines[name].disk.wal.system;
         if serves { Ok(()) } else { Err(refused("the source is unavailable")) }
     }
 
@@ -138,6 +139,12 @@ impl Sim {
         if !from.is_reachable(now) || from.is_frozen(now) || self.machines[name].is_cut(now) {
             return Err(refused("the source is unavailable"));
         }
+        if from.disk.system_identifier()
+            != self.applied_by(name).and_then(|it| it.system_identifier())
+            && self.upgrades.are_random
+        {
+            return Err(refused("the source has another system identifier"));
+        }
         if self.script.fails_kind(name, "Transfer") {
             return Ok(Answer::CopyBroke(refused("simulated")));
         }
@@ -155,7 +162,8 @@ impl Sim {
         };
         let (had_data, is_other) = (disk.system.is_some(), disk.wal.writer != wal.writer);
         (disk.system, disk.wal) = (Some(SYSTEM), wal);
-        (disk.incomplete, disk.shut_down, disk.damaged) = (false, false, false);
+        (disk.incomplete, disk.shut_down, disk.damaged, disk.is_clean) =
+            (false, false, false, false);
         if had_data && keep_old {
             self.record(format!("{name}: its old data is kept"));
         } else if had_data && is_other {

@@ -158,7 +158,9 @@ impl Sim {
         let survivor = |name: &MemberName| {
             let disk = &self.machines[name].disk;
             // `howdah recover` does not rely on such data, even if the rewind has not changed it yet.
-            let has_data = disk.system.is_some() && !disk.incomplete && !self.is_rewinding(name);
+            let has_data = disk.system_identifier() == split.state.system_identifier()
+                && !disk.incomplete
+                && !self.is_rewinding(name);
             let is_known = disk.identity.descends_from(split.state.cluster_id);
             let data_id = (has_data && is_known).then_some(disk.identity.data_id);
             Survivor { name: name.clone(), data_id, has_log: !split.without_log.contains(name) }
@@ -210,6 +212,7 @@ impl Sim {
             self.note_situation(founder, "it recovers with a survivor that has no log");
         }
         self.forget_later_dismissals(&split.state);
+        self.return_to_system_of(&split.state);
         self.keep_only_announced(split.durable.clone(), &loss, &plan);
         self.state = Arc::new(split.state.recovered(&plan, &group));
         self.states.push_back(self.state.clone());

@@ -47,6 +47,7 @@ fn requirements(request: &Request) -> (u64, u64, bool) {
         Request::PrepareRewind { .. } => (5, 30, true),
         Request::Initdb | Request::Rewind { .. } => (5, 30, false),
         Request::Copy { .. } => (20, 100, false),
+        Request::Upgrade { step, .. } => super::upgrade_steps::requirements(*step),
     }
 }
 
@@ -89,6 +90,7 @@ impl Sim {
                     machine.crash(back);
                 }
                 self.record(format!("{name}: its agent ended because of its data"));
+                self.replace_unknown_system(name);
             }
         }
     }
@@ -256,6 +258,7 @@ impl Sim {
             Request::UseCopy { keep_old } => return self.use_copy(name, *keep_old),
             Request::CompareWal { source, .. } => return self.compare_wal(name, source),
             Request::HandOver { to, .. } => return self.hand_over(name, to),
+            Request::Upgrade { id, step } => return self.upgrade_step(name, *id, *step),
             Request::RemoveOldData | Request::Propose { .. } => {}
             other => return self.change_server(name, other),
         }

@@ -150,7 +150,7 @@ impl Sim {
     pub(super) fn is_near_restore(&self) -> bool {
         let backups = &self.state.backups;
         let last = backups.results.back().map(|ended| ended.run.epoch);
-        backups.restoring.is_some() || last == Some(self.state.epoch())
+        self.state.awaits_other_data() || last == Some(self.state.epoch())
     }
 
     /// The WAL that the restore `id` must produce, if `state` says that it is running.

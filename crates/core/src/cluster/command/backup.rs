@@ -137,6 +137,7 @@ pub(super) fn busy(run: &Run) -> Rejection {
 
 fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejection> {
     let is_restore = matches!(run.task, Task::Restore(_));
+    super::upgrade::refuse_during_upgrade(state)?;
     archive(state)?;
     // A restore does not wait for a backup, which can take hours.
     if let Some(other) =

@@ -33,7 +33,7 @@ pub(super) trait Apply {
 }
 
 /// Whether a command is applied while a restore is running. A restore relies on its fences, and on its timeline being
-/// the newest one.
+/// the newest one. The undo of an upgrade relies on the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DuringRestore {
     Permitted,
@@ -53,6 +53,7 @@ pub(crate) enum ProposalKind {
     Sync,
     Bootstrap,
     Switchover,
+    Upgrade,
     Other,
 }
 
@@ -145,6 +146,9 @@ pub(super) fn apply<C: Apply>(
 ) -> Result<(), Rejection> {
     match (C::DURING_RESTORE, state.backups.restore()) {
         (DuringRestore::Rejected, Some(restore)) => Err(backup::busy(restore)),
+        (DuringRestore::Rejected, None) if state.upgrades.undoing.is_some() => {
+            Err(Rejection::Upgrade(crate::upgrade::UpgradeConflict::Running))
+        }
         (DuringRestore::Rejected, None) | (DuringRestore::Permitted, _) => {
             command.apply(state, entry)
         }

@@ -145,7 +145,11 @@ fn log_shows_origin(state: &ClusterState, member: &MemberName, ballot: &Ballot) 
         let is_same = match change.kind {
             ChangeKind::Bootstrap => ballot.position.lsn == lsn,
             ChangeKind::Restore => ballot.position.lsn >= lsn,
-            ChangeKind::Election | ChangeKind::Switchover | ChangeKind::Reclaim => false,
+            ChangeKind::Election
+            | ChangeKind::Switchover
+            | ChangeKind::Reclaim
+            | ChangeKind::Upgrade
+            | ChangeKind::UpgradeUndo => false,
         };
         change.to == *member && ballot.position.timeline == timeline && is_same
     });

@@ -11,6 +11,7 @@ use crate::journal::{Drill, Outage, OutageCause, OutageLoss, Term, append};
 use crate::level::{V0_3_0, V0_4_0, Versioned};
 use crate::record::{Change, ChangeKind, OpenReason};
 use crate::state::ClusterState;
+use crate::upgrade::UpgradeEvent;
 
 /// Of more steps, the first and the last ones are kept.
 const MAX_STEPS: usize = 12;
@@ -102,7 +103,11 @@ fn loss(change: &Change) -> OutageLoss {
         ChangeKind::Election if is_same => OutageLoss::Nothing,
         ChangeKind::Election if change.synchronous => OutageLoss::NoSynchronousCommit,
         ChangeKind::Election => OutageLoss::LastWrites { bytes },
-        ChangeKind::Bootstrap | ChangeKind::Switchover | ChangeKind::Reclaim => OutageLoss::Nothing,
+        ChangeKind::UpgradeUndo => OutageLoss::SinceUpgrade,
+        ChangeKind::Bootstrap
+        | ChangeKind::Switchover
+        | ChangeKind::Reclaim
+        | ChangeKind::Upgrade => OutageLoss::Nothing,
     }
 }
 
@@ -119,7 +124,7 @@ fn steps(state: &ClusterState, outage: &Outage) -> Vec<Event> {
             (from..to).contains(&event.epoch)
         }
         K::Elected | K::Timeline => from < event.epoch && event.epoch <= to,
-        K::Member | K::Switchover | K::Sync | K::Fence | K::Pause | K::Backup => {
+        K::Member | K::Switchover | K::Sync | K::Fence | K::Pause | K::Backup | K::Upgrade => {
             is_during(event.at)
         }
         K::Bootstrap | K::Rights | K::Order | K::Config | K::Outage | K::Drill => false,
@@ -130,11 +135,25 @@ fn steps(state: &ClusterState, outage: &Outage) -> Vec<Event> {
     steps
 }
 
+fn is_step_of_upgrade(detail: &EventDetail) -> bool {
+    matches!(
+        detail,
+        EventDetail::Upgrade(UpgradeEvent::Converted { .. } | UpgradeEvent::Cancelled { .. })
+    )
+}
+
 /// A more precise cause than the observed one.
 fn cause_in_log(outage: &Outage, changes: &[&Change]) -> Option<OutageCause> {
     let details = || outage.steps.iter().map(|event| &event.detail);
     if changes.iter().any(|change| change.kind == ChangeKind::Restore) {
         return Some(OutageCause::Restore);
+    }
+    if changes.iter().any(|change| change.kind == ChangeKind::UpgradeUndo) {
+        return Some(OutageCause::UpgradeUndo);
+    }
+    let is_own_stop = matches!(outage.cause, OutageCause::ServerStopped | OutageCause::ServerEnded);
+    if is_own_stop && details().any(is_step_of_upgrade) {
+        return Some(OutageCause::Upgrade);
     }
     if details().any(|detail| matches!(detail, EventDetail::Recovered { .. })) {
         return Some(OutageCause::NoMajority);

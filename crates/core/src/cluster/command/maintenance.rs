@@ -27,6 +27,7 @@ impl Apply for SetPause {
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { paused, at } = self;
+        super::upgrade::refuse_during_upgrade(state)?;
         if let Some(election) = state.election.as_ref().filter(|_| paused) {
             return Err(Rejection::ElectionOpen(election.epoch));
         }

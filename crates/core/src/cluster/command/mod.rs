@@ -27,6 +27,7 @@ mod slots;
 mod support;
 mod switchover;
 mod sync;
+mod upgrade;
 
 pub use dispatch::MembersTooOld;
 pub(crate) use dispatch::ProposalKind;
@@ -52,6 +53,7 @@ pub use slots::*;
 pub use support::*;
 pub use switchover::*;
 pub use sync::*;
+pub use upgrade::{AdvanceUpgrade, UpgradeChange};
 
 use crate::backup::BackupCommand;
 
@@ -106,4 +108,5 @@ commands! {
     RecordNotification(RecordNotification),
     BeginApply(BeginApply),
     AdvanceApply(AdvanceApply),
+    AdvanceUpgrade(AdvanceUpgrade),
 }

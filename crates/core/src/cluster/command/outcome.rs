@@ -33,6 +33,7 @@ pub enum Rejection {
     /// The settings have another profile, or a `ttl` that is too short for it.
     InvalidTimings,
     Backup(BackupConflict),
+    Upgrade(crate::upgrade::UpgradeConflict),
     AlreadyScheduled,
     NotScheduled,
     SequenceRunning(Kind),
@@ -142,7 +143,7 @@ levels!(enum Rejection {
     V0_3_0: [
         LeaderMissing, AcknowledgedMissing, SurvivorsMissing, OtherWinner, StillNeeded, OtherKind,
     ],
-    V0_4_0: [SequenceRunning(kind), SequenceChanged],
+    V0_4_0: [SequenceRunning(kind), SequenceChanged, Upgrade(conflict)],
 });
 
 impl std::error::Error for Rejection {}

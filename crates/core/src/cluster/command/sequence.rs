@@ -23,6 +23,7 @@ impl Apply for BeginSequence {
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Sequence { id, kind, steps, progressed_at, audit } = *self.0;
+        super::upgrade::refuse_during_upgrade(state)?;
         if let Some(running) = state.running_sequence() {
             return Err(Rejection::SequenceRunning(running.kind));
         }

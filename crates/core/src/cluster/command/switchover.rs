@@ -30,6 +30,7 @@ impl Apply for RequestSwitchover {
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { epoch, from, to, at } = self;
+        super::upgrade::refuse_during_upgrade(state)?;
         let record = held_record(state, epoch)?;
         if record.holder != from {
             return Err(Rejection::OtherHolder(record.holder.clone()));

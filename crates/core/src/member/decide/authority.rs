@@ -203,6 +203,7 @@ pub(super) fn reclaim(view: &View<'_>) -> Option<Decision> {
 /// The end of the WAL on this member's disk, if it is known.
 pub(super) fn disk_lsn(view: &View<'_>) -> Option<Lsn> {
     match &view.local.data {
+        DataView::Cluster(_) if super::upgrade::data_of_other_version(view).is_some() => None,
         DataView::Cluster(data) => data.shutdown_end.or(data.disk_end.map(|end| end.lsn)),
         DataView::Unknown
         | DataView::Empty

@@ -6,6 +6,7 @@ use crate::action::{Action, Decision};
 use crate::event::ReleaseReason;
 use crate::ids::BootInstant;
 use crate::reason::Reason;
+use crate::upgrade::UpgradeFailure;
 use crate::view::{Job, PgView, Stopping, View};
 
 pub(super) fn decide(view: &View<'_>, job: Job) -> Decision {
@@ -23,7 +24,14 @@ fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
     let moment = view.timings.start_grace;
     let (stopping, since) = (view.agent.stopping != Stopping::No, view.agent.stopping_since);
     match job {
-        Job::Start | Job::StartInPlace | Job::Clone | Job::Initdb if stopping => {
+        Job::Start
+        | Job::StartInPlace
+        | Job::Clone
+        | Job::Initdb
+        | Job::Convert
+        | Job::AddFiles
+            if stopping =>
+        {
             Some((since + moment, Reason::StopsPostgres))
         }
         // `post_bootstrap` may never end, and no client has been admitted before it.
@@ -43,6 +51,18 @@ fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
                 && view.own_lease().is_none() =>
         {
             Some((view.now, Reason::StopsPostgres))
+        }
+        Job::AddFiles if view.state.upgrades.undoing.is_some() => {
+            Some((view.now, Reason::UndoesUpgrade))
+        }
+        Job::Convert | Job::Link if view.local.upgrade.paused_at.is_some() => {
+            match &view.state.upgrades.attempt {
+                Some(attempt) => {
+                    let cause = UpgradeFailure::TooSlow { limit_ms: attempt.plan.max_pause_ms };
+                    Some((super::upgrade::deadline(view, attempt)?, Reason::CancelsUpgrade(cause)))
+                }
+                None => Some((view.now, Reason::CancelsUpgrade(UpgradeFailure::LeaseEnded))),
+            }
         }
         Job::StartInPlace => {
             let record = view.own_lease().filter(|record| holder::may_be_replaced(view, record))?;

@@ -95,6 +95,8 @@ fn is_harmless(action: &Action) -> bool {
         | Action::Rewind { .. }
         | Action::Clone { .. }
         | Action::SwitchOver { .. }
+        | Action::PrepareUpgrade { .. }
+        | Action::Upgrade { .. }
         | Action::End => false,
     }
 }
@@ -112,7 +114,7 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
     if !view.state.fenced.contains(&view.me) {
         return None;
     }
-    let is_restoring = view.state.backups.restoring.is_some();
+    let is_restoring = view.state.awaits_other_data();
     let decision = match (&view.local.pg, view.own_lease()) {
         // A switchover needs a deadline, which the next renewal sets.
         (PgView::Running(_), Some(record)) if record.paused => Decision::wait(Reason::LeavesPause),
@@ -135,7 +137,11 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
                 renewals: record.renewals,
                 holder: view.me.clone(),
                 wal_lsn: super::authority::disk_lsn(view),
-                reason: if is_restoring { ReleaseReason::Restore } else { ReleaseReason::Fenced },
+                reason: match why_fenced(view) {
+                    Reason::Restoring => ReleaseReason::Restore,
+                    Reason::UndoesUpgrade => ReleaseReason::UpgradeUndo,
+                    _ => ReleaseReason::Fenced,
+                },
                 at: WallTime::default(),
             });
             Decision::act(Action::Propose(Box::new(release)), why_fenced(view))
@@ -148,7 +154,7 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
 
 /// A restore needs the end of the lease, which a leader that is lost cannot release. An election revokes it.
 fn await_restore(view: &View<'_>) -> Decision {
-    let wait = Decision::wait(Reason::Restoring);
+    let wait = Decision::wait(why_fenced(view));
     match view.state.held().map(|_| election::lapse(view)) {
         Some(Lapse::Now(opening)) => opening,
         Some(Lapse::At(instant)) => wait.until(instant),
@@ -157,7 +163,11 @@ fn await_restore(view: &View<'_>) -> Decision {
 }
 
 pub(super) fn why_fenced(view: &View<'_>) -> Reason {
-    if view.state.backups.restoring.is_some() { Reason::Restoring } else { Reason::Fenced }
+    match view.state.upgrades.undoing {
+        Some(_) => Reason::UndoesUpgrade,
+        None if view.state.backups.restoring.is_some() => Reason::Restoring,
+        None => Reason::Fenced,
+    }
 }
 
 fn vote_as_ineligible(view: &View<'_>) -> Decision {

@@ -24,6 +24,7 @@ mod switchover;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::time::Duration;
 
@@ -44,6 +45,7 @@ pub fn decide(view: &View<'_>) -> Decision {
     let mut decision =
         checkpoint::add_if_due(view, maintenance::filter(view, decide_without_renewal(view)));
     decision.actions.extend(replay::must_unblock(view).then_some(Action::UnblockReplay));
+    decision.actions.extend(upgrade::must_prepare(view));
     // A renewal can accompany any other action, so that the lease does not expire during a job that takes
     // minutes. The exceptions are the end of the agent, and a release: it contains the number of renewals,
     // so a further renewal would invalidate it.
@@ -80,7 +82,12 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
         return decision;
     }
     if view.agent.stopping != Stopping::No {
-        return shutdown::decide(view);
+        // An attempt to upgrade would prevent the switchover.
+        let serves = matches!(view.local.pg, PgView::Running(_));
+        let in_time = view.now < view.agent.stopping_since + view.timings.window;
+        return upgrade::as_leader(view)
+            .filter(|_| serves && in_time)
+            .unwrap_or_else(|| shutdown::decide(view));
     }
     if view.local.data == DataView::InUse {
         return Decision::wait(Reason::AwaitsOtherServer).until(view.now + IN_USE_PAUSE);
@@ -98,6 +105,9 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
     if let Some(decision) = authority::release_previous_incarnation(view) {
         return decision;
     }
+    if let Some(decision) = upgrade::undo(view).or_else(|| upgrade::replace_data(view)) {
+        return decision;
+    }
     if let Some(decision) = maintenance::fenced(view) {
         return decision;
     }
@@ -107,6 +117,9 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
     if let Some(record) = view.own_lease() {
         if record.paused && !record.evicted {
             return maintenance::paused_holder(view, record);
+        }
+        if let Some(decision) = upgrade::as_leader(view) {
+            return decision;
         }
         return maintenance::restart(view).unwrap_or_else(|| holder::decide(view, record));
     }
@@ -128,8 +141,9 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
 
 /// The server runs as a standby without a source, so that an operator can read its data. It admits no client.
 fn stopped_side(view: &View<'_>) -> Decision {
-    let may_start =
-        matches!(view.local.data, DataView::Cluster(_)) && !view.state.fenced.contains(&view.me);
+    let may_start = matches!(view.local.data, DataView::Cluster(_))
+        && !view.state.fenced.contains(&view.me)
+        && upgrade::data_of_other_version(view).is_none();
     if view.local.pg == PgView::Stopped && may_start {
         return view.unless_failed(
             Job::Start,
@@ -141,7 +155,9 @@ fn stopped_side(view: &View<'_>) -> Decision {
 
 /// The decision of a member that does not lead.
 fn without_lease(view: &View<'_>) -> Decision {
-    maintenance::restart(view).unwrap_or_else(|| follower::decide(view))
+    upgrade::as_standby(view)
+        .or_else(|| maintenance::restart(view))
+        .unwrap_or_else(|| follower::decide(view))
 }
 
 /// The decision if the data directory must not be changed. A member that holds the lease releases it then:
@@ -149,6 +165,7 @@ fn without_lease(view: &View<'_>) -> Decision {
 fn unusable_data(view: &View<'_>) -> Option<Decision> {
     let reason = match (&view.local.data, view.state.system_identifier()) {
         (DataView::Unusable(why), _) => Reason::UnusableData(why.clone()),
+        _ if upgrade::data_of_other_version(view).is_some() => return None,
         (DataView::Cluster(data), Some(wanted)) if data.system_identifier != wanted => {
             Reason::OtherSystem { found: data.system_identifier, expected: wanted }
         }

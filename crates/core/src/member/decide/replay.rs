@@ -16,9 +16,10 @@ fn blocked<'v>(view: &'v View<'_>) -> Option<&'v RunningPg> {
     }
 }
 
-/// The candidate of a switchover loses its sessions anyway.
+/// The candidate of a switchover loses its sessions anyway, and so does each standby in a major upgrade.
 pub(super) fn must_unblock(view: &View<'_>) -> bool {
-    let is_candidate = view.state.switchover.as_ref().is_some_and(|it| it.to == view.me);
+    let is_candidate = view.state.switchover.as_ref().is_some_and(|it| it.to == view.me)
+        || view.state.upgrades.attempt.is_some();
     blocked(view).is_some_and(|pg| !pg.has_stuck_query && (is_candidate || writes_wait(view, pg)))
 }
 

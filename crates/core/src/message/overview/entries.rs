@@ -59,6 +59,8 @@ fn stops_writes(operation: &Operation) -> bool {
         O::Switchover { .. }
             | O::Failover { .. }
             | O::Drill(_)
+            | O::Upgrade { .. }
+            | O::UndoUpgrade
             | O::Restart { .. }
             | O::Fence { .. }
     )
@@ -72,6 +74,7 @@ fn title(change: &Change) -> String {
         ChangeKind::Election => format!("Failover from {from} to {to}"),
         ChangeKind::Switchover => format!("Switchover from {from} to {to}"),
         ChangeKind::Reclaim => format!("Switchover abandoned; {to} leads again"),
+        ChangeKind::Upgrade | ChangeKind::UpgradeUndo => change.reason_text(),
         ChangeKind::Restore => format!("Backup restored on {to}"),
     }
 }

@@ -232,6 +232,11 @@ problems! {
             "the previous data directory may contain transactions that the cluster does not have",
             "save what you need from {path}, then delete it; after a restore, `howdah restore --discard` does this"
         }
+        /// A week has passed since a [major upgrade](major-upgrade.md#the-way-back).
+        OldVersionKept = "old_version_kept", Warning, Problem::OldVersionKept { major, days } => {
+            "it has kept the data of PostgreSQL {major} for {days} days since the upgrade",
+            "if you do not want to return to it, run `howdah upgrade --finish`, which deletes it"
+        }
         /// Vacuum has not frozen the rows of a database for a billion transactions, or for 100 million more than
         /// `autovacuum_freeze_max_age` if that is higher. This concerns transaction IDs and multixact IDs. If a slot, a
         /// prepared transaction or a session prevents vacuum, the remedy names it.

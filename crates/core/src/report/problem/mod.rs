@@ -81,6 +81,11 @@ pub enum Problem {
     },
     UnguardedServer,
     OldDataKept(String),
+    /// This member still has the data from before a major upgrade.
+    OldVersionKept {
+        major: u32,
+        days: u64,
+    },
     CommandRefused(Diagnostic),
     ArchiveFails {
         count: i64,
@@ -367,6 +372,7 @@ pub enum Detector {
     NotArchived,
     Permissions,
     OldData,
+    OldVersion,
     /// Whether the member has no Raft group, or the cluster has two.
     Group,
     Handshake,

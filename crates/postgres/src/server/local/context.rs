@@ -16,8 +16,8 @@ pub struct Context {
     pub(crate) config: LocalConfig,
     /// The configuration, with the changes of all reloads.
     current_config: Mutex<Arc<LocalConfig>>,
-    pub(super) programs: Programs,
-    pub(super) os_user: User,
+    pub(crate) programs: Programs,
+    pub(crate) os_user: User,
     pub(crate) cluster: Box<dyn Cluster>,
     /// Receives the problems that an operator should know about.
     pub(crate) problems: Arc<dyn ProblemStore>,
@@ -53,6 +53,19 @@ impl Context {
     /// The programs for the version of the data.
     pub fn install(&self) -> &Install {
         self.programs.current()
+    }
+
+    /// Chooses the programs for a copy of the cluster's data, whatever the present data is.
+    pub fn use_programs_of_cluster(&self) -> Result<(), RequestError> {
+        self.use_programs(self.state().postgres_major())
+    }
+
+    /// Chooses the programs for data that a job is about to create.
+    pub fn use_programs(&self, major: Option<u32>) -> Result<(), RequestError> {
+        let major = major.filter(|major| crate::versions::supported(*major));
+        major
+            .map_or(Ok(()), |major| self.programs.choose(major))
+            .map_err(|why| RequestError::Failed(why.to_string()))
     }
 
     pub(super) fn set_config(&self, config: LocalConfig) {

@@ -35,7 +35,9 @@ fn identity_at_start(data_dir: &Path, raft_dir: &Path) -> Result<Identity, Reque
     };
     let identity = match identity::load(data_dir)? {
         // The interruption may have come before the id of the new data was saved.
-        Loaded::Valid(identity) if half_swapped => new(identity),
+        Loaded::Valid(identity) if half_swapped && !swap::changes_version(data_dir)? => {
+            new(identity)
+        }
         Loaded::Valid(identity) => match copy.filter(|copy| identity.saves < copy.saves) {
             Some(copy) => {
                 tracing::warn!(

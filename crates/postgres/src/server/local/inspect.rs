@@ -98,7 +98,7 @@ impl LocalPostgres {
             .await??;
         }
         if !running {
-            self.context.programs.follow(&data_dir);
+            self.context.programs.follow(&data_dir, self.state().postgres_major());
         }
         let cluster = match datadir::inspect(&data_dir)? {
             DataDir::NoControlFile if self.data.has_data_of_cluster()? => {

@@ -91,6 +91,7 @@ pub struct LocalPostgres {
     pub probes: Arc<Probes>,
     pub log_copy: Arc<LogCopy>,
     pub checks: CheckResults,
+    pub(crate) upgrade: crate::upgrade::Work,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -148,6 +149,7 @@ impl LocalPostgres {
             probes,
             log_copy,
             checks,
+            upgrade: crate::upgrade::Work::default(),
         })
     }
 

@@ -448,7 +448,7 @@ pub(crate) fn get<'a, T: tokio_postgres::types::FromSql<'a>>(
 }
 
 /// Quotes an identifier.
-pub(crate) fn identifier(name: &str) -> String {
+pub fn identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 

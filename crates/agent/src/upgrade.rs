@@ -1,0 +1,200 @@
+//! This member's steps in a major upgrade, and the work around them (docs/protocol.md, "Major upgrades").
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_core::command::{AdvanceUpgrade, UpgradeChange};
+use howdah_core::member::UpgradeStep;
+use howdah_core::member::host::Answer;
+use howdah_core::report::{ClusterView, Detector};
+use howdah_core::upgrade::Attempt;
+use howdah_core::{ClusterState, Problem};
+use howdah_node::{Proposer, clock};
+use howdah_postgres::actions::end_sessions;
+use howdah_postgres::local::RequestError;
+use howdah_postgres::upgrade;
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::{sleep, timeout};
+
+use crate::context::Context;
+use crate::hand_over;
+
+/// How long the leader may take for each part of the bundle.
+const FETCH_LIMIT: Duration = Duration::from_secs(10);
+const RESTARTPOINT_INTERVAL: Duration = Duration::from_millis(500);
+/// Work that has failed is repeated at this interval, and files that an interruption has left are removed.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// An operator is reminded of the old data after this many days.
+const REMINDER_DAYS: u64 = 7;
+
+fn failed(why: impl ToString) -> RequestError {
+    RequestError::Failed(why.to_string())
+}
+
+fn attempt(state: &ClusterState, id: u64) -> Result<&Attempt, RequestError> {
+    state
+        .upgrades
+        .attempt
+        .as_ref()
+        .filter(|it| it.id == id)
+        .ok_or_else(|| failed("the upgrade has ended"))
+}
+
+/// Also notifies if the step is aborted.
+struct Running<'a>(&'a Context);
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.0.upgrade_step_ended.notify_one();
+    }
+}
+
+pub async fn run(context: &Context, id: u64, step: UpgradeStep) -> Result<Answer, RequestError> {
+    let (postgres, state, _running) = (&context.postgres, context.node.state(), Running(context));
+    match step {
+        UpgradeStep::Prepare => {
+            upgrade::prepare(postgres, id, attempt(&state, id)?.plan.to).await?
+        }
+        UpgradeStep::Stop => stop(context, attempt(&state, id)?).await?,
+        UpgradeStep::Convert => {
+            let (epoch, end) =
+                (attempt(&state, id)?.epoch, hand_over::shutdown_end(context).await?.lsn);
+            let archive =
+                async { context.backups.complete_archive(epoch, end).await.map_err(failed) };
+            let (bundle, ()) = tokio::try_join!(upgrade::convert(postgres, id, end), archive)?;
+            return Ok(Answer::Bundle(Box::new(bundle)));
+        }
+        UpgradeStep::FindCheckpoint => {
+            return upgrade::last_checkpoint(postgres).await.map(Answer::Checkpoint);
+        }
+        UpgradeStep::Link => {
+            tokio::select! {
+                fetched = fetch_bundle(context, id) => fetched?,
+                why = context.node.until(|view| attempt(view.state, id).err()) => return Err(why),
+            }
+            upgrade::link(postgres, id).await?;
+        }
+        UpgradeStep::AddFiles { as_links } => upgrade::add_files(postgres, id, as_links).await?,
+        UpgradeStep::Swap { keep_old } => upgrade::swap(postgres, id, keep_old).await?,
+        UpgradeStep::FindOld => upgrade::find_old(postgres).await?,
+        UpgradeStep::SwapBack => upgrade::swap_back(postgres, id).await?,
+    }
+    Ok(Answer::Done)
+}
+
+async fn stop(context: &Context, attempt: &Attempt) -> Result<(), RequestError> {
+    let postgres = &context.postgres;
+    let pid = postgres.server.postmaster().await?;
+    let session = postgres.sessions.any_session(postgres.timings().checkpoint_login).await?;
+    hand_over::hold_connections(context, attempt.epoch).await;
+    end_sessions::end_long_queries(postgres, &session).await?;
+    let obstacle = upgrade::stop(postgres, pid, session).await?;
+    // After a shutdown, too, this returns only when the guard has found that no process remains.
+    postgres.server.kill().await?;
+    obstacle.map_or(Ok(()), |why| Err(failed(format!("PostgreSQL was killed, because {why}"))))
+}
+
+/// Does nothing on the leader.
+async fn fetch_bundle(context: &Context, id: u64) -> Result<(), RequestError> {
+    let (node, state) = (&context.node, context.node.state());
+    let Some(leader) = state.held().map(|record| &record.holder).filter(|it| **it != node.me)
+    else {
+        return Ok(());
+    };
+    let path = upgrade::place_for_bundle(node.data_dir(), id)?;
+    let cannot_write = |why| failed(format!("cannot write {}: {why}", path.display()));
+    let cannot_fetch =
+        |why: &str| failed(format!("cannot get the result of pg_upgrade from {leader}: {why}"));
+    let (mut file, mut remote) = (
+        tokio::fs::File::create(&path).await.map_err(cannot_write)?,
+        node.remote(leader).map_err(failed)?,
+    );
+    let opened = timeout(FETCH_LIMIT, remote.fetch_upgrade(id))
+        .await
+        .map_err(|_| cannot_fetch("no answer"))?;
+    let mut parts = opened.map_err(|why| cannot_fetch(why.message()))?;
+    loop {
+        let next =
+            timeout(FETCH_LIMIT, parts.message()).await.map_err(|_| cannot_fetch("no answer"))?;
+        match next.map_err(|why| cannot_fetch(why.message()))? {
+            Some(part) => file.write_all(&part.bytes).await.map_err(cannot_write)?,
+            None => return file.flush().await.map_err(cannot_write),
+        }
+    }
+}
+
+/// Runs until the agent ends.
+pub async fn watch(context: Arc<Context>) {
+    let mut applied = context.node.log.applied();
+    let with_upgrade = async {
+        // Most clusters never need these two.
+        let is_used = applied.wait_for(|it| !it.state.upgrades.is_unused()).await.is_ok();
+        if is_used {
+            tokio::join!(Box::pin(shorten_shutdown(&context)), Box::pin(analyze(&context)));
+        }
+    };
+    tokio::join!(tidy(&context), with_upgrade);
+}
+
+async fn tidy(context: &Context) {
+    let (node, mut applied) = (&context.node, context.node.log.applied());
+    loop {
+        let seen = node.state().upgrades.clone();
+        let has_old = upgrade::tidy(&context.postgres).await;
+        let has_old = has_old
+            .inspect_err(|why| tracing::warn!(%why, "cannot remove the files of an upgrade"));
+        let reminder =
+            seen.way_back().filter(|_| has_old.unwrap_or(false)).and_then(|(last, _)| {
+                let days = clock::wall().since(last.at).as_secs() / 86_400;
+                (days >= REMINDER_DAYS)
+                    .then_some(Problem::OldVersionKept { major: last.plan.from, days })
+            });
+        node.problems.set(Detector::OldVersion, reminder);
+        tokio::select! {
+            true = async { applied.wait_for(|it| it.state.upgrades != seen).await.is_ok() } => {}
+            () = context.upgrade_step_ended.notified() => {}
+            () = tokio::time::sleep_until(clock::next_tick(INTERVAL)) => {}
+        }
+    }
+}
+
+/// Clients wait for the shutdown of the standbys, so these write their buffers before.
+async fn shorten_shutdown(context: &Context) {
+    let is_due = |view: &ClusterView<'_>| {
+        let is_early = view.state.upgrades.attempt.as_ref()?.bundle.is_none();
+        (is_early && view.leader() != Some(view.me)).then_some(())
+    };
+    loop {
+        context.node.until(is_due).await;
+        if let Err(why) = upgrade::restartpoint(&context.postgres).await {
+            tracing::debug!(%why, "cannot perform a restartpoint");
+        }
+        sleep(RESTARTPOINT_INTERVAL).await;
+    }
+}
+
+/// Each leader collects the statistics, until one has completed this.
+async fn analyze(context: &Context) {
+    let due = |view: &ClusterView<'_>| {
+        let last = view.state.upgrades.in_force().filter(|last| !last.is_analyzed)?;
+        (view.own.open_epoch == Some(view.state.epoch())).then_some(last.id)
+    };
+    loop {
+        let id = context.node.until(due).await;
+        let work = async {
+            upgrade::analyze(&context.postgres).await?;
+            let command = AdvanceUpgrade::new(id, UpgradeChange::Analyzed);
+            context.node.apply(command, Proposer::Member).await.map_err(failed)
+        };
+        let repeated = async {
+            if let Err(why) = work.await {
+                tracing::warn!(%why, "cannot collect the statistics after the upgrade");
+                sleep(INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = repeated => {}
+            () = context.node.until(|view| (due(view) != Some(id)).then_some(())) => {}
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! The steps of a major upgrade, and of its undo (docs/protocol.md, "Major upgrades").
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::dispatch::{Apply, DuringRestore, ProposalKind};
+use super::{Rejection, backup};
+use crate::backup::{Archive, BackupConflict, Backups};
+use crate::cluster::apply::{Entry, change_of, grant, held_record};
+use crate::event::ChangeReason;
+use crate::level::{V0_4_0, Versioned};
+use crate::reason::Diagnostic;
+use crate::safety_rules::safety_rules;
+use crate::sync::choose::Mode;
+use crate::sync::{ElectionQuorum, Standby};
+use crate::text::clip;
+use crate::upgrade::{
+    Attempt, Bundle, FIRST_TIMELINE, Previous, UpgradeConflict, UpgradeEvent, UpgradeFailure,
+    UpgradePlan, Upgraded, WayBack,
+};
+use crate::{
+    Bootstrap, ChangeKind, ClusterState, DataId, Epoch, EventDetail, Incarnation, MemberName,
+    SyncRecord, SyncState, Timelines, WallTime,
+};
+
+/// One step of the attempt `id`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvanceUpgrade {
+    pub id: u64,
+    pub change: UpgradeChange,
+    pub at: WallTime,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UpgradeChange {
+    /// Begins an attempt under the lease of this epoch.
+    Request {
+        epoch: Epoch,
+        plan: UpgradePlan,
+    },
+    /// The leader has stopped PostgreSQL, and `pg_upgrade` has succeeded.
+    Converted(Bundle),
+    /// The member has built the new data from its data with this id, or cannot build it.
+    Answer {
+        member: MemberName,
+        result: Result<DataId, Diagnostic>,
+    },
+    /// Makes the new data the cluster's.
+    Complete,
+    /// Ends an attempt to upgrade or to undo.
+    Cancel(UpgradeFailure),
+    Analyzed,
+    /// Lets the keeper delete the old data.
+    Finish,
+    /// Begins an attempt to undo the last upgrade.
+    Undo,
+    /// Makes the keeper's old data the cluster's, and grants the lease to this incarnation of the keeper's guard.
+    CompleteUndo(Incarnation),
+}
+
+impl AdvanceUpgrade {
+    pub fn new(id: u64, change: UpgradeChange) -> Self {
+        Self { id, change, at: WallTime::default() }
+    }
+}
+
+impl Apply for AdvanceUpgrade {
+    const LEVEL: u32 = V0_4_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+    const KIND: ProposalKind = ProposalKind::Upgrade;
+
+    fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
+        let Self { id, change, at } = self;
+        let (member, event) = match change {
+            UpgradeChange::Request { epoch, plan } => request(state, id, epoch, plan)?,
+            UpgradeChange::Converted(bundle) => {
+                let attempt = attempt(state, id).ok().filter(|it| it.bundle.is_none());
+                let end = attempt.ok_or(OUTDATED)?.bundle.insert(bundle).old_end;
+                (holder(state), UpgradeEvent::Converted { end })
+            }
+            UpgradeChange::Answer { member, result } => answer(state, id, member, result)?,
+            UpgradeChange::Complete => complete(state, id, at)?,
+            UpgradeChange::Cancel(mut cause) => {
+                if state.upgrades.begun != id || !state.upgrades.is_running() {
+                    return Err(OUTDATED);
+                }
+                if let UpgradeFailure::Failed(text) = &mut cause {
+                    clip(&mut text.0);
+                }
+                state.cancel_upgrade(entry.index, at, cause);
+                return Ok(());
+            }
+            UpgradeChange::Analyzed => {
+                let last = state.upgrades.last.as_mut().filter(|it| it.id == id && !it.is_analyzed);
+                last.ok_or(OUTDATED)?.is_analyzed = true;
+                (holder(state), UpgradeEvent::Analyzed)
+            }
+            UpgradeChange::Finish => finish(state, id)?,
+            UpgradeChange::Undo => begin_undo(state, id)?,
+            UpgradeChange::CompleteUndo(incarnation) => complete_undo(state, id, incarnation, at)?,
+        };
+        entry.record(state, at, &member, EventDetail::Upgrade(event));
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        let change = match &self.change {
+            UpgradeChange::Request { .. } => "request",
+            UpgradeChange::Converted(_) => "converted",
+            UpgradeChange::Answer { result: Ok(_), .. } => "ready",
+            UpgradeChange::Answer { result: Err(_), .. } => "decline",
+            UpgradeChange::Complete => "complete",
+            UpgradeChange::Cancel(_) => "cancel",
+            UpgradeChange::Analyzed => "analyzed",
+            UpgradeChange::Finish => "finish",
+            UpgradeChange::Undo => "undo",
+            UpgradeChange::CompleteUndo(_) => "complete-undo",
+        };
+        format!("upgrade {} {change}", self.id)
+    }
+}
+
+/// The event of a step, and the member that it concerns.
+type Applied = Result<(MemberName, UpgradeEvent), Rejection>;
+
+const OUTDATED: Rejection = Rejection::Upgrade(UpgradeConflict::Outdated);
+const NO_WAY_BACK: Rejection = Rejection::Upgrade(UpgradeConflict::NoWayBack);
+
+/// For commands that would stop or restart a server that the upgrade relies on.
+pub(super) fn refuse_during_upgrade(state: &ClusterState) -> Result<(), Rejection> {
+    match state.upgrades.is_running() {
+        true => Err(Rejection::Upgrade(UpgradeConflict::Running)),
+        false => Ok(()),
+    }
+}
+
+fn holder(state: &ClusterState) -> MemberName {
+    state.leader.as_ref().map(|record| record.holder.clone()).unwrap_or_default()
+}
+
+fn attempt(state: &mut ClusterState, id: u64) -> Result<&mut Attempt, Rejection> {
+    state.upgrades.attempt.as_mut().filter(|attempt| attempt.id == id).ok_or(OUTDATED)
+}
+
+/// The conditions that an upgrade and an undo have in common.
+fn may_begin(state: &ClusterState, id: u64) -> Result<(), Rejection> {
+    refuse_during_upgrade(state)?;
+    if Some(id) != state.upgrades.begun.checked_add(1) {
+        return Err(OUTDATED);
+    }
+    if state.pause_wanted || state.paused() {
+        return Err(Rejection::Paused);
+    }
+    if let Some(restore) = state.backups.restore() {
+        return Err(backup::busy(restore));
+    }
+    state.running_sequence().map_or(Ok(()), |it| Err(Rejection::SequenceRunning(it.kind)))
+}
+
+fn request(state: &mut ClusterState, id: u64, epoch: Epoch, plan: UpgradePlan) -> Applied {
+    may_begin(state, id)?;
+    let leader = held_record(state, epoch)?.holder.clone();
+    if let Some(pending) = &state.switchover {
+        let (from, to) = (pending.from.clone(), pending.to.clone());
+        return Err(Rejection::SwitchoverPending { from, to });
+    }
+    if let Some(run) = &state.backups.running {
+        return Err(backup::busy(run));
+    }
+    if state.upgrades.way_back().is_some() {
+        return Err(Rejection::Upgrade(UpgradeConflict::WayBackOpen));
+    }
+    let keeper = plan.keeper.as_ref();
+    if let Some(keeper) = keeper.filter(|it| **it == leader || !state.members.contains_key(*it)) {
+        return Err(Rejection::UnknownMember(keeper.clone()));
+    }
+    let needed =
+        state.linking_standbys(keeper).count().min(state.settings.sync_policy().count.max(1));
+    let (bundle, answers) = (None, BTreeMap::new());
+    state.upgrades.begun = id;
+    state.upgrades.attempt =
+        Some(Attempt { id, epoch, plan: plan.clone(), needed, bundle, answers });
+    Ok((leader, UpgradeEvent::Requested(plan)))
+}
+
+fn answer(
+    state: &mut ClusterState,
+    id: u64,
+    member: MemberName,
+    result: Result<DataId, Diagnostic>,
+) -> Applied {
+    let attempt = attempt(state, id)?;
+    if attempt.bundle.is_none() || attempt.answers.contains_key(&member) {
+        return Err(OUTDATED);
+    }
+    attempt.answers.insert(member.clone(), result.as_ref().ok().copied());
+    let event = match result {
+        Ok(_) => UpgradeEvent::Ready { is_keeper: attempt.is_keeper(&member) },
+        Err(mut cause) => {
+            clip(&mut cause.0);
+            UpgradeEvent::Declined(cause)
+        }
+    };
+    Ok((member, event))
+}
+
+/// As after a bootstrap, the leader continues the timeline of its data.
+fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
+    let attempt = attempt(state, id)?.clone();
+    let record = held_record(state, attempt.epoch)?.clone();
+    let bundle = attempt.bundle.clone().filter(|_| state.is_ready_for(&attempt));
+    let bundle = bundle.ok_or(Rejection::Upgrade(UpgradeConflict::NotReady))?;
+    let previous = Previous {
+        system_identifier: state.system_identifier().ok_or(OUTDATED)?,
+        timelines: state.timelines.clone(),
+        archive_group: state.archive_group(),
+        archive: state.backups.archive.clone(),
+    };
+    let UpgradePlan { from, to, .. } = attempt.plan;
+    let reason = ChangeReason::Upgrade { from, to };
+    let mut change = change_of(state, ChangeKind::Upgrade, &record.holder, at, reason);
+    (change.timeline, change.former_wal_lsn) =
+        (Some((FIRST_TIMELINE, bundle.new_end)), bundle.new_end);
+
+    let epoch = grant(state, record.holder.clone(), record.incarnation);
+    change_system(state, bundle.system_identifier, None);
+    state.timelines = Timelines::default();
+    state.timelines.begin_with(epoch, FIRST_TIMELINE, &[]);
+    if let Some(record) = state.leader.as_mut() {
+        (record.reserved, record.wal_lsn) = (FIRST_TIMELINE, bundle.new_end);
+    }
+    let ready = state.members.keys().filter_map(|it| Some((it.clone(), attempt.data_of(it)?)));
+    let ready = ready.collect();
+    record_quorum(state, &attempt, &ready, &record.holder);
+    state.record_change(change);
+
+    let way_back = if attempt.plan.keeper.is_some() { WayBack::Open } else { WayBack::Closed };
+    let (plan, is_analyzed) = (attempt.plan, false);
+    state.upgrades.attempt = None;
+    state.upgrades.last =
+        Some(Upgraded { id, plan, at, bundle, ready, previous, way_back, is_analyzed });
+    Ok((record.holder, UpgradeEvent::Completed { from, to }))
+}
+
+/// Each member that has linked its files has all commits, so any of them can succeed a leader that fails now (rule U3).
+/// The quorum belongs to the old epoch, so the leader must pass the visibility barrier.
+fn record_quorum(
+    state: &mut ClusterState,
+    attempt: &Attempt,
+    ready: &BTreeMap<MemberName, DataId>,
+    leader: &MemberName,
+) {
+    let linked = ready.iter().filter(|(member, _)| !attempt.is_keeper(member));
+    let complete: BTreeSet<Standby> =
+        linked.map(|(member, id)| Standby { member: member.clone(), data_id: *id }).collect();
+    let voters: BTreeSet<Standby> =
+        complete.iter().filter(|it| it.member != *leader).cloned().collect();
+    let is_wanted = state.settings.synchronous_mode != Mode::Off && safety_rules().upgrade_quorum;
+    if is_wanted && !voters.is_empty() {
+        let (generation, elections) =
+            (state.sync.generation(), ElectionQuorum { votes: 1, voters });
+        state.sync =
+            SyncState::Sync(SyncRecord { epoch: attempt.epoch, complete, generation, elections });
+    }
+}
+
+/// Forgets what refers to positions in the WAL of the present system. Called after the grant.
+fn change_system(state: &mut ClusterState, system_identifier: u64, archive: Option<Archive>) {
+    state.upgrades.retired.extend(state.system_identifier());
+    state.upgrades.retired.remove(&system_identifier);
+    state.bootstrap = Bootstrap::Done { system_identifier };
+    state.sync = SyncState::Async { since: state.epoch(), generation: state.sync.generation() + 1 };
+    state.acknowledged = None;
+    let Backups { key, key_exported, begun, .. } = std::mem::take(&mut state.backups);
+    state.backups = Backups { archive, key, key_exported, begun, ..Backups::default() };
+    state.end_recovery();
+    if let Some(recovery) = &mut state.recovery {
+        (recovery.archived, recovery.last_skipped) = (None, None);
+    }
+}
+
+fn finish(state: &mut ClusterState, id: u64) -> Applied {
+    refuse_during_upgrade(state)?;
+    let last =
+        state.upgrades.last.as_mut().filter(|it| it.id == id && it.way_back == WayBack::Open);
+    let last = last.ok_or(NO_WAY_BACK)?;
+    last.way_back = WayBack::Closed;
+    Ok((
+        last.plan.keeper.clone().unwrap_or_default(),
+        UpgradeEvent::Finished { from: last.plan.from },
+    ))
+}
+
+fn begin_undo(state: &mut ClusterState, id: u64) -> Applied {
+    may_begin(state, id)?;
+    let (last, keeper) = state.upgrades.way_back().ok_or(NO_WAY_BACK)?;
+    let (to, keeper) = (last.plan.from, keeper.clone());
+    if !state.members.contains_key(&keeper) {
+        return Err(Rejection::UnknownMember(keeper));
+    }
+    let all = state.members.keys().cloned().collect();
+    state.upgrades.undoing = Some(std::mem::replace(&mut state.fenced, all));
+    (state.upgrades.begun, state.switchover) = (id, None);
+    Ok((keeper, UpgradeEvent::UndoRequested { to }))
+}
+
+/// The old data is that of a standby, so the keeper continues like the winner of an election.
+fn complete_undo(
+    state: &mut ClusterState,
+    id: u64,
+    incarnation: Incarnation,
+    at: WallTime,
+) -> Applied {
+    let fenced_before = state.upgrades.undoing.clone().filter(|_| state.upgrades.begun == id);
+    let fenced_before = fenced_before.ok_or(OUTDATED)?;
+    let (last, keeper) = state.upgrades.way_back().ok_or(NO_WAY_BACK)?;
+    let (last, keeper) = (last.clone(), keeper.clone());
+    if state.held().is_some() && safety_rules().undo_after_release {
+        return Err(Rejection::Backup(BackupConflict::LeaseHeld));
+    }
+    let (to, end) = (last.plan.from, last.bundle.old_end);
+    let mut change =
+        change_of(state, ChangeKind::UpgradeUndo, &keeper, at, ChangeReason::Undo { to });
+    (change.allow_data_loss, change.synchronous, change.former_wal_lsn) = (true, false, end);
+
+    state.timelines = last.previous.timelines.clone();
+    grant(state, keeper.clone(), incarnation);
+    change_system(state, last.previous.system_identifier, last.previous.archive.clone());
+    if let Some(record) = state.leader.as_mut() {
+        record.wal_lsn = end;
+    }
+    state.record_change(change);
+    state.fenced = fenced_before;
+    state.fenced.remove(&keeper);
+    state.upgrades.undoing = None;
+    state.upgrades.last = Some(Upgraded { way_back: WayBack::Taken, ..last });
+    Ok((keeper, UpgradeEvent::Undone { to }))
+}

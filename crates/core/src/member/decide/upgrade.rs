@@ -1,0 +1,251 @@
+//! Decisions during a major upgrade and its undo, and about data that belongs to another version than the cluster
+//! (docs/protocol.md, "Major upgrades").
+
+use std::time::Duration;
+
+use super::{follower, holder, maintenance};
+use crate::action::{Action, Decision};
+use crate::command::{AdvanceUpgrade, UpgradeChange};
+use crate::event::ReleaseReason;
+use crate::member::UpgradeAction;
+use crate::reason::{CloneCause, Diagnostic, Reason};
+use crate::safety_rules::safety_rules;
+use crate::upgrade::{Attempt, Bundle, UpgradeFailure, UpgradePlan, Upgraded, WayBack};
+use crate::view::{ClusterData, DataView, Job, PgView, Replay, Stopping, View};
+use crate::{BootInstant, LeaderRecord};
+
+/// After this number of failures to put the new data in use, a leader releases the lease, and a standby copies the data.
+const SWAP_ATTEMPTS: u32 = 3;
+
+fn propose(id: u64, change: UpgradeChange, reason: Reason) -> Decision {
+    Decision::act(Action::Propose(Box::new(AdvanceUpgrade::new(id, change).into())), reason)
+}
+
+fn act(view: &View<'_>, id: u64, action: UpgradeAction, job: Job) -> Decision {
+    view.unless_failed(job, Decision::act(Action::Upgrade { id, action }, Reason::Busy(job)))
+}
+
+fn cancel(id: u64, cause: UpgradeFailure) -> Decision {
+    propose(id, UpgradeChange::Cancel(cause.clone()), Reason::CancelsUpgrade(cause))
+}
+
+/// When the leader gives up.
+pub(super) fn deadline(view: &View<'_>, attempt: &Attempt) -> Option<BootInstant> {
+    Some(
+        view.local.upgrade.paused_at?
+            + UpgradePlan::time_for_work(Duration::from_millis(attempt.plan.max_pause_ms)),
+    )
+}
+
+/// The preparation is not a job, because clients still write, and a synchronous standby may have to be replaced.
+pub(super) fn must_prepare(view: &View<'_>) -> Option<Action> {
+    let attempt = view.state.upgrades.attempt.as_ref().filter(|_| view.own_lease().is_some())?;
+    let is_due = !view.local.upgrade.is_prepared
+        && view.local.upgrade.failure.is_none()
+        && attempt.bundle.is_none();
+    (is_due && serves(view)).then_some(Action::PrepareUpgrade { id: attempt.id })
+}
+
+fn serves(view: &View<'_>) -> bool {
+    matches!(&view.local.pg, PgView::Running(pg) if !pg.in_recovery && pg.admits_clients)
+}
+
+/// While the attempt is in the log, the leader does not start PostgreSQL: a late proposal could complete the upgrade
+/// without the commits since then (rule U2). `None` lets it serve as usual.
+pub(super) fn as_leader(view: &View<'_>) -> Option<Decision> {
+    let attempt = view.state.upgrades.attempt.as_ref().filter(|_| view.own_lease().is_some())?;
+    let (id, work) = (attempt.id, &view.local.upgrade);
+    if let Some(cause) = why_cancelled(view, attempt) {
+        return Some(cancel(id, cause));
+    }
+    let decision = match (&attempt.bundle, &work.bundle) {
+        (Some(_), _) if !attempt.answers.contains_key(&view.me) => link(view, id),
+        (Some(_), _) => complete(view, attempt),
+        (None, Some(bundle)) => {
+            propose(id, UpgradeChange::Converted(bundle.clone()), Reason::AwaitsUpgrade)
+        }
+        (None, None) if work.is_prepared => act(view, id, UpgradeAction::Convert, Job::Convert),
+        (None, None) => return None,
+    };
+    let may_serve = decision.actions.is_empty() && !safety_rules().upgrade_stops_leader;
+    (!may_serve).then(|| deadline(view, attempt).into_iter().fold(decision, Decision::until))
+}
+
+fn why_cancelled(view: &View<'_>, attempt: &Attempt) -> Option<UpgradeFailure> {
+    let work = &view.local.upgrade;
+    if deadline(view, attempt).is_some_and(|deadline| view.now >= deadline) {
+        return Some(UpgradeFailure::TooSlow { limit_ms: attempt.plan.max_pause_ms });
+    }
+    if let Some(cause) = &work.failure {
+        return Some(UpgradeFailure::Failed(cause.clone()));
+    }
+    // A new agent does not know for how long clients have been waiting.
+    let is_as_expected = match work.paused_at {
+        None => serves(view) && attempt.bundle.is_none(),
+        Some(_) => view.local.pg == PgView::Stopped && work.bundle.is_some(),
+    };
+    let must_stop = view.agent.stopping != Stopping::No || view.local.restart;
+    (must_stop || !is_as_expected && safety_rules().upgrade_stops_leader)
+        .then_some(UpgradeFailure::Interrupted)
+}
+
+/// The leader waits for all standbys, but only for `ttl` if enough of them are ready.
+fn complete(view: &View<'_>, attempt: &Attempt) -> Decision {
+    let state = view.state;
+    let until = view.local.upgrade.since + view.timings.ttl;
+    let is_pending = |name: &_| {
+        !attempt.answers.contains_key(name)
+            && (view.now < until || view.recent_peer(name).is_some())
+    };
+    if !state.has_enough_for(attempt, |name| attempt.data_of(name).is_some() || is_pending(name)) {
+        let others = state.members.keys().filter(|name| attempt.data_of(name).is_none());
+        return cancel(attempt.id, UpgradeFailure::NotReady(others.cloned().collect()));
+    }
+    let has_waited = view.now >= until || !state.linking_standbys(None).any(is_pending);
+    if has_waited && state.is_ready_for(attempt) {
+        return propose(
+            attempt.id,
+            UpgradeChange::Complete,
+            Reason::CompletesUpgrade(attempt.plan.to),
+        );
+    }
+    let again = if view.now < until { until } else { view.now + view.timings.window };
+    Decision::wait(Reason::AwaitsUpgrade).until(again)
+}
+
+fn link(view: &View<'_>, id: u64) -> Decision {
+    match view.local.upgrade.linked {
+        Some(data_id) => answer(view, id, Ok(data_id)),
+        None => act(view, id, UpgradeAction::Link, Job::Link),
+    }
+}
+
+fn answer(view: &View<'_>, id: u64, result: Result<crate::DataId, Diagnostic>) -> Decision {
+    propose(id, UpgradeChange::Answer { member: view.me.clone(), result }, Reason::AwaitsUpgrade)
+}
+
+/// A standby serves readers until the bundle exists. If it cannot build the new data, it continues as usual.
+pub(super) fn as_standby(view: &View<'_>) -> Option<Decision> {
+    let attempt = view.state.upgrades.attempt.as_ref()?;
+    let bundle = attempt.bundle.as_ref()?;
+    if let Some(answer) = attempt.answers.get(&view.me) {
+        return answer.map(|_| Decision::wait(Reason::AwaitsUpgrade));
+    }
+    if let Some(cause) = view.local.upgrade.failure.clone().or_else(|| obstacle(view, bundle)) {
+        return Some(answer(view, attempt.id, Err(cause)));
+    }
+    Some(match &view.local.pg {
+        PgView::Running(pg)
+            if pg.replayed < bundle.old_end && safety_rules().upgrade_checkpoint =>
+        {
+            Decision::wait(Reason::AwaitsUpgrade)
+        }
+        _ => link(view, attempt.id),
+    })
+}
+
+fn obstacle(view: &View<'_>, bundle: &Bundle) -> Option<Diagnostic> {
+    let local = &view.local;
+    let has_data = matches!(local.data, DataView::Cluster(_));
+    let is_stuck = matches!(&local.pg, PgView::Running(pg) if pg.replayed < bundle.old_end
+        && (pg.replay == Replay::Held || pg.received < bundle.old_end && !pg.streaming));
+    let text = if !view.state.members.get(&view.me).is_some_and(|me| me.tags.permit_linking()) {
+        "it is delayed, or has the tag nostream"
+    } else if !has_data || !local.has_known_origin || local.promoted_by_hand.is_some() {
+        "its data is not known to be the cluster's"
+    } else if is_stuck && safety_rules().upgrade_checkpoint {
+        "it has not replayed the leader's last WAL"
+    } else {
+        return None;
+    };
+    Some(Diagnostic(text.to_owned()))
+}
+
+/// All members stop, and the keeper checks its old data. It changes nothing before the undo is complete, so any member
+/// can cancel it if the keeper is silent.
+pub(super) fn undo(view: &View<'_>) -> Option<Decision> {
+    let upgrades = &view.state.upgrades;
+    let (last, keeper) = upgrades.way_back().filter(|_| upgrades.undoing.is_some())?;
+    let (id, work) = (upgrades.begun, &view.local.upgrade);
+    let limit = work.since.max(view.lease.record_seen) + view.timings.ttl * 4;
+    if view.now >= limit && view.state.held().is_none() {
+        return Some(cancel(id, UpgradeFailure::KeeperSilent(keeper.clone())));
+    }
+    let usual = maintenance::fenced(view).unwrap_or_else(|| Decision::wait(Reason::UndoesUpgrade));
+    if *keeper != view.me || !usual.actions.is_empty() {
+        return Some(usual.until(limit.max(view.now + view.timings.window)));
+    }
+    Some(if let Some(cause) = &work.failure {
+        cancel(id, UpgradeFailure::Failed(cause.clone()))
+    } else if !matches!(view.local.data, DataView::Cluster(_)) {
+        cancel(id, UpgradeFailure::NotReady(vec![keeper.clone()]))
+    } else if !work.has_old_data {
+        act(view, id, UpgradeAction::FindOld, Job::FindOld)
+    } else if view.state.held().is_some() && safety_rules().undo_after_release {
+        usual
+    } else {
+        let change = UpgradeChange::CompleteUndo(view.agent.incarnation);
+        propose(id, change, Reason::CompletesUpgrade(last.plan.from))
+    })
+}
+
+/// The data, if it is the cluster's data in another version. After a restart, the applied state can be older than the
+/// data, so a different system identifier means nothing until the state has reached the promise (rule U4).
+pub(super) fn data_of_other_version<'v>(view: &'v View<'_>) -> Option<&'v ClusterData> {
+    let DataView::Cluster(data) = &view.local.data else { return None };
+    let is_other = view.state.system_identifier()? != data.system_identifier;
+    let is_known = view.state.upgrades.retired.contains(&data.system_identifier);
+    (is_other && (is_known || has_outdated_state(view))).then_some(data)
+}
+
+fn has_outdated_state(view: &View<'_>) -> bool {
+    view.local.promise > view.state.epoch() && safety_rules().upgrade_known_state
+}
+
+/// Such data is never started, and gives no ballot. It is replaced by the data that the member has built or kept, or else
+/// by a copy.
+pub(super) fn replace_data(view: &View<'_>) -> Option<Decision> {
+    let data = data_of_other_version(view)?;
+    if has_outdated_state(view) {
+        return Some(Decision::wait(Reason::AwaitsLeader(view.state.epoch())));
+    }
+    if view.local.pg != PgView::Stopped {
+        return Some(Decision::act(Action::Stop, Reason::StopsPostgres));
+    }
+    let own = view.state.upgrades.last.as_ref().and_then(|last| use_own_data(view, last, data));
+    let fails = view.failures(Job::Swap) >= SWAP_ATTEMPTS;
+    Some(match (own.filter(|_| !view.state.awaits_other_data()), view.own_lease()) {
+        (Some(own), Some(_)) if !fails => own,
+        (_, Some(record)) => give_up(view, record),
+        (Some(own), None) if !(fails || view.local.reinit) || !may_copy(view) => own,
+        _ if view.state.fenced.contains(&view.me) => Decision::wait(maintenance::why_fenced(view)),
+        _ => follower::clone(view, |from| Reason::ClonesAfterFailure {
+            from,
+            cause: CloneCause::OtherVersion,
+        }),
+    })
+}
+
+fn give_up(view: &View<'_>, record: &LeaderRecord) -> Decision {
+    holder::give_up(view, record, ReleaseReason::UnusableData)
+}
+
+fn may_copy(view: &View<'_>) -> bool {
+    follower::leader(view).is_some_and(|record| record.holder != view.me)
+}
+
+fn use_own_data(view: &View<'_>, last: &Upgraded, data: &ClusterData) -> Option<Decision> {
+    let (epoch, is_keeper) = (view.state.epoch(), last.plan.keeper.as_ref() == Some(&view.me));
+    if last.way_back == WayBack::Taken {
+        return is_keeper.then(|| act(view, last.id, UpgradeAction::SwapBack { epoch }, Job::Swap));
+    }
+    let is_ready = last.ready.get(&view.me) == Some(&view.local.data_id);
+    if !is_ready || data.system_identifier != last.previous.system_identifier {
+        return None;
+    }
+    let keep_old = is_keeper && last.way_back == WayBack::Open;
+    Some(match is_keeper && !view.local.upgrade.has_files {
+        true => act(view, last.id, UpgradeAction::AddFiles { as_links: !keep_old }, Job::AddFiles),
+        false => act(view, last.id, UpgradeAction::Swap { epoch, keep_old }, Job::Swap),
+    })
+}

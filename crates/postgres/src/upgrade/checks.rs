@@ -1,0 +1,226 @@
+//! Checks whether this member's machine is ready for another major version.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use nix::sys::statvfs::statvfs;
+use serde::{Deserialize, Serialize};
+
+use super::survey::Needs;
+use super::{POSTGRES_DIRS, failed, workshop};
+use crate::conf::adopted_values::values_in;
+use crate::conf::judge::{Judge, Parameters};
+use crate::data::layout::{Layout, entries, tablespace_links};
+use crate::data::swap;
+use crate::install::Install;
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::versions;
+
+const PROGRAMS: [&str; 8] =
+    ["initdb", "pg_ctl", "pg_dump", "pg_dumpall", "pg_restore", "pg_upgrade", "psql", "vacuumdb"];
+/// The default of `max_active_replication_origins`.
+const ORIGINS: u32 = 10;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Findings {
+    /// Such as `18.1`; empty if the programs are missing.
+    pub version: String,
+    /// What is not installed or not possible on this machine, each with its remedy.
+    pub missing: Vec<String>,
+    /// The parameters that the new version refuses, each with its remedy.
+    pub refused: Vec<String>,
+    /// For each database, the extensions of which the new version has a newer one.
+    pub updates: BTreeMap<String, Vec<String>>,
+    pub data_bytes: u64,
+    /// On the volume of the data directory.
+    pub free_bytes: u64,
+    /// Each volume has room for a second copy of its part of the data.
+    pub has_room_for_copy: bool,
+    /// A copy of a file shares its blocks with the original, and takes no time.
+    pub can_clone: bool,
+}
+
+pub async fn findings(
+    postgres: &Arc<LocalPostgres>,
+    to: u32,
+    needs: Needs,
+) -> Result<Findings, RequestError> {
+    let postgres = postgres.clone();
+    tokio::task::spawn_blocking(move || {
+        let mut findings = Findings::default();
+        findings.measure(&postgres.data_dir())?;
+        match postgres.context.programs.find(to) {
+            Ok(new) => findings.examine(&postgres, new, &needs)?,
+            Err(why) => findings.missing.push(why.to_string()),
+        }
+        Ok(findings)
+    })
+    .await?
+}
+
+impl Findings {
+    fn examine(
+        &mut self,
+        postgres: &LocalPostgres,
+        new: &Install,
+        needs: &Needs,
+    ) -> Result<(), RequestError> {
+        let (data_dir, to) = (postgres.data_dir(), new.major);
+        let judge = Judge { bin_dir: &new.bin_dir, user: &postgres.context.os_user };
+        let mut words = new.version.split_whitespace();
+        self.version = words
+            .find(|it| it.starts_with(|c: char| c.is_ascii_digit()))
+            .unwrap_or_default()
+            .to_owned();
+        let lacks =
+            |what: String| format!("{what} is not installed for PostgreSQL {to}; install it");
+        let programs = PROGRAMS.into_iter().filter(|name| !new.bin_dir.join(name).is_file());
+        self.missing.extend(programs.map(|name| lacks(format!("the program {name}"))));
+        self.missing.extend(workshop::unusable_path(&data_dir)?);
+        self.missing
+            .extend(swap::check_possible(&Layout::of(&data_dir)?).err().map(|why| why.to_string()));
+
+        let dir = extension_dir(new);
+        let mut lacks_extension = false;
+        for (name, databases) in &needs.extensions {
+            let Some(control) = dir
+                .as_ref()
+                .map(|dir| dir.join(format!("{name}.control")))
+                .filter(|it| it.is_file())
+            else {
+                self.missing.push(lacks(format!("the extension {name}")) + ", or drop it");
+                lacks_extension = true;
+                continue;
+            };
+            let newest = values_in(&control)?.remove("default_version");
+            for (database, _) in
+                databases.iter().filter(|(_, it)| newest.as_ref().is_some_and(|new| new != *it))
+            {
+                self.updates.entry(database.clone()).or_default().push(name.clone());
+            }
+        }
+        let sources = parameters(postgres, to)?;
+        let all: Parameters<'_> =
+            sources.iter().map(|(name, (value, _))| (&**name, &**value)).collect();
+        let preloaded = judge.missing_libraries(&all, &data_dir).into_iter();
+        self.missing.extend(
+            preloaded.map(|(name, library)| lacks(format!("the library {library} in {name}"))),
+        );
+        let of_functions = needs
+            .libraries
+            .iter()
+            .filter(|it| !lacks_extension && !judge.has_library(it, &all, &data_dir));
+        self.missing.extend(of_functions.map(|library| lacks(format!("the library {library}"))));
+
+        for one in judge.refused_values(&all).map_err(failed)? {
+            self.refused.push(format!("{}; {}", one.cause, sources[&one.name].1));
+        }
+        let name = "max_active_replication_origins";
+        let limit = all.get(name).and_then(|it| it.parse().ok()).unwrap_or(ORIGINS);
+        if versions::limits_origins(to) && needs.origins > limit {
+            self.refused.push(format!(
+                "{name} is too low; run `howdah edit-config -p {name}={}`",
+                needs.origins
+            ));
+        }
+        Ok(())
+    }
+
+    fn measure(&mut self, data_dir: &Path) -> Result<(), RequestError> {
+        let own = POSTGRES_DIRS.into_iter().filter(|dir| !["pg_wal", "pg_tblspc"].contains(dir));
+        let mut parts =
+            vec![(data_dir.to_owned(), own.map(|dir| size_of(&data_dir.join(dir))).sum::<u64>())];
+        parts.extend(
+            tablespace_links(data_dir)?.into_iter().map(|(_, dir)| (dir.clone(), size_of(&dir))),
+        );
+        // For each volume, the bytes that are needed and those that are free.
+        let mut volumes: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
+        for (dir, bytes) in &parts {
+            let volume = volumes.entry(statvfs(dir).map_err(failed)?.filesystem_id()).or_default();
+            *volume = (volume.0 + bytes, free_bytes(dir));
+        }
+        (self.data_bytes, self.free_bytes) =
+            (parts.iter().map(|(_, bytes)| bytes).sum(), free_bytes(data_dir));
+        self.can_clone = parts.iter().all(|(dir, _)| can_clone(dir));
+        self.has_room_for_copy =
+            volumes.values().all(|(needed, free)| needed + needed / 10 < *free);
+        Ok(())
+    }
+}
+
+/// The parameters that the new version would get, each with the way to remove it.
+fn parameters(
+    postgres: &LocalPostgres,
+    to: u32,
+) -> Result<BTreeMap<String, (String, String)>, RequestError> {
+    let (data_dir, config, mut all) =
+        (postgres.data_dir(), postgres.context.current_config(), BTreeMap::new());
+    let mut add = |values: BTreeMap<String, String>, remedy: &dyn Fn(&str) -> String| {
+        all.extend(values.into_iter().map(|(name, value)| (name.clone(), (value, remedy(&name)))));
+    };
+    // One that neither version has is left out, as it is now.
+    let applying = |mut values: BTreeMap<String, String>| {
+        values.retain(|name, _| {
+            [postgres.install().major, to].into_iter().any(|it| (config.has_parameter)(it, name))
+        });
+        values
+    };
+    let main = data_dir.join("postgresql.conf");
+    add(values_in(&main)?, &|name| format!("remove {name} from {}", main.display()));
+    add(applying(postgres.state().settings.parameters.clone()), &|name| {
+        format!("run `howdah edit-config -p {name}=null`")
+    });
+    add(applying(config.parameters.clone()), &|name| {
+        format!("remove postgresql.parameters.{name}, and run `howdah reload`")
+    });
+    add(values_in(&data_dir.join("postgresql.auto.conf"))?, &|name| {
+        format!("run ALTER SYSTEM RESET {name} there")
+    });
+    Ok(all)
+}
+
+/// Some distributions have `pg_config` only in a package for developers.
+fn extension_dir(install: &Install) -> Option<PathBuf> {
+    let printed =
+        std::process::Command::new(install.bin_dir.join("pg_config")).arg("--sharedir").output();
+    let printed =
+        printed.ok().map(|it| PathBuf::from(String::from_utf8_lossy(&it.stdout).trim_end()));
+    let program = install.postgres().canonicalize().ok()?;
+    let prefix = program.parent()?.parent()?;
+    let usual = ["share", "share/postgresql", "share/pgsql"].map(|dir| prefix.join(dir));
+    let debian = PathBuf::from(format!("/usr/share/postgresql/{}", install.major));
+    let mut candidates =
+        printed.into_iter().chain(usual).chain([debian]).map(|dir| dir.join("extension"));
+    candidates.find(|dir| dir.join("plpgsql.control").is_file())
+}
+
+/// The size of the files below `dir`. They can disappear meanwhile.
+pub(super) fn size_of(dir: &Path) -> u64 {
+    let size = |entry: &PathBuf| match fs::symlink_metadata(entry) {
+        Ok(meta) if meta.is_dir() => size_of(entry),
+        meta => meta.map_or(0, |meta| meta.len()),
+    };
+    entries(dir).unwrap_or_default().iter().map(size).sum()
+}
+
+pub(super) fn free_bytes(dir: &Path) -> u64 {
+    statvfs(dir).map_or(0, |stat| stat.blocks_available().saturating_mul(stat.fragment_size()))
+}
+
+fn can_clone(dir: &Path) -> bool {
+    let [from, to] = ["original", "clone"].map(|name| dir.join(format!("pgsql_tmp.howdah_{name}")));
+    let mut cp = std::process::Command::new("cp");
+    let is_cloned = fs::write(&from, [0; 8192]).is_ok()
+        && cp
+            .arg("--reflink=always")
+            .args([&from, &to])
+            .output()
+            .is_ok_and(|it| it.status.success());
+    for path in [from, to] {
+        // PostgreSQL and its programs ignore a file with this prefix.
+        let _ = fs::remove_file(path);
+    }
+    is_cloned
+}

@@ -1,0 +1,129 @@
+//! Changes between the data of two versions, and removes what is no longer needed.
+
+use std::path::Path;
+
+use howdah_core::MemberName;
+use howdah_core::upgrade::Upgrades;
+
+use super::stage::{MARKER, attempt_of, stage_of};
+use super::{exclusively, failed, file_name, rehearsal, workshop};
+use crate::data::control::ControlData;
+use crate::data::layout::{Place, Stage, entries, remove_stage};
+use crate::data::swap;
+use crate::files;
+use crate::install::data_major;
+use crate::server::local::{LocalPostgres, RequestError};
+
+/// Puts the new data of the attempt `id` in use.
+pub async fn swap(postgres: &LocalPostgres, id: u64, keep_old: bool) -> Result<(), RequestError> {
+    postgres.diagnosis.forget_damage();
+    exclusively(postgres, move |data_dir| use_new(data_dir, id, keep_old)).await
+}
+
+pub(super) fn use_new(data_dir: &Path, id: u64, keep_old: bool) -> Result<(), RequestError> {
+    stage_of(data_dir, Stage::Upgraded, id)?;
+    if keep_old {
+        files::write_atomic(&data_dir.join(MARKER), id.to_string().as_bytes(), 0o600)?;
+    }
+    exchange(data_dir, Stage::Upgraded, if keep_old { Stage::Previous } else { Stage::Outdated })
+}
+
+/// Puts the keeper's old data in use. The present data stays for an operator.
+pub async fn swap_back(postgres: &LocalPostgres, id: u64) -> Result<(), RequestError> {
+    postgres.diagnosis.forget_damage();
+    exclusively(postgres, move |data_dir| use_old(data_dir, id)).await
+}
+
+pub(super) fn use_old(data_dir: &Path, id: u64) -> Result<(), RequestError> {
+    stage_of(data_dir, Stage::Previous, id)?;
+    exchange(data_dir, Stage::Previous, Stage::Diverged)
+}
+
+fn exchange(data_dir: &Path, from: Stage, old: Stage) -> Result<(), RequestError> {
+    swap::exchange(data_dir, from, old)?;
+    Ok(files::remove_if_there(&data_dir.join(MARKER)).map(drop)?)
+}
+
+/// Fails unless this member has the data from before the last upgrade, and the programs for it. If it has not changed to the
+/// new version yet, this is its present data.
+pub async fn find_old(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    let (state, data_dir) = (postgres.state(), postgres.data_dir());
+    let last = state.upgrades.in_force().ok_or_else(|| failed("the cluster was not upgraded"))?;
+    let install = postgres.context.programs.find(last.plan.from).map_err(failed)?;
+    let dir = match data_major(&data_dir) == Some(last.plan.from) {
+        true => data_dir,
+        false => stage_of(&data_dir, Stage::Previous, last.id)?,
+    };
+    let control = ControlData::read(install, &dir).await?;
+    if (control.system_identifier, control.scan_start())
+        != (last.previous.system_identifier, last.bundle.checkpoint)
+    {
+        return Err(failed(format!("the data in {} has changed since the upgrade", dir.display())));
+    }
+    match crate::data::layout::missing_tablespace(&dir, install.major)? {
+        Some(location) => Err(failed(format!(
+            "the files of the tablespace in {} are missing",
+            location.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Removes what no attempt needs any longer. Returns whether this member keeps the data of an old version.
+pub async fn tidy(postgres: &LocalPostgres) -> Result<bool, RequestError> {
+    let (context, rehearsal) = (postgres.context.clone(), postgres.upgrade.rehearsal.try_lock());
+    let rehearses = rehearsal.is_err();
+    // The state is read under the lock, because a step may build a stage while this function waits.
+    exclusively(postgres, move |data_dir| {
+        remove_unused(data_dir, &context.state().upgrades, &context.config.name, rehearses)
+    })
+    .await
+}
+
+pub(super) fn remove_unused(
+    data_dir: &Path,
+    upgrades: &Upgrades,
+    me: &MemberName,
+    rehearses: bool,
+) -> Result<bool, RequestError> {
+    if swap::has_plan(data_dir)? {
+        return Ok(false);
+    }
+    let existing = |stage| Place::existing_stage(data_dir, stage);
+    if let Some(dir) = existing(Stage::Workshop)? {
+        let running = upgrades.attempt.as_ref().map(|attempt| attempt.id.to_string());
+        for entry in entries(&dir)? {
+            let name = file_name(&entry);
+            if Some(name) != running.as_deref() && !(rehearses && name == rehearsal::DIR) {
+                workshop::remove(&entry)?;
+            }
+        }
+        remove_if_empty(&dir);
+    }
+    let mut has_old = false;
+    for stage in [Stage::Outdated, Stage::Upgraded, Stage::Previous] {
+        let Some(dir) = existing(stage)? else { continue };
+        let is_needed = attempt_of(&dir)?.is_some_and(|id| match stage {
+            // The member may have got a copy instead.
+            Stage::Upgraded => {
+                upgrades.needs_new_data(me, id) && data_major(&dir) != data_major(data_dir)
+            }
+            Stage::Previous => upgrades.needs_old_data(id),
+            _ => false,
+        });
+        has_old |= is_needed && stage == Stage::Previous;
+        if !is_needed {
+            // Without this file, a part that a crash leaves is not mistaken for complete data.
+            files::remove_durably(&dir.join(MARKER))?;
+            swap::remove_data(&dir, stage)?;
+        }
+    }
+    Ok(has_old)
+}
+
+pub(super) fn remove_if_empty(dir: &Path) {
+    // Fails if another attempt or a rehearsal uses it.
+    if std::fs::remove_dir(dir).is_ok() {
+        let _ = remove_stage(dir);
+    }
+}

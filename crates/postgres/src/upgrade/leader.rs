@@ -1,0 +1,154 @@
+//! The leader's steps: it prepares, stops PostgreSQL, and creates the bundle. Afterwards, it collects statistics.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use howdah_core::upgrade::{Bundle, FIRST_TIMELINE};
+use howdah_core::{Lsn, Position};
+
+use super::skeleton::Skeleton;
+use super::workshop::{self, Workshop};
+use super::{attempt_dir, bundle, bundle_file, exclusively, failed, survey};
+use crate::actions::{checkpoint, stop};
+use crate::data::control::{ClusterControlState, ControlData};
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::session::{Session, options_for_program};
+use crate::tool::Tool;
+use crate::wal::walscan::WalScan;
+use crate::{failpoint, files, versions};
+
+const PORT: u16 = 1;
+/// The shutdown waits this long for the consumers of logical slots. `pg_upgrade` refuses a slot that is behind.
+const CONSUMERS_LIMIT: Duration = Duration::from_secs(5);
+
+pub(super) struct Prepared {
+    id: u64,
+    shop: Workshop,
+    linked: BTreeSet<PathBuf>,
+}
+
+/// An empty workshop for the running server.
+pub(super) async fn workshop(
+    postgres: &LocalPostgres,
+    to: u32,
+    dir: PathBuf,
+    port: u16,
+) -> Result<Workshop, RequestError> {
+    let shop = Workshop {
+        dir,
+        source: survey::source(postgres).await?,
+        from: postgres.install().clone(),
+        to: postgres.context.programs.find(to).map_err(failed)?.clone(),
+        socket_dir: postgres.context.config.socket_dir.clone(),
+        port,
+    };
+    workshop::unusable_path(&postgres.data_dir())?.map_or(Ok(()), |why| Err(failed(why)))?;
+    shop.clear().await?;
+    Ok(shop)
+}
+
+/// Does all that is possible while clients write.
+pub async fn prepare(postgres: &LocalPostgres, id: u64, to: u32) -> Result<(), RequestError> {
+    let shop = workshop(postgres, to, attempt_dir(&postgres.data_dir(), id)?, PORT).await?;
+    shop.initdb(&shop.to, &shop.new_data()).await?;
+    // The second checkpoint writes what clients have changed during the first one.
+    for _ in 0..2 {
+        checkpoint::complete(postgres).await?;
+    }
+    let linked = survey::linked_relations(postgres).await?;
+    *postgres.upgrade.prepared.lock().await = Some(Prepared { id, shop, linked });
+    Ok(())
+}
+
+/// Shuts the primary down, after it has sent all WAL to the members and to the consumers of logical slots. Returns why it
+/// must be killed instead.
+pub async fn stop(
+    postgres: &LocalPostgres,
+    pid: i32,
+    session: Session,
+) -> Result<Option<String>, RequestError> {
+    let (state, timings) = (postgres.state(), postgres.timings());
+    let needs_wal = |name: &_| state.members.get(name).is_some_and(|it| it.tags.permit_linking());
+    let mut dispensable = stop::other_walsenders(&session, needs_wal).await?;
+    let sql = "SELECT active_pid FROM pg_replication_slots WHERE slot_type = 'logical' AND active";
+    let rows = session.rows(sql).await?.concat();
+    let consumers: Vec<i32> =
+        rows.iter().filter_map(|row| row.value(0, "a process").ok()).collect();
+    dispensable.retain(|pid| !consumers.contains(pid));
+    drop(session);
+    let end_consumers = async {
+        tokio::time::sleep(CONSUMERS_LIMIT).await;
+        for pid in &consumers {
+            // The process may already have ended.
+            let _ = postgres.server.signal(*pid, libc::SIGTERM, None).await;
+        }
+        std::future::pending().await
+    };
+    let idle_limit = timings.shutdown_progress
+        + if consumers.is_empty() { Duration::ZERO } else { CONSUMERS_LIMIT };
+    tokio::select! {
+        stopped = stop::stop(postgres, pid, dispensable, idle_limit, timings.sessions_end) => stopped,
+        never = end_consumers => never,
+    }
+}
+
+/// Creates the bundle from the data, whose WAL ends at `old_end` with a shutdown checkpoint.
+pub async fn convert(
+    postgres: &LocalPostgres,
+    id: u64,
+    old_end: Lsn,
+) -> Result<Bundle, RequestError> {
+    let prepared = postgres.upgrade.prepared.lock().await.take_if(|it| it.id == id);
+    let Prepared { shop, linked, .. } =
+        prepared.ok_or_else(|| failed("the upgrade was not prepared"))?;
+    let control = ControlData::read(&shop.from, &postgres.data_dir()).await?;
+    let checkpoint = control.scan_start();
+    let (old, major) = (shop.old(), shop.from.major);
+    let placeholders = exclusively(postgres, move |data_dir| {
+        Skeleton { data_dir, major, control: &control, end: old_end, linked: &linked }.create(&old)
+    })
+    .await?;
+    shop.configure(&shop.from, &shop.old())?;
+    failpoint::point("UpgradeConvert", "skeleton");
+    shop.pg_upgrade().await?;
+
+    let new = ControlData::read(&shop.to, &shop.new_data()).await?;
+    if new.state != ClusterControlState::ShutDown || new.timeline != FIRST_TIMELINE {
+        return Err(failed(format!(
+            "pg_upgrade has left timeline {} in the state {:?}",
+            new.timeline, new.state
+        )));
+    }
+    exclusively(postgres, move |data_dir| {
+        let (dir, file) = (shop.new_data(), bundle_file(data_dir, id)?);
+        let Position { lsn: new_end, .. } =
+            WalScan::of(&dir, &new, &[], FIRST_TIMELINE).disk_end(new.scan_start())?.position;
+        bundle::pack(&dir, shop.to.major, &placeholders, &file)?;
+        // Otherwise, the sync of the new data would write these files, too.
+        [shop.old(), dir].iter().try_for_each(|dir| files::remove_tree(dir))?;
+        Ok(Bundle {
+            checkpoint,
+            old_end,
+            system_identifier: new.system_identifier,
+            new_end,
+            hash: bundle::hash(&file)?,
+        })
+    })
+    .await
+}
+
+/// Collects the statistics that `pg_upgrade` has not carried over, first with a small sample.
+pub async fn analyze(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    let (install, config) = (postgres.install(), &postgres.context.config);
+    let tool = Tool::new(install, "vacuumdb")
+        .env("PGOPTIONS", options_for_program(install.major))
+        .path_arg("--host", &config.socket_dir)
+        .arg(format!("--port={}", config.port))
+        .arg(format!("--username={}", config.superuser));
+    let only_missing =
+        versions::upgrade_keeps_statistics(install.major).then_some("--missing-stats-only");
+    let options = ["--no-password", "--all", "--analyze-in-stages"].into_iter().chain(only_missing);
+    options.fold(tool, Tool::arg).run(|_| ()).await?;
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! The work on files in a major upgrade (docs/protocol.md, "Major upgrades").
+//!
+//! `pg_upgrade` never sees the real data. It runs on a *skeleton*, a copy of the stopped leader's data in which each
+//! relation of the users is one empty file. Its result is the *bundle*. Each member unpacks it beside its data, and adds
+//! links to its own files. The data that is in use does not change before [`swap`].
+
+mod bundle;
+mod checks;
+mod kept;
+mod leader;
+mod rehearsal;
+mod skeleton;
+mod stage;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod workshop;
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio::sync::Mutex;
+
+use crate::data::layout::{Place, Stage, entries};
+use crate::files::{FileError, IoContext};
+use crate::server::local::{LocalPostgres, RequestError};
+
+pub(crate) use bundle::parse_links;
+pub use checks::{Findings, findings};
+pub use kept::{find_old, swap, swap_back, tidy};
+pub use leader::{analyze, convert, prepare, stop};
+pub use rehearsal::{Rehearsal, rehearse, with_empty_cluster};
+pub use stage::{add_files, last_checkpoint, link, restartpoint};
+pub use survey::{Needs, Survey, survey};
+
+/// What a member's steps share.
+#[derive(Default)]
+pub struct Work {
+    /// Held while the stages change. An aborted step can continue on its thread, and keeps the lock until it ends.
+    stages: Arc<Mutex<()>>,
+    /// Held during a rehearsal.
+    rehearsal: Mutex<()>,
+    /// On the leader: the attempt that is prepared, and what was found for it.
+    prepared: Mutex<Option<leader::Prepared>>,
+}
+
+/// Where the leader writes the bundle of the attempt `id`, and where the other members store it.
+pub fn bundle_file(data_dir: &Path, id: u64) -> Result<PathBuf, FileError> {
+    Ok(attempt_dir(data_dir, id)?.join("bundle.tar.gz"))
+}
+
+/// Like [`bundle_file`], but creates the directory.
+pub fn place_for_bundle(data_dir: &Path, id: u64) -> Result<PathBuf, FileError> {
+    create_dir(&attempt_dir(data_dir, id)?)?;
+    bundle_file(data_dir, id)
+}
+
+fn attempt_dir(data_dir: &Path, id: u64) -> Result<PathBuf, FileError> {
+    Ok(Place::of(data_dir)?.stage(Stage::Workshop).join(id.to_string()))
+}
+
+fn failed(why: impl ToString) -> RequestError {
+    RequestError::Failed(why.to_string())
+}
+
+/// Runs `work` on a thread, while no other step changes the stages.
+async fn exclusively<T: Send + 'static>(
+    postgres: &LocalPostgres,
+    work: impl FnOnce(&Path) -> Result<T, RequestError> + Send + 'static,
+) -> Result<T, RequestError> {
+    let (lock, data_dir) =
+        (postgres.upgrade.stages.clone().lock_owned().await, postgres.data_dir());
+    tokio::task::spawn_blocking(move || {
+        let _lock = lock;
+        work(&data_dir)
+    })
+    .await?
+}
+
+/// Creates a directory and its parents, for this user only.
+fn create_dir(path: &Path) -> Result<(), FileError> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).context("create", path)
+}
+
+fn file_name(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+/// Calls `visit` for each entry below `root.join(dir)`, with its path relative to `root`, and whether it is a directory.
+/// A directory is entered if `visit` returns true. Symbolic links are followed.
+fn walk(
+    root: &Path,
+    dir: &Path,
+    visit: &mut impl FnMut(&Path, bool) -> Result<bool, RequestError>,
+) -> Result<(), RequestError> {
+    for entry in entries(&root.join(dir))? {
+        let (path, is_dir) = (dir.join(entry.file_name().unwrap_or_default()), entry.is_dir());
+        if visit(&path, is_dir)? && is_dir {
+            walk(root, &path, visit)?;
+        }
+    }
+    Ok(())
+}
+
+/// Splits the name of a relation's file, such as `16384_vm.1`, after its number.
+fn split_relation(name: &str) -> (&str, &str) {
+    name.split_at(name.find(|c: char| !c.is_ascii_digit()).unwrap_or(name.len()))
+}
+
+/// Whether this is an entry of a tablespace's location that does not belong to the version `major`.
+fn is_foreign_in_tablespace(path: &Path, major: u32) -> bool {
+    path.starts_with("pg_tblspc")
+        && path.components().count() == 3
+        && !file_name(path).starts_with(&format!("PG_{major}_"))
+}
+
+/// The directories that PostgreSQL creates in a data directory.
+const POSTGRES_DIRS: [&str; 17] = [
+    "base",
+    "global",
+    "pg_commit_ts",
+    "pg_dynshmem",
+    "pg_logical",
+    "pg_multixact",
+    "pg_notify",
+    "pg_replslot",
+    "pg_serial",
+    "pg_snapshots",
+    "pg_stat",
+    "pg_stat_tmp",
+    "pg_subtrans",
+    "pg_tblspc",
+    "pg_twophase",
+    "pg_wal",
+    "pg_xact",
+];
+
+/// Whether this path, relative to a data directory of the version `major`, is a part of the database cluster. Configuration
+/// files, logs and temporary files are not.
+fn is_data(path: &Path, major: u32) -> bool {
+    let top = path.iter().next().and_then(|name| name.to_str()).unwrap_or_default();
+    let name = file_name(path);
+    (top == "PG_VERSION" || POSTGRES_DIRS.contains(&top))
+        && !name.starts_with("pgsql_tmp")
+        && name != "lost+found"
+        && !is_foreign_in_tablespace(path, major)
+}

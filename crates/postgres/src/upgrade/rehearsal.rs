@@ -1,0 +1,125 @@
+//! Upgrades a copy of the schema while clients write. `pg_upgrade --check` would accept, for example, a view on a column
+//! that the new version lacks.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::workshop::{self, Workshop};
+use super::{failed, leader};
+use crate::data::layout::{Place, Stage};
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::session::options_for_program;
+use crate::tool::Tool;
+use std::path::PathBuf;
+
+pub(super) const DIR: &str = "rehearsal";
+const PORT: u16 = 2;
+/// The dump waits this long for a table that a client has locked.
+const LOCK_LIMIT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Rehearsal {
+    pub pg_upgrade_ms: u64,
+    /// The first error while the schema was copied. The rehearsal says nothing about that object.
+    pub left_out: Option<String>,
+}
+
+pub async fn rehearse(postgres: &LocalPostgres, to: u32) -> Result<Rehearsal, RequestError> {
+    in_private_dir(postgres, async |dir| {
+        run(postgres, &leader::workshop(postgres, to, dir, PORT).await?).await
+    })
+    .await
+}
+
+/// Calls `try_out` with the data directory of a new cluster of the version `to`, and with an empty directory.
+pub async fn with_empty_cluster<T>(
+    postgres: &LocalPostgres,
+    to: u32,
+    try_out: impl AsyncFnOnce(PathBuf, PathBuf) -> T,
+) -> Result<T, RequestError> {
+    in_private_dir(postgres, async |dir| {
+        let (install, data_dir, empty) = (
+            postgres.context.programs.find(to).map_err(failed)?,
+            dir.join("new"),
+            dir.join("empty"),
+        );
+        super::create_dir(&empty)?;
+        Tool::new(install, "initdb")
+            .path_arg("--pgdata", &data_dir)
+            .arg("--no-sync")
+            .arg("--auth=trust")
+            .run(|_| ())
+            .await?;
+        Ok(try_out(data_dir, empty).await)
+    })
+    .await
+}
+
+async fn in_private_dir<T>(
+    postgres: &LocalPostgres,
+    work: impl AsyncFnOnce(PathBuf) -> Result<T, RequestError>,
+) -> Result<T, RequestError> {
+    let _only = postgres
+        .upgrade
+        .rehearsal
+        .try_lock()
+        .map_err(|_| failed("another rehearsal is running"))?;
+    let dir = Place::of(&postgres.data_dir())?.stage(Stage::Workshop).join(DIR);
+    let remove = || {
+        let dir = dir.clone();
+        super::exclusively(postgres, move |_| {
+            workshop::remove(&dir)?;
+            super::kept::remove_if_empty(dir.parent().unwrap_or(&dir));
+            Ok(())
+        })
+    };
+    remove().await?;
+    let result = work(dir.clone()).await;
+    remove().await.and(result)
+}
+
+async fn run(postgres: &LocalPostgres, shop: &Workshop) -> Result<Rehearsal, RequestError> {
+    let (config, old, new) = (&postgres.context.config, shop.old(), shop.new_data());
+    let (schema, options) = (shop.dir.join("schema.sql"), options_for_program(shop.from.major));
+    let client = |name, port: u16, user: &str| {
+        let tool = Tool::new(&shop.from, name)
+            .path_arg("--host", &shop.socket_dir)
+            .env("PGOPTIONS", &options);
+        tool.arg(format!("--port={port}"))
+            .arg(format!("--username={user}"))
+            .arg("--no-password")
+            .path_arg("--file", &schema)
+    };
+    let left_out =
+        ["--schema-only", "--no-tablespaces", "--no-subscriptions", "--no-role-passwords"];
+    let dump =
+        left_out.into_iter().fold(client("pg_dumpall", config.port, &config.superuser), Tool::arg);
+    dump.arg(format!("--lock-wait-timeout={}", LOCK_LIMIT.as_millis())).run(|_| ()).await?;
+    shop.initdb(&shop.from, &old).await?;
+    shop.initdb(&shop.to, &new).await?;
+
+    // pg_ctl passes its paths to a shell, so they are relative.
+    let pg_ctl =
+        || Tool::new(&shop.from, "pg_ctl").in_dir(&shop.dir).env("PGDATA", "old").arg("--silent");
+    let private =
+        format!("--options=-p {PORT} -c listen_addresses= -k '{}'", shop.socket_dir.display());
+    pg_ctl().arg("start").arg("--log=old.log").arg(private).run(|_| ()).await?;
+    let mut left_out = None;
+    let load = client("psql", PORT, &shop.source.owner)
+        .arg("--no-psqlrc")
+        .arg("--quiet")
+        .arg("--dbname=postgres");
+    load.run(|line| {
+        let error = line.split_once("ERROR: ").map(|(_, text)| text.trim().to_owned());
+        // The dump creates the owner, too.
+        left_out = left_out.take().or(error.filter(|text| !text.ends_with("already exists")));
+    })
+    .await?;
+    pg_ctl().arg("stop").arg("--timeout=600").run(|_| ()).await?;
+
+    let began = Instant::now();
+    shop.pg_upgrade().await?;
+    Ok(Rehearsal { pg_upgrade_ms: howdah_core::millis(began.elapsed()), left_out })
+}

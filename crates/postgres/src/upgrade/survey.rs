@@ -1,0 +1,260 @@
+//! Asks the leader's running server what an upgrade must carry over, and what it cannot.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::workshop::Source;
+use crate::data::control::ControlData;
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::session::{Session, SessionError, Slot, TextRow, identifier, literal};
+use crate::server::slots;
+use crate::versions;
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// The relations whose files `pg_upgrade` links without reading them. It reads sequences.
+const LINKED: &str = "FROM pg_class WHERE relkind IN ('r', 'm', 't', 'i') AND relpersistence <> 't'
+    AND (oid >= 16384 OR oid IN ('pg_largeobject'::regclass, 'pg_largeobject_loid_pn_index'::regclass))";
+
+/// The parameters that `pg_upgrade` needs as the cluster has them, and those of extensions.
+const PARAMETERS: &str = "SELECT name, setting FROM pg_settings WHERE name IN ('max_connections',
+    'max_locks_per_transaction', 'max_prepared_transactions', 'max_replication_slots', 'max_wal_senders', 'wal_level',
+    'track_commit_timestamp', 'shared_preload_libraries', 'max_stack_depth')
+    OR source = 'configuration file' AND (name LIKE '%.%' OR name = 'dynamic_library_path')";
+
+/// What the databases need on each machine.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Needs {
+    /// For each extension, the databases that have it, with its version there.
+    pub extensions: BTreeMap<String, BTreeMap<String, String>>,
+    /// Those of C functions.
+    pub libraries: BTreeSet<String>,
+    /// The number of replication origins.
+    pub origins: u32,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Survey {
+    pub needs: Needs,
+    /// What prevents the upgrade, each with its remedy.
+    pub obstacles: Vec<String>,
+    pub databases: usize,
+    pub relations: u64,
+    pub large_objects: u64,
+    /// The size of the catalogs and of the status of transactions.
+    pub catalog_bytes: u64,
+}
+
+async fn rows(session: &Session, sql: &str) -> Result<Vec<TextRow>, SessionError> {
+    Ok(session.rows(sql).await?.concat())
+}
+
+/// The first column.
+async fn texts(session: &Session, sql: &str) -> Result<Vec<String>, SessionError> {
+    rows(session, sql).await?.iter().map(|row| row.value(0, "a name")).collect()
+}
+
+async fn databases(session: &Session) -> Result<Vec<String>, SessionError> {
+    texts(
+        session,
+        "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1",
+    )
+    .await
+}
+
+pub(super) async fn source(postgres: &LocalPostgres) -> Result<Source, RequestError> {
+    let session = postgres.sessions.session(LIMIT).await?;
+    let sql = "SELECT (SELECT rolname FROM pg_authid WHERE oid = 10), pg_encoding_to_char(encoding), datcollate, datctype
+        FROM pg_database ORDER BY datname <> 'template1', datname <> 'template0' LIMIT 1";
+    let row = session.row(sql).await?;
+    let pair = |row: &TextRow| Ok((row.value(0, "a name")?, row.value(1, "a value")?));
+    Ok(Source {
+        owner: row.value(0, "a role")?,
+        encoding: row.value(1, "an encoding")?,
+        collate: row.value(2, "a locale")?,
+        ctype: row.value(3, "a locale")?,
+        parameters: rows(&session, PARAMETERS)
+            .await?
+            .iter()
+            .map(pair)
+            .collect::<Result<_, SessionError>>()?,
+        control: ControlData::read(postgres.install(), &postgres.data_dir()).await?,
+    })
+}
+
+/// The first file of each relation that `pg_upgrade` links, relative to the data directory.
+pub(super) async fn linked_relations(
+    postgres: &LocalPostgres,
+) -> Result<BTreeSet<PathBuf>, RequestError> {
+    let mut paths = BTreeSet::new();
+    for database in databases(&postgres.sessions.session(LIMIT).await?).await? {
+        let session = postgres.sessions.session_in(&database, LIMIT).await?;
+        // A relation can be dropped during the query.
+        let sql = format!("SELECT coalesce(pg_relation_filepath(oid), '') {LINKED}");
+        paths.extend(texts(&session, &sql).await?.into_iter().map(PathBuf::from));
+    }
+    Ok(paths)
+}
+
+pub async fn survey(postgres: &LocalPostgres, to: u32) -> Result<Survey, RequestError> {
+    let (session, from) = (postgres.sessions.session(LIMIT).await?, postgres.install().major);
+    let mut survey = Survey { obstacles: obstacles(&session).await?, ..Survey::default() };
+    for slot in session.probe().await?.slots {
+        survey.obstacles.extend(slot_obstacle(postgres, &session, &slot, to).await?);
+    }
+    survey.needs.origins =
+        session.row("SELECT count(*) FROM pg_replication_origin").await?.value(0, "origins")?;
+    for database in databases(&session).await? {
+        let session = postgres.sessions.session_in(&database, LIMIT).await?;
+        survey.add_database(&session, &database, from).await?;
+    }
+    for dir in ["pg_xact", "pg_multixact"] {
+        survey.catalog_bytes += super::checks::size_of(&postgres.data_dir().join(dir));
+    }
+    Ok(survey)
+}
+
+impl Survey {
+    async fn add_database(
+        &mut self,
+        session: &Session,
+        database: &str,
+        from: u32,
+    ) -> Result<(), SessionError> {
+        for row in
+            rows(session, "SELECT extname, extversion FROM pg_extension WHERE oid >= 16384").await?
+        {
+            let databases = self.needs.extensions.entry(row.value(0, "an extension")?).or_default();
+            databases.insert(database.to_owned(), row.value(1, "a version")?);
+        }
+        let sql = "SELECT DISTINCT probin FROM pg_proc WHERE prolang = 13 AND probin IS NOT NULL AND oid >= 16384";
+        self.needs.libraries.extend(texts(session, sql).await?);
+        let sql = format!(
+            "SELECT (SELECT count(*) {LINKED}), (SELECT count(*) FROM pg_largeobject_metadata),
+                (SELECT sum(pg_relation_size(oid))::bigint FROM pg_class
+                 WHERE oid < 16384 AND relname !~ '^pg_largeobject')"
+        );
+        let row = session.row(&sql).await?;
+        self.databases += 1;
+        self.relations += row.value::<u64>(0, "relations")?;
+        self.large_objects += row.value::<u64>(1, "large objects")?;
+        self.catalog_bytes += row.value::<u64>(2, "a size")?;
+
+        let (condition, problem) = match versions::upgrades_logical_replication(from) {
+            true => (
+                "EXISTS (SELECT FROM pg_subscription_rel WHERE srsubid = s.oid AND srsubstate NOT IN ('i', 'r'))",
+                "is still copying tables; wait until it has finished",
+            ),
+            false => {
+                ("true", "would lose its position; drop it, and create it again after the upgrade")
+            }
+        };
+        let sql = format!(
+            "SELECT subname FROM pg_subscription s JOIN pg_database d ON d.oid = subdbid
+             WHERE datname = current_database() AND {condition}"
+        );
+        let describe =
+            |name| format!("the subscription {name} in the database {database} {problem}");
+        self.obstacles.extend(texts(session, &sql).await?.into_iter().map(describe));
+        Ok(())
+    }
+}
+
+/// The objects of the whole server that `pg_upgrade` refuses.
+async fn obstacles(session: &Session) -> Result<Vec<String>, SessionError> {
+    type Describe = fn(&str) -> String;
+    let queries: [(&str, Describe); 5] = [
+        ("SELECT gid FROM pg_prepared_xacts", |name| {
+            format!("the transaction {name} is prepared; end it with COMMIT PREPARED or ROLLBACK PREPARED")
+        }),
+        ("SELECT datname FROM pg_database WHERE NOT datallowconn AND datname <> 'template0'", |name| {
+            format!("the database {name} is closed; run ALTER DATABASE {} ALLOW_CONNECTIONS true", identifier(name))
+        }),
+        ("SELECT datname FROM pg_database WHERE datallowconn AND datname = 'template0'", |name| {
+            format!("the database {name} is open; run ALTER DATABASE {name} ALLOW_CONNECTIONS false")
+        }),
+        ("SELECT datname FROM pg_database WHERE datconnlimit = -2", |name| {
+            format!("the database {name} is invalid; run DROP DATABASE {}", identifier(name))
+        }),
+        (
+            "SELECT spcname FROM pg_tablespace, pg_tablespace_location(oid) location WHERE location <> ''
+             AND (location !~ '^/' OR starts_with(location, rtrim(current_setting('data_directory'), '/') || '/'))",
+            |name| format!("the tablespace {name} is inside the data directory; move its objects to another one, and drop it"),
+        ),
+    ];
+    let mut found = Vec::new();
+    for (sql, describe) in queries {
+        found.extend(texts(session, sql).await?.iter().map(|name| describe(name)));
+    }
+    Ok(found)
+}
+
+/// Howdah creates its physical slots again. Their consumers need a new copy of the data in any case.
+async fn slot_obstacle(
+    postgres: &LocalPostgres,
+    session: &Session,
+    slot: &Slot,
+    to: u32,
+) -> Result<Option<String>, SessionError> {
+    let (name, from) = (&slot.name, postgres.install().major);
+    let is_permanent = postgres.state().settings.slots.contains_key(name);
+    let remove = match is_permanent {
+        true => format!("remove it with `howdah edit-config -s slots.{name}=null`"),
+        false => format!("drop it with SELECT pg_drop_replication_slot('{name}')"),
+    };
+    Ok(if slot.physical && (is_permanent || slots::is_of_member(slot)) {
+        None
+    } else if slot.physical {
+        Some(format!(
+            "the consumer of the physical slot {name} cannot continue with PostgreSQL {to}; stop it, and {remove}"
+        ))
+    } else if !versions::upgrades_logical_replication(from) {
+        Some(format!(
+            "pg_upgrade cannot carry over the logical slot {name} from PostgreSQL {from}; {remove}"
+        ))
+    } else if !slot.is_usable() {
+        Some(format!("the logical slot {name} is no longer usable; {remove}"))
+    } else if !slot.active && has_unread_changes(postgres, session, name).await? {
+        Some(format!(
+            "the logical slot {name} has changes that nothing reads; start its consumer, or {remove}"
+        ))
+    } else {
+        None
+    })
+}
+
+/// Reads a temporary copy of the slot, because its own plugin may need options.
+async fn has_unread_changes(
+    postgres: &LocalPostgres,
+    session: &Session,
+    name: &str,
+) -> Result<bool, SessionError> {
+    let (name, copy) = (literal(name), format!("'upgrade_check_{:08x}'", rand::random::<u32>()));
+    let database = texts(
+        session,
+        &format!("SELECT database FROM pg_replication_slots WHERE slot_name = {name}"),
+    )
+    .await?;
+    let Some(database) = database.first() else { return Ok(false) };
+    let session = postgres.sessions.session_in(database, LIMIT).await?;
+    let peek = async {
+        session
+            .execute(&format!(
+                "SELECT pg_copy_logical_replication_slot({name}, {copy}, true, 'test_decoding')"
+            ))
+            .await?;
+        let sql = format!(
+            "SELECT EXISTS (SELECT FROM pg_logical_slot_peek_changes({copy}, NULL, 1, 'skip-empty-xacts', 'on'))"
+        );
+        let found = session.row(&sql).await?.flag(0, "changes");
+        session.execute(&format!("SELECT pg_drop_replication_slot({copy})")).await?;
+        found
+    };
+    Ok(peek.await.unwrap_or_else(|why| {
+        tracing::debug!(%why, "cannot read the changes of a slot");
+        true
+    }))
+}

@@ -1,0 +1,14 @@
+CREATE EXTENSION amcheck;
+CREATE EXTENSION pg_visibility;
+CREATE TABLE mixed (id serial PRIMARY KEY, n int, doc text, tags int[], p point) WITH (fillfactor = 80);
+CREATE INDEX ON mixed USING gin (tags);
+CREATE INDEX ON mixed USING gist (p);
+CREATE INDEX ON mixed USING brin (n);
+CREATE INDEX ON mixed USING hash (n);
+CREATE TABLE far (id serial PRIMARY KEY, v text);
+CREATE UNLOGGED TABLE unlogged (id serial PRIMARY KEY);
+CREATE TABLE part (id serial PRIMARY KEY) PARTITION BY HASH (id);
+CREATE TABLE part0 PARTITION OF part FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+CREATE TABLE part1 PARTITION OF part FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+CREATE MATERIALIZED VIEW numbers AS SELECT generate_series(1, 1000) n;
+VACUUM FULL pg_class, pg_largeobject;
