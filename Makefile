@@ -27,7 +27,7 @@ release: ## build target/release/howdah
 	cargo build --locked --release -p howdah-cli
 	tools/no-test-switches target/release/howdah
 
-image: release ## build the container image howdah:PG; PG (17), BASE (debian:trixie-slim), IMAGE
+image: release ## build the container image howdah:PG; PG (17), PG_OLD, BASE (debian:trixie-slim), IMAGE
 	tools/image target/release/howdah
 
 # The image of each version, as a file for `docker load`.

@@ -23,7 +23,7 @@ services:
     build: # for all four, if the image does not exist
       context: ../..
       dockerfile: deploy/docker/Dockerfile
-      args: [BASE, BUILDER, PG_MAJOR]
+      args: [BASE, BUILDER, PG_MAJOR, PG_OLD]
     hostname: n1
     volumes: ["n1:/var/lib/postgresql", "secrets:/howdah-secrets", "backups:/backups"]
   n2:

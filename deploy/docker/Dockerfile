@@ -24,6 +24,8 @@ RUN set -eu; \
 
 FROM $BASE
 ARG PG_MAJOR=17
+# For a major upgrade: the version that the data has now.
+ARG PG_OLD=
 
 # The user and the sample configuration have the ids and the path of the official image. The repository of the
 # PostgreSQL project is added only if Debian lacks the versions. The key that ssl-cert generates must not be shipped.
@@ -35,11 +37,12 @@ RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
     getent passwd postgres || useradd --system --uid 999 --gid 999 --home-dir /var/lib/postgresql --shell /bin/bash postgres; \
     mkdir -p /etc/postgresql-common/createcluster.d; \
     echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/howdah.conf; \
-    if ! apt-get satisfy --simulate "postgresql-$PG_MAJOR, pgbackrest (>= 2.55)" >/dev/null 2>&1; then \
+    if ! apt-get satisfy --simulate "postgresql-$PG_MAJOR, ${PG_OLD:+postgresql-$PG_OLD,} pgbackrest (>= 2.55)" >/dev/null 2>&1; then \
         add ca-certificates gnupg postgresql-common; \
         /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y; \
     fi; \
-    add "postgresql-$PG_MAJOR" pgbackrest pgbouncer ca-certificates libnss-wrapper locales tzdata xz-utils zstd; \
+    add "postgresql-$PG_MAJOR" ${PG_OLD:+"postgresql-$PG_OLD"} \
+        pgbackrest pgbouncer ca-certificates libnss-wrapper locales tzdata xz-utils zstd; \
     localedef --inputfile en_US --charmap UTF-8 en_US.UTF-8; \
     apt-get clean; \
     rm -rf /var/lib/apt/lists/* /etc/ssl/private/ssl-cert-snakeoil.key; \
@@ -52,7 +55,7 @@ RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
 
 LABEL org.opencontainers.image.title=Howdah org.opencontainers.image.licenses=Apache-2.0 \
     org.opencontainers.image.description="PostgreSQL $PG_MAJOR with automatic failover"
-ENV HOWDAH_CONTAINER=true LANG=en_US.utf8 PG_MAJOR=$PG_MAJOR PGDATA=/var/lib/postgresql/data \
+ENV HOWDAH_CONTAINER=true LANG=en_US.utf8 PG_MAJOR=$PG_MAJOR PG_OLD=$PG_OLD PGDATA=/var/lib/postgresql/data \
     PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH
 # A number, so that Kubernetes can verify that it is not root.
 USER 999:999

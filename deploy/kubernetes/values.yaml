@@ -6,10 +6,14 @@ fullnameOverride: ""
 # The number of PostgreSQL servers. Two need a witness.
 instances: 3
 
-# Build it with `make image`, and push it to your registry. It determines the version of PostgreSQL.
+# Build it with `make image`, and push it to your registry. It determines the version of PostgreSQL in a new cluster.
 image: howdah:17
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
+
+# The leader upgrades the data to this major version when all pods have an image with both versions. The other two values
+# are the options of `howdah upgrade`. See docs/major-upgrade.md.
+postgres: { major: null, maxPause: "", keepOld: "" }
 
 # A member without PostgreSQL, which only votes.
 witness:

@@ -84,10 +84,10 @@ pub async fn serve(
         });
     }
     node.tasks.spawn("scheduled operations", node.clone(), scheduler::run);
+    keep_in_force(node, postgres.clone());
     if let Some(postgres) = postgres {
         node.tasks.spawn("scheduled drills", (node.clone(), postgres), scheduler::run_drills);
     }
-    keep_in_force(node);
     if let Some(webhook) = node.config.webhook.clone() {
         node.tasks.spawn("notifications", (node.clone(), webhook), notifications::run);
     }
@@ -95,7 +95,7 @@ pub async fn serve(
 }
 
 /// Starts the tasks for `apply_file` and for Kubernetes.
-fn keep_in_force(node: &Arc<NodeHandle>) {
+fn keep_in_force(node: &Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
     let (config, tasks) = (&node.config, &node.tasks);
     if config.finds_zone() {
         tasks.spawn("zone of the pod", node.clone(), kubernetes::pod::find_zone);
@@ -104,7 +104,11 @@ fn keep_in_force(node: &Arc<NodeHandle>) {
         tasks.spawn("labels of the pods", node.clone(), kubernetes::labels::run);
     }
     if let Some(file) = config.apply_file.clone() {
-        tasks.spawn("apply_file", (node.clone(), file), apply_file::run);
+        tasks.spawn(
+            "apply_file",
+            (crate::Local { node: node.clone(), postgres }, file),
+            apply_file::run,
+        );
         if !config.pgbouncer.addresses.is_empty() && !config.is_witness {
             tasks.spawn("poolers of the pod", node.clone(), kubernetes::pod::watch_poolers);
         }

@@ -142,6 +142,7 @@ backup:
   "witness_revision" (include "howdah.revision" (list . "witness"))
   "supervised" (eq .Values.primaryUpdateStrategy "supervised")
   "hibernates" .Values.hibernate
+  "postgres" (.Values.postgres | default dict)
   "keeps_placement" (include "howdah.keepsPlacement" . | eq "true")
   "secrets" $generated
   "passwords" $passwords

@@ -27,6 +27,10 @@ struct Deployment {
 impl Deployment {
     async fn up(dir: &str, login: &str) -> Result<Option<Self>> {
         let Some(docker) = Docker::new("compose")? else { return Ok(None) };
+        Self::start(docker, dir, login).await.map(Some)
+    }
+
+    async fn start(docker: Docker, dir: &str, login: &str) -> Result<Self> {
         docker.run(&format!(
             "cp -r \"$CHECKOUT/deploy/compose/{dir}/.\" . && chmod -R a+rX . && {ISOLATE}"
         ))?;
@@ -42,7 +46,7 @@ impl Deployment {
         let client: Config =
             format!("host={} port=5000 {login}", docker.variables["HOST"]).parse()?;
         session(&client).await?.batch_execute("CREATE TABLE t (id bigint)").await?;
-        Ok(Some(Self { docker, client }))
+        Ok(Self { docker, client })
     }
 
     fn leader(&self, asked: &str) -> Result<String> {
@@ -215,5 +219,52 @@ async fn primary_with_a_standby_and_a_read_only_server() -> Result<()> {
         it.leader("postgresql-primary")? != "postgresql-readonly",
         "the read-only server leads"
     );
+    it.docker.passed()
+}
+
+/// Follows docs/major-upgrade.md, under pgbench and with an extension.
+#[tokio::test]
+async fn major_upgrade() -> Result<()> {
+    let Some(mut docker) = Docker::new("compose-major")? else { return Ok(()) };
+    docker.system("upgrade \"$PROGRAM\"")?;
+    docker.use_image("howdah-test:15");
+    let mut it = Deployment::start(docker, ".", GENERATED).await?;
+    let words = "CREATE EXTENSION pg_trgm; CREATE TABLE words AS SELECT md5(g::text) FROM generate_series(1, 9999) g;
+        CREATE INDEX ON words USING gin (md5 gin_trgm_ops)";
+    session(&it.client).await?.batch_execute(words).await?;
+    it.docker.use_image("howdah-test:15-17");
+    it.docker.run("for name in n3 n2 n1 proxy; do compose up -d --wait $name; done")?;
+    let pgbench = "docker exec $P-proxy sh -c 'PGPASSWORD=$(cat /howdah-secrets/postgres) pgbench -h localhost -p 5000 -U postgres \"$@\"' -";
+    it.docker.run(&format!("{pgbench} -iq 2>&1"))?;
+    it.docker
+        .eventually(
+            "compose exec -T proxy howdah upgrade --to 17 --max-pause 2min --dry-run",
+            "keeps the old data",
+        )
+        .await?;
+
+    let clients = it.clients();
+    let line = format!(
+        "(while [ ! -e upgraded ]; do {pgbench} -nC -T 5 -R 20 >>pgbench.log 2>&1 || :; done) &
+        compose exec -T proxy howdah upgrade --to 17 --max-pause 2min --yes >upgrade.log || cat upgrade.log; touch upgraded; wait"
+    );
+    let pause = it.interruption(&clients, &line).await?;
+    println!("{}\n{pause:.1?} without writes", it.docker.run("cat upgrade.log")?);
+    it.until_all_stream("n1").await?;
+    let attempts = clients.finish().await;
+    check_rows(&it.client, &attempts).await?;
+    ensure!(
+        howdah_tests::proxy_clients::connection_errors(&attempts).is_empty(),
+        "a connection was refused"
+    );
+    let sql = "SELECT current_setting('server_version_num')::int / 10000 = 17
+        AND (SELECT count(*) = 1 FROM words WHERE md5 LIKE '%c4ca4238a0b%')
+        AND (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history)";
+    ensure!(
+        session(&it.client).await?.query_one(sql, &[]).await?.get::<_, bool>(0),
+        "the data differs"
+    );
+    it.has_backup("n1").await?;
+    it.docker.run("compose exec -T proxy howdah upgrade --finish --yes")?;
     it.docker.passed()
 }

@@ -35,6 +35,10 @@ impl Docker {
         Ok(Some(Self(shell)))
     }
 
+    pub fn use_image(&mut self, name: &str) {
+        self.0.variables.insert("HOWDAH_IMAGE", name.to_owned());
+    }
+
     /// Waits until Docker reports this number of healthy containers.
     pub async fn healthy(&self, count: usize) -> Result<()> {
         self.eventually("own container --filter health=healthy | wc -l", &count.to_string()).await

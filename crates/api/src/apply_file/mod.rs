@@ -8,7 +8,7 @@ mod source;
 mod steps;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+
 use std::time::Duration;
 
 use howdah_config::desired::Desired;
@@ -47,7 +47,8 @@ struct Memory {
 }
 
 /// Runs until the agent ends.
-pub(crate) async fn run((node, path): (Arc<NodeHandle>, PathBuf)) {
+pub(crate) async fn run((local, path): (crate::Local, PathBuf)) {
+    let node = local.node.clone();
     let config_map = node.config.labels_pods.then_some(node.config.scope.as_str());
     let mut memory = Memory::default();
     loop {
@@ -69,7 +70,7 @@ pub(crate) async fn run((node, path): (Arc<NodeHandle>, PathBuf)) {
         }
         if is_in_charge {
             let result = match &source {
-                Ok(source) => memory.round(&node, source, source.checksum(&secret)).await,
+                Ok(source) => memory.round(&local, source, source.checksum(&secret)).await,
                 Err(why) if config_map.is_some() => Err(Obstacle::Waiting(why.clone())),
                 Err(why) => Err(Obstacle::Failed(why.clone())),
             };
@@ -91,10 +92,11 @@ fn worst<const N: usize>(results: [Result<(), Obstacle>; N]) -> Result<(), Obsta
 impl Memory {
     async fn round(
         &mut self,
-        node: &Arc<NodeHandle>,
+        local: &crate::Local,
         source: &Source,
         checksum: u16,
     ) -> Result<(), Obstacle> {
+        let node = &local.node;
         if node.with_view(plan::must_rest) {
             self.contents = None;
             return Err(Obstacle::Passing);
@@ -104,7 +106,8 @@ impl Memory {
         }
         let desired = source.desired().map_err(Obstacle::Failed)?;
         let release = source.release().map_err(Obstacle::Failed)?;
-        let steps = Steps { node, source, release: release.as_ref() };
+        let steps =
+            Steps { node, postgres: local.postgres.as_ref(), source, release: release.as_ref() };
         if node.with_view(|view| plan::may_differ(view, self.changed_at, clock::wall())) {
             self.contents = None;
             // Kubernetes deletes surplus pods nevertheless, and they may be the majority.
@@ -121,7 +124,16 @@ impl Memory {
             None => Ok(()),
         };
         let may_restart = desired.settings.is_some() && members.is_ok() && pods.is_ok();
-        worst([contents, members, pods, if may_restart { steps.restart().await } else { Ok(()) }])
+        let result = worst([
+            contents,
+            members,
+            pods,
+            if may_restart { steps.restart().await } else { Ok(()) },
+        ]);
+        match release.as_ref().filter(|_| result.is_ok()) {
+            Some(release) => Box::pin(steps.upgrade(&release.postgres, self.changed_at)).await,
+            None => result,
+        }
     }
 
     /// The settings, the roles and databases, and the admission of members. A failure of one does not delay the others.

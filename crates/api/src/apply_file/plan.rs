@@ -4,15 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::procedure::Sequence;
-use howdah_core::report::{ClusterReport, ClusterView, ProblemCode};
-use howdah_core::{Audit, MemberName, Operation, OperationError, Settings, WallTime, level};
+use howdah_core::report::{ClusterReport, ClusterView, ProblemCode, first_unmet};
+use howdah_core::upgrade::{UpgradeEvent, WayBack};
+use howdah_core::{
+    Audit, EventDetail, MemberName, Operation, OperationError, Settings, WallTime, level,
+};
 use howdah_rpc::access::AuthMethod;
 
 /// A failure is reported when a repetition has failed, too.
 const FAILURE_PATIENCE: Duration = Duration::from_secs(5);
 /// Kubernetes needs up to 90 s to update a mounted file, and longer to provide a node.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// A rolling restart that has failed is repeated after this time.
+/// A rolling restart that has failed, or an upgrade that was refused, is repeated after this time.
 const RESTART_PAUSE: Duration = Duration::from_secs(300);
 /// How the audit log names the chart's Job, and for how long its changes stay if the file does not follow.
 const JOB: &str = "admin helm ";
@@ -55,6 +58,7 @@ pub(super) fn is_in_charge(view: &ClusterView<'_>) -> bool {
 pub(super) fn must_rest(view: &ClusterView<'_>) -> bool {
     let state = view.state;
     state.backups.restore().is_some()
+        || state.upgrades.is_running()
         || state.running_apply().is_some()
         || state.feature_level < level::V0_3_0
 }
@@ -100,6 +104,50 @@ pub(super) fn surplus(view: &ClusterView<'_>, wanted: &BTreeSet<String>) -> BTre
     let removed = removed.filter(|name| view.state.membership.removed.contains(name));
     let all = view.state.all_members().map(|(name, _)| name.clone()).chain(removed);
     all.filter(|name| !wanted.contains(&name.0)).collect()
+}
+
+/// The major version to which the cluster must be upgraded now. An attempt that was cancelled has stopped the writes, so it is
+/// not repeated before the file changes, and neither is one that an operator has undone.
+pub(super) fn upgrade(
+    view: &ClusterView<'_>,
+    wanted: Option<u32>,
+    changed_at: WallTime,
+    now: WallTime,
+) -> Result<Option<u32>, Obstacle> {
+    let state = view.state;
+    let Some(to) = wanted.filter(|to| state.postgres_major().is_some_and(|major| major < *to))
+    else {
+        return Ok(None);
+    };
+    let failed = |why: &dyn std::fmt::Display| {
+        Err(Obstacle::Failed(format!("the upgrade to PostgreSQL {to} {why}")))
+    };
+    if state
+        .upgrades
+        .last
+        .as_ref()
+        .is_some_and(|last| last.way_back == WayBack::Taken && last.plan.to == to)
+    {
+        return failed(&"was undone; remove postgres.major, or run `howdah upgrade`");
+    }
+    let last = state
+        .audits
+        .iter()
+        .rfind(|audit| audit.operation == Operation::Upgrade { to } && audit.at > changed_at);
+    let has_stopped_writes = state.events.iter().any(|event| {
+        event.at >= changed_at && matches!(&event.detail, EventDetail::Upgrade(UpgradeEvent::Requested(plan)) if plan.to == to)
+    });
+    match last.and_then(|audit| audit.end.as_ref()) {
+        _ if has_stopped_writes => {
+            failed(&"was cancelled; see `howdah events`, and run `howdah upgrade`")
+        }
+        Some(end) if now.since(end.at) < RESTART_PAUSE => {
+            failed(&format_args!("was {}", end.result))
+        }
+        _ => first_unmet(&view.health_checks()).map_or(Ok(Some(to)), |why| {
+            Err(Obstacle::Waiting(format!("the upgrade waits: {why}")))
+        }),
+    }
 }
 
 /// The rolling restart that the settings need; `None` if they need none. A restart that is pending for another reason, such as
@@ -162,6 +210,31 @@ mod tests {
         assert!(check_agreement(&it.view(), 1).is_err());
         set(&mut it, "n3", 1);
         assert_eq!(check_agreement(&it.view(), 1), Ok(()));
+    }
+
+    #[test]
+    fn an_upgrade_that_has_stopped_the_writes_waits_for_a_new_file() {
+        use howdah_core::command::{AdvanceUpgrade, UpgradeChange};
+        use howdah_core::upgrade::{UpgradeFailure, UpgradePlan};
+
+        let mut it = Situation::healthy();
+        let (from, at) = (it.state.postgres_major().unwrap(), it.ago(5000));
+        let due = |it: &Situation, wanted, changed_at| {
+            upgrade(&it.view(), Some(wanted), changed_at, it.wall)
+        };
+        assert_eq!((due(&it, from, at), due(&it, from + 1, at)), (Ok(None), Ok(Some(from + 1))));
+        let (epoch, plan) =
+            (it.state.epoch(), UpgradePlan { from, to: from + 1, ..Default::default() });
+        for change in [
+            UpgradeChange::Request { epoch, plan },
+            UpgradeChange::Cancel(UpgradeFailure::Interrupted),
+        ] {
+            it.apply(AdvanceUpgrade { id: 1, change, at });
+        }
+        assert!(matches!(due(&it, from + 1, at), Err(Obstacle::Failed(_))));
+        assert_eq!(due(&it, from + 1, it.ago(1000)), Ok(Some(from + 1)));
+        it.silence("n3", 60_000);
+        assert!(matches!(due(&it, from + 1, it.ago(1000)), Err(Obstacle::Waiting(_))));
     }
 
     #[test]

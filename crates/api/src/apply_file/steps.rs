@@ -14,10 +14,17 @@ use serde_json::Value;
 
 use super::Source;
 use super::plan::{self, Obstacle};
+use crate::kubernetes::release::WantedVersion;
 use crate::kubernetes::{self, release::Release};
 use crate::operations::settings::{self, EditError};
+use crate::operations::upgrade;
 use crate::operations::{members, procedure, provision::Provision};
 use crate::runner;
+use futures::StreamExt as _;
+use howdah_core::WallTime;
+use howdah_core::operation::Progress;
+use howdah_rpc::control::UpgradeRequest;
+use howdah_rpc::control::upgrade_request::Action;
 
 impl From<EditError> for Obstacle {
     fn from(why: EditError) -> Self {
@@ -27,6 +34,7 @@ impl From<EditError> for Obstacle {
 
 pub(super) struct Steps<'a> {
     pub node: &'a Arc<NodeHandle>,
+    pub postgres: Option<&'a Arc<howdah_postgres::local::LocalPostgres>>,
     pub source: &'a Source,
     pub release: Option<&'a Release>,
 }
@@ -185,6 +193,40 @@ impl Steps<'_> {
             kubernetes::delete(&path).await.map_err(failed)?;
         }
         Err(Obstacle::Passing)
+    }
+
+    /// `changed_at` is when this member saw the file change.
+    pub async fn upgrade(
+        &self,
+        wanted: &WantedVersion,
+        changed_at: WallTime,
+    ) -> Result<(), Obstacle> {
+        let due = self
+            .node
+            .with_view(|view| plan::upgrade(view, wanted.major, changed_at, clock::wall()));
+        let Some(to) = due? else { return Ok(()) };
+        let request = UpgradeRequest {
+            action: Some(Action::To(to)),
+            max_pause_ms: howdah_config::parse_duration(&wanted.max_pause)
+                .map_or(0, howdah_core::millis),
+            keep_old: wanted.keep_old.clone(),
+            ..UpgradeRequest::default()
+        };
+        let local = crate::Local { node: self.node.clone(), postgres: self.postgres.cloned() };
+        let steps = upgrade::start(local, &self.caller(), request);
+        let (mut steps, mut remarks) = (
+            steps.map_err(|why| Obstacle::Failed(format!("postgres.major: {}", why.message())))?,
+            Vec::new(),
+        );
+        while let Some(step) = steps.next().await {
+            match step {
+                Progress::Step(step) => remarks.push(step.to_string()),
+                Progress::Ended(ending) => remarks.insert(0, ending.result?.to_string()),
+                Progress::Event(_) | Progress::Checks(_) => {}
+            }
+        }
+        self.announce(&remarks.join("; "), &[]).await;
+        Ok(())
     }
 
     pub async fn restart(&self) -> Result<(), Obstacle> {

@@ -26,12 +26,22 @@ pub struct Release {
     /// Neither Kubernetes nor Howdah restarts a member.
     pub supervised: bool,
     pub hibernates: bool,
+    pub postgres: WantedVersion,
     /// The Secrets that get a generated password.
     pub secrets: BTreeMap<String, Option<Login>>,
     pub raft_secret: String,
     pub ca_secret: String,
     /// By the names of the roles.
     pub passwords: BTreeMap<String, PasswordSource>,
+}
+
+/// The chart's value `postgres`.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct WantedVersion {
+    pub major: Option<u32>,
+    pub max_pause: String,
+    pub keep_old: String,
 }
 
 #[derive(Clone, Deserialize)]
@@ -52,10 +62,16 @@ pub enum Refusal {
     )]
     Exchange { added: String, removed: String },
     #[error(
-        "the image has PostgreSQL {image}, but the data is of version {data}; use an image of that version, or move the \
-         data to a new release"
+        "the image has PostgreSQL {image}, but the data is of version {data}; use an image that has this version, too \
+        (see docs/major-upgrade.md)"
     )]
     OtherMajor { image: u32, data: u32 },
+    #[error("postgres.major is {0}, but the image lacks this version")]
+    LacksMajor(u32),
+    #[error(
+        "postgres.major is {wanted}, but the data is of version {data}; only `howdah upgrade --undo` returns to an older one"
+    )]
+    Downgrade { wanted: u32, data: u32 },
     #[error(
         "{down} is not ready, and the update would stop {next}, too; repair {down} first, or set \
          primaryUpdateStrategy=supervised and delete its pod"
@@ -91,12 +107,12 @@ impl Release {
         of_witness.unwrap_or(&self.revision)
     }
 
-    /// `status` is `None` if the cluster has no majority. `major` is the version of PostgreSQL in the new image.
+    /// `status` is `None` if the cluster has no majority. `majors` are the versions of PostgreSQL in the new image.
     pub fn check(
         &self,
         installed: &Self,
         status: Option<&ClusterReport>,
-        major: Option<u32>,
+        majors: &[u32],
     ) -> Result<(), Refusal> {
         let (added, surplus) =
             (installed.surplus(self.members()), self.surplus(installed.members()));
@@ -111,9 +127,7 @@ impl Release {
             };
         };
         let data = status.members.iter().find_map(|it| it.server_version).map(|it| it / 10_000);
-        if let Some((image, data)) = major.zip(data).filter(|(image, data)| image != data) {
-            return Err(Refusal::OtherMajor { image, data });
-        }
+        self.check_versions(data, majors)?;
         if self.supervised || self.hibernates || status.leader.is_none() {
             return Ok(());
         }
@@ -125,6 +139,16 @@ impl Release {
                 Err(Refusal::MemberDown { down: down.name.0.clone(), next: next.name.0.clone() })
             }
             None => Ok(()),
+        }
+    }
+
+    fn check_versions(&self, data: Option<u32>, majors: &[u32]) -> Result<(), Refusal> {
+        let Some((data, &image)) = data.zip(majors.first()) else { return Ok(()) };
+        match self.postgres.major {
+            _ if !majors.contains(&data) => Err(Refusal::OtherMajor { image, data }),
+            Some(wanted) if wanted < data => Err(Refusal::Downgrade { wanted, data }),
+            Some(wanted) if !majors.contains(&wanted) => Err(Refusal::LacksMajor(wanted)),
+            _ => Ok(()),
         }
     }
 
@@ -170,7 +194,7 @@ mod tests {
     #[test]
     fn an_update_stops_no_second_member() {
         let (old, new) = (release(3, "old"), release(3, "new"));
-        let check = |it: &Release, down| it.check(&old, Some(&status(down)), Some(17));
+        let check = |it: &Release, down| it.check(&old, Some(&status(down)), &[17]);
         assert_eq!(
             check(&new, "n2"),
             Err(Refusal::MemberDown { down: "n2".into(), next: "n3".into() })
@@ -188,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_cluster_that_is_down_accepts_everything_but_a_removal() {
-        let check = |servers| release(servers, "new").check(&release(5, "old"), None, None);
+        let check = |servers| release(servers, "new").check(&release(5, "old"), None, &[]);
         assert_eq!(check(3), Err(Refusal::RemovalWhileDown("n4, n5".into())));
         assert_eq!((check(5), check(6)), (Ok(()), Ok(())));
     }
@@ -196,13 +220,20 @@ mod tests {
     #[test]
     fn a_witness_is_not_removed_before_its_replacement_exists() {
         let old = Release { witness: Some("w".into()), ..release(2, "old") };
-        let checked = release(3, "old").check(&old, Some(&status("")), None);
+        let checked = release(3, "old").check(&old, Some(&status("")), &[]);
         assert_eq!(checked, Err(Refusal::Exchange { added: "n3".into(), removed: "w".into() }));
     }
 
     #[test]
     fn another_major_version_is_refused() {
-        let checked = release(3, "new").check(&release(3, "old"), Some(&status("")), Some(18));
+        let checked = release(3, "new").check(&release(3, "old"), Some(&status("")), &[18]);
         assert_eq!(checked, Err(Refusal::OtherMajor { image: 18, data: 17 }));
+        let wanting = |major, majors: &[u32]| {
+            let postgres = WantedVersion { major: Some(major), ..WantedVersion::default() };
+            Release { postgres, ..Release::default() }.check_versions(Some(17), majors)
+        };
+        assert_eq!(wanting(18, &[18, 17]), Ok(()));
+        assert_eq!(wanting(18, &[17]), Err(Refusal::LacksMajor(18)));
+        assert_eq!(wanting(16, &[17, 16]), Err(Refusal::Downgrade { wanted: 16, data: 17 }));
     }
 }

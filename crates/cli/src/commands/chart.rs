@@ -150,8 +150,11 @@ impl Job {
         let Some(installed) = installed else { return Ok(()) };
         let reached = client::reach(&self.endpoints).await.ok();
         let status = reached.map(|it| it.status).filter(|it| it.voters.has_quorum);
-        let major = std::env::var("PG_MAJOR").ok().and_then(|text| text.parse().ok());
-        let checked = self.release.check(&installed, status.as_ref(), major);
+        let majors: Vec<u32> = ["PG_MAJOR", "PG_OLD"]
+            .into_iter()
+            .filter_map(|name| std::env::var(name).ok()?.parse().ok())
+            .collect();
+        let checked = self.release.check(&installed, status.as_ref(), &majors);
         checked.map_err(|why| Failure::Refused(format!("nothing was changed: {why}")))?;
         let Some(status) = status else { return Ok(()) };
         let mut desired = self.desired.clone();

@@ -108,3 +108,28 @@ pub(super) async fn from_0_3_0(shell: &Shell) -> Result<()> {
     it.eventually("sql rw 'SHOW work_mem'", "7MB").await?;
     it.uninstall()
 }
+
+/// Follows docs/major-upgrade.md, under pgbench, with an extension and a pooler.
+pub(super) async fn major_upgrade(shell: &Shell) -> Result<()> {
+    let it = Release::named(shell, "major");
+    it.run(
+        r#"helm install major "$CHART" --set image=howdah-test:15,pooler.enabled=true --set 'databases.app.extensions={pg_trgm}'; applied
+        sql rw 'CREATE TABLE t (id bigint); CREATE TABLE words AS SELECT md5(g::text) FROM generate_series(1, 9999) g;
+            CREATE INDEX ON words USING gin (md5 gin_trgm_ops)'
+        kubectl exec major-1 -- pgbench -iq "$(secret major-app uri)" 2>&1"#,
+    )?;
+    it.expect("! change --set image=howdah-test:17", "the data is of version 15")?;
+    it.expect("! change --set postgres.major=17", "the image lacks this version")?;
+    it.planned("an image with two versions", "upgrade --set image=howdah-test:15-17").await?;
+    let load = r#"(while [ ! -e upgraded ]; do
+            kubectl exec major-1 -- pgbench -nC -T 5 -R 20 "$(secret major-app uri)" >>pgbench.log 2>&1 || :
+        done) & upgrade --set postgres.major=17,postgres.maxPause=2min; touch upgraded; wait"#;
+    it.planned("a major upgrade", load).await?;
+    it.expect("sql pooler-rw 'SHOW server_version_num'", "1700")?;
+    it.expect("sql ro \"SET enable_seqscan = off; SELECT count(*) FROM words WHERE md5 LIKE '%c4ca4238a0b%'\"", "1")?;
+    it.expect("sql rw 'SELECT (SELECT sum(abalance) FROM pgbench_accounts) = sum(delta) FROM pgbench_history'", "t")?;
+    it.expect("kubectl events", "accepts writes with PostgreSQL 17")?;
+    it.run("howdah upgrade --finish --yes")?;
+    it.planned("an image with the new version", "upgrade --set image=howdah-test:17").await?;
+    it.uninstall()
+}
