@@ -6,13 +6,15 @@ use howdah_core::MemberName;
 use howdah_core::upgrade::Upgrades;
 
 use super::stage::{MARKER, attempt_of, stage_of};
-use super::{exclusively, failed, file_name, rehearsal, workshop};
+use super::{exclusively, failed, file_name, inventory, rehearsal, workshop};
 use crate::data::control::ControlData;
 use crate::data::layout::{Place, Stage, entries, remove_stage};
 use crate::data::swap;
 use crate::files;
 use crate::install::data_major;
 use crate::server::local::{LocalPostgres, RequestError};
+use crate::wal::history;
+use crate::wal::walscan::WalScan;
 
 /// Puts the new data of the attempt `id` in use.
 pub async fn swap(postgres: &LocalPostgres, id: u64, keep_old: bool) -> Result<(), RequestError> {
@@ -23,6 +25,7 @@ pub async fn swap(postgres: &LocalPostgres, id: u64, keep_old: bool) -> Result<(
 pub(super) fn use_new(data_dir: &Path, id: u64, keep_old: bool) -> Result<(), RequestError> {
     stage_of(data_dir, Stage::Upgraded, id)?;
     if keep_old {
+        inventory::record(data_dir)?;
         files::write_atomic(&data_dir.join(MARKER), id.to_string().as_bytes(), 0o600)?;
     }
     exchange(data_dir, Stage::Upgraded, if keep_old { Stage::Previous } else { Stage::Outdated })
@@ -41,6 +44,7 @@ pub(super) fn use_old(data_dir: &Path, id: u64) -> Result<(), RequestError> {
 
 fn exchange(data_dir: &Path, from: Stage, old: Stage) -> Result<(), RequestError> {
     swap::exchange(data_dir, from, old)?;
+    files::remove_if_there(&data_dir.join(inventory::FILE))?;
     Ok(files::remove_if_there(&data_dir.join(MARKER)).map(drop)?)
 }
 
@@ -50,7 +54,8 @@ pub async fn find_old(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let (state, data_dir) = (postgres.state(), postgres.data_dir());
     let last = state.upgrades.in_force().ok_or_else(|| failed("the cluster was not upgraded"))?;
     let install = postgres.context.programs.find(last.plan.from).map_err(failed)?;
-    let dir = match data_major(&data_dir) == Some(last.plan.from) {
+    let is_in_use = data_major(&data_dir) == Some(last.plan.from);
+    let dir = match is_in_use {
         true => data_dir,
         false => stage_of(&data_dir, Stage::Previous, last.id)?,
     };
@@ -60,13 +65,26 @@ pub async fn find_old(postgres: &LocalPostgres) -> Result<(), RequestError> {
     {
         return Err(failed(format!("the data in {} has changed since the upgrade", dir.display())));
     }
-    match crate::data::layout::missing_tablespace(&dir, install.major)? {
-        Some(location) => Err(failed(format!(
+    if let Some(location) = crate::data::layout::missing_tablespace(&dir, install.major)? {
+        return Err(failed(format!(
             "the files of the tablespace in {} are missing",
             location.display()
-        ))),
-        None => Ok(()),
+        )));
     }
+    let check = move || {
+        require_checkpoint(&dir, &control)?;
+        if is_in_use { Ok(()) } else { inventory::compare(&dir) }
+    };
+    tokio::task::spawn_blocking(check).await?
+}
+
+/// Without this record, PostgreSQL does not start.
+fn require_checkpoint(dir: &Path, control: &ControlData) -> Result<(), RequestError> {
+    let from = control.scan_start();
+    let history = history::read_history(dir, from.timeline).unwrap_or_default();
+    let end = WalScan::of(dir, control, &history, from.timeline).disk_end(from);
+    end.map(drop)
+        .map_err(|_| failed(format!("the WAL in {} lacks the last checkpoint", dir.display())))
 }
 
 /// Removes what no attempt needs any longer. Returns whether this member keeps the data of an old version.

@@ -6,6 +6,7 @@
 
 mod bundle;
 mod checks;
+mod inventory;
 mod kept;
 mod leader;
 mod rehearsal;

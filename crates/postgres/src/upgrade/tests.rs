@@ -118,6 +118,18 @@ fn new_data_has_the_bundle_and_the_own_files_and_the_old_data_can_return() {
 }
 
 #[test]
+fn a_file_that_is_missing_in_the_old_data_is_noticed() {
+    let root = tempfile::tempdir().unwrap();
+    let data = old_data(root.path());
+    build(root.path(), &data, &|from, to| fs::copy(from, to).map(drop)).unwrap();
+    kept::use_new(&data, 7, true).unwrap();
+    let old = root.path().join("data.howdah-old-version");
+    inventory::compare(&old).unwrap();
+    fs::remove_file(old.join(TABLE)).unwrap();
+    assert!(inventory::compare(&old).unwrap_err().to_string().contains(TABLE));
+}
+
+#[test]
 fn old_data_that_shares_files_cannot_be_started_and_is_removed() {
     let root = tempfile::tempdir().unwrap();
     let data = old_data(root.path());
