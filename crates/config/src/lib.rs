@@ -400,6 +400,17 @@ impl Config {
         roles.replication.password.is_some() || roles.rewind.password.is_some()
     }
 
+    /// This configuration with the programs for the data, whose version may have changed since the file was read.
+    #[must_use]
+    pub fn for_present_data(&self) -> Self {
+        let mut config = self.clone();
+        let major = howdah_postgres::install::data_major(&self.postgresql.data_dir);
+        if let Some(install) = major.and_then(|major| self.postgresql.programs.find(major).ok()) {
+            config.postgresql.bin_dir = install.bin_dir;
+        }
+        config
+    }
+
     /// Whether the member asks Kubernetes for the zone of its node.
     pub fn finds_zone(&self) -> bool {
         self.labels_pods && self.tags.all.contains_key(howdah_core::record::NODE)

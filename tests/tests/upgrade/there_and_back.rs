@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use howdah_rpc::control::UpgradeRequest;
 use howdah_rpc::control::upgrade_request::Action;
 use howdah_tests::versions::{self, check_version, install, upgrade};
@@ -112,6 +112,9 @@ async fn undo_needs_no_leader(cluster: &mut Cluster) -> Result<()> {
     );
     script(leader(cluster).await?, WORK)?;
 
+    // Before version 18, this parameter is a Boolean.
+    cluster.howdah(&["edit-config", "-p", "log_connections=authentication", "--dry-run"])?;
+    damaged_old_data_is_refused(cluster)?;
     let old = cluster.leader().await?;
     for index in (0..3).filter(|index| *index != old).chain([old]) {
         cluster.fence(&cluster.members[index].name, true).await?;
@@ -128,6 +131,17 @@ async fn undo_needs_no_leader(cluster: &mut Cluster) -> Result<()> {
         "the data of version 18 is not kept"
     );
     all_give(cluster, DIGEST, &digest).await
+}
+
+fn damaged_old_data_is_refused(cluster: &Cluster) -> Result<()> {
+    let mut kept = cluster.members.iter().map(|it| it.data.with_extension("howdah-old-version"));
+    let dir = kept.find(|dir| dir.exists()).context("no member keeps the old data")?;
+    for (part, cause) in [("pg_wal", "lacks the last checkpoint"), ("pg_xact/0000", "is missing")] {
+        std::fs::rename(dir.join(part), dir.join("aside"))?;
+        expect(cluster, &["--undo", "--dry-run"], 1, cause)?;
+        std::fs::rename(dir.join("aside"), dir.join(part))?;
+    }
+    Ok(())
 }
 
 async fn no_member_is_copied(cluster: &mut Cluster) -> Result<()> {

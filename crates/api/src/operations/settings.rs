@@ -143,7 +143,9 @@ pub(crate) async fn checked(
     }
     let (edit, old) = (requested(&state, request)?, state.settings.clone());
     // PostgreSQL's programs validate the parameters.
-    let check = move || cluster::edit(&old, edit, Some(&*config).filter(|it| !it.is_witness));
+    let check = move || {
+        cluster::edit(&old, edit, (!config.is_witness).then(|| config.for_present_data()).as_ref())
+    };
     let checked = tokio::task::spawn_blocking(check).await;
     let edited = checked.map_err(|_| OperationError::Interrupted)?.map_err(EditError::Invalid)?;
     let changes = cluster::changes(&state.settings, &edited.settings);
