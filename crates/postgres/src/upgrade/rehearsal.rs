@@ -111,12 +111,18 @@ async fn run(postgres: &LocalPostgres, shop: &Workshop) -> Result<Rehearsal, Req
         .arg("--no-psqlrc")
         .arg("--quiet")
         .arg("--dbname=postgres");
-    load.run(|line| {
-        let error = line.split_once("ERROR: ").map(|(_, text)| text.trim().to_owned());
-        // The dump creates the owner, too.
-        left_out = left_out.take().or(error.filter(|text| !text.ends_with("already exists")));
-    })
-    .await?;
+    let loaded = load
+        .run_unchecked(|line| {
+            let error = line.split_once("ERROR: ").map(|(_, text)| text.trim().to_owned());
+            // The dump creates the owner, too.
+            left_out = left_out.take().or(error.filter(|text| !text.ends_with("already exists")));
+        })
+        .await?;
+    // The script of pg_dumpall ends early, for example, if a database's name is converted between encodings. This does not
+    // happen in the upgrade itself.
+    if !loaded.status.success() {
+        left_out = loaded.message.lines().last().map(str::to_owned).or(left_out);
+    }
     pg_ctl().arg("stop").arg("--timeout=600").run(|_| ()).await?;
 
     let began = Instant::now();

@@ -32,6 +32,8 @@ wal_recycle = off
 wal_init_zero = off
 wal_log_hints = on
 ";
+/// Overrides the settings of a database or of a role.
+const NO_TIME_LIMITS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0";
 const MAX_JOBS: usize = 8;
 /// How many lines of pg_upgrade's reports an error contains.
 const REPORTED_LINES: usize = 6;
@@ -153,6 +155,7 @@ impl Workshop {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_JOBS);
         let tool = Tool::new(&self.to, "pg_upgrade")
             .urgent()
+            .env("PGOPTIONS", NO_TIME_LIMITS)
             .in_dir(&self.dir)
             .path_arg("--old-bindir", &self.from.bin_dir)
             .path_arg("--new-bindir", &self.to.bin_dir)
@@ -192,6 +195,8 @@ fn reports(dir: &Path) -> Vec<String> {
                 ["pg_restore: error", "pg_restore: from TOC", "pg_dump: error", "psql:", "FATAL:"]
                     .iter()
                     .any(|it| line.contains(it))
+    // After an error, pg_upgrade stops its servers.
+    && !line.contains("due to administrator command")
             };
             let found = text.lines().filter(|line| name.ends_with(".txt") || is_error(line));
             lines.extend(found.take(REPORTED_LINES).map(|line| line.trim().to_owned()));
