@@ -9,11 +9,12 @@ use howdah_core::reason::Diagnostic;
 use howdah_core::report::MemberState;
 use howdah_core::report::{ClusterView, MemberStatus};
 use howdah_core::view::Job;
-use howdah_core::{DataId, MemberName, Reason, level};
+use howdah_core::{DataId, MemberName, Reason, Rejection, level};
 use howdah_node::Seen;
 use tokio::time::Instant;
 
 use crate::runner::{Outcome, Perform, Run};
+use howdah_core::upgrade::UpgradeConflict;
 
 /// The operation fails if the member reports no progress for this time.
 const SILENCE_LIMIT: Duration = Duration::from_secs(120);
@@ -38,6 +39,9 @@ impl Perform for Reinit {
         match view.leader() {
             _ if !view.state.members.contains_key(&member) => {
                 Err(OperationError::NoSuchMember { member: member.0 })
+            }
+            _ if view.state.upgrades.is_running() => {
+                Err(OperationError::Rejected(Rejection::Upgrade(UpgradeConflict::Running)))
             }
             None => Err(OperationError::NoLeader),
             Some(leader) if *leader == member => Err(OperationError::IsLeader { member }),
