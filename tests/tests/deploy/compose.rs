@@ -233,8 +233,12 @@ async fn major_upgrade() -> Result<()> {
         CREATE INDEX ON words USING gin (md5 gin_trgm_ops)";
     session(&it.client).await?.batch_execute(words).await?;
     it.docker.use_image("howdah-test:15-17");
-    it.docker.run("for name in n3 n2 n1 proxy; do compose up -d --wait $name; done")?;
-    let pgbench = "docker exec $P-proxy sh -c 'PGPASSWORD=$(cat /howdah-secrets/postgres) pgbench -h localhost -p 5000 -U postgres \"$@\"' -";
+    for name in ["n3", "n2", "n1", "proxy"] {
+        // The first version of Compose lacks --wait.
+        it.docker.run(&format!("compose up -d --no-deps {name}"))?;
+        it.docker.healthy(4).await?;
+    }
+    let pgbench = "compose exec -T proxy sh -c 'PGPASSWORD=$(cat /howdah-secrets/postgres) pgbench -h localhost -p 5000 -U postgres \"$@\"' -";
     it.docker.run(&format!("{pgbench} -iq 2>&1"))?;
     it.docker
         .eventually(
