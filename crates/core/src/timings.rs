@@ -222,6 +222,8 @@ pub struct Timings {
     pub operator_proposal: Duration,
     /// How long a command waits for the response of another member.
     pub member_response: Duration,
+    /// How long the undo of an upgrade waits for the keeper.
+    pub keeper_silence: Duration,
     /// How long `switchover` waits for the new leader.
     pub switchover_result: Duration,
     /// How long `failover` waits for the new leader.
@@ -318,6 +320,7 @@ impl Timings {
             audit_entry: ttl,
             operator_proposal: ttl * 2,
             member_response: ttl,
+            keeper_silence: ttl * 4,
             switchover_result: ttl * 6,
             failover_result: ttl * 8,
             pause_result: ttl * 4,

@@ -7,7 +7,7 @@ use howdah_testkit::sim::upgrade_trials::{Disturbance, STEPS, UpgradeTrial, Vict
 
 pub fn upgrade() -> UpgradeTrial {
     UpgradeTrial::upgrade(Settings { synchronous_mode: Mode::Quorum, ..Settings::default() })
-        .unwrap()
+        .expect("the cluster becomes healthy")
 }
 
 /// The results with this disturbance at each moment.

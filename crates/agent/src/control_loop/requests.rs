@@ -20,6 +20,7 @@ use howdah_postgres::{failpoint, history};
 use super::ControlLoop;
 use crate::context::Context;
 use crate::hand_over;
+use crate::upgrade;
 
 impl ControlLoop {
     pub(super) fn begin(&mut self, id: TaskId, request: Request) {
@@ -125,9 +126,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::HandOver { epoch, to, must_stop } => {
             return hand_over::run(context, epoch, &to, must_stop).await;
         }
-        Request::Upgrade { id, step } => {
-            return Box::pin(crate::upgrade::run(context, id, step)).await;
-        }
+        Request::Upgrade { id, step } => return Box::pin(upgrade::run(context, id, step)).await,
         Request::Inspect { running } => return postgres.inspect(running).await.map(Answer::Data),
         Request::RemoveOldData => copy::remove_old_data(postgres).await?,
     }

@@ -333,6 +333,11 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Man(args) => shell::man(&args),
         Command::Version => block_on(version::run(&global)),
     };
+    exit_code(result)
+}
+
+/// Prints the failure, if there is one.
+fn exit_code(result: Result<u8, Failure>) -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {

@@ -63,6 +63,8 @@ impl Cluster {
             }
             "failover" => failover(sim, args),
             "remove" => sim.remove(&args.member()?),
+            "upgrade" => sim.request_upgrade(args.word().map(MemberName::from)),
+            "undo" => sim.request_undo(),
             _ => {
                 let member = args.member()?;
                 if !sim.has_member(&member) {

@@ -52,6 +52,14 @@ impl Sim {
         self.propose(&member, None, command.into());
     }
 
+    pub(crate) fn request_upgrade(&mut self, keeper: Option<MemberName>) {
+        self.commit(self.upgrade_request(keeper, 30_000).into());
+    }
+
+    pub(crate) fn request_undo(&mut self) {
+        self.commit(AdvanceUpgrade::new(self.state.upgrades.begun + 1, UpgradeChange::Undo).into());
+    }
+
     pub(super) fn upgrade_request(
         &self,
         keeper: Option<MemberName>,

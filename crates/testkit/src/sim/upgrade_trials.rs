@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use howdah_core::command::{AdvanceUpgrade, UpgradeChange};
 use howdah_core::upgrade::WayBack;
 use howdah_core::{MemberName, Settings};
 
@@ -55,7 +54,7 @@ impl UpgradeTrial {
         sim.chance.source = Source::Exploration(Deviation::default());
         sim.run_until_healthy()?;
         sim.run_for(Duration::from_secs(15))?;
-        sim.commit(sim.upgrade_request(Some("n4".into()), 30_000).into());
+        sim.request_upgrade(Some("n4".into()));
         Ok(Self(sim))
     }
 
@@ -66,7 +65,7 @@ impl UpgradeTrial {
     pub fn undo(&self) -> Result<Self, String> {
         let mut sim = self.0.clone();
         sim.run_for(Duration::from_secs(15))?;
-        sim.commit(AdvanceUpgrade::new(sim.state.upgrades.begun + 1, UpgradeChange::Undo).into());
+        sim.request_undo();
         Ok(Self(sim))
     }
 

@@ -167,7 +167,7 @@ pub(super) fn undo(view: &View<'_>) -> Option<Decision> {
     let upgrades = &view.state.upgrades;
     let (last, keeper) = upgrades.way_back().filter(|_| upgrades.undoing.is_some())?;
     let (id, work) = (upgrades.begun, &view.local.upgrade);
-    let limit = work.since.max(view.lease.record_seen) + view.timings.ttl * 4;
+    let limit = work.since.max(view.lease.record_seen) + view.timings.keeper_silence;
     if view.now >= limit && view.state.held().is_none() {
         return Some(cancel(id, UpgradeFailure::KeeperSilent(keeper.clone())));
     }
