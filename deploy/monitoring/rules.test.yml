@@ -273,3 +273,11 @@ tests:
     promql_expr_test:
       - { eval_time: 8m, expr: 'count(ALERTS{alertname="HowdahArchivingFailed",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
       - { eval_time: 13m, expr: 'count(ALERTS{alertname="HowdahArchivingFailed",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
+  - name: one member is cut off, and then its whole site
+    interval: 1m
+    input_series:
+      - { series: 'howdah_site_lag_seconds{scope="main",name="d1",site="dr"}', values: 0+60x10 }
+      - { series: 'howdah_site_lag_seconds{scope="main",name="n1",site="dr"}', values: 0x5 60+60x4 }
+    promql_expr_test:
+      - { eval_time: 5m, expr: 'count(ALERTS{alertname="HowdahSiteBehind",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
+      - { eval_time: 8m, expr: 'count(ALERTS{alertname="HowdahSiteBehind",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }

@@ -321,7 +321,8 @@ impl Cluster {
             // A standby detects a restart of its primary only after a moment.
             let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND usename <> 'tester'";
             let count: usize = self.members[leader].psql(sql)?.parse()?;
-            ensure!(count >= self.members.len() - 1, "{count} standbys stream from the leader");
+            let near = self.members.iter().filter(|it| it.site == self.members[leader].site);
+ensure!(count >= near.count() - 1, "{count} standbys stream from the leader");
             Ok(leader)
         })
         .await
@@ -513,7 +514,9 @@ impl Cluster {
 /// Whether quorum commit is on, and no tag can keep this member out of the quorum.
 fn belongs_to_quorum(status: &ClusterStatus, member: &howdah_rpc::control::Member) -> bool {
     let tags = ["nosync", "nofailover", "nostream", "replicatefrom"];
+    let leader = status.members.iter().find(|it| it.name == status.leader);
     status.synchronous_mode.starts_with("quorum")
+        && leader.is_some_and(|it| it.tags.get("site") == member.tags.get("site"))
         && !tags.iter().any(|tag| member.tags.contains_key(*tag))
 }
 

@@ -31,6 +31,7 @@ pub mod queries;
 pub mod rest;
 pub mod seeded_rng;
 pub mod separate_proxy;
+pub mod slow_link;
 pub mod spec;
 pub mod subscriber;
 pub mod systemd_machine;

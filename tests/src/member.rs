@@ -42,6 +42,8 @@ pub struct Member {
     /// Read-only port of the proxy.
     pub read_port: u16,
     pub netns: Option<String>,
+    /// The value of the tag `site`.
+    pub site: Option<&'static str>,
     /// Additional environment variables of this member.
     pub env: BTreeMap<String, String>,
     /// The member sees the first directory at the second path, as on a machine of its own. This needs root.
@@ -70,6 +72,7 @@ impl Member {
             write_port: test_env.port + 40 + index,
             read_port: test_env.port + 50 + index,
             netns: None,
+            site: None,
             private_mount: None,
             env: BTreeMap::new(),
             is_witness: false,
@@ -161,7 +164,8 @@ impl Member {
             },
         );
         let kind = if self.is_witness { "witness: true\n" } else { "" };
-        fs::write(self.dir.join("howdah.yml"), format!("{kind}{text}"))?;
+        let tags = self.site.map(|site| format!("tags: {{ site: {site} }}\n")).unwrap_or_default();
+        fs::write(self.dir.join("howdah.yml"), format!("{kind}{tags}{text}"))?;
         if let Some((uid, gid)) = self.test_env.user {
             std::os::unix::fs::chown(&self.dir, Some(uid), Some(gid))?;
         }

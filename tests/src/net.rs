@@ -69,7 +69,7 @@ impl Blackhole {
     }
 }
 
-fn ip(args: &str) -> Result<()> {
+pub(crate) fn ip(args: &str) -> Result<()> {
     let output = Command::new("ip").args(args.split_whitespace()).output().context("run ip")?;
     if !output.status.success() {
         bail!("ip {args}: {}", String::from_utf8_lossy(&output.stderr).trim());

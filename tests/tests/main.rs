@@ -30,6 +30,7 @@ mod proxy;
 mod rejoin;
 mod rest;
 mod secrets;
+mod sites;
 mod specs;
 mod sync;
 mod tls;

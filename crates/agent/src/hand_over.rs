@@ -26,8 +26,13 @@ pub async fn run(
     let (postgres, timings) = (&context.postgres, context.node.timings());
     let pid = postgres.server.postmaster().await?;
     let session = postgres.sessions.any_session(timings.checkpoint_login).await?;
-    let between = howdah_core::cascade::upstreams(&context.node.state(), to);
-    let is_needed = |member: &MemberName| member == to || between.contains(member);
+    let state = context.node.state();
+    let between = howdah_core::cascade::upstreams(&state, to);
+    // At another site, each member may be the one that relays the WAL.
+    let may_relay =
+        |member: &MemberName| !state.is_at_leaders_site(to) && state.are_at_same_site(member, to);
+    let is_needed =
+        |member: &MemberName| member == to || between.contains(member) || may_relay(member);
     let dispensable = stop::other_walsenders(&session, is_needed).await?;
 
     hold_connections(context, epoch).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use howdah_core::command::{SetSecrets, UpsertMember, UpsertWitness};
 use howdah_core::record::{NODE, ZONE};
 use howdah_core::report::Detector;
+use howdah_core::sites::SITE;
 use howdah_core::{ClusterId, ClusterState, Command, Member, MemberName, Problem, Rejection, Tags};
 use howdah_node::{NodeHandle, NotApplied, Proposer, clock, secrets};
 use howdah_postgres::local::LocalPostgres;
@@ -75,6 +76,7 @@ fn next_command(
     member.postgres_address = node.config.postgresql.connect_address.to_string();
     member.postgres_major = postgres.install().major;
     member.tags = with_findings(member.tags, (state, &name), postgres);
+    keep_site(&mut member.tags, node, state);
     if state.is_leaving(&name) {
         member.tags = member.tags.leaving();
     }
@@ -93,6 +95,17 @@ fn add_zone(tags: &mut Tags, node: &NodeHandle, state: &ClusterState) {
     if let Some(zone) = zone.filter(|zone| !zone.is_empty()) {
         tags.other.entry(ZONE.to_owned()).or_insert(zone);
     }
+}
+
+/// The rest of the record must stay up to date while the cluster refuses a change of the site.
+fn keep_site(tags: &mut Tags, node: &NodeHandle, state: &ClusterState) {
+    let refused = state.must_keep_site(&node.me, tags).then(|| tags.site().to_owned());
+    if refused.is_some() {
+        tags.other.remove(SITE);
+        let recorded = state.members.get(&node.me).and_then(|it| it.tags.other.get(SITE));
+        tags.other.extend(recorded.map(|site| (SITE.to_owned(), site.clone())));
+    }
+    node.problems.set(Detector::Site, refused.map(Problem::SiteNotChanged));
 }
 
 /// Adds the tags that follow from what the server shows. While that is not known, they stay as they are recorded.

@@ -21,6 +21,8 @@ use crate::pgbouncer::{PauseRequest, PgBouncers};
 /// How long a switchover waits for clients that are logging in to the old primary. A client that
 /// needs longer, for example because its user types the password, has to connect again.
 const LOGIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// The same for a primary at another site, where a login takes seven round trips.
+const DISTANT_LOGIN_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How often the task checks whether these clients have logged in.
 const LOGIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -59,7 +61,12 @@ pub async fn run(
         let handing_over = topology.leader.as_ref().is_some_and(|leader| leader.handing_over);
         handing_over_since = handing_over.then(|| handing_over_since.unwrap_or(now));
         let waited = handing_over_since.map(|since| now.since(since));
-        let clients_log_in = waited.is_some_and(|waited| waited < LOGIN_TIMEOUT)
+        let limit = if node.state().is_at_leaders_site(&node.me) {
+            LOGIN_TIMEOUT
+        } else {
+            DISTANT_LOGIN_TIMEOUT
+        };
+        let clients_log_in = waited.is_some_and(|waited| waited < limit)
             && proxy.as_ref().is_some_and(|proxy| proxy.has_starting_sessions());
         let pgbouncers_have_paused =
             pgbouncers.as_ref().is_none_or(|pgbouncers| pgbouncers.have_paused(record_times.epoch));

@@ -83,8 +83,17 @@ pub fn create(
     };
     let members = state.members.keys().map(|name| backend(view, config, name)).collect();
     let zone = zone(state, view.me);
+    let site = state.site_of(view.me).unwrap_or_default().to_owned();
     let is_cut_off = record_times.cut_off_at().is_some_and(|at| at <= view.now);
-    Topology { leader, why_none, members, primary_reads: config.primary_reads, zone, is_cut_off }
+    Topology {
+        leader,
+        why_none,
+        members,
+        primary_reads: config.primary_reads,
+        zone,
+        site,
+        is_cut_off,
+    }
 }
 
 fn leader(
@@ -184,6 +193,7 @@ fn backend(view: &ClusterView<'_>, config: &ProxyConfig, name: &MemberName) -> B
         name: name.clone(),
         address: member.map(|member| member.postgres_address.clone()).unwrap_or_default(),
         zone: zone(state, name),
+        site: state.site_of(name).unwrap_or_default().to_owned(),
         serves,
         read_exclusion,
     }

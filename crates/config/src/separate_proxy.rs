@@ -11,6 +11,7 @@ use crate::{
     ConfigError, HostPort, LogConfig, ProxyConfig, Secret, Sources, Warning, hooks, log, password,
     proxy, rest, sections, shared, tls,
 };
+use howdah_core::sites::{DEFAULT_SITE, SITE};
 
 #[derive(Clone, Debug)]
 pub struct SeparateProxyConfig {
@@ -28,6 +29,8 @@ pub struct SeparateProxyConfig {
     pub has_public_page: bool,
     /// Standbys in this zone are preferred.
     pub zone: String,
+    /// Standbys at this site are preferred.
+    pub site: String,
     /// The configuration describes this machine as one of the members.
     pub is_of_member: bool,
     /// The name and the password of the superuser, for `howdah psql`.
@@ -90,6 +93,7 @@ fn read(top: &Section<'_>, superuser: (String, Option<Secret>)) -> SeparateProxy
         .0,
         has_public_page: rest::anonymous(&top.section("restapi")).questions,
         zone: top.section("tags").text("zone").unwrap_or_default(),
+        site: top.section("tags").text(SITE).unwrap_or(DEFAULT_SITE.to_owned()),
     };
     if config.members.is_empty() {
         top.report.error(

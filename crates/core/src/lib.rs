@@ -25,8 +25,8 @@ pub mod timings;
 // The folders arrange the source. Code imports their modules from here.
 pub use cluster::{
     access_control, backup, command, election, eligibility, event, incident, journal, level,
-    lineage, membership, protection, record, recovery, schedule, settings, settings_history, state,
-    succession, support, sync, upgrade, voters,
+    lineage, membership, protection, record, recovery, schedule, settings, settings_history, sites,
+    state, succession, support, sync, upgrade, voters,
 };
 pub use compat::format1;
 pub use member::decide::{self, decide};

@@ -3,7 +3,7 @@
 mod check;
 mod error;
 
-pub use check::{Check, Found, PossibleLoss, Precondition, Unhealthy};
+pub use check::{Check, Found, PossibleLoss, Precondition, SiteRefusal, Unhealthy};
 pub use error::{
     LocalRefusal, OperationError, RestartCondition, Unchanged, WaitingFor, postgres_version_number,
 };
@@ -286,6 +286,7 @@ pub enum Success {
         major: u32,
     },
     UpgradeFinished,
+    SiteLeadsAlready(String),
 }
 
 levels!(enum Success {
@@ -295,7 +296,7 @@ levels!(enum Success {
         Cancelled, TaskBegun, RestoreCancelled, KeyExported,
     ],
     V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned, DrillPassed],
-    V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled, Applied, RunsVersion, AlreadyRuns, UpgradeFinished],
+    V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled, Applied, RunsVersion, AlreadyRuns, UpgradeFinished, SiteLeadsAlready],
 });
 
 /// What a reload of the configuration changed: names of settings.

@@ -2,7 +2,7 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S13 and U1 to U5 are rules in docs/protocol.md,
+//! names, both when it decides and when it applies the log. S2 to S13, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
 //! and F1 to F6 in docs/early-elections.md.
 
 /// Declares each rule once.
@@ -159,6 +159,18 @@ rules! {
     upgrade_known_state,
     /// An upgrade is undone only after the lease was released or revoked (U5).
     undo_after_release,
+    /// With two sites, only the members of the active one vote (T1).
+    active_site_votes,
+    /// Only a member of the active site, or of one that an operator has named, wins an election (T2).
+    active_site_leads,
+    /// Commits wait only for standbys at the leader's site (T3).
+    site_commits,
+    /// A site becomes the active one only when its leader can admit clients (T4).
+    site_moves_last,
+    /// A site that has restarted waits for the other one (T5).
+    restarted_site_waits,
+    /// A recovery makes the survivors' site the active one (T6).
+    recovery_moves_site,
 }
 
 /// The rules in force: all of them.

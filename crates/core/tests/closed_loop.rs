@@ -343,3 +343,18 @@ fn early_elections_in_mode_off() {
     settings.failover_after.ms = Some(700);
     check_early_elections(&run_all(&settings, identity));
 }
+
+fn sites_change(settings: &Settings, prepare: fn(Sim) -> Sim) {
+    let Totals { situations, .. } = run_all(settings, prepare);
+    assert!(seeds().count() < 20 || situations.contains_key("it leads at another site"));
+}
+
+#[test]
+fn two_sites_and_a_careless_operator() {
+    sites_change(&in_mode(Mode::Quorum, true), |sim| sim.with_sites(2).with_careless_operator());
+}
+
+#[test]
+fn three_sites_and_a_careless_operator() {
+    sites_change(&in_mode(Mode::On, false), |sim| sim.with_sites(3).with_careless_operator());
+}

@@ -132,8 +132,9 @@ fn upgrades() {
     use crate::upgrades::{outcomes, upgrade};
     use howdah_testkit::sim::upgrade_trials::{Disturbance, UpgradeTrial, Victim};
 
-    let (undo, upgrade) = (upgrade().undo().unwrap(), upgrade());
+    let upgrade = upgrade();
     let asynchronous = UpgradeTrial::upgrade(settings(Mode::Off, false)).unwrap();
+    let undo = asynchronous.undo().unwrap();
     for (name, trial, disturbance, message) in [
         (
             "upgrade_checkpoint",
@@ -253,4 +254,25 @@ fn the_first_seeds_pass_with_all_rules() {
             },
         );
     }
+}
+
+#[test]
+fn sites() {
+    use crate::sites::trial;
+    use howdah_testkit::sim::sites::Disturbance;
+
+    for name in ["active_site_votes", "active_site_leads", "site_commits"] {
+        assert_seed_detects(name, |seed| {
+            Sim::with(seed, settings(Mode::Quorum, false)).with_sites(2)
+        });
+    }
+    let (trial, without) = (trial(Mode::Quorum, true), |name| SafetyRules::all_but(name).unwrap());
+    let restarted = with_rules(without("restarted_site_waits"), || trial.fail_without_link(true));
+    assert_eq!(restarted, Ok(Some("main")));
+    let able = with_rules(without("recovery_moves_site"), || trial.may_lead_after_recovery());
+    assert!(able.contains(&"n1".into()));
+    let moved = with_rules(without("site_moves_last"), || {
+        trial.switch_over(Some((0, Disturbance::NeighborsAreLost)))
+    });
+    assert!(moved.is_err_and(|trace| trace.contains("no site accepts writes")));
 }

@@ -11,6 +11,7 @@ mod procedures;
 mod properties;
 mod pure;
 mod released;
+mod sites;
 mod sync_walk;
 mod timings;
 mod upgrades;

@@ -22,12 +22,22 @@ pub struct SessionActivity {
     asked_ms: AtomicU64,
     /// When the relay of the session began, usually during the client's login.
     since: Instant,
+    /// The time from the proxy to the server and back.
+    round_trip: Duration,
 }
 
 impl SessionActivity {
-    pub fn new(readable: bool, times_requests: bool) -> Self {
+    pub fn new(readable: bool, times_requests: bool, round_trip: Duration) -> Self {
         let (transferred, ready, asked_ms) = (true.into(), false.into(), ANSWERED.into());
-        Self { transferred, ready, readable, times_requests, asked_ms, since: Instant::now() }
+        Self {
+            transferred,
+            ready,
+            readable,
+            times_requests,
+            asked_ms,
+            since: Instant::now(),
+            round_trip,
+        }
     }
 
     pub fn client_has_sent(&self) {
@@ -55,9 +65,9 @@ impl SessionActivity {
     }
 
     /// Whether the client is still logging in. If the proxy does not read the server's messages, it
-    /// assumes that a login takes the typical time.
+    /// assumes that a login takes the typical time, and the round trips for TLS and SCRAM.
     pub fn is_starting(&self) -> bool {
         const TYPICAL: Duration = Duration::from_millis(200);
-        (self.readable || self.age() < TYPICAL) && !self.ready.load(Relaxed)
+        (self.readable || self.age() < TYPICAL + self.round_trip * 5) && !self.ready.load(Relaxed)
     }
 }

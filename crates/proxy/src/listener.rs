@@ -57,6 +57,8 @@ pub struct Server<'a> {
     pub target: Target,
     /// Counts this connection in `Listener::starting` until its session is registered.
     pub starting: Counted<'a>,
+    /// How long it took to connect.
+    pub round_trip: std::time::Duration,
 }
 
 impl Server<'_> {
@@ -164,6 +166,7 @@ impl Listener {
             let current = routing.borrow_and_update().clone();
             let why = match self.target(&current, client.address, &avoid) {
                 Ok(target) => {
+                    let began = std::time::Instant::now();
                     let connected = tokio::select! {
                         connected = self.connector.connect(&target.address) => connected,
                         // The route has changed, and the previous server may never answer.
@@ -176,7 +179,12 @@ impl Listener {
                             // begin with the old routes.
                             let starting = Counted::one(&self.starting);
                             if self.leads_to(&target) {
-                                return Ok(Server { stream, target, starting });
+                                return Ok(Server {
+                                    stream,
+                                    target,
+                                    starting,
+                                    round_trip: began.elapsed(),
+                                });
                             }
                             continue;
                         }
@@ -268,7 +276,7 @@ impl Listener {
         }
     }
 
-    /// Chooses the server of the client's other sessions. Otherwise, candidates in this member's zone are preferred, and
+    /// Chooses the server of the client's other sessions. Otherwise, the nearest candidates are preferred, and
     /// among these the one with the fewest sessions. Those in `avoid` are used only if there is no other.
     fn choose(
         &self,
@@ -280,7 +288,7 @@ impl Listener {
         let sessions = self.sessions();
         // A new leader has no gate while sessions with the previous one are ending.
         let usable = || candidates.iter().filter(|it| routing.gate(&it.name).is_some());
-        let rank = |it: &Candidate| (avoid.contains(&it.name), !it.same_zone);
+        let rank = |it: &Candidate| (avoid.contains(&it.name), it.distance);
         let best = usable().min_by_key(|it| {
             (rank(it), sessions.count_on(&it.name), self.order.hash_one(&it.name))
         });

@@ -21,6 +21,8 @@ pub struct Topology {
     pub primary_reads: PrimaryReads,
     /// The zone of this member; may be empty.
     pub zone: String,
+    /// The site of this member; may be empty.
+    pub site: String,
     /// This member has no contact with a majority, which the other members may have. Their proxies could then serve a client.
     pub is_cut_off: bool,
 }
@@ -53,6 +55,8 @@ pub struct Backend {
     pub address: String,
     /// May be empty.
     pub zone: String,
+    /// Empty if the cluster has only one site.
+    pub site: String,
     /// Whether it answers queries.
     pub serves: bool,
     /// Why the read-only port does not use it as a standby. `None`: it does.
@@ -88,13 +92,13 @@ impl std::fmt::Display for ReadExclusion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Routes {
     pub write: Write,
-    /// Members for the read-only port, those of this member's zone first.
+    /// Members for the read-only port, the nearest first.
     pub read: Vec<Candidate>,
     /// Why `read` is empty; otherwise empty.
     pub why_no_read: String,
     /// Standbys that are missing in `read` only because of their lag.
     pub lagging: Vec<Candidate>,
-    /// Members for the any port, those of this member's zone first.
+    /// Members for the any port, the nearest first.
     pub any: Vec<Candidate>,
     /// See [`Topology::is_cut_off`].
     pub is_cut_off: bool,
@@ -121,8 +125,27 @@ pub struct Candidate {
     pub name: MemberName,
     /// HOST:PORT.
     pub address: String,
-    /// Whether it is in the zone of this member.
-    pub same_zone: bool,
+    pub distance: Distance,
+}
+
+/// How far a server is from this member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Distance {
+    SameZone,
+    OtherZone,
+    OtherSite,
+}
+
+impl Topology {
+    fn distance_to(&self, backend: &Backend) -> Distance {
+        if !backend.site.is_empty() && backend.site != self.site {
+            Distance::OtherSite
+        } else if !self.zone.is_empty() && backend.zone == self.zone {
+            Distance::SameZone
+        } else {
+            Distance::OtherZone
+        }
+    }
 }
 
 /// Calculates the routes of all ports.
@@ -131,7 +154,7 @@ pub fn routes(topology: &Topology) -> Routes {
     let candidate = |backend: &Backend| Candidate {
         name: backend.name.clone(),
         address: backend.address.clone(),
-        same_zone: !topology.zone.is_empty() && backend.zone == topology.zone,
+        distance: topology.distance_to(backend),
     };
     let standbys = || topology.members.iter().filter(|backend| backend.read_exclusion.is_none());
     let with_primary = match topology.primary_reads {
@@ -152,7 +175,7 @@ pub fn routes(topology: &Topology) -> Routes {
         .map(candidate)
         .collect();
     for list in [&mut read, &mut any] {
-        list.sort_by(|a, b| b.same_zone.cmp(&a.same_zone).then_with(|| a.name.cmp(&b.name)));
+        list.sort_by(|a, b| a.distance.cmp(&b.distance).then_with(|| a.name.cmp(&b.name)));
     }
     let why_no_read = if read.is_empty() { why_no_read(&topology.members) } else { String::new() };
     let lags = |backend: &&Backend| backend.read_exclusion == Some(ReadExclusion::Behind);
@@ -195,6 +218,7 @@ mod tests {
             name: name.into(),
             address: format!("{name}:5432"),
             zone: if name == "n3" { "b".into() } else { "a".into() },
+            site: String::new(),
             serves: read_exclusion != Some(ReadExclusion::Down),
             read_exclusion,
         }
@@ -222,6 +246,15 @@ mod tests {
 
     fn names(list: &[Candidate]) -> Vec<&str> {
         list.iter().map(|candidate| candidate.name.as_str()).collect()
+    }
+
+    #[test]
+    fn reads_stay_at_the_site_even_if_a_zone_elsewhere_has_the_same_name() {
+        let mut topology = Topology { site: "dr".into(), ..topology() };
+        for (backend, site) in topology.members.iter_mut().zip(["main", "dr", "main"]) {
+            backend.site = site.into();
+        }
+        assert_eq!(names(&routes(&topology).read), ["n2", "n3"]);
     }
 
     #[test]

@@ -62,14 +62,15 @@ async fn begin<'a>(
     });
     let ClientStartup { client, peer, server, filter, first } =
         startup::open(listener, counters, client, peer, refusal).await?;
-    let Server { stream: server, target, starting } = server;
+    let Server { stream: server, target, starting, round_trip } = server;
     let source = server.local_addr().ok()?;
     let Some(gate_entry) = target.gate.register(handle.clone()) else {
         counters.reset();
         return None;
     };
     tracing::debug!(port = listener.kind.name(), "client {peer} is {source} on {}", target.name);
-    let activity = Arc::new(SessionActivity::new(filter.is_some(), listener.has_affinity()));
+    let activity =
+        Arc::new(SessionActivity::new(filter.is_some(), listener.has_affinity(), round_trip));
     let session = Session {
         server: target.name,
         client: peer,

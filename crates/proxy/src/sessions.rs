@@ -123,7 +123,8 @@ mod tests {
     const CLIENT: [u8; 4] = [10, 0, 0, 7];
 
     fn add(sessions: &mut Sessions, server: &str, was_preferred: bool) -> Arc<SessionActivity> {
-        let (address, activity) = ((CLIENT, 1).into(), Arc::new(SessionActivity::new(false, true)));
+        let (address, activity) =
+            ((CLIENT, 1).into(), Arc::new(SessionActivity::new(false, true, Duration::ZERO)));
         let session = Session {
             server: server.into(),
             client: address,

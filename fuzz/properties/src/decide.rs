@@ -100,6 +100,7 @@ fn view<'a>(draw: &mut Draw<'_>, situation: &'a Situation) -> View<'a> {
         now: NOW,
         timings,
         agent: AgentView {
+            registered_at: BootInstant::default(),
             incarnation: incarnation(draw, situation),
             started: instant(draw),
             stopping: draw.choose(&[Stopping::No, Stopping::No, Stopping::Orderly, Stopping::Fast]),
@@ -197,6 +198,7 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
         sync_settled: draw.flag().then(|| situation.state.sync.generation()),
         may_write: draw.byte() == u8::MAX,
         lost_wal: draw.byte() == u8::MAX,
+        has_caught_up: draw.flag(),
         has_streamed: draw.byte() == u8::MAX,
         has_known_origin: draw.flag(),
         inspected_in: situation.state.bootstrap.attempt().filter(|_| draw.flag()),

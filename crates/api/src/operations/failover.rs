@@ -1,9 +1,9 @@
 //! Ends the epoch of the current leader, or changes the conditions of an open election.
 
 use howdah_core::command::Failover;
-use howdah_core::level;
 use howdah_core::operation::{Check, Operation, OperationError, Step, Success};
 use howdah_core::report::{ClusterView, first_unmet};
+use howdah_core::{MemberName, level};
 use howdah_node::clock;
 use howdah_rpc::control::FailoverRequest;
 use howdah_rpc::convert::named;
@@ -11,8 +11,16 @@ use howdah_rpc::convert::named;
 use super::leader_change;
 use crate::runner::{Outcome, Perform, Run};
 
-pub(super) fn checks(view: &ClusterView<'_>, request: &FailoverRequest) -> Vec<Check> {
-    view.failover_checks(named(&request.candidate).as_ref(), request.allow_data_loss)
+/// The preconditions, and the candidate.
+pub(super) fn checks(
+    view: &ClusterView<'_>,
+    request: &FailoverRequest,
+) -> (Vec<Check>, Option<MemberName>) {
+    let candidate = named(&request.candidate);
+    match request.site.as_str() {
+        "" => (view.failover_checks(candidate.as_ref(), request.allow_data_loss), candidate),
+        site => view.site_failover_checks(site, candidate.as_ref(), request.allow_data_loss),
+    }
 }
 
 impl Perform for FailoverRequest {
@@ -22,18 +30,19 @@ impl Perform for FailoverRequest {
 
     fn for_audit(&self) -> Option<Operation> {
         Some(Operation::Failover {
-            candidate: named(&self.candidate).map(|name| name.0),
+            candidate: leader_change::target(&self.candidate, &self.site),
             allow_data_loss: self.allow_data_loss,
             holder_is_stopped: self.holder_is_stopped,
         })
     }
 
-    fn check(&self, view: &ClusterView<'_>) -> Result<(), OperationError> {
-        first_unmet(&checks(view, self)).map_or(Ok(()), Err)
-    }
-
     async fn perform(self, run: &Run) -> Outcome {
-        let (epoch, candidate) = (run.node.state().epoch(), named(&self.candidate));
+        if self.candidate.is_empty() && leader_change::leads_already(run, &self.site) {
+            return Ok(Success::SiteLeadsAlready(self.site));
+        }
+        let (epoch, (checks, candidate)) =
+            run.node.with_view(|view| (view.state.epoch(), checks(view, &self)));
+        first_unmet(&checks).map_or(Ok(()), Err)?;
         run.apply(Failover {
             epoch,
             candidate: candidate.clone(),

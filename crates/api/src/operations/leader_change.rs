@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::operation::{Progress, WaitingFor};
+use howdah_core::operation::{Progress, Success, WaitingFor};
 use howdah_core::report::ClusterView;
 use howdah_core::view::Job;
 use howdah_core::{Epoch, Event, MemberName, Reason};
@@ -57,6 +57,34 @@ pub(super) async fn follow(
         }
     };
     run.follow(WaitingFor::NewLeader, limit, look).await
+}
+
+/// The new leader that a request names, for the audit log.
+pub(super) fn target(candidate: &str, site: &str) -> Option<String> {
+    match (candidate, site) {
+        ("", "") => None,
+        ("", site) => Some(format!("site {site}")),
+        (name, _) => Some(name.to_owned()),
+    }
+}
+
+/// Whether a member of this site accepts writes, so that a repeated command has nothing to do.
+pub(super) fn leads_already(run: &Run, site: &str) -> bool {
+    run.node.with_view(|view| {
+        view.why_not_serving().is_none()
+            && view.leader().is_some_and(|it| view.state.site_of(it) == Some(site))
+    })
+}
+
+/// After a move to another site, the old one is needed until it has no votes.
+pub(super) async fn await_voters(run: &Run, done: Success) -> Outcome {
+    let look = |view: &ClusterView<'_>| match view.state.moves_to_other_site()
+        || view.state.awaits_voters()
+    {
+        true => Seen::Nothing,
+        false => Seen::Result(Ok(done.clone())),
+    };
+    run.follow(WaitingFor::Voters, run.node.timings().switchover_result, look).await
 }
 
 /// Whether the leader completes a checkpoint or shuts down, which can take long.

@@ -182,7 +182,7 @@ impl Control for ControlService {
     type FailoverStream = Steps;
     async fn failover(&self, request: Request<FailoverRequest>) -> Answer<Steps> {
         if request.get_ref().dry_run {
-            return dry_run(self.0.with_view(|view| failover::checks(view, request.get_ref())));
+            return dry_run(self.0.with_view(|view| failover::checks(view, request.get_ref()).0));
         }
         self.start(request, |it| it)
     }
@@ -201,6 +201,12 @@ impl Control for ControlService {
     async fn schedule(&self, mut request: Request<ScheduleRequest>) -> Answer<Steps> {
         let missing = || Status::invalid_argument("the request contains no operation");
         let operation = request.get_mut().operation.take().ok_or_else(missing)?;
+        if matches!(&operation, howdah_rpc::control::schedule_request::Operation::Switchover(it) if !it.site.is_empty())
+        {
+            return Err(Status::invalid_argument(
+                "a switchover to another site cannot be scheduled",
+            ));
+        }
         self.start(request, |it| schedule::Add::new(&self.0.state(), WallTime(it.at_ms), operation))
     }
 

@@ -18,7 +18,11 @@ pub(crate) fn checks(
 ) -> (Vec<Check>, Option<MemberName>) {
     let (leader, candidate) = (named(&request.leader), named(&request.candidate));
     node.with_view(|view| {
-        let (mut checks, chosen) = view.switchover_checks(leader.as_ref(), candidate.as_ref());
+        let (leader, candidate) = (leader.as_ref(), candidate.as_ref());
+        let (mut checks, chosen) = match request.site.as_str() {
+            "" => view.switchover_checks(leader, candidate),
+            site => view.site_switchover_checks(site, leader, candidate),
+        };
         let checked = chosen.as_ref().filter(|_| !request.allow_collation_change);
         checks.extend(checked.and_then(|name| view.collation_check(name)));
         (checks, chosen)
@@ -31,10 +35,15 @@ impl Perform for SwitchoverRequest {
     type Error = OperationError;
 
     fn for_audit(&self) -> Option<Operation> {
-        Some(Operation::Switchover { candidate: named(&self.candidate).map(|name| name.0) })
+        Some(Operation::Switchover {
+            candidate: leader_change::target(&self.candidate, &self.site),
+        })
     }
 
     async fn perform(self, run: &Run) -> Outcome {
+        if self.candidate.is_empty() && leader_change::leads_already(run, &self.site) {
+            return Ok(Success::SiteLeadsAlready(self.site));
+        }
         let (checks, candidate) = checks(&run.node, &self);
         first_unmet(&checks).map_or(Ok(()), Err)?;
         let to = candidate.ok_or(OperationError::NoCandidate)?;
@@ -43,6 +52,9 @@ impl Perform for SwitchoverRequest {
         let (epoch, at) = (state.epoch(), clock::wall());
         run.apply(RequestSwitchover { epoch, from: from.clone(), to: to.clone(), at }).await?;
         run.step(Step::HandoverRequested { from, to: to.clone() });
-        leader_change::follow(run, epoch, Some(to), run.node.timings().switchover_result).await
+        let done =
+            leader_change::follow(run, epoch, Some(to), run.node.timings().switchover_result)
+                .await?;
+        leader_change::await_voters(run, done).await
     }
 }

@@ -73,6 +73,7 @@ fn encode(
         member: it.name.0,
         address: it.address,
         zone: it.zone,
+        site: it.site,
         serves: it.serves,
     };
     RoutesResponse {
@@ -115,6 +116,7 @@ pub(crate) fn decode_server(server: &RouteServer) -> Backend {
         name: server.member.as_str().into(),
         address: server.address.clone(),
         zone: server.zone.clone(),
+        site: server.site.clone(),
         serves: server.serves,
         read_exclusion: known.map_or(Some(ReadExclusion::Down), |(why, _)| *why),
     }

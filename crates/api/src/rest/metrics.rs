@@ -43,7 +43,8 @@ impl Page<'_> {
 
     fn sample(&mut self, metric: &str, more: &[(&str, &str)], value: f64) {
         let labels = self.labels(more);
-        let _ = writeln!(self.text, "{metric}{{{labels}}} {value}");
+        let sign = if value == f64::INFINITY { "+" } else { "" };
+        let _ = writeln!(self.text, "{metric}{{{labels}}} {sign}{value}");
     }
 
     fn gauge(&mut self, metric: &str, help: &str, value: f64) {

@@ -119,6 +119,7 @@ async fn follow(
         let topology = Topology {
             primary_reads: config.proxy.primary_reads,
             zone: config.zone.clone(),
+            site: config.site.clone(),
             ..known
         };
         proxy.update(&topology);

@@ -85,8 +85,9 @@ impl Worker {
     fn due(&self, view: &ClusterView<'_>) -> Option<Option<(Archive, WalPath)>> {
         let Some((archive, path)) = self.archive_of(view.state) else {
             // During a change of the destination, the leader must not alternate between the two.
-            let agree =
-                view.backup_facts().values().all(|it| it.destination == self.config.destination);
+            let agree = view.backup_facts().iter().all(|(name, it)| {
+                it.destination == self.config.destination || !view.state.is_at_leaders_site(name)
+            });
             return (agree && view.state.backups.running.is_none()).then_some(None);
         };
         let has_moved = path.resume(&view.state.timelines, archive.next) != archive.next;

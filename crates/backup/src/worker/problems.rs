@@ -43,6 +43,7 @@ impl Worker {
                 .state
                 .members
                 .keys()
+                .filter(|name| view.state.are_at_same_site(name, view.me))
                 .filter(|name| view.leader().is_some_and(|it| it == view.me || it == *name));
             let other = compared.find(|name| self.differs(view, name)).cloned();
             self.report(Detector::BackupDestination, other.map(BackupProblem::OtherDestination));

@@ -56,6 +56,7 @@ pub fn choose_runner(
             && lag_bytes <= MAX_LAG_BYTES
             && status.replay_lag_ms <= MAX_LAG_MS;
         let is_able = is_current
+            && view.state.is_at_leaders_site(&name)
             && facts.can_use_store
             && facts.destination == config.destination
             && !(is_backup

@@ -16,6 +16,9 @@ pub struct FailoverArgs {
     /// The preferred new leader; it wins only if no other eligible member has more WAL
     #[arg(long, value_name = "MEMBER", default_value = "", hide_default_value = true)]
     pub candidate: String,
+    /// Move the cluster to this site; this needs a majority of the voters, and usually --allow-data-loss
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub site: String,
     /// Show every precondition and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -33,12 +36,14 @@ pub struct FailoverArgs {
 pub(super) async fn run(global: &Global, args: &FailoverArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
     let mut reached = client::reach(&endpoints).await?;
+    super::switchover::require_sites(&reached.status, &args.site)?;
     show_cluster(global.output, &reached)?;
     let request = FailoverRequest {
         candidate: args.candidate.clone(),
         dry_run: args.dry_run,
         allow_data_loss: args.allow_data_loss,
         holder_is_stopped: args.holder_is_stopped,
+        site: args.site.clone(),
     };
     if args.allow_data_loss {
         for line in reached.status.members.iter().filter_map(|it| wal_of(it, &reached.status)) {

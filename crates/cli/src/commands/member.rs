@@ -17,12 +17,13 @@ use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::output;
 use files::NewMember;
+use howdah_core::sites::DEFAULT_SITE;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum MemberCommand {
     /// Create the files of a new member, and print the command that installs it
     #[command(
-        after_long_help = "Examples:\n  howdah member add n4=10.0.0.4\n  howdah member add w=10.0.0.9 --witness\n  \
+        after_long_help = "Examples:\n  howdah member add n4=10.0.0.4\n  howdah member add w=10.0.0.9 --witness\n  howdah member add d1=10.1.0.1 --site dr\n  \
                            howdah member add n4      # creates no files; lets a removed member return"
     )]
     Add(AddArgs),
@@ -36,7 +37,7 @@ pub enum MemberCommand {
         after_long_help = "Examples:\n  howdah member remove n4 --dry-run\n  howdah member remove n4 n5 --yes"
     )]
     Remove(RemoveArgs),
-    /// List the members with their votes, zones and versions
+    /// List the members with their votes, sites, zones and versions
     #[command(after_long_help = "Examples:\n  howdah member list")]
     List,
 }
@@ -73,6 +74,9 @@ pub struct FileArgs {
     /// Value of the tag `zone`
     #[arg(long)]
     pub zone: Option<String>,
+    /// Value of the tag `site` (default: main, or that of the old machine)
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub site: Option<String>,
     /// Check everything, and write nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -156,7 +160,14 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
     }
     let prospect = status.prospect(&[(member.name.as_str().into(), member.is_witness)], &[]);
     let mut new = plan(global, &args.files, reached, member).await?;
-    new.view.outlook = Some(prospect.to_string());
+    // A member at another site changes nothing for a failover.
+    let site = args.files.site.as_deref().unwrap_or(DEFAULT_SITE);
+    new.view.outlook = status
+        .members
+        .iter()
+        .filter(|it| it.leads())
+        .all(|it| it.site() == site)
+        .then(|| prospect.to_string());
     if !dry_run {
         admit(reached, &new.view.name).await?;
     }
@@ -170,6 +181,7 @@ async fn plan(
     reached: &mut Reached,
     member: MemberArg,
 ) -> Result<NewMember, Failure> {
+    super::switchover::require_sites(&reached.status, args.site.as_deref().unwrap_or_default())?;
     let section = reached.client.backup_section(BackupSectionRequest {}).await.ok();
     let section = section.and_then(|it| serde_json::from_str(&it.into_inner().json).ok());
     let section = section.filter(serde_json::Value::is_object);

@@ -83,7 +83,7 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
     let leader_hands_over =
         |step: &Step| step.task == Task::HandOver && reached.status.is_leader(step.member.as_str());
     if sequence.steps.iter().any(leader_hands_over) {
-        super::switchover::show_losses(global.output, &mut reached, "").await?;
+        super::switchover::show_losses(global.output, &mut reached, "", "").await?;
     }
     confirm(&question, &Confirm::Yes, args.yes)?;
     if let Some(When(Some(at_ms))) = args.scheduled {

@@ -11,6 +11,8 @@ use crate::args::{Format, Global, When};
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::output;
+use howdah_core::level;
+use howdah_core::report::ClusterReport;
 
 #[derive(Debug, clap::Args)]
 pub struct SwitchoverArgs {
@@ -26,6 +28,9 @@ pub struct SwitchoverArgs {
     /// The new leader (default: the best candidate)
     #[arg(long, value_name = "MEMBER", default_value = "", hide_default_value = true)]
     pub candidate: String,
+    /// Move the cluster to this site
+    #[arg(long, default_value = "", hide_default_value = true, conflicts_with = "scheduled")]
+    pub site: String,
     /// Show every precondition and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -43,9 +48,10 @@ pub struct SwitchoverArgs {
 pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
     let mut reached = client::reach(&endpoints).await?;
+    require_sites(&reached.status, &args.site)?;
     show_cluster(global.output, &reached)?;
     if !args.dry_run {
-        show_losses(global.output, &mut reached, &args.candidate).await?;
+        show_losses(global.output, &mut reached, &args.candidate, &args.site).await?;
         let leader = named(&args.leader).or(reached.status.leader.clone()).unwrap_or_default();
         let question = format!(
             "Are you sure you want to switch over cluster {}? The leader {leader} becomes a standby.",
@@ -58,6 +64,7 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
         candidate: args.candidate.clone(),
         dry_run: args.dry_run,
         allow_collation_change: args.allow_collation_change,
+        site: args.site.clone(),
     };
     if let Some(When(Some(at_ms))) = args.scheduled {
         return schedule::add(global, &mut reached, at_ms, Operation::Switchover(request)).await;
@@ -68,6 +75,17 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
         show_cluster(global.output, &client::reach(&endpoints).await?)?;
     }
     Ok(code)
+}
+
+/// A member of an earlier version would ignore `--site`, and change the leader within the present site.
+pub(super) fn require_sites(status: &ClusterReport, site: &str) -> Result<(), Failure> {
+    if site.is_empty() || status.feature_level >= level::V0_4_0 {
+        return Ok(());
+    }
+    Err(Failure::Refused(
+        "--site needs version 0.4.0 on all members; `howdah member list` shows the versions"
+            .to_owned(),
+    ))
 }
 
 /// The slots and tables that are lost according to this dry run.
@@ -84,12 +102,17 @@ pub(super) async fn show_losses(
     format: Format,
     reached: &mut Reached,
     candidate: &str,
+    site: &str,
 ) -> Result<(), Failure> {
     if format != Format::Table {
         return Ok(());
     }
-    let request =
-        SwitchoverRequest { candidate: candidate.to_owned(), dry_run: true, ..Default::default() };
+    let request = SwitchoverRequest {
+        candidate: candidate.to_owned(),
+        site: site.to_owned(),
+        dry_run: true,
+        ..Default::default()
+    };
     // If this is refused, the command itself reports why.
     let Ok(stream) = reached.client.switchover(request).await else { return Ok(()) };
     output::print(&output::doctor::left_behind(&losses(&result(stream.into_inner()).await?)))

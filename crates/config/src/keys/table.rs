@@ -224,5 +224,6 @@ pub const KEYS: &[Key] = &[
     key("tags.nosync", Boolean, Fixed("false"), Reload, "This member never becomes a synchronous standby."),
     key("tags.sync_priority", Number(0, U32), Fixed("1"), Reload, "With `synchronous_mode: on`, standbys with higher values are chosen first. 0 means `nosync`, unless that tag is `false`."),
     key("tags.failover_priority", Number(0, I32), Fixed("1"), Reload, "Among equal candidates, the one with the highest value becomes the leader. 0 means `nofailover`, unless that tag is `false`."),
+    own("tags.site", Text("name"), Fixed("main"), Reload, "The [site](sites.md) of this member. No failover between sites is automatic."),
     key("tags.NAME", Text("text, number or boolean"), Nothing, Reload, "Any other tag. The commands show it, and REST requests can select members by it."),
 ];

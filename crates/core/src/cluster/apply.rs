@@ -24,6 +24,7 @@ impl ClusterState {
         if result.is_ok() {
             self.raise_feature_level();
             self.end_void_upgrade(index);
+            self.settle_sites(index);
         }
         result.into()
     }

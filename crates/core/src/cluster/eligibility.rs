@@ -49,6 +49,8 @@ pub enum Ineligible {
     OtherCollation,
     /// See `Ballot::lacks_extension`.
     LacksExtension,
+    /// The member is at this site, which is not the active one.
+    OtherSite(String),
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -61,7 +63,7 @@ levels!(enum Ineligible {
         NotStreaming, BarrierPending, NotSynchronous,
     ],
     V0_3_0: [UnknownOrigin, OtherCollation],
-    V0_4_0: [LacksExtension],
+    V0_4_0: [LacksExtension, OtherSite],
 });
 
 /// The decisions of an operator that keep a member from leading, whatever the state of its server and its data. A client
@@ -85,6 +87,7 @@ pub enum Requirement {
     IsNotLeader,
     TagAllowsFailover,
     IsNotFenced,
+    IsAtActiveSite,
     PassesOwnChecks,
     DidNotFailInLastLease,
     HasRelatedData,
@@ -130,6 +133,7 @@ impl<'a> Evidence<'a> {
                 R::IsMember,
                 R::TagAllowsFailover,
                 R::IsNotFenced,
+                R::IsAtActiveSite,
                 R::DidNotFailInLastLease,
                 R::HasRelatedData,
                 R::HasKnownTimeline,
@@ -153,6 +157,7 @@ impl<'a> Evidence<'a> {
                 R::IsMember,
                 R::TagAllowsFailover,
                 R::IsNotFenced,
+                R::IsAtActiveSite,
                 R::IsReachable,
                 R::HasRecentWal,
             ],
@@ -160,6 +165,7 @@ impl<'a> Evidence<'a> {
                 R::IsMember,
                 R::TagAllowsFailover,
                 R::IsNotFenced,
+                R::IsAtActiveSite,
                 R::IsReachable,
                 R::IsReady,
                 R::IsStandby,
@@ -286,6 +292,10 @@ impl Requirement {
                 state.restrictions(member).has_nofailover.then_some(Ineligible::NoFailoverTag)
             }
             Self::IsNotFenced => state.restrictions(member).is_fenced.then_some(Ineligible::Fenced),
+            Self::IsAtActiveSite => {
+                let site = state.site_of(member).filter(|_| !state.site_may_lead(member));
+                site.map(|site| Ineligible::OtherSite(site.to_owned()))
+            }
             Self::IsReachable => status.is_none().then_some(Ineligible::Unreachable),
             Self::IsReady => match status? {
                 status if status.stopping => Some(Ineligible::Stopping),
@@ -355,13 +365,13 @@ impl Requirement {
 }
 
 /// With synchronous replication, leadership is transferred only to a synchronous standby that still has
-/// the data id with which it was recorded.
+/// the data id with which it was recorded, or to one that only its place keeps from being synchronous.
 pub(crate) fn not_synchronous(
     state: &ClusterState,
     member: &MemberName,
     data_id: crate::ids::DataId,
 ) -> Option<Ineligible> {
-    let sync = state.sync.record()?;
+    let sync = state.sync.record().filter(|_| !state.is_passed_over_for_commits(member))?;
     let standby = Standby { member: member.clone(), data_id };
     (!sync.elections.voters.contains(&standby)).then_some(Ineligible::NotSynchronous)
 }

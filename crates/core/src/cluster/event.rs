@@ -177,6 +177,8 @@ pub enum EventDetail {
     },
     DrillEnded(Box<Drill>),
     Upgrade(crate::upgrade::UpgradeEvent),
+    /// The cluster has moved to this site.
+    SiteActive(String),
     PasswordsReplaced,
     TokenCreated {
         name: String,
@@ -243,6 +245,7 @@ impl EventDetail {
             Self::OutageEnded { .. } => EventKind::Outage,
             Self::DrillEnded(_) => EventKind::Drill,
             Self::Upgrade(_) => EventKind::Upgrade,
+            Self::SiteActive(_) => EventKind::Site,
             Self::Format1 { kind, .. } => *kind,
         }
     }
@@ -270,6 +273,7 @@ pub enum EventKind {
     Outage,
     Drill,
     Upgrade,
+    Site,
 }
 
 impl std::fmt::Display for EventKind {
@@ -294,6 +298,7 @@ impl std::fmt::Display for EventKind {
             EventKind::Outage => "outage",
             EventKind::Drill => "drill",
             EventKind::Upgrade => "upgrade",
+            EventKind::Site => "site",
         })
     }
 }

@@ -18,6 +18,7 @@ pub mod recovery;
 pub mod schedule;
 pub mod settings;
 pub mod settings_history;
+pub mod sites;
 pub mod state;
 pub mod succession;
 pub mod support;

@@ -237,6 +237,7 @@ impl ClusterState {
                 (recovery.archived, recovery.last_skipped) = (plan.archived, Some(last_skipped));
             }
         }
+        state.continue_at_site_of(&plan.candidates(self).into_iter().map(|it| it.member).collect());
         state.overruled.extend(plan.overrules.map(|other| (other, group.now)));
         let epoch = Epoch(self.epoch().0.saturating_add(EPOCHS_SKIPPED));
         if safety_rules().recovery_skips_timelines {
@@ -284,6 +285,7 @@ impl ClusterState {
             secrets: old.secrets,
             members: old.members,
             membership: old.membership,
+            sites: old.sites.map(|_| crate::sites::Sites::default()),
             recovery: old.recovery.map(|recovery| Recovery { archive: group.id, ..recovery }),
             tombstones: old.tombstones,
             overruled: old.overruled,

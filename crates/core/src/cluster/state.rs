@@ -154,6 +154,8 @@ pub struct ClusterState {
     pub backups: Backups,
     #[serde(skip_serializing_if = "Upgrades::is_unused")]
     pub upgrades: Upgrades,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sites: Option<crate::sites::Sites>,
     pub transfer: Option<Transfer>,
     pub failover: Option<FailoverRequest>,
     /// Maintenance mode is requested. `LeaderRecord::paused` shows whether it is on.

@@ -250,7 +250,11 @@ impl ClusterState {
     ) -> bool {
         let (leader, keeper) = (self.held().map(|it| &it.holder), attempt.plan.keeper.as_ref());
         leader.into_iter().chain(keeper).all(|name| self.members.contains_key(name) && counts(name))
-            && self.linking_standbys(keeper).filter(|name| counts(name)).count() >= attempt.needed
+            && self
+                .linking_standbys(keeper)
+                .filter(|name| self.is_at_leaders_site(name) && counts(name))
+                .count()
+                >= attempt.needed
     }
 
     /// Ends an attempt whose leader has lost the lease, or must give it up. Called after each command.

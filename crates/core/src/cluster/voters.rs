@@ -106,12 +106,19 @@ impl<'a> Group<'a> {
         })
     }
 
+    /// The site of a new node is unknown until its member has a record.
+    fn may_vote(&self, member: &MemberName) -> bool {
+        let state = self.state;
+        !state.is_leaving(member)
+            && state.voting_site().is_none_or(|site| state.site_of(member) == Some(site))
+    }
+
     /// The nodes that may vote, in the order of their names.
     fn candidates(&self) -> Vec<&'a Node> {
         let count = self.voters().count();
         let is_urgent =
             count < 3 || count.is_multiple_of(2) || self.state.system_identifier().is_none();
-        let stays = |node: &&Node| !self.is_retired(node) && !self.state.is_leaving(&node.member);
+        let stays = |node: &&Node| !self.is_retired(node) && self.may_vote(&node.member);
         let is_urgent = is_urgent || !self.voters().all(|node| stays(&node));
         let is_ready = |node: &&Node| match node.contact {
             _ if node.votes => true,
@@ -146,10 +153,19 @@ impl<'a> Group<'a> {
     /// While the node of a member is being replaced, the other voters keep their votes, even if their number is even.
     fn size(&self, candidates: &[&Node]) -> usize {
         let membership = &self.state.membership;
-        let staying = self.state.all_members().count().saturating_sub(membership.leaving.len());
+        let staying = self.state.all_members().filter(|(name, _)| self.may_vote(name)).count();
         let has_voted = |node: &&&Node| node.votes && membership.voters.contains(&node.member);
         let remaining = candidates.iter().filter(has_voted).count();
-        voters_for(candidates.len()).max(remaining.min(voters_for(staying)))
+        let size = voters_for(candidates.len()).max(remaining.min(voters_for(staying)));
+        // With three sites, fewer voters are better than a majority at one of them.
+        let at_site = |site| {
+            candidates.iter().filter(|it| self.state.site_of(&it.member) == Some(site)).count()
+        };
+        let counts: Vec<usize> = self.state.members_by_site().into_keys().map(at_site).collect();
+        let is_spread = |size: &usize| {
+            counts.iter().map(|count| *count.min(&(size / 2))).sum::<usize>() >= *size
+        };
+        (3..=size).rev().filter(|size| size % 2 == 1).find(is_spread).unwrap_or(size)
     }
 
     /// Of two candidates for the next vote, the one with the higher rank gets it.
@@ -169,7 +185,16 @@ impl<'a> Group<'a> {
         let in_zone = chosen.iter().filter(|other| zone(other) == zone(node)).count();
         let is_delayed = tags(node).is_some_and(|tags| tags.is_delayed());
         let spares_changes = (node.votes, node.responds(), node.id == self.leader);
-        (is_healthy, as_single_voter, !is_delayed, Reverse(in_zone), spares_changes)
+        let is_beside = |other: &&&Node| self.state.are_at_same_site(&other.member, &node.member);
+        let at_site = chosen.iter().filter(is_beside).count();
+        (
+            is_healthy,
+            as_single_voter,
+            Reverse(at_site),
+            !is_delayed,
+            Reverse(in_zone),
+            spares_changes,
+        )
     }
 
     fn drop_node(&self) -> Option<Step> {

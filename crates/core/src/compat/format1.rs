@@ -164,6 +164,7 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         | E::OutageEnded { .. }
         | E::DrillEnded(_)
         | E::Upgrade(_)
+        | E::SiteActive(_)
         | E::WitnessJoined
         | E::MemberLeaves
         | E::MemberRemoved
@@ -388,7 +389,9 @@ fn ineligible(reason: &Ineligible) -> String {
         I::NotStreaming => write!(text, "it does not stream from this leader"),
         I::BarrierPending => write!(text, "this leader has not passed its barrier yet"),
         I::NotSynchronous => write!(text, "commits do not wait for it"),
-        I::UnknownOrigin | I::OtherCollation | I::LacksExtension => write!(text, "{reason}"),
+        I::UnknownOrigin | I::OtherCollation | I::LacksExtension | I::OtherSite(_) => {
+            write!(text, "{reason}")
+        }
         I::Format1(stored) => write!(text, "{stored}"),
     };
     text

@@ -1,4 +1,4 @@
-//! Where a standby gets its WAL: the tags `replicatefrom` and `nostream`.
+//! Where a standby gets its WAL: the tags `replicatefrom` and `nostream`, and the relay of its site.
 //!
 //! A standby streams from another one only while that one is on the leader's timeline. That member has then promised the
 //! leader's epoch, so it can never be the primary of an older one, and the promise of the first standby holds.
@@ -45,11 +45,35 @@ impl Tags {
     }
 }
 
+/// The tag `replicatefrom`, unless it would make the WAL leave the leader's site and return.
+fn named_upstream(state: &ClusterState, member: &MemberName) -> Option<MemberName> {
+    let upstream = state.members.get(member)?.tags.replicatefrom()?;
+    (!state.is_at_leaders_site(member) || state.is_at_leaders_site(&upstream)).then_some(upstream)
+}
+
+/// The standbys from which a member at a site without the leader streams, so that the WAL crosses the link once. It uses the
+/// first one that is up to date. Their names precede its own, which prevents loops.
+pub(crate) fn relays<'a>(
+    state: &'a ClusterState,
+    member: &MemberName,
+) -> impl Iterator<Item = &'a MemberName> {
+    let is_plain = |tags: &Tags| tags.replicatefrom().is_none() && !tags.nostream();
+    let needs_relay = !state.is_at_leaders_site(member)
+        && state.members.get(member).is_some_and(|it| is_plain(&it.tags));
+    let earlier = state.members.iter().take_while(move |(name, _)| needs_relay && *name < member);
+    // A member with the tag nofailover has no slots for the others.
+    let able = earlier.filter(move |(name, it)| {
+        state.are_at_same_site(name, member) && is_plain(&it.tags) && !it.tags.nofailover
+    });
+    able.map(|(name, _)| name)
+}
+
 /// The standbys through which `member` should get its WAL, the nearest first. In a loop, the last one is `member`.
 pub fn upstreams(state: &ClusterState, member: &MemberName) -> Vec<MemberName> {
     let leads = |name: &MemberName| state.held().is_some_and(|record| record.holder == *name);
     let next = |name: &MemberName| {
-        let upstream = state.members.get(name)?.tags.replicatefrom()?;
+        let upstream =
+            named_upstream(state, name).or_else(|| relays(state, name).next().cloned())?;
         (!leads(name) && !leads(&upstream) && state.members.contains_key(&upstream))
             .then_some(upstream)
     };
@@ -84,7 +108,8 @@ pub fn wal_source<'a>(
         let tags = &state.members[*name].tags;
         !chain.contains(member) && recent(name).is_some_and(|it| is_up_to_date(state, tags, it))
     };
-    chain.first().filter(is_usable).cloned().map_or(WalSource::Leader, WalSource::Standby)
+    let mut possible = chain.first().into_iter().chain(relays(state, member));
+    possible.find(is_usable).cloned().map_or(WalSource::Leader, WalSource::Standby)
 }
 
 /// Why the tag `replicatefrom` of `member` cannot be followed at all.

@@ -88,6 +88,8 @@ pub struct Member {
     random: Random,
     /// When this agent started.
     started: BootInstant,
+    /// See `AgentView::registered_at`.
+    registered_at: BootInstant,
     now: BootInstant,
     state: Arc<ClusterState>,
     peers: BTreeMap<MemberName, PeerReport>,
@@ -121,6 +123,7 @@ impl Member {
             config,
             random: Random(seed),
             started: now,
+            registered_at: now,
             now,
             state: Arc::default(),
             peers: BTreeMap::new(),
@@ -204,18 +207,7 @@ impl Member {
     fn process(&mut self, event: Event) {
         let now = self.now;
         match event {
-            Event::Applied(state) => {
-                // The cluster's ttl applies even if this member's configuration contains another one.
-                if let Some(timings) = state.timings() {
-                    let switchover = self.config.timings.switchover;
-                    self.config.timings = Timings { switchover, ..timings };
-                }
-                if state.epoch() != self.state.epoch() {
-                    self.postgres.copies.forget();
-                }
-                self.observe_upgrade(&state);
-                self.state = state;
-            }
+            Event::Applied(state) => self.observe_state(state),
             Event::Peers(peers) => self.peers = peers,
             Event::ServerExited { pid } => self.postgres.server_exited(pid, now),
             Event::DeadlineFired { new_incarnation } => {
@@ -263,6 +255,26 @@ impl Member {
             Event::SeenOnDisk { .. } => {}
             Event::Answered { task, result } => self.answered(task, result),
         }
+    }
+
+    fn observe_state(&mut self, state: Arc<ClusterState>) {
+        // The cluster's ttl applies even if this member's configuration contains another one.
+        if let Some(timings) = state.timings() {
+            let switchover = self.config.timings.switchover;
+            self.config.timings = Timings { switchover, ..timings };
+        }
+        if state.epoch() != self.state.epoch() {
+            self.postgres.copies.forget();
+        }
+        self.observe_upgrade(&state);
+        let is_elsewhere = |name: &&MemberName| {
+            !state.are_at_same_site(name, &self.config.me) && safety_rules().site_commits
+        };
+        self.postgres.elsewhere = state.members.keys().filter(is_elsewhere).cloned().collect();
+        if self.own_record(&self.state).is_none() {
+            self.registered_at = self.now;
+        }
+        self.state = state;
     }
 
     /// Whether PostgreSQL must be stopped, with or without a switchover.
@@ -399,6 +411,10 @@ impl Member {
         })
     }
 
+    fn own_record<'a>(&self, state: &'a ClusterState) -> Option<&'a crate::Member> {
+        state.members.get(&self.config.me).filter(|it| it.node_id == self.config.node_id)
+    }
+
     fn view<'a>(&self, state: &'a ClusterState) -> View<'a> {
         let (now, timings) = (self.now, self.config.timings);
         let peers = self.peers.iter().filter_map(|(name, report)| {
@@ -407,7 +423,7 @@ impl Member {
             (report.node_id == member.node_id)
                 .then(|| (name.clone(), PeerView { age, ..report.status.clone() }))
         });
-        let own = state.members.get(&self.config.me).filter(|it| it.node_id == self.config.node_id);
+        let own = self.own_record(state);
         View {
             state,
             me: self.config.me.clone(),
@@ -421,6 +437,7 @@ impl Member {
                 members_expected: self.config.members_expected,
                 is_stopped_side: self.config.is_stopped_side,
                 registered: own.is_some(),
+                registered_at: self.registered_at,
                 has_moved: own.is_some_and(|it| it.control_address != self.config.control_address),
             },
             lease: self.lease.view(),

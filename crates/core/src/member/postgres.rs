@@ -52,6 +52,8 @@ struct Server {
 /// The state behind [`LocalView`], which describes the fields that both have.
 #[derive(Clone, Debug)]
 pub(super) struct Postgres {
+    /// The members at other sites. Commits never wait for them, so they do not count as standbys.
+    pub elsewhere: std::collections::BTreeSet<MemberName>,
     server: Server,
     /// The last server whose end was reported since a start was requested.
     reported: Option<i32>,
@@ -96,6 +98,7 @@ impl Postgres {
         });
         Self {
             server: server.unwrap_or_default(),
+            elsewhere: std::collections::BTreeSet::new(),
             reported: None,
             stopped: None,
             since: now,
@@ -356,6 +359,7 @@ impl Postgres {
             data_id: identity.data_id,
             lost_wal: identity.lost_wal,
             has_streamed: identity.standby,
+            has_caught_up: false,
             promise: identity.promise,
             promise_proven: self.promise_proven,
             // `Member::local` sets these three, because they depend on the replicated state.

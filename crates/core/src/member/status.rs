@@ -55,7 +55,13 @@ impl Member {
         };
         let has_known_origin = self.has_known_origin();
         let upgrade = self.upgrade.clone();
-        LocalView { promoted_by_hand: present.and_then(by_hand), has_known_origin, upgrade, ..view }
+        LocalView {
+            promoted_by_hand: present.and_then(by_hand),
+            has_known_origin,
+            upgrade,
+            has_caught_up: self.evidence.has_caught_up,
+            ..view
+        }
     }
 
     /// Whether the data is on a timeline that a promotion by hand began.
@@ -138,9 +144,23 @@ impl Member {
                     _ => local.restart_due.map(|_| Restart::Due),
                 },
                 lacks_slot: server.is_some_and(|server| server.lacks_slot),
+                gets_data: self.gets_data(&local),
                 is_replay_blocked: server.is_some_and(|server| server.replay == Replay::Blocked),
             },
         }
+    }
+
+    /// See `PeerFacts::gets_data`. After a copy, the server needs some time until it streams.
+    fn gets_data(&self, local: &LocalView) -> bool {
+        let is_copying = matches!(local.data, DataView::Empty | DataView::Unknown)
+            || local.job == Some(Job::Clone);
+        let is_starting = matches!(local.data, DataView::Cluster(_))
+            && !self.evidence.has_caught_up
+            && self.now.since(local.pg_since) < self.config.timings.streaming_errors;
+        self.state.sites.is_some()
+            && (is_copying || is_starting)
+            && local.failed.is_none()
+            && !self.state.fenced.contains(&self.config.me)
     }
 
     /// Why commits are waiting, and for how long.

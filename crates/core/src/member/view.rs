@@ -65,6 +65,8 @@ pub struct AgentView {
     pub is_stopped_side: bool,
     /// The replicated state names this member's present node.
     pub registered: bool,
+    /// Since when it does so.
+    pub registered_at: BootInstant,
     /// The replicated state names this node with another address.
     pub has_moved: bool,
 }
@@ -105,6 +107,8 @@ pub struct LocalView {
     pub lost_wal: bool,
     /// See `Identity::standby`.
     pub has_streamed: bool,
+    /// The opposite of `Ballot::restarted`.
+    pub has_caught_up: bool,
     /// The lowest epoch that this member follows. It never decreases within a Raft group.
     pub promise: Epoch,
     /// The epoch for which this process has proven the promise: no WAL receiver is running.
@@ -434,6 +438,9 @@ pub struct PeerFacts {
     /// See `Replay::Blocked`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_replay_blocked: bool,
+    /// The member is getting its data, and will soon be able to pass it on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub gets_data: bool,
 }
 
 impl PeerView {

@@ -36,6 +36,7 @@ impl Event {
             | E::MemberAdmitted
             | E::VotersChanged { .. }
             | E::Recovered { .. }
+            | E::SiteActive(_)
             | E::Refounded => self.membership(),
             E::Incident(incident) => format!("{member} {incident}"),
             E::BootstrapStarted { attempt } => {
@@ -65,9 +66,7 @@ impl Event {
             E::TimelineStarted { timeline, fork } => {
                 format!("{member} started timeline {timeline} at {fork}")
             }
-            E::SwitchoverRequested { to } => {
-                format!("switchover from {member} to {to} requested")
-            }
+            E::SwitchoverRequested { to } => format!("switchover from {member} to {to} requested"),
             E::SwitchoverCancelled { reason } => {
                 format!("switchover from {member} cancelled: {reason}")
             }
@@ -107,6 +106,7 @@ impl Event {
             E::MemberReplaced { node_id } => {
                 format!("{member} joined again as Raft node {node_id}")
             }
+            E::SiteActive(site) => format!("site {site} is now the active one"),
             E::MemberChanged => format!("{member} changed its addresses, tags or version"),
             E::WitnessJoined => format!("{member} joined as a witness"),
             E::MemberLeaves => format!("{member} is being removed"),

@@ -82,7 +82,7 @@ impl Display for MembershipRefusal {
             ),
             Self::HasMajority => f.write_str(
                 "a majority of the voters answers, so no recovery is needed; see `howdah doctor`, and \
-                 `howdah member remove` for members that will not return",
+                 `howdah member remove` for members that will not return, or `howdah switchover --site` to change the site",
             ),
             Self::NotLost(member) => write!(f, "{member} answers; omit it from --lost"),
             Self::Silent(members) => write!(

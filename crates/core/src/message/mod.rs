@@ -16,6 +16,7 @@ mod procedure;
 mod reason;
 mod rejection;
 mod report;
+mod sites;
 mod slots;
 mod summary;
 mod switchover;

@@ -140,6 +140,7 @@ impl Display for Success {
             }
             Self::AlreadyRuns { major } => write!(f, "the cluster already runs PostgreSQL {major}"),
             Self::UpgradeFinished => f.write_str("the upgrade is final"),
+            Self::SiteLeadsAlready(site) => write!(f, "site {site} already leads"),
             Self::DrillPassed { outage_ms } => {
                 write!(
                     f,
@@ -220,15 +221,11 @@ impl Display for OperationError {
             ),
             Self::NoLeader => f.write_str("refused: the cluster has no leader"),
             Self::OtherLeader { leader } => write!(f, "refused: the leader is {leader}"),
-            Self::SwitchoverPending { from, to } => {
-                write!(f, "refused: a switchover from {from} to {to} is pending")
-            }
+            Self::SwitchoverPending { from, to } => write!(f, "refused: a switchover from {from} to {to} is pending"),
             Self::IsLeader { member } => write!(f, "refused: {member} is the leader"),
             Self::NoSuchMember { member } => write!(f, "refused: member {member} does not exist, or has no PostgreSQL"),
             Self::NoCandidate => f.write_str("refused: no member can take over; `howdah switchover --dry-run --candidate MEMBER` shows why"),
-            Self::CandidateNotReady { member, reason } => {
-                write!(f, "refused: {member} cannot lead: {reason}")
-            }
+            Self::CandidateNotReady { member, reason } => write!(f, "refused: {member} cannot lead: {reason}"),
             Self::Rejected(rejection) => write!(f, "refused: {rejection}"),
             Self::OutcomeUnknown => f.write_str(
                 "not known whether the command was accepted: the majority of members was lost; see `howdah list`",
@@ -276,6 +273,7 @@ impl Display for OperationError {
             Self::Cancelled => f.write_str("cancelled by an operator; this step may still take effect"),
             Self::Superseded => f.write_str("ended by another `howdah apply`, or by a recovery; see `howdah audit`"),
             Self::CannotUpgrade(why) => write!(f, "refused: {why}"),
+            Self::Site(why) => write!(f, "refused: {why}"),
             Self::UpgradeCancelled(cause) => write!(f, "cancelled, and the version is unchanged: {cause}"),
             Self::TooLarge => f.write_str("the changes do not fit into one entry of the replicated log"),
             Self::Expired => f.write_str("skipped, because the previous step was more than an hour ago; run the command again"),
@@ -346,7 +344,8 @@ impl Display for Unchanged {
 impl Display for WaitingFor {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Self::NewLeader => f.write_str("no new leader accepts writes yet"),
+            Self::Voters => f.write_str("the new site leads, but still needs the votes of the old one; see `howdah member list`"),
+Self::NewLeader => f.write_str("no new leader accepts writes yet"),
             Self::Status { member } => write!(f, "no status received from {member}"),
             Self::Restart { member } => write!(f, "{member} has not restarted yet"),
             Self::Join { member } => write!(
@@ -392,6 +391,7 @@ impl Display for Precondition {
             Self::NoBackupTask => "no backup or restore is running",
             Self::AllMembersStream => "all other members are running",
             Self::NoCommitAtRisk => "commits wait for a standby, or their loss is allowed",
+            Self::SiteIsReady => "the site can take over",
             Self::NewVersionInstalled => "all members have the new version",
             Self::ParametersAccepted => "the new version accepts all parameters",
             Self::AllIsCarriedOver => "pg_upgrade carries everything over",
@@ -422,6 +422,7 @@ impl Display for Precondition {
                 }
                 Requirement::IsSynchronous => "the candidate is a synchronous standby",
                 Requirement::HasSameCollation => "the candidate sorts text as the leader does",
+                Requirement::IsAtActiveSite => "the candidate is at the active site",
                 Requirement::HasExtensions => "the candidate has the extensions in use",
                 Requirement::HasRecentWal => "the candidate's lag is within the limit",
                 Requirement::DidNotFailInLastLease

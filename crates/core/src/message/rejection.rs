@@ -17,6 +17,7 @@ impl Display for Rejection {
             | Self::StillNeeded(_)
             | Self::OtherKind(_)
             | Self::Retired(_)
+            | Self::MustKeepSite(_)
             | Self::TooOld { .. } => membership(self, f),
             Self::SecretsSet => f.write_str("the passwords are already set"),
             Self::OtherSettings(version) => {
@@ -55,9 +56,7 @@ impl Display for Rejection {
             Self::CounterExhausted(counter) => write!(f, "the counter of {counter} is exhausted"),
             Self::UnknownMember(member) => write!(f, "member {member} does not exist"),
             Self::Bootstrap(why) => write!(f, "the cluster's first data: {why}"),
-            Self::History(conflict) => {
-                write!(f, "the timeline history contradicts the log: {conflict}")
-            }
+            Self::History(why) => write!(f, "the timeline history contradicts the log: {why}"),
             Self::Stale { .. }
             | Self::LeaseState(_)
             | Self::OtherIncarnation(_)
@@ -91,6 +90,10 @@ fn membership(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
             list(names)
         ),
         Rejection::OtherWinner(member) => write!(f, "a further ballot makes {member} the winner"),
+        Rejection::MustKeepSite(member) => write!(
+            f,
+            "{member} cannot change its site while it leads, or is the last server of the active site"
+        ),
         Rejection::StillNeeded(member) => write!(f, "the cluster still needs {member}"),
         Rejection::OtherKind(member) => write!(
             f,
@@ -270,6 +273,7 @@ impl Display for Ineligible {
                 f.write_str("the standbys do not have all WAL from before the last promotion yet")
             }
             Self::NotSynchronous => f.write_str("not a synchronous standby"),
+            Self::OtherSite(site) => write!(f, "it is at site {site}; to move the cluster there, use `howdah switchover --site {site}`"),
             Self::LacksExtension => f.write_str("it lacks an extension that a database uses (`howdah doctor` names it)"),
             Self::OtherCollation => f.write_str(
                 "it sorts text differently than the indexes assume (see `howdah switchover --allow-collation-change`)",

@@ -49,6 +49,7 @@ pub(crate) fn summary(
         details.extend(writer.further_errors(*situation == Situation::Paused));
     }
     details.extend(writer.read_only_databases());
+    details.extend(super::sites::lags(view));
     Summary {
         state: situation.name().to_owned(),
         level: situation.level(report),
@@ -123,20 +124,22 @@ impl Writer<'_> {
                     "howdah doctor",
                 )
             }
-            Situation::BackupOverdue => {
-                let details = self.worst_problems(1);
-                parts(
-                    "Accepting writes; the last backup is too old",
-                    details,
-                    self.takeover(),
-                    "howdah backup run",
-                )
-            }
+            Situation::BackupOverdue => self.backup_overdue(),
             Situation::Problems => self.problems(),
             Situation::Healthy => {
                 parts("Accepting writes", vec![self.tenure()], self.takeover(), "")
             }
         }
+    }
+
+    fn backup_overdue(&self) -> Parts {
+        let details = self.worst_problems(1);
+        parts(
+            "Accepting writes; the last backup is too old",
+            details,
+            self.takeover(),
+            "howdah backup run",
+        )
     }
 
     fn problems(&self) -> Parts {

@@ -34,6 +34,7 @@ pub enum Precondition {
     AllMembersStream,
     NoBackupTask,
     NoCommitAtRisk,
+    SiteIsReady,
     NewVersionInstalled,
     ParametersAccepted,
     AllIsCarriedOver,
@@ -106,4 +107,16 @@ pub enum Unhealthy {
     /// These members do not run, or get no WAL.
     MembersDown(Vec<MemberName>),
     LeaderChanges,
+}
+
+/// Why the cluster cannot move to a site.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SiteRefusal {
+    /// Only these sites have servers.
+    Unknown(Vec<String>),
+    CandidateIsElsewhere(MemberName),
+    VotersAreMoving,
+    /// In strict mode, commits wait for this number of standbys.
+    TooFewStandbys(usize),
+    MayLoseCommits,
 }

@@ -108,6 +108,7 @@ pub enum OperationError {
     /// What prevents an upgrade of PostgreSQL or its undo, and the remedy.
     CannotUpgrade(Diagnostic),
     UpgradeCancelled(crate::upgrade::UpgradeFailure),
+    Site(super::SiteRefusal),
 }
 
 levels!(enum OperationError {
@@ -124,7 +125,7 @@ levels!(enum OperationError {
         Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost, AwaitedRestart,
         MayLoseSlots,
     ],
-    V0_4_0: [Cancelled, Expired, Superseded, TooLarge, CannotUpgrade, UpgradeCancelled],
+    V0_4_0: [Cancelled, Expired, Superseded, TooLarge, CannotUpgrade, UpgradeCancelled, Site],
 });
 
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
@@ -211,12 +212,13 @@ pub enum WaitingFor {
     CatchUp { member: MemberName },
     Step { member: MemberName },
     Join { member: MemberName },
+    Voters,
 }
 
 levels!(enum WaitingFor {
     V0_2_0: [NewLeader, Status, Restart, Pause, Resume, Stop, Start, Passwords],
     V0_3_0: [Removal],
-    V0_4_0: [CatchUp, Step, Join],
+    V0_4_0: [CatchUp, Step, Join, Voters],
 });
 
 impl OperationError {
@@ -236,6 +238,7 @@ impl OperationError {
             | Self::NotHealthy(_)
             | Self::MayLoseSlots(_)
             | Self::CannotUpgrade(_)
+            | Self::Site(_)
             | Self::AwaitedRestart(_)
             | Self::MayLoseCommits => "condition",
             Self::CommitsLost(_) => "commits_lost",

@@ -277,7 +277,10 @@ impl ClusterView<'_> {
             problems: Vec::new(),
             summary: None,
         };
-        ClusterReport { problems: report.diagnose(), ..report }
+        let mut problems = report.diagnose();
+        problems
+            .extend(self.site_problems().iter().map(|problem| ProblemReport::new(problem, None)));
+        ClusterReport { problems, ..report }
     }
 
     fn synchrony(&self) -> Option<Synchrony> {

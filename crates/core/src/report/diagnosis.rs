@@ -157,6 +157,7 @@ impl ClusterReport {
                 !member.leads()
                     && member.state == MemberState::Streaming
                     && member.restrictions().permit_leading()
+                    && self.is_at_leaders_site(member)
             }),
         }
     }

@@ -22,6 +22,7 @@ mod raft;
 mod readiness;
 mod removal;
 mod restart;
+mod sites;
 mod status;
 mod summary;
 mod takeover;

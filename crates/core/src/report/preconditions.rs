@@ -53,12 +53,8 @@ impl ClusterView<'_> {
             OperationError::SwitchoverPending { from, to }
         });
         checks.push(check(Precondition::NoSwitchoverPending, Found::Nothing, pending));
-        let ready = |name: &MemberName| {
-            self.recent_peer(name)
-                .filter(|_| Some(name) != leader && all_met(&self.switchover_candidate(name)))
-        };
-        let written = self.leader_lsn().unwrap_or_default();
-        let candidate = named_candidate.or_else(|| preferred_candidate(self.state, written, ready));
+        let candidate = named_candidate
+            .or_else(|| self.best_target(|name| self.state.is_at_leaders_site(name)));
         match candidate {
             Some(name) if Some(name) == leader => {
                 let unmet = Some(OperationError::IsLeader { member: name.clone() });
@@ -70,6 +66,7 @@ impl ClusterView<'_> {
                 ));
             }
             Some(name) => {
+                checks.extend(self.check_if_unmet(Requirement::IsAtActiveSite, name));
                 checks.extend(self.switchover_candidate(name));
                 checks.extend(self.catch_up(name));
                 checks.extend(self.check_if_unmet(Requirement::HasExtensions, name));
@@ -81,6 +78,18 @@ impl ClusterView<'_> {
         }
         checks.extend(self.losses(candidate));
         (checks, candidate.cloned())
+    }
+
+    /// The best target of a switchover among the members that meet the condition.
+    pub(super) fn best_target(
+        &self,
+        is_wanted: impl Fn(&MemberName) -> bool,
+    ) -> Option<&MemberName> {
+        let ready = |name: &MemberName| {
+            let may_lead = Some(name) != self.leader() && is_wanted(name);
+            self.recent_peer(name).filter(|_| may_lead && all_met(&self.switchover_candidate(name)))
+        };
+        preferred_candidate(self.state, self.leader_lsn().unwrap_or_default(), ready)
     }
 
     /// The check that refuses a switchover to a candidate with another collation; `None` if it has the same.
@@ -248,7 +257,11 @@ impl ClusterView<'_> {
         };
         let applies = |requirement: &&Requirement| {
             let synchronous = [Requirement::LeaderPassedBarrier, Requirement::IsSynchronous];
-            self.state.sync.record().is_some() || !synchronous.contains(*requirement)
+            let is_about_sites = **requirement == Requirement::IsAtActiveSite;
+            (self.state.sync.record().is_some() || !synchronous.contains(*requirement))
+                && (self.state.sites.is_some() || !is_about_sites)
+                && !(**requirement == Requirement::IsSynchronous
+                    && self.state.is_passed_over_for_commits(candidate))
         };
         let mut checks = Vec::new();
         for requirement in evidence.requirements().iter().filter(applies) {
@@ -288,7 +301,7 @@ impl ClusterView<'_> {
     }
 
     /// How much of the known WAL the best candidate lacks. WAL that is not part of the cluster's history does not count.
-    fn known_loss(&self, candidates: &[MemberName]) -> Option<PossibleLoss> {
+    pub(super) fn known_loss(&self, candidates: &[MemberName]) -> Option<PossibleLoss> {
         let (state, timelines) = (self.state, &self.state.timelines);
         let shared = |name: &MemberName| {
             let ballot = state.election.as_ref().and_then(|open| open.ballots.get(name));

@@ -29,10 +29,11 @@ impl ClusterReport {
         let new = added.iter().filter(|(name, _)| self.any_member(name.as_str()).is_none());
         let count =
             self.all_members().filter(|member| stays(&member.name)).count() + new.clone().count();
-        let may_lead = self
-            .members
-            .iter()
-            .filter(|member| stays(&member.name) && member.restrictions().permit_leading());
+        let may_lead = self.members.iter().filter(|member| {
+            stays(&member.name)
+                && member.restrictions().permit_leading()
+                && self.is_at_leaders_site(member)
+        });
         let new_servers = new.filter(|(_, is_witness)| !is_witness).map(|(name, _)| name);
         let mut standbys: Vec<_> =
             may_lead.map(|member| &member.name).chain(new_servers).cloned().collect();

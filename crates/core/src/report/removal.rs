@@ -93,7 +93,9 @@ impl ClusterView<'_> {
         let is_missed = |name: &MemberName| self.may_acknowledge(name) || state.must_keep(name);
         let leaves = self.leader().filter(|leader| removed.contains(*leader));
         let may_lead = |name: &MemberName| {
-            state.restrictions(name).permit_leading() && self.recent_status(name).is_some()
+            state.restrictions(name).permit_leading()
+                && state.site_may_lead(name)
+                && self.recent_status(name).is_some()
         };
         let refusal = if servers.clone().count() + added == 0 {
             MembershipRefusal::LastServer(last.clone())
@@ -119,6 +121,10 @@ impl ClusterView<'_> {
 
     /// How many voters are reachable, and how many there are, in a group of these members and of `added` reachable ones.
     fn voters_among(&self, members: &[&MemberName], added: usize) -> (usize, usize) {
+        let may_vote = |name: &&MemberName| {
+            self.state.voting_site().is_none_or(|site| self.state.site_of(name) == Some(site))
+        };
+        let members: Vec<&MemberName> = members.iter().copied().filter(may_vote).collect();
         let is_reachable = |name: &&&MemberName| self.recent_status(name).is_some();
         let votes = |name: &&&MemberName| self.raft.voters.iter().any(|it| it.member == name.0);
         let voters = members.iter().filter(|name| is_reachable(name) || votes(name)).count();
@@ -131,7 +137,9 @@ impl ClusterView<'_> {
         let is_up = self
             .recent_status(name)
             .is_some_and(|status| status.streaming_epoch.is_some() || self.leader() == Some(name));
-        is_up && self.state.members.get(name).is_some_and(|member| !member.tags.nosync)
+        is_up
+            && self.state.is_at_leaders_site(name)
+            && self.state.members.get(name).is_some_and(|member| !member.tags.nosync)
     }
 
     fn majority_remains(&self, name: &MemberName) -> Check {

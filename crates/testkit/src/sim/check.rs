@@ -25,6 +25,7 @@ impl Sim {
         }
         self.check_quorums();
         self.check_terms();
+        self.check_commits_stay_at_site();
         // A member votes only when its promise is on disk.
         let Some(open) = &self.state.election else { return };
         let broken = open.ballots.iter().find(|(name, ballot)| {

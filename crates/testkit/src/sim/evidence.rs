@@ -97,6 +97,7 @@ impl Sim {
             });
             !is_deposed
                 && !has_objected
+                && before.site_may_lead(name)
                 && !before.fenced.contains(*name)
                 && before.members.get(*name).is_some_and(|member| !member.tags.nofailover)
         };

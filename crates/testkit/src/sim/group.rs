@@ -174,7 +174,8 @@ impl Sim {
 
     fn record_node(&mut self, name: &MemberName, node_id: NodeId) {
         let (name, at, feature_level) = (name.clone(), WallTime(0), howdah_core::FEATURE_LEVEL);
-        let member = howdah_core::Member { node_id, feature_level, ..Default::default() };
+        let tags = self.sites.tags_of(&name);
+        let member = howdah_core::Member { node_id, feature_level, tags, ..Default::default() };
         self.commit(if name.as_str() == WITNESS {
             Command::from(UpsertWitness { name, member, at })
         } else {
@@ -207,6 +208,12 @@ impl Sim {
         }
     }
 
+    fn has_right_voters(&self, group: &Group) -> bool {
+        let voters = group.voters.iter().filter_map(|id| Some(&group.nodes.get(id)?.member));
+        let expected = self.expected_voters(&voters.collect::<Vec<_>>());
+        expected.unwrap_or(group.voters.len() == voters::voters_for(group.nodes.len()))
+    }
+
     /// Whether no change of the membership is pending.
     pub(super) fn has_settled_group(&self) -> bool {
         self.group.as_ref().is_none_or(|group| {
@@ -215,7 +222,7 @@ impl Sim {
             };
             group.is_settled()
                 && group.hosts.iter().all(is_recorded)
-                && group.voters.len() == voters::voters_for(group.nodes.len())
+                && self.has_right_voters(group)
                 && self.state.membership.leaving.is_empty()
         })
     }

@@ -153,6 +153,9 @@ impl Sim {
         if !found.is_empty() {
             self.fail(format!("{command:?}: {}", found.join("; ")));
         }
+        if outcome == Outcome::Applied {
+            self.check_site_of_leader(&before, &command);
+        }
         match (&command, &outcome) {
             (Command::Renew(_), Outcome::Applied) => {}
             (Command::Withdraw(it), Outcome::Applied) => match &self.state.election {

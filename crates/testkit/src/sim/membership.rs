@@ -7,6 +7,7 @@ use super::Sim;
 use super::group::WITNESS;
 
 const HOSTS: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", WITNESS];
+const HOSTS_AT_SITES: [&str; 6] = ["n1", "n2", "n3", "d1", "d2", "d3"];
 
 impl Sim {
     /// Lets an operator change the membership during the faults, and recover the cluster from the loss of its majority.
@@ -22,7 +23,7 @@ impl Sim {
             return;
         }
         let nth = usize::try_from(self.chance.between(0, HOSTS.len() as u64 - 1)).unwrap_or(0);
-        let name = MemberName::from(HOSTS[nth]);
+        let name = MemberName::from(if self.sites.exist() { HOSTS_AT_SITES } else { HOSTS }[nth]);
         match self.chance.between(0, 7) {
             _ if self.is_recovering() || !self.has_majority() => {}
             _ if self.node_of(&name).is_none() => self.add(&name),
@@ -32,7 +33,7 @@ impl Sim {
         }
     }
 
-    fn add(&mut self, name: &MemberName) {
+    pub(super) fn add(&mut self, name: &MemberName) {
         self.commit(Command::from(AdmitMember { member: name.clone(), at: WallTime(0) }));
         if let Some(group) = &mut self.group {
             group.new_node(name);
@@ -44,9 +45,13 @@ impl Sim {
         self.note_situation(name, "it is added");
     }
 
-    /// Two servers stay, so that commits can be acknowledged in strict mode.
+    /// Two servers stay at each site, so that commits can be acknowledged in strict mode.
     fn remove_if_permitted(&mut self, name: &MemberName) {
-        let stays = |other: &&MemberName| *other != name && !self.state.is_leaving(other);
+        let stays = |other: &&MemberName| {
+            *other != name
+                && !self.state.is_leaving(other)
+                && self.state.are_at_same_site(other, name)
+        };
         if self.state.members.keys().filter(stays).count() >= 2 {
             self.remove(name);
         }

@@ -28,6 +28,7 @@ mod restore;
 pub(crate) mod script;
 mod sequences;
 mod settings;
+pub mod sites;
 mod support;
 mod take_over;
 mod upgrade;
@@ -110,6 +111,7 @@ pub struct Sim {
     changes_tags: bool,
     restores: restore::Restores,
     upgrades: upgrade::Upgrades,
+    sites: sites::Sites,
     begins_sequences: bool,
     interruptions: interruptions::Interruptions,
     evidence: evidence::Evidence,
@@ -150,6 +152,7 @@ impl Sim {
             changes_tags: false,
             restores: restore::Restores::default(),
             upgrades: upgrade::Upgrades::default(),
+            sites: sites::Sites::default(),
             begins_sequences: false,
             interruptions: interruptions::Interruptions::default(),
             evidence: evidence::Evidence::default(),
@@ -172,6 +175,7 @@ impl Sim {
     fn add_member(&mut self, name: MemberName) {
         let member = howdah_core::Member {
             node_id: NodeId(self.machines.len() as u64 + 1),
+            tags: self.sites.tags_of(&name),
             feature_level: howdah_core::FEATURE_LEVEL,
             ..Default::default()
         };

@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: "{{ $labels.scope }}: {{ $labels.member }} is down"
           action: "howdah doctor"
+      - alert: HowdahSiteBehind
+        expr: min by (scope, site) (howdah_site_lag_seconds) > 10
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.scope }}: site {{ $labels.site }} is behind"
+          action: "howdah list; check the link between the sites"
       # The codes that are left out have a rule of their own.
       - alert: HowdahError
         expr: >-

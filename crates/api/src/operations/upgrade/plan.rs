@@ -59,7 +59,7 @@ impl Examined {
         let of_member = async |name: &MemberName| {
             Ok::<_, String>((name.clone(), ask(local, name, question.clone()).await?))
         };
-        let all = futures::future::join_all(state.members.keys().map(|name| of_member(name))).await;
+        let all = futures::future::join_all(state.members.keys().map(of_member)).await;
         let all: AllFindings =
             self.answered(Precondition::NewVersionInstalled, all.into_iter().collect())?;
         self.updates = all.get(leader).map(|it| it.updates.clone()).unwrap_or_default();
@@ -158,8 +158,11 @@ fn keeper(
             last.plan.from
         ));
     }
-    let able: Vec<(&MemberName, &Findings)> =
-        state.linking_standbys(None).filter_map(|name| all.get_key_value(name)).collect();
+    let able: Vec<(&MemberName, &Findings)> = state
+        .linking_standbys(None)
+        .filter(|name| state.is_at_leaders_site(name))
+        .filter_map(|name| all.get_key_value(name))
+        .collect();
     let fits = |findings: &Findings| findings.can_clone || findings.has_room_for_copy;
     let keeper = match able.iter().find(|(name, _)| name.0 == wanted) {
         Some((name, findings)) if fits(findings) => Some(*name),
@@ -199,8 +202,9 @@ fn keeper(
             )
         }
     };
-    let is_synchronous =
-        |name: &&MemberName| state.members.get(*name).is_some_and(|it| !it.tags.nosync);
+    let is_synchronous = |name: &&MemberName| {
+        state.is_at_leaders_site(name) && state.members.get(*name).is_some_and(|it| !it.tags.nosync)
+    };
     let has_too_few = state.linking_standbys(keeper).filter(is_synchronous).count()
         < state.settings.sync_policy().count;
     match keeper.filter(|name| {

@@ -31,6 +31,7 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>, report: &Clust
         "level",
         levels,
     );
+    sites(page, view);
     page.gauge("howdah_members", "Number of members with PostgreSQL", report.members.len() as f64);
     // Without a leader that this member hears from, it cannot know who could replace it.
     let has_leader = view.leader().is_some_and(|leader| view.recent_status(leader).is_some());
@@ -144,4 +145,19 @@ fn process(page: &mut Page<'_>) {
         "Resident memory of the agent",
         resident_kb.map(|kb| kb * 1024.0),
     );
+}
+
+/// A cluster with one site has no samples.
+fn sites(page: &mut Page<'_>, view: &ClusterView<'_>) {
+    let is_active = |site| (site, f64::from(u8::from(view.state.active_site() == Some(site))));
+    let all = view.state.members_by_site().into_keys();
+    page.labeled(
+        "howdah_site_active",
+        "1 for the site that leads, 0 for the others",
+        "site",
+        all.map(is_active),
+    );
+    let lag = |site| (site, view.site_lag(site).map_or(f64::INFINITY, |it| it.as_secs_f64()));
+    let help = "Age of the oldest commit that no member of the site has; infinite if none gets WAL";
+    page.labeled("howdah_site_lag_seconds", help, "site", view.passive_sites().map(lag));
 }

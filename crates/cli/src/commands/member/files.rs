@@ -17,6 +17,7 @@ use crate::args::Global;
 use crate::commands::init::all_addresses_for;
 use crate::commands::init::{self, CONFIG, MemberArg, PKI, TLS, install};
 use crate::failure::Failure;
+use howdah_core::sites::SITE;
 
 const HEAD: &str = "# Created by `howdah member`. docs/configuration.md describes all keys. To check this file, run\n\
                     # `howdah config check`.\n";
@@ -74,7 +75,7 @@ impl NewMember {
         if let Some(section) = &copied {
             document["backup"] = section.clone();
         }
-        adapt(&mut document, &member, status, args.zone.as_deref());
+        adapt(&mut document, &member, status, args);
         let address = document["raft"]["self_addr"].as_str().unwrap_or_default();
         if let Some(other) = status
             .all_members()
@@ -213,13 +214,16 @@ pub(super) fn host_of(address: &str) -> String {
 }
 
 /// Turns the configuration of another member, or of this member's old machine, into that of the new machine.
-fn adapt(document: &mut Value, member: &MemberArg, status: &ClusterReport, zone: Option<&str>) {
+fn adapt(document: &mut Value, member: &MemberArg, status: &ClusterReport, args: &FileArgs) {
     if document["name"] != *member.name {
         remove(document, "", "tags");
     }
     document["name"] = json!(member.name);
-    if let Some(zone) = zone {
-        document["tags"][ZONE] = json!(zone);
+    let old_site = status.any_member(&member.name).and_then(|it| it.tags.get(SITE));
+    for (tag, value) in [(ZONE, args.zone.as_ref()), (SITE, args.site.as_ref().or(old_site))] {
+        if let Some(value) = value {
+            document["tags"][tag] = json!(value);
+        }
     }
     let others = status.all_members().filter(|it| it.name.0 != member.name);
     document["raft"]["partner_addrs"] = others.map(|it| json!(it.control_address)).collect();

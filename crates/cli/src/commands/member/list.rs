@@ -17,6 +17,7 @@ pub struct MemberView {
     /// `voter`, `spare`, or `none` if it has no node in the Raft group.
     vote: &'static str,
     zone: Option<String>,
+    site: String,
     leaving: bool,
     howdah_version: Option<String>,
     reachable: bool,
@@ -37,6 +38,7 @@ impl From<&MemberReport> for MemberView {
                 RaftRole::None | RaftRole::Other(_) => "none",
             },
             zone: member.tags.get(ZONE).cloned(),
+            site: member.site().to_owned(),
             leaving: member.has_tag("leaving"),
             howdah_version: member.howdah_version().map(str::to_owned),
             reachable,
@@ -55,6 +57,7 @@ impl MemberView {
             self.control_address.clone(),
             format!("{kind}{}", if self.leaving { " (leaving)" } else { "" }),
             self.vote.to_owned(),
+            self.site.clone(),
             self.zone.clone().unwrap_or_default(),
             self.howdah_version.clone().unwrap_or("unknown".to_owned()),
             match self.last_contact_ms {
@@ -68,7 +71,7 @@ impl MemberView {
 
 pub(super) fn print(format: Format, status: &ClusterReport) -> Result<u8, Failure> {
     const HEADER: &[&str] =
-        &["Member", "Address", "Kind", "Vote", "Zone", "Howdah", "Last contact"];
+        &["Member", "Address", "Kind", "Vote", "Site", "Zone", "Howdah", "Last contact"];
     let members: Vec<MemberView> = status.all_members().map(MemberView::from).collect();
     let table =
         || output::table(HEADER, &members.iter().map(MemberView::row).collect::<Vec<_>>(), &[]);

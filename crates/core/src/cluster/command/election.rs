@@ -345,6 +345,7 @@ impl Apply for Failover {
         if allow_data_loss {
             state.end_recovery();
         }
+        request.candidate.iter().for_each(|name| state.permit_site_of(name));
         match state.election.as_mut() {
             Some(election) => {
                 election.preferred = request.candidate.or(election.preferred.take());

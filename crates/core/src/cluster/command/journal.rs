@@ -124,9 +124,14 @@ fn steps(state: &ClusterState, outage: &Outage) -> Vec<Event> {
             (from..to).contains(&event.epoch)
         }
         K::Elected | K::Timeline => from < event.epoch && event.epoch <= to,
-        K::Member | K::Switchover | K::Sync | K::Fence | K::Pause | K::Backup | K::Upgrade => {
-            is_during(event.at)
-        }
+        K::Member
+        | K::Switchover
+        | K::Sync
+        | K::Fence
+        | K::Pause
+        | K::Backup
+        | K::Upgrade
+        | K::Site => is_during(event.at),
         K::Bootstrap | K::Rights | K::Order | K::Config | K::Outage | K::Drill => false,
     };
     let mut steps: Vec<Event> = state.events.iter().filter(is_step).cloned().collect();

@@ -113,6 +113,10 @@ impl Apply for UpsertMember {
         if state.is_witness(&name) {
             return Err(Rejection::OtherKind(name));
         }
+        if state.must_keep_site(&name, &member.tags) {
+            return Err(Rejection::MustKeepSite(name));
+        }
+        state.note_site(&name, &member.tags);
         if state.is_leaving(&name) {
             member.tags = member.tags.leaving();
         }
@@ -166,6 +170,7 @@ impl Apply for UpsertWitness {
         if state.members.contains_key(&name) {
             return Err(Rejection::OtherKind(name));
         }
+        state.note_site(&name, &member.tags);
         let node_id = member.node_id;
         let event = match state.membership.witnesses.insert(name.clone(), member.clone()) {
             Some(known) if known == member => return Ok(()),

@@ -96,6 +96,8 @@ pub enum Rejection {
     StillNeeded(MemberName),
     /// A witness has the name of a member with PostgreSQL, or the reverse.
     OtherKind(MemberName),
+    /// See `ClusterState::must_keep_site`.
+    MustKeepSite(MemberName),
     /// Another change of the synchronous standbys came first.
     OtherGeneration(u64),
     BarrierPending(Epoch),
@@ -143,7 +145,7 @@ levels!(enum Rejection {
     V0_3_0: [
         LeaderMissing, AcknowledgedMissing, SurvivorsMissing, OtherWinner, StillNeeded, OtherKind,
     ],
-    V0_4_0: [SequenceRunning(kind), SequenceChanged, Upgrade(conflict)],
+    V0_4_0: [SequenceRunning(kind), SequenceChanged, Upgrade(conflict), MustKeepSite],
 });
 
 impl std::error::Error for Rejection {}

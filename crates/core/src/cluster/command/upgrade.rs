@@ -181,8 +181,11 @@ fn request(state: &mut ClusterState, id: u64, epoch: Epoch, plan: UpgradePlan) -
     if let Some(keeper) = keeper.filter(|it| **it == leader || !state.members.contains_key(*it)) {
         return Err(Rejection::UnknownMember(keeper.clone()));
     }
-    let needed =
-        state.linking_standbys(keeper).count().min(state.settings.sync_policy().count.max(1));
+    let needed = state
+        .linking_standbys(keeper)
+        .filter(|name| state.is_at_leaders_site(name))
+        .count()
+        .min(state.settings.sync_policy().count.max(1));
     let (bundle, answers) = (None, BTreeMap::new());
     state.upgrades.begun = id;
     state.upgrades.attempt =

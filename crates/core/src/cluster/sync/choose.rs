@@ -53,6 +53,8 @@ pub struct Candidate {
     pub priority: u32,
     /// It could not continue a logical slot, or lacks an extension. In mode `on`, only the selected standbys can take over.
     pub is_incomplete: bool,
+    /// A failure of the zone would take both copies of a commit, so it is used only if the others are too few.
+    pub is_in_leaders_zone: bool,
     pub flushed: Lsn,
 }
 
@@ -86,9 +88,13 @@ pub fn choose(
     };
     let mut eligible: Vec<&Candidate> =
         candidates.iter().filter(|one| one.streaming && one.is_permitted() && near(one)).collect();
+    if eligible.iter().filter(|one| !one.is_in_leaders_zone).count() >= policy.count.max(1) {
+        eligible.retain(|one| !one.is_in_leaders_zone);
+    }
     let selected = |candidate: &Candidate| present.standbys.contains(&candidate.standby);
     eligible.sort_by_key(|one| {
         (
+            one.is_in_leaders_zone,
             Reverse(one.priority),
             one.is_incomplete,
             !selected(one),
@@ -122,6 +128,7 @@ mod tests {
             nosync: false,
             priority: 1,
             is_incomplete: false,
+            is_in_leaders_zone: false,
             flushed: Lsn(flushed),
         }
     }
@@ -193,6 +200,20 @@ mod tests {
                 Some((1, "n3".into())),
                 "{what}"
             );
+        }
+    }
+
+    #[test]
+    fn the_leaders_zone_is_used_only_if_the_other_standbys_are_too_few() {
+        let near = Candidate { is_in_leaders_zone: true, ..candidate("b", 100) };
+        let chosen = |mode, count, candidates: &[Candidate]| {
+            let policy = SyncPolicy { mode, count, max_lag: None };
+            choose(&policy, candidates, Lsn(100), &CommitQuorum::none()).unwrap().to_string()
+        };
+        let both = [near.clone(), candidate("c", 50)];
+        for mode in [Mode::On, Mode::Quorum] {
+            assert_eq!([chosen(mode, 1, &both), chosen(mode, 2, &both)], ["c", "b, c"]);
+            assert_eq!(chosen(mode, 1, std::slice::from_ref(&near)), "b");
         }
     }
 }

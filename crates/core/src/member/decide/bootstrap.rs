@@ -112,7 +112,13 @@ fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
         .iter()
         .max_by_key(|(name, data)| (data.end, data.was_writable, may_lead(name), Reverse(*name)));
     let Some((name, best)) = best else {
-        return members.keys().min_by_key(|name| !may_lead(name)).cloned().ok_or(too_few);
+        let is_elsewhere =
+            |name| view.state.site_of(name).is_some_and(|site| site != crate::sites::DEFAULT_SITE);
+        return members
+            .keys()
+            .min_by_key(|name| (!may_lead(name), is_elsewhere(name)))
+            .cloned()
+            .ok_or(too_few);
     };
     let is_lacking = |other| **name == view.me && !contains(&view.local.data, other);
     if clusters

@@ -28,7 +28,8 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
     if let Some(awaited) = awaited_briefly(view, open) {
         return awaits(awaited);
     }
-    if let Some(partner) = silent_partner(view, open) {
+    let partner = silent_partner(view).or_else(|| silent_site(view));
+    if let Some(partner) = partner.filter(|_| !is_requested(open)) {
         let again = view.now + view.timings.window;
         return Decision::wait(Reason::AwaitsPartner(partner.clone())).until(again);
     }
@@ -68,23 +69,42 @@ pub(super) fn without_promotion<'a>(view: &View<'a>) -> impl Iterator<Item = Epo
     view.state.changes.iter().rev().take_while(|it| it.timeline.is_none()).map(|it| it.epoch)
 }
 
-/// A single voter is a majority on its own, so it would not notice that an operator has recovered the cluster with another
-/// member. It therefore needs a sign of life from one, or an operator's request (rule S12).
-fn silent_partner<'a>(view: &View<'a>, open: &Election) -> Option<&'a MemberName> {
-    let state = view.state;
-    let is_requested = open.is_requested
+fn is_requested(open: &Election) -> bool {
+    open.is_requested
         || open.preferred.is_some()
         || open.allow_data_loss
-        || open.reason == OpenReason::Operator;
-    if state.membership.voters.len() != 1 || is_requested || !safety_rules().single_voter_waits {
-        return None;
-    }
-    let partners = state.members.iter().filter(|(name, member)| {
+        || open.reason == OpenReason::Operator
+}
+
+/// The other servers, except those that a recovery has given up.
+fn partners<'a>(view: &View<'a>) -> impl Iterator<Item = &'a MemberName> + Clone {
+    let state = view.state;
+    let partners = state.members.iter().filter(move |(name, member)| {
         **name != view.me && !state.tombstones.contains(&member.node_id) && !state.is_leaving(name)
     });
-    let mut partners = partners.map(|(name, _)| name);
-    let is_silent = partners.clone().all(|name| view.recent_peer(name).is_none());
-    partners.next().filter(|_| is_silent)
+    partners.map(|(name, _)| name)
+}
+
+/// A single voter is a majority on its own, so it would not notice that an operator has recovered the cluster with another
+/// member. It therefore needs a sign of life from one, or an operator's request (rule S12).
+fn silent_partner<'a>(view: &View<'a>) -> Option<&'a MemberName> {
+    let is_alone = view.state.membership.voters.len() == 1 && safety_rules().single_voter_waits;
+    let is_silent = partners(view).all(|name| view.recent_peer(name).is_none());
+    partners(view).next().filter(|_| is_alone && is_silent)
+}
+
+/// The same for a site that has a majority, and may have been down while the other one was recovered. An agent that has had all
+/// WAL of a leader, or a status from another site, has seen the cluster since then (rule T5).
+fn silent_site<'a>(view: &View<'a>) -> Option<&'a MemberName> {
+    let (state, voters) = (view.state, &view.state.membership.voters);
+    let is_here = |name: &&MemberName| state.are_at_same_site(name, &view.me);
+    let has_majority = voters.iter().filter(is_here).count() * 2 > voters.len();
+    let mut elsewhere = partners(view).filter(|name| !is_here(name));
+    let has_seen_cluster =
+        view.local.has_caught_up || elsewhere.clone().any(|name| view.peers.contains_key(name));
+    elsewhere
+        .next()
+        .filter(|_| has_majority && !has_seen_cluster && safety_rules().restarted_site_waits)
 }
 
 /// An operator is not advised to accept a loss while a member that may prevent it is about to vote.
@@ -139,6 +159,8 @@ fn awaited_briefly<'a>(
     };
     let awaited: Vec<&MemberName> = without_ballot(view, open)
         .filter(|name| (waits_for_all || open.former.as_ref() != Some(name)) && may_vote(name))
+        // The distance of another site must not delay a failover.
+        .filter(|name| view.state.site_may_lead(name))
         .collect();
     // An operator's candidate gets more time, because it cannot win without a ballot.
     let awaits_candidate = open.preferred.as_ref().is_some_and(|name| awaited.contains(&name));

@@ -58,6 +58,10 @@ pub(super) fn clone(view: &View<'_>, why: impl FnOnce(MemberName) -> Reason) -> 
     if !primary_status(view, record).is_some_and(|peer| peer.checkpointed) {
         return Decision::wait(Reason::CloneAwaits(record.holder.clone()));
     }
+    // Until the member finds its own record, its state may lack the standby that it should copy.
+    if !view.agent.registered {
+        return Decision::wait(Reason::CloneAwaits(record.holder.clone()));
+    }
     if let Some((standby, until)) = source::awaited_for_copy(view) {
         return Decision::wait(Reason::CloneAwaits(standby.clone())).until(until);
     }
@@ -159,7 +163,8 @@ fn rewind(view: &View<'_>, data: &ClusterData, record: &LeaderRecord, fork: Posi
 /// uses a WAL sender instead, which `max_connections` does not limit.
 fn copy_if_locked_out(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
     let has_waited = primary_status(view, record)?.commits_waited >= view.timings.full_leader;
-    let can_help = view.state.members.get(&view.me).is_some_and(|me| !me.tags.nosync);
+    let can_help = view.state.members.get(&view.me).is_some_and(|me| !me.tags.nosync)
+        && view.state.is_at_leaders_site(&view.me);
     (view.local.leader_is_full && has_waited && can_help)
         .then(|| clone_because(view, CloneCause::LeaderIsFull))
 }

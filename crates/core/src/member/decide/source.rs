@@ -38,26 +38,45 @@ pub(super) fn of_wal(view: &View<'_>, pg: &RunningPg) -> WalSource {
     }
 }
 
-/// The member whose status a new agent awaits before it chooses the source of a copy, and until when.
-pub(super) fn awaited_for_copy<'a>(view: &View<'a>) -> Option<(&'a MemberName, BootInstant)> {
-    let until = view.agent.started + view.timings.first_status;
-    let mut others = view.state.members.iter().filter(|(name, _)| **name != view.me);
-    let (name, _) =
-        others.find(|(name, it)| it.tags.clonefrom && !view.peers.contains_key(name))?;
-    (view.now < until).then_some((name, until))
+/// The standbys that can spare the leader a copy: those with the tag and, to spare the link between two sites, those at this
+/// member's site.
+fn copy_sources<'a>(view: &View<'a>) -> impl Iterator<Item = &'a MemberName> {
+    let (state, is_remote) = (view.state, !view.state.is_at_leaders_site(&view.me));
+    let others = state.members.iter().filter(|(name, _)| **name != view.me);
+    others
+        .filter(move |(name, it)| {
+            (it.tags.clonefrom || is_remote) && state.are_at_same_site(name, &view.me)
+        })
+        .map(|(name, _)| name)
 }
 
-/// The standby that spares the leader a copy. It is not used after a copy has failed or has not helped, nor for an operator
-/// who distrusts the data.
+/// The member that is awaited before the source of a copy is chosen, and until when: one whose status has not arrived yet, or a
+/// relay that is getting its own data.
+pub(super) fn awaited_for_copy<'a>(view: &View<'a>) -> Option<(&'a MemberName, BootInstant)> {
+    let until = view.agent.registered_at.max(view.agent.started) + view.timings.first_status;
+    let silent =
+        copy_sources(view).find(|name| !view.peers.contains_key(name)).filter(|_| view.now < until);
+    let gets_data =
+        |name: &&MemberName| view.recent_peer(name).is_some_and(|it| it.facts.gets_data);
+    let relay = || {
+        cascade::relays(view.state, &view.me)
+            .find(gets_data)
+            .filter(|_| may_copy_standby(view) && standby_to_copy(view).is_none())
+    };
+    silent.map(|name| (name, until)).or_else(|| Some((relay()?, view.now + view.timings.window)))
+}
+
+/// A standby is not used after a copy has failed or has not helped, nor for an operator who distrusts the data.
+fn may_copy_standby(view: &View<'_>) -> bool {
+    !view.local.reinit && view.failures(Job::Clone) == 0 && view.local.useless_copies.is_empty()
+}
+
 pub(super) fn standby_to_copy<'a>(view: &View<'a>) -> Option<&'a MemberName> {
-    let local = &view.local;
-    if local.reinit || view.failures(Job::Clone) > 0 || !local.useless_copies.is_empty() {
-        return None;
-    }
-    let usable = view.state.members.iter().filter(|(name, member)| {
-        let is_up_to_date = |status| cascade::is_up_to_date(view.state, &member.tags, status);
-        member.tags.clonefrom && view.recent_peer(name).is_some_and(is_up_to_date)
+    let (state, upstreams) = (view.state, cascade::upstreams(view.state, &view.me));
+    let usable = copy_sources(view).filter(|name| {
+        let is_up_to_date =
+            |status| cascade::is_up_to_date(state, &state.members[*name].tags, status);
+        may_copy_standby(view) && view.recent_peer(name).is_some_and(is_up_to_date)
     });
-    let upstreams = cascade::upstreams(view.state, &view.me);
-    usable.map(|(name, _)| name).min_by_key(|name| !upstreams.contains(name))
+    usable.min_by_key(|name| (!state.members[*name].tags.clonefrom, !upstreams.contains(name)))
 }

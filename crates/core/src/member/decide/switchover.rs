@@ -188,7 +188,9 @@ pub(super) fn best_candidate(
     pg: &RunningPg,
 ) -> Option<MemberName> {
     let ready = |name: &MemberName| {
-        let is_ready = *name != view.me && why_not_ready(view, record, name).is_none();
+        let is_ready = *name != view.me
+            && view.state.is_at_leaders_site(name)
+            && why_not_ready(view, record, name).is_none();
         view.recent_peer(name).filter(|_| is_ready).cloned()
     };
     preferred_candidate(view.state, pg.received, ready).cloned()

@@ -254,6 +254,14 @@ fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) 
         let reason = if strict { Reason::BlocksWrites } else { Reason::AwaitsStandbys };
         return Decision::wait(reason).until(end);
     }
+    if strict && view.state.moves_to_other_site() {
+        // The site from which the cluster comes can take over again (rule T4).
+        let end = since + view.timings.standbys_cannot_connect;
+        if view.now >= end {
+            return holder::give_up(view, record, ReleaseReason::StandbysCannotConnect);
+        }
+        return Decision::wait(Reason::BlocksWrites).until(end);
+    }
     if strict {
         return Decision::wait(Reason::BlocksWrites);
     }
@@ -401,7 +409,10 @@ fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Ca
     Candidate {
         streaming: true,
         may_lead: view.state.restrictions(&standby.member).permit_leading(),
-        nosync: tags.nosync || tags.nostream(),
+        nosync: tags.nosync
+            || tags.nostream()
+            || !view.state.is_at_leaders_site(&standby.member) && safety_rules().site_commits,
+        is_in_leaders_zone: view.state.is_in_leaders_zone(&standby.member),
         priority: tags.sync_priority,
         is_incomplete: view.recent_peer(&standby.member).is_some_and(|peer| peer.facts.lacks_slot)
             || view.state.lacks_extension(&standby.member),

@@ -86,7 +86,8 @@ impl Postgres {
         }
     }
 
-    pub(super) fn set_status(&mut self, status: ServerStatus, now: BootInstant) {
+    pub(super) fn set_status(&mut self, mut status: ServerStatus, now: BootInstant) {
+        status.standbys.retain(|standby, _| !self.elsewhere.contains(&standby.member));
         let server = &mut self.server;
         let alone = status.standbys.is_empty();
         server.alone_since = alone.then(|| server.alone_since.unwrap_or(now));

@@ -79,6 +79,16 @@ problems! {
             "the cluster would stop if the {kind} {place} failed, because {members} run there",
             "move a member to another {kind}; in Kubernetes, see the values in `spread`"
         }
+        /// It is one of two [sites](sites.md).
+        SmallSite = "small_site", Warning, Problem::SmallSite { site, members } => {
+            "site {site} would have no automatic failover, because it has only {members} of the three members that this needs",
+            "add a server or a witness there: `howdah member add NAME=HOST --site {site}`"
+        }
+        /// The leader and the last server of the active [site](sites.md) keep their tag `site`.
+        SiteNotChanged = "site_not_changed", Warning, Problem::SiteNotChanged(site) => {
+            "it has not changed to site {site}, because the active site needs it",
+            "correct its tag `site`, or change that of the other members first, or run `howdah switchover`"
+        }
         /// See [A file that stays in force](apply.md#a-file-that-stays-in-force).
         FileNotApplied = "file_not_applied", Warning, Problem::FileNotApplied(cause) => {
             "the cluster differs from its file: {cause}",

@@ -80,6 +80,12 @@ pub enum Problem {
         what: SlotProblem,
     },
     UnguardedServer,
+    SmallSite {
+        site: String,
+        members: usize,
+    },
+    /// The cluster does not accept the site that the member's tags name.
+    SiteNotChanged(String),
     OldDataKept(String),
     /// This member still has the data from before a major upgrade.
     OldVersionKept {
@@ -351,6 +357,7 @@ impl Problem {
 /// A part of a member that looks for problems. Each reports at most one at a time, which replaces its previous one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Detector {
+    Site,
     DataVolume,
     WalVolume,
     RaftVolume,

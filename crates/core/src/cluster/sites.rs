@@ -1,0 +1,214 @@
+//! Sites: groups of members between which no failover is automatic (docs/protocol.md, "Sites").
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::level::V0_4_0;
+use crate::safety_rules::safety_rules;
+use crate::{ClusterState, EventDetail, MemberName, Tags};
+
+pub const SITE: &str = "site";
+/// The site of a member without the tag.
+pub const DEFAULT_SITE: &str = "main";
+
+/// The state of a cluster that has several sites.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Sites {
+    /// The site whose leader has last been able to admit clients; `None` before the first leader.
+    pub active: Option<String>,
+    /// The site to which an operator moves the cluster. Until its leader can admit clients, both sites may lead.
+    pub next: Option<String>,
+}
+
+impl Tags {
+    pub fn site(&self) -> &str {
+        self.other.get(SITE).map(String::as_str).filter(|it| !it.is_empty()).unwrap_or(DEFAULT_SITE)
+    }
+}
+
+impl ClusterState {
+    /// `None` if the cluster has no sites, or if the member is unknown.
+    pub fn site_of(&self, member: &MemberName) -> Option<&str> {
+        self.sites.as_ref().and(self.any_member(member)).map(|it| it.tags.site())
+    }
+
+    /// Each site with its members, including witnesses; empty if the cluster has no sites.
+    pub fn members_by_site(&self) -> BTreeMap<&str, Vec<&MemberName>> {
+        let mut sites: BTreeMap<&str, Vec<&MemberName>> = BTreeMap::new();
+        for (name, member) in self.all_members().filter(|_| self.sites.is_some()) {
+            sites.entry(member.tags.site()).or_default().push(name);
+        }
+        sites
+    }
+
+    /// The members with PostgreSQL at this site.
+    pub fn servers_at<'a>(&'a self, site: &'a str) -> impl Iterator<Item = &'a MemberName> + Clone {
+        self.members.keys().filter(move |name| self.site_of(name) == Some(site))
+    }
+
+    pub fn active_site(&self) -> Option<&str> {
+        self.sites.as_ref()?.active.as_deref()
+    }
+
+    /// Whether a leader at another site than the active one has not been able to admit clients yet.
+    pub fn moves_to_other_site(&self) -> bool {
+        self.sites.as_ref().is_some_and(|sites| sites.next.is_some())
+    }
+
+    pub fn are_at_same_site(&self, one: &MemberName, other: &MemberName) -> bool {
+        self.site_of(one) == self.site_of(other)
+    }
+
+    /// Whether the member is at the site of the last leader. Without sites, all are.
+    pub fn is_at_leaders_site(&self, member: &MemberName) -> bool {
+        self.leader.as_ref().is_none_or(|record| self.are_at_same_site(member, &record.holder))
+    }
+
+    /// Whether its site lets the member lead (rule T2). The first election after a recovery must find the most complete data.
+    pub fn site_may_lead(&self, member: &MemberName) -> bool {
+        let Some(Sites { active: Some(active), next }) = &self.sites else { return true };
+        let site = self.site_of(member);
+        site == Some(active)
+            || site.is_some() && site == next.as_deref()
+            || self.switchover.as_ref().is_some_and(|pending| pending.to == *member)
+            || self.is_survivor_before_election(member)
+            || !safety_rules().active_site_leads
+    }
+
+    /// The only site whose members vote; `None` unless there are exactly two (rule T1).
+    pub fn voting_site(&self) -> Option<&str> {
+        self.active_site()
+            .filter(|_| self.members_by_site().len() == 2 && safety_rules().active_site_votes)
+    }
+
+    /// Whether the voters have not followed the last change of the active site yet.
+    pub fn awaits_voters(&self) -> bool {
+        let is_elsewhere =
+            |site| self.membership.voters.iter().any(|name| self.site_of(name) != Some(site));
+        self.voting_site().is_some_and(is_elsewhere)
+    }
+
+    /// Whether the member must keep its site, although its tags name this one. The leader would otherwise move the cluster
+    /// without a switchover, and the active site could be left without a server. A change that ends the sites is permitted.
+    pub fn must_keep_site(&self, member: &MemberName, tags: &Tags) -> bool {
+        let known = self.members.get(member).filter(|_| self.feature_level >= V0_4_0);
+        let Some(site) = known.map(|it| it.tags.site()).filter(|site| *site != tags.site()) else {
+            return false;
+        };
+        let leads = self.leader.as_ref().is_some_and(|record| record.holder == *member);
+        let is_last = self.active_site() == Some(site) && self.servers_at(site).eq([member]);
+        let mut others = self.all_members().filter(|(name, _)| *name != member);
+        (leads || is_last) && others.any(|(_, other)| other.tags.site() != tags.site())
+    }
+
+    /// Called before a member's record is stored. In earlier versions, `site` was a tag without a meaning, so the sites begin
+    /// only with a new member or a changed tag.
+    pub(super) fn note_site(&mut self, member: &MemberName, tags: &Tags) {
+        let is_new = self.any_member(member).is_none_or(|known| known.tags.site() != tags.site());
+        if is_new && self.feature_level >= V0_4_0 && self.sites.is_none() {
+            let active = self.leader_tags().map(|tags| tags.site().to_owned());
+            self.sites = Some(Sites { active, next: None });
+        }
+    }
+
+    /// Lets the site of this member lead, too, until the next leader can admit clients (rule T7).
+    pub(super) fn permit_site_of(&mut self, member: &MemberName) {
+        let site = self.site_of(member).map(str::to_owned);
+        if let Some(sites) = self.sites.as_mut().filter(|sites| sites.active != site) {
+            sites.next = site;
+        }
+    }
+
+    /// Called after each command. The leader's site becomes the active one when it can admit clients (rule T4).
+    pub(super) fn settle_sites(&mut self, index: u64) {
+        if self.sites.is_none() {
+            return;
+        }
+        if self.members_by_site().len() < 2 {
+            self.sites = None;
+            return;
+        }
+        let Some(record) = self.held().filter(|record| !record.evicted) else { return };
+        let (holder, site) =
+            (record.holder.clone(), self.site_of(&record.holder).map(str::to_owned));
+        let is_open = self.timelines.recorded_by(record.epoch).is_some() && !self.barrier_pending();
+        if !is_open && safety_rules().site_moves_last {
+            return self.permit_site_of(&holder);
+        }
+        let before = self.sites.replace(Sites { active: site.clone(), next: None });
+        if let Some(site) =
+            site.filter(|site| before.and_then(|it| it.active).is_some_and(|it| it != *site))
+        {
+            let at = self.events.back().map(|event| event.at).unwrap_or_default();
+            self.record_event(index, at, &holder, EventDetail::SiteActive(site));
+        }
+    }
+
+    /// After a recovery, the active site is one with a survivor that has data (rule T6).
+    pub(super) fn continue_at_site_of(&mut self, survivors: &BTreeSet<MemberName>) {
+        let sites: Vec<&str> = survivors.iter().filter_map(|name| self.site_of(name)).collect();
+        let kept = self.active_site().filter(|site| sites.contains(site));
+        if let Some(site) =
+            kept.or(sites.first().copied()).filter(|_| safety_rules().recovery_moves_site)
+        {
+            self.sites = Some(Sites { active: Some(site.to_owned()), next: None });
+        }
+    }
+
+    /// Whether only its place keeps the member from being a synchronous standby: it is at another site than the leader, or in
+    /// the same zone. It can still be the target of a switchover, which proves that it has all WAL.
+    pub fn is_passed_over_for_commits(&self, member: &MemberName) -> bool {
+        self.members.get(member).is_some_and(|it| !it.tags.nosync)
+            && (!self.is_at_leaders_site(member) || self.is_in_leaders_zone(member))
+    }
+
+    pub fn is_in_leaders_zone(&self, member: &MemberName) -> bool {
+        let zone =
+            self.members.get(member).and_then(|it| it.tags.zone()).filter(|it| !it.is_empty());
+        zone.is_some()
+            && zone == self.leader_tags().and_then(Tags::zone)
+            && self.feature_level >= V0_4_0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Member;
+
+    fn at(site: &str) -> Tags {
+        Tags { other: [(SITE.to_owned(), site.to_owned())].into(), ..Tags::default() }
+    }
+
+    fn cluster(members: &[(&str, &str)]) -> ClusterState {
+        let member = |(name, site): &(&str, &str)| {
+            ((*name).into(), Member { tags: at(site), ..Member::default() })
+        };
+        ClusterState {
+            feature_level: V0_4_0,
+            members: members.iter().map(member).collect(),
+            ..ClusterState::default()
+        }
+    }
+
+    #[test]
+    fn a_tag_from_an_earlier_version_has_no_effect_until_a_member_is_added() {
+        let mut state = cluster(&[("a", "east"), ("b", "west")]);
+        state.note_site(&"b".into(), &at("west"));
+        assert!(state.are_at_same_site(&"a".into(), &"b".into()));
+        state.note_site(&"c".into(), &at("west"));
+        assert!(!state.are_at_same_site(&"a".into(), &"b".into()));
+    }
+
+    #[test]
+    fn the_last_server_of_the_active_site_stays_there_unless_it_joins_all_others() {
+        let sites = Some(Sites { active: Some("east".into()), next: None });
+        let state =
+            ClusterState { sites, ..cluster(&[("a", "east"), ("b", "west"), ("c", "west")]) };
+        let must_keep = |name: &str, site| state.must_keep_site(&name.into(), &at(site));
+        assert!(must_keep("a", "north"));
+        assert!(!must_keep("a", "west") && !must_keep("a", "east") && !must_keep("b", "north"));
+    }
+}
