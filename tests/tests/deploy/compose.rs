@@ -223,7 +223,7 @@ async fn primary_with_a_standby_and_a_read_only_server() -> Result<()> {
 }
 
 /// Follows docs/major-upgrade.md, under pgbench and with an extension.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn major_upgrade() -> Result<()> {
     let Some(mut docker) = Docker::new("compose-major")? else { return Ok(()) };
     docker.system("upgrade \"$PROGRAM\"")?;
