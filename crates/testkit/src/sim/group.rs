@@ -211,7 +211,8 @@ impl Sim {
     fn has_right_voters(&self, group: &Group) -> bool {
         let voters = group.voters.iter().filter_map(|id| Some(&group.nodes.get(id)?.member));
         let expected = self.expected_voters(&voters.collect::<Vec<_>>());
-        expected.unwrap_or(group.voters.len() == voters::voters_for(group.nodes.len()))
+        let count = group.voters.len();
+        expected.map_or(count == voters::voters_for(group.nodes.len()), |it| it && count % 2 == 1)
     }
 
     /// Whether no change of the membership is pending.
