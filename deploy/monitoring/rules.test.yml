@@ -10,6 +10,14 @@ tests:
     promql_expr_test:
       - { eval_time: 1m, expr: 'count(ALERTS{alertname="HowdahNoPrimary",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
       - { eval_time: 3m, expr: 'count(ALERTS{alertname="HowdahNoPrimary",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
+  - name: a standby cluster pages only without its standby leader
+    interval: 1m
+    input_series:
+      - { series: 'howdah_writable{scope="main",name="n1"}', values: 0x8 }
+      - { series: 'patroni_standby_leader{scope="main",name="n1"}', values: 1x4 0x3 }
+    promql_expr_test:
+      - { eval_time: 4m, expr: 'count(ALERTS{alertname="HowdahNoPrimary",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 0 }] }
+      - { eval_time: 7m, expr: 'count(ALERTS{alertname="HowdahNoPrimary",alertstate="firing"}) or vector(0)', exp_samples: [{ value: 1 }] }
   - name: a cluster that disappears keeps paging
     interval: 1m
     input_series:

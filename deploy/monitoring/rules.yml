@@ -4,7 +4,7 @@ groups:
     rules:
       # An ordinary failover ends long before this fires.
       - alert: HowdahNoPrimary
-        expr: max by (scope) (howdah_writable) == 0
+        expr: max by (scope) (howdah_writable) == 0 unless max by (scope) (patroni_standby_leader) == 1
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -94,7 +94,9 @@ groups:
           summary: "{{ $labels.scope }}: the last backup is {{ $value | humanizeDuration }} old"
           action: "howdah backup list; howdah backup run"
       - alert: HowdahNoBackup
-        expr: max by (scope) (howdah_backup_last_success_timestamp_seconds) == 0
+        expr: >-
+          max by (scope) (howdah_backup_last_success_timestamp_seconds) == 0
+          unless max by (scope) (patroni_standby_leader) == 1
         for: 25h
         labels: { severity: critical }
         annotations:

@@ -23,6 +23,7 @@ pub mod options;
 pub mod patroni;
 pub mod pgbench;
 pub mod pgbouncer;
+pub mod plain_server;
 pub mod pools;
 pub mod power;
 pub mod process;

@@ -32,6 +32,7 @@ mod rest;
 mod secrets;
 mod sites;
 mod specs;
+mod standby_cluster;
 mod sync;
 mod tls;
 mod tour;

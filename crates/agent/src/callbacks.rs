@@ -21,14 +21,14 @@ const RUN_LIMIT: Duration = Duration::from_secs(3600);
 /// What the callbacks have been told.
 #[derive(Debug, Default)]
 struct Reported {
-    /// Whether the server was a standby, and when it started.
-    server: Option<(bool, WallTime)>,
+    /// The role of the server, and when it started.
+    server: Option<(&'static str, WallTime)>,
     is_stopped: bool,
     is_restarting: bool,
 }
 
 impl Reported {
-    fn update(&mut self, status: &MemberStatus) -> Option<Callback> {
+    fn update(&mut self, status: &MemberStatus, is_standby_leader: bool) -> Option<Callback> {
         // The server is down for a moment between the two halves of a restart.
         let starts_next = matches!(
             status.reason.known(),
@@ -56,7 +56,8 @@ impl Reported {
             self.is_stopped |= has_stopped;
             return has_stopped.then_some(Callback::Stop);
         };
-        let now = (status.in_recovery, started_at);
+        let as_standby = if is_standby_leader { "standby_leader" } else { "replica" };
+        let now = (if status.in_recovery { as_standby } else { "primary" }, started_at);
         match (self.server.replace(now), std::mem::take(&mut self.is_stopped)) {
             (Some(before), _) if before.0 != now.0 => Some(Callback::RoleChange),
             (None, _) | (_, true) => Some(Callback::Start),
@@ -65,7 +66,7 @@ impl Reported {
     }
 
     fn role(&self) -> &'static str {
-        if self.server.is_some_and(|(is_standby, _)| !is_standby) { "primary" } else { "replica" }
+        self.server.map_or("replica", |(role, _)| role)
     }
 }
 
@@ -99,7 +100,13 @@ async fn watch(node: &Arc<NodeHandle>, agent_ends: &Notify) {
     loop {
         let (callback, running) = tokio::select! {
             biased;
-            Ok(()) = own.changed() => (reported.update(&own.borrow_and_update()), &mut of_state),
+            Ok(()) = own.changed() => {
+                let state = node.state();
+                // A standby leader that is being promoted does not become a replica in between.
+                let leads = state.standby_leader() == Some(&node.me)
+                    || reported.role() == "standby_leader" && state.first_upstream() == Some(&node.me);
+                (reported.update(&own.borrow_and_update(), leads), &mut of_state)
+            }
             // A reload must not end a script that moves an address.
             Ok(()) = configured.changed() => (Some(Callback::Reload), &mut of_reload),
             () = agent_ends.notified() => break,
@@ -173,15 +180,17 @@ mod tests {
                 started_at: server.map(|(_, at)| WallTime(at)),
                 ..MemberStatus::default()
             };
-            let found =
-                reported.update(&status).map(|it| format!("{} {}", it.name(), reported.role()));
+            let found = reported
+                .update(&status, false)
+                .map(|it| format!("{} {}", it.name(), reported.role()));
             assert_eq!(found.unwrap_or_default(), expected, "{status:?}");
         }
     }
 
     #[test]
     fn an_automatic_restart_is_no_stop() {
-        let mut reported = Reported { server: Some((true, WallTime(1))), ..Reported::default() };
+        let mut reported =
+            Reported { server: Some(("replica", WallTime(1))), ..Reported::default() };
         let steps = [
             (MemberState::Stopping, Reason::RestartsToLoadSlot, None),
             (MemberState::Stopped, Reason::Probing, None),
@@ -191,14 +200,17 @@ mod tests {
         let called = steps.into_iter().filter_map(|(state, reason, started_at)| {
             let (reason, running) =
                 (howdah_core::report::Reported::Known(reason), started_at.is_some());
-            reported.update(&MemberStatus {
-                state,
-                reason,
-                running,
-                in_recovery: true,
-                started_at,
-                ..Default::default()
-            })
+            reported.update(
+                &MemberStatus {
+                    state,
+                    reason,
+                    running,
+                    in_recovery: true,
+                    started_at,
+                    ..Default::default()
+                },
+                false,
+            )
         });
         assert_eq!(called.collect::<Vec<_>>(), [Callback::Restart]);
     }

@@ -26,6 +26,7 @@ pub(crate) fn local_config(config: &Config) -> LocalConfig {
         port: pg.port,
         parameters: pg.parameters.clone().into_iter().chain(worker::parameters(config)).collect(),
         restore_command: worker::restore_command(config),
+        source_restore_command: worker::source_restore_command(config),
         pg_hba: pg.pg_hba.clone(),
         pg_ident: pg.pg_ident.clone(),
         bootstrap_hba: (!bootstrap.has_dcs_hba).then(|| bootstrap.settings.pg_hba.clone()),
@@ -93,6 +94,7 @@ impl Cluster for KnownCluster {
 
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>> {
         let status = self.0.statuses.peer(member)?;
-        status.is_primary().then(|| status.slot_positions.clone())
+        let is_standby_leader = status.running && self.state().standby_leader() == Some(member);
+        (status.is_primary() || is_standby_leader).then(|| status.slot_positions.clone())
     }
 }

@@ -40,12 +40,25 @@ fn config_file(data_dir: &Path) -> PathBuf {
     work_dir(data_dir).join("pgbackrest.conf")
 }
 
+fn source_config_file(data_dir: &Path) -> PathBuf {
+    config_file(data_dir).with_extension("source.conf")
+}
+
 /// A command that fetches a WAL file from the cluster's own archive. It gets the data directory, the file's name and its
 /// destination, and exits with 1 if the archive does not have the file.
 pub fn own_fetch_command(program: &Path, data_dir: &Path) -> Vec<String> {
+    fetch_command(program, &config_file(data_dir))
+}
+
+/// Like [`own_fetch_command`], for the archive of [`PgBackRest::other_archive`].
+pub fn source_fetch_command(program: &Path, data_dir: &Path) -> Vec<String> {
+    fetch_command(program, &source_config_file(data_dir))
+}
+
+fn fetch_command(program: &Path, config: &Path) -> Vec<String> {
     // The name of the archive is known only when the cluster exists. It is in the first line of the file.
     let script = r#"read -r _ stanza < "$1" || exit 2; exec "$0" --config="$1" --stanza="$stanza" --pg1-path="$2" archive-get "$3" "$4""#;
-    ["sh", "-c", script, &program.to_string_lossy(), &config_file(data_dir).to_string_lossy()]
+    ["sh", "-c", script, &program.to_string_lossy(), &config.to_string_lossy()]
         .map(str::to_owned)
         .into()
 }
@@ -85,7 +98,8 @@ impl PgBackRest {
 
     /// The same store, with the archive of another cluster.
     pub fn other_archive(&self, stanza: &str) -> Result<Self> {
-        Self::with_file(stanza, self.local()?.clone(), self.config.with_extension("source.conf"))
+        let local = self.local()?;
+        Self::with_file(stanza, local.clone(), source_config_file(&local.data_dir))
     }
 
     fn with_file(stanza: &str, local: Local, config: PathBuf) -> Result<Self> {

@@ -76,6 +76,13 @@ pub fn restore_command(data_dir: &Path, history: &Path, fetch: &[String]) -> Str
     format!("sh {} {} %f %p {}", path(&script), path(history), fetch.join(" "))
 }
 
+/// The command of a standby cluster that follows another cluster's archive, including its later timelines. An exit code above
+/// 125 would end the server.
+pub fn follow_command(fetch: &[String]) -> String {
+    let fetch: Vec<String> = fetch.iter().map(|word| quoted(word)).collect();
+    format!(r#"{} "$PWD" %f "$PWD"/%p || exit 1"#, fetch.join(" "))
+}
+
 #[cfg(test)]
 mod tests {
     use howdah_core::{HistoryEntry, Lsn, Timeline};

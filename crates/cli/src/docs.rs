@@ -277,6 +277,11 @@ fn action_sample(name: &str) -> Option<OperationView> {
             ("n2", vec![Step::HandoverRequested { from: "n1".into(), to: "n2".into() }], changed)
         }
         "howdah failover" => ("n2", vec![Step::EpochEndRequested { epoch: Epoch(1) }], changed),
+        "howdah promote" => (
+            "n1",
+            Vec::new(),
+            Success::Promoted { leader: "n1".into(), timeline: howdah_core::Timeline(18) },
+        ),
         "howdah reinit" => {
             let copying = Step::MemberProgress {
                 remaining_s: Some(12),

@@ -70,6 +70,7 @@ const USES: &str = "
     Recover: `recover`
     Restore: `restore`
     Upgrade: `upgrade`
+    Promote: `promote`
     BackupKey: `backup key`
     CreateToken: `token create`
     ListTokens: `token list`

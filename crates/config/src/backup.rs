@@ -57,9 +57,15 @@ pub struct FirstData {
     pub archive: Option<String>,
     pub target: Target,
     pub accept_gap: bool,
+    /// The cluster is a standby cluster that follows the archive.
+    pub follow: bool,
 }
 
 impl BackupConfig {
+    pub fn follows_archive(&self) -> bool {
+        self.first_data.as_ref().is_some_and(|it| it.follow)
+    }
+
     /// The member whose directory is the store.
     pub fn host(&self) -> Option<&MemberName> {
         if let Store::Directory { host, .. } = &self.store { host.as_ref() } else { None }
@@ -164,7 +170,11 @@ fn first_data(top: &Section<'_>) -> FirstData {
     }
     let archive = section.has("archive").then(|| word(&section, "archive"));
     let target = time.map_or(Target::Latest, Target::Time);
-    FirstData { archive, target, accept_gap: section.value("accept_gap") }
+    let follow = section.value("follow");
+    if follow && time.is_some() {
+        section.error("time", "cannot be combined with `follow`", "remove one of them");
+    }
+    FirstData { archive, target, accept_gap: section.value("accept_gap"), follow }
 }
 
 /// Checks the rules that concern other sections.

@@ -21,6 +21,9 @@ pub(super) fn read(
 ) -> BootstrapConfig {
     let section = top.section("bootstrap");
     let mut settings = read_settings(&section.section("dcs"), profile);
+    if top.section("backup").section("bootstrap").value::<bool>("follow") {
+        settings.standby_cluster.get_or_insert_default();
+    }
     let (initdb, wal_dir) = options::initdb(&section);
     pg.wal_dir = pg.wal_dir.take().or(wal_dir);
     let lines = hba::lines(&section, "pg_hba");
@@ -119,6 +122,7 @@ pub(super) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
         maximum_lag_on_syncnode_bytes: limits_sync_lag.then(|| dcs.size(SYNC_LAG)).flatten(),
         slots: slots::read(dcs),
         backup: crate::backup::read_cluster_wide(dcs),
+        standby_cluster: crate::standby_cluster::read(dcs),
     };
     check_settings(dcs, &postgresql, &settings);
     settings

@@ -117,7 +117,11 @@ impl Config {
     /// Checks this member's ports and the addresses of all members. Listens on each port for a moment, unless the
     /// member is `running` and uses them itself.
     pub fn check_network(&self, running: bool) -> (Vec<Finding>, Vec<Warning>) {
-        network::check(self, running)
+        let (mut errors, mut warnings) = network::check(self, running);
+        for finding in self.check_source() {
+            if finding.fails_check { &mut errors } else { &mut warnings }.push(finding);
+        }
+        (errors, warnings)
     }
 }
 

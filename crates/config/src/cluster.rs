@@ -41,13 +41,21 @@ pub fn shown(settings: &Settings) -> Value {
             .map(|(name, value)| (name.clone(), shown_parameter(name, value)))
             .collect(),
         pg_hba: settings.pg_hba.iter().map(|line| without_secrets(line)).collect(),
+        standby_cluster: settings.standby_cluster.clone().map(|mut source| {
+            source
+                .parameters
+                .iter_mut()
+                .for_each(|(name, value)| *value = shown_parameter(name, value));
+            source
+        }),
         ..settings.clone()
     })
 }
 
 /// Replaces the values that only the role admin may see.
 pub fn hide_private_parameters(settings: &mut Settings) {
-    for (name, value) in &mut settings.parameters {
+    let of_source = settings.standby_cluster.iter_mut().flat_map(|it| &mut it.parameters);
+    for (name, value) in settings.parameters.iter_mut().chain(of_source) {
         if is_private_parameter(name, value) {
             NOT_SHOWN.clone_into(value);
         }
@@ -82,6 +90,9 @@ fn document(settings: &Settings) -> Value {
     }
     if !settings.backup.is_empty() {
         config["backup"] = json!(settings.backup.0);
+    }
+    if let Some(source) = &settings.standby_cluster {
+        config[crate::standby_cluster::KEY] = crate::standby_cluster::document(source);
     }
     for (name, slot) in &settings.slots {
         config["slots"][name] = match slot {

@@ -24,7 +24,11 @@ pub(super) fn read(postgresql: &Section<'_>, bootstrap: &Section<'_>) -> Hooks {
         before_stop: postgresql.get("before_stop"),
         post_bootstrap: bootstrap.get("post_bootstrap"),
         bootstrap: bootstrap_method(bootstrap),
-        replica_methods: replica_methods(postgresql),
+        replica_methods: replica_methods(postgresql, postgresql),
+        source_methods: replica_methods(
+            &bootstrap.section("dcs").section(crate::standby_cluster::KEY),
+            postgresql,
+        ),
     }
 }
 
@@ -75,12 +79,12 @@ fn recovery(section: &Section<'_>) -> BTreeMap<String, String> {
     section.entries.iter().filter_map(parameter).collect()
 }
 
-/// The methods before `basebackup`, which Howdah always tries last.
-fn replica_methods(postgresql: &Section<'_>) -> Vec<Method> {
+/// The methods before `basebackup`, which Howdah always tries last. `listing` has their names.
+fn replica_methods(listing: &Section<'_>, postgresql: &Section<'_>) -> Vec<Method> {
     const KEY: &str = "create_replica_methods";
-    let names: Vec<String> = match postgresql.node(KEY).map(|node| &node.value) {
+    let names: Vec<String> = match listing.node(KEY).map(|node| &node.value) {
         Some(Value::Map(entries)) => entries.iter().map(|entry| entry.key.clone()).collect(),
-        _ => postgresql.list(KEY).into_iter().map(|(name, _)| name).collect(),
+        _ => listing.list(KEY).into_iter().map(|(name, _)| name).collect(),
     };
     let (mut methods, mut is_late) = (Vec::new(), false);
     for name in names {
@@ -91,7 +95,7 @@ fn replica_methods(postgresql: &Section<'_>) -> Vec<Method> {
         let section = postgresql.named_section(&name).unwrap_or_else(|| postgresql.empty(&name));
         if is_late {
             let what = format!("`{name}` is never used, because howdah repeats `basebackup`");
-            postgresql.warn(KEY, what, "put it before `basebackup`");
+            listing.warn(KEY, what, "put it before `basebackup`");
             continue;
         }
         for (key, what) in WITHOUT_EFFECT.into_iter().filter(|(key, _)| is_on(&section, key)) {

@@ -40,6 +40,7 @@ mod separate_proxy;
 mod shared;
 mod slots;
 mod source;
+pub mod standby_cluster;
 mod tags;
 mod takeover;
 mod tls;

@@ -66,6 +66,7 @@ pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
     }
     crate::image::check(&top, &config);
     backup::check(&top, &config);
+    crate::standby_cluster::check(&top, &config);
     top.report_unknown_keys();
     config
 }

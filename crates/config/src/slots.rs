@@ -16,7 +16,7 @@ pub(super) fn read(dcs: &Section<'_>) -> BTreeMap<String, PermanentSlot> {
         match slot(entry) {
             // Nothing would use it, so it would only retain WAL.
             Ok(PermanentSlot::Physical) if cluster_type.as_deref() == Some("standby") => {
-                let what = "has no effect, because it is only for a standby cluster";
+                let what = "has no effect, because a standby cluster has no permanent slots";
                 section.report.not_needed(
                     &entry.place,
                     &section.path(&entry.key),

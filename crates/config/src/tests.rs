@@ -37,7 +37,16 @@ fn each_key_of_the_schema_is_read() {
     for key in KEYS {
         let path = key.path.replace("NAME", "some.name");
         // The value is either rejected, or recorded.
-        let is_read = match read_all_sections(&[(keys::variable(&path), "unusual")]) {
+        let source = [
+            ("bootstrap.dcs.standby_cluster.host", "a"),
+            ("postgresql.authentication.replication.password", "b"),
+        ];
+        let needed = source.into_iter().filter(|_| path.contains("standby_cluster"));
+        let variables: Vec<_> = needed
+            .chain([(&*path, "unusual")])
+            .map(|(key, it)| (keys::variable(key), it))
+            .collect();
+        let is_read = match read_all_sections(&variables) {
             Ok(config) => config.values.0.get(&path).is_some_and(|it| it.contains("unusual")),
             Err(error) => error.to_string().contains(&path),
         };

@@ -47,7 +47,10 @@ impl Memory {
 
     /// `None` until the cluster has data, because it may not have all its members before.
     fn of(state: &ClusterState, member: &MemberName, node: NodeId) -> Option<Self> {
-        if state.system_identifier().is_none() && state.recovery.is_none() {
+        if state.system_identifier().is_none()
+            && state.recovery.is_none()
+            && state.standby_leader().is_none()
+        {
             return None;
         }
         state.any_member(member).filter(|it| it.node_id == node)?;

@@ -26,11 +26,11 @@ pub mod timings;
 pub use cluster::{
     access_control, backup, command, election, eligibility, event, incident, journal, level,
     lineage, membership, protection, record, recovery, schedule, settings, settings_history, sites,
-    state, succession, support, sync, upgrade, voters,
+    standby_cluster, state, succession, support, sync, upgrade, voters,
 };
 pub use compat::format1;
 pub use member::decide::{self, decide};
-pub use member::{action, cascade, reason, view};
+pub use member::{action, cascade, reason, source, view};
 pub use report::problem;
 
 pub use access_control::{Audit, Token, TokenRole};

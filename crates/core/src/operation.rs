@@ -88,6 +88,7 @@ pub enum Operation {
     },
     UndoUpgrade,
     FinishUpgrade,
+    Promote(crate::standby_cluster::Risk),
     EndSession {
         /// Its process, user, database and application.
         session: String,
@@ -106,10 +107,22 @@ levels!(enum Operation {
         Schedule { operation }, CancelScheduled(operation),
     ],
     V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision, Drill(kind)],
-    V0_4_0: [BeginProcedure(kind), CancelProcedure, EndSession, Apply, Upgrade, UndoUpgrade, FinishUpgrade],
+    V0_4_0: [BeginProcedure(kind), CancelProcedure, EndSession, Apply, Upgrade, UndoUpgrade, FinishUpgrade, Promote],
 });
 
 impl Operation {
+    /// Whether a standby cluster refuses it.
+    pub fn needs_primary(&self) -> bool {
+        matches!(
+            self,
+            Self::Pause
+                | Self::ReplacePasswords
+                | Self::BackupTask(_)
+                | Self::Provision
+                | Self::Drill(_)
+        )
+    }
+
     /// The names in it, which an operator or a program chose.
     pub(crate) fn names_mut(&mut self) -> Vec<&mut String> {
         match self {
@@ -141,6 +154,7 @@ impl Operation {
             | Self::Upgrade { .. }
             | Self::UndoUpgrade
             | Self::FinishUpgrade
+            | Self::Promote(_)
             | Self::Drill(_)
             | Self::BeginProcedure(_)
             | Self::CancelProcedure
@@ -189,6 +203,8 @@ pub enum Step {
     Applying(String),
     /// A remark of `howdah upgrade`.
     Upgrading(String),
+    /// What a promotion waits for.
+    AwaitsSource(crate::standby_cluster::StandbyRefusal),
 }
 
 /// What a client receives while an operation is carried out.
@@ -287,6 +303,12 @@ pub enum Success {
     },
     UpgradeFinished,
     SiteLeadsAlready(String),
+    StandbyLeaderChanged(MemberName),
+    Promoted {
+        leader: MemberName,
+        timeline: crate::Timeline,
+    },
+    AlreadyPromoted,
 }
 
 levels!(enum Success {
@@ -296,7 +318,7 @@ levels!(enum Success {
         Cancelled, TaskBegun, RestoreCancelled, KeyExported,
     ],
     V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned, DrillPassed],
-    V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled, Applied, RunsVersion, AlreadyRuns, UpgradeFinished, SiteLeadsAlready],
+    V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled, Applied, RunsVersion, AlreadyRuns, UpgradeFinished, SiteLeadsAlready, StandbyLeaderChanged, Promoted, AlreadyPromoted],
 });
 
 /// What a reload of the configuration changed: names of settings.

@@ -2,7 +2,7 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S13, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
+//! names, both when it decides and when it applies the log. S2 to S13, P1, P2, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
 //! and F1 to F6 in docs/early-elections.md.
 
 /// Declares each rule once.
@@ -171,6 +171,10 @@ rules! {
     restarted_site_waits,
     /// A recovery makes the survivors' site the active one (T6).
     recovery_moves_site,
+    /// A standby cluster is not promoted while a host of its source may be running (P1).
+    source_is_stopped,
+    /// A standby cluster is promoted only if its WAL ends with the source's shutdown checkpoint (P2).
+    source_stopped_cleanly,
 }
 
 /// The rules in force: all of them.

@@ -154,6 +154,8 @@ pub struct Timings {
     // Bootstrap and elections
     /// How long an unreachable member keeps the permission to provide the first data.
     pub bootstrap_grant: Duration,
+    /// A standby leader refuses a promotion that it has not completed within this time.
+    pub promotion_request: Duration,
     /// How long an election waits for the ballots of reachable members.
     pub window: Duration,
     /// How long an election waits for an operator's candidate, or a new agent for all members.
@@ -291,6 +293,7 @@ impl Timings {
             notify_after: ttl * 2,
             drill_silence: ttl * 4,
             bootstrap_grant: ttl,
+            promotion_request: ttl * 6,
             window: ttl / 5,
             long_window: ttl,
             new_agent: ttl * 2,

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use howdah_core::Settings;
 use howdah_core::sync::choose::Mode;
 use howdah_testkit::sim::Sim;
+use howdah_testkit::sim::standby_cluster::of_standby_cluster;
 
 const SEEDS: &str = "0-300";
 /// Each of these jobs must run for at least one seed. Otherwise, the simulation tests too little.
@@ -70,12 +71,16 @@ fn run_all(settings: &Settings, prepare: fn(Sim) -> Sim) -> Totals {
 }
 
 /// As if a firewall blocked UDP, so that each failover waits for the lease.
-#[allow(clippy::disallowed_methods, reason = "the speed is for display only")]
 fn run_without_beats(settings: &Settings, prepare: impl Fn(Sim) -> Sim) -> Totals {
+    run_seeds(|seed| prepare(Sim::with(seed, settings.clone())))
+}
+
+#[allow(clippy::disallowed_methods, reason = "the speed is for display only")]
+fn run_seeds(sim: impl Fn(u64) -> Sim) -> Totals {
     let began = Instant::now();
     let (mut failed, mut totals) = (Vec::new(), Totals::default());
     for seed in seeds() {
-        match prepare(Sim::with(seed, settings.clone())).run() {
+        match sim(seed).run() {
             Ok(report) => {
                 totals.slowest = totals.slowest.max((report.recovered_after, seed));
                 totals.acknowledged += report.durable;
@@ -98,9 +103,8 @@ fn run_without_beats(settings: &Settings, prepare: impl Fn(Sim) -> Sim) -> Total
     println!("{count} seeds in {took:.0} s, {per_second:.0} per second; {totals:?}");
     let numbers: Vec<u64> = failed.iter().map(|(seed, _)| *seed).collect();
     if let Some((seed, trace)) = failed.first() {
-        let mode = settings.synchronous_mode;
         panic!(
-            "mode {mode}: seeds {numbers:?} failed at commit {}; seed {seed}: {trace}\n\
+            "seeds {numbers:?} failed at commit {}; seed {seed}: {trace}\n\
              to repeat: HOWDAH_SIM_SEED={seed} cargo nextest run -p howdah-core closed_loop::",
             commit()
         );
@@ -357,4 +361,17 @@ fn two_sites_and_a_careless_operator() {
 #[test]
 fn three_sites_and_a_careless_operator() {
     sites_change(&in_mode(Mode::On, false), |sim| sim.with_sites(3).with_careless_operator());
+}
+
+#[test]
+fn a_standby_cluster_follows_its_source_and_is_promoted() {
+    let Totals { situations, .. } = run_seeds(|seed| {
+        Sim::with(
+            seed,
+            of_standby_cluster(in_mode([Mode::Quorum, Mode::Off][seed as usize % 2], false)),
+        )
+        .with_source()
+        .with_support()
+    });
+    assert!(seeds().count() < 100 || situations.contains_key("it is promoted during the faults"));
 }

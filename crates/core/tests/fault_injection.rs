@@ -6,6 +6,7 @@ use howdah_core::safety_rules::{ALL, SafetyRules, with_rules};
 use howdah_core::sync::choose::Mode;
 use howdah_testkit::golden::Golden;
 use howdah_testkit::sim::Sim;
+use howdah_testkit::sim::standby_cluster::of_standby_cluster;
 
 /// The number of seeds to try without each rule. If none of them fails, the rule or its check has changed.
 const SEEDS: usize = 1500;
@@ -275,4 +276,13 @@ fn sites() {
         trial.switch_over(Some((0, Disturbance::NeighborsAreLost)))
     });
     assert!(moved.is_err_and(|trace| trace.contains("no site accepts writes")));
+}
+
+#[test]
+fn promotions() {
+    for name in ["source_is_stopped", "source_stopped_cleanly"] {
+        assert_seed_detects(name, |seed| {
+            Sim::with(seed, of_standby_cluster(settings(Mode::Quorum, false))).with_source()
+        });
+    }
 }

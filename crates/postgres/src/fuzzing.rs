@@ -57,3 +57,8 @@ pub fn linked_paths(json: &[u8]) -> Result<Vec<std::path::PathBuf>, String> {
         .flat_map(|link| [link.old, link.new])
         .collect())
 }
+
+/// Parses what a server of a standby cluster's source says about itself, and returns its system identifier.
+pub fn source_identity(output: &str) -> Option<u64> {
+    crate::source::parse_identity(output).map(|server| server.system_identifier)
+}

@@ -92,6 +92,8 @@ pub struct Hooks {
     pub bootstrap: Option<Method>,
     /// Tried before pg_basebackup.
     pub replica_methods: Vec<Method>,
+    /// Like `replica_methods`, for the copy of a standby cluster's source.
+    pub source_methods: Vec<Method>,
 }
 
 impl Hooks {
@@ -105,7 +107,8 @@ impl Hooks {
         let others =
             others.into_iter().filter_map(|(key, it)| Some((key.to_owned(), it.as_ref()?)));
         let key = |callback: &Callback| format!("postgresql.callbacks.{}", callback.name());
-        let methods = self.replica_methods.iter().map(|it| ("postgresql", it));
+        let methods =
+            self.replica_methods.iter().chain(&self.source_methods).map(|it| ("postgresql", it));
         let methods = methods.chain(self.bootstrap.iter().map(|it| ("bootstrap", it)));
         let methods = methods.map(|(section, it)| (format!("{section}.{}", it.name), &it.script));
         let callbacks = self.callbacks.iter().map(|(callback, it)| (key(callback), it));

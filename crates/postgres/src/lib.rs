@@ -22,6 +22,7 @@ pub mod fuzzing;
 pub mod hooks;
 pub mod install;
 mod server;
+pub mod source;
 pub mod tool;
 pub mod upgrade;
 pub mod versions;

@@ -171,6 +171,7 @@ fn history(draw: &mut Draw<'_>) -> Vec<HistoryEntry> {
 fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
     LocalView {
         upgrade: Default::default(),
+        source: Default::default(),
         data: data(draw, situation),
         data_id: DataId(u64::from(draw.byte())),
         promise: epoch(draw, situation),

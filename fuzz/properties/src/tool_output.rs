@@ -3,7 +3,7 @@
 
 use howdah_backup::pgbackrest::messages;
 use howdah_core::Lsn;
-use howdah_postgres::fuzzing::{has_tls, progress, transaction};
+use howdah_postgres::fuzzing::{has_tls, progress, source_identity, transaction};
 use howdah_postgres::versions::major_of;
 
 use crate::text;
@@ -14,6 +14,7 @@ pub fn tool_output(bytes: &[u8]) -> bool {
     let mut accepted = false;
     assert!(!messages::cause(&text).contains(char::is_control));
     assert!(messages::faults(&text).iter().all(|fault| !fault.contains('\n')));
+    assert!(source_identity(&text).is_none_or(|it| text.contains(&it.to_string())));
     for line in text.lines() {
         assert!(messages::percent(line).is_none_or(|it| (0.0..=100.0).contains(&it)));
         if let Some(one) = transaction(line) {

@@ -11,6 +11,7 @@ use howdah_core::report::{
     ClusterView, Detector, MemberFacts, MemberState, MemberStatus, PendingChange,
     ProblemStore as _, ReplicationState, Reported, WalSender,
 };
+use howdah_core::standby_cluster::Risk;
 use howdah_core::view::{Job, PgView};
 use howdah_core::{ClusterState, Epoch, Position, WallTime, cascade, level};
 use howdah_node::{OwnLease, clock};
@@ -29,14 +30,14 @@ impl ControlLoop {
         let (raft, progress) = (node.log.status(), postgres.data.progress());
         let problems = node.problems.all().into_iter().chain(cascade::problem(state, &node.me));
         let pending_restart = postgres.configuration.pending_restart().into_iter();
+        let is_streaming = own.streaming_epoch.is_some()
+            || own.peer_facts.gets_wal_of_source && !state.follows_archive();
         let mut status = MemberStatus {
             member: node.me.clone(),
             node_id: raft.node_id,
             state: match own.running && node.problems.has(Detector::Stalled) {
                 true => MemberState::Stalled,
-                false => {
-                    MemberState::of(&local.pg, local.activity(), own.streaming_epoch.is_some())
-                }
+                false => MemberState::of(&local.pg, local.activity(), is_streaming),
             },
             reason: Reported::Known(member.decision().reason.clone()),
             problems: problems.map(Reported::Known).collect(),
@@ -84,6 +85,7 @@ impl ControlLoop {
 
     fn facts(&self, details: &ServerDetails, is_primary: bool) -> MemberFacts {
         let (context, postgres) = (&self.context, &self.context.postgres);
+        let is_standby_leader = context.node.state().standby_leader() == Some(&context.node.me);
         MemberFacts {
             agent: Some(context.program.facts.clone()),
             settings_version: context.settings_version.load(Ordering::Relaxed),
@@ -107,6 +109,17 @@ impl ControlLoop {
             },
             support_ms: self.member.support_ms(),
             is_suspended: self.member.is_suspended(),
+            source_host: details
+                .upstream
+                .as_ref()
+                .filter(|_| is_standby_leader)
+                .map(ToString::to_string),
+            promotion: self
+                .member
+                .local()
+                .source
+                .verdict(Risk::Nothing)
+                .filter(|_| is_standby_leader),
             notifies: context.node.config.webhook.is_some(),
             file: *context.node.observations.file.lock(),
         }

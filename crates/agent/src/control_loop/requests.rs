@@ -128,6 +128,9 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         }
         Request::Upgrade { id, step } => return Box::pin(upgrade::run(context, id, step)).await,
         Request::Inspect { running } => return postgres.inspect(running).await.map(Answer::Data),
+        Request::ExamineSource(promotion) => {
+            return Box::pin(howdah_postgres::source::examine(postgres, promotion)).await;
+        }
         Request::RemoveOldData => copy::remove_old_data(postgres).await?,
     }
     Ok(Answer::Done)

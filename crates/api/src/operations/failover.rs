@@ -18,6 +18,9 @@ pub(super) fn checks(
 ) -> (Vec<Check>, Option<MemberName>) {
     let candidate = named(&request.candidate);
     match request.site.as_str() {
+        "" if view.state.is_standby_cluster() => {
+            view.standby_leader_checks(None, candidate.as_ref())
+        }
         "" => (view.failover_checks(candidate.as_ref(), request.allow_data_loss), candidate),
         site => view.site_failover_checks(site, candidate.as_ref(), request.allow_data_loss),
     }
@@ -43,6 +46,9 @@ impl Perform for FailoverRequest {
         let (epoch, (checks, candidate)) =
             run.node.with_view(|view| (view.state.epoch(), checks(view, &self)));
         first_unmet(&checks).map_or(Ok(()), Err)?;
+        if let Some(to) = candidate.clone().filter(|_| run.node.state().is_standby_cluster()) {
+            return super::standby_cluster::change_leader(run, to).await;
+        }
         run.apply(Failover {
             epoch,
             candidate: candidate.clone(),

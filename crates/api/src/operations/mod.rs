@@ -25,6 +25,7 @@ mod restart_agent;
 mod restore;
 pub(crate) mod schedule;
 pub(crate) mod settings;
+pub(crate) mod standby_cluster;
 pub(crate) mod switchover;
 mod tokens;
 pub(crate) mod upgrade;
@@ -185,6 +186,11 @@ impl Control for ControlService {
             return dry_run(self.0.with_view(|view| failover::checks(view, request.get_ref()).0));
         }
         self.start(request, |it| it)
+    }
+
+    type PromoteStream = Steps;
+    async fn promote(&self, request: Request<PromoteRequest>) -> Answer<Steps> {
+        self.start(request, standby_cluster::Promote::from)
     }
 
     type ReinitStream = Steps;

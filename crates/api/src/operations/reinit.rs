@@ -43,6 +43,7 @@ impl Perform for Reinit {
             _ if view.state.upgrades.is_running() => {
                 Err(OperationError::Rejected(Rejection::Upgrade(UpgradeConflict::Running)))
             }
+            None if view.state.is_standby_cluster() => Ok(()),
             None => Err(OperationError::NoLeader),
             Some(leader) if *leader == member => Err(OperationError::IsLeader { member }),
             Some(_) => Ok(()),
@@ -104,8 +105,7 @@ impl Rebuild {
 
     fn result(&mut self, member: MemberName, status: &MemberStatus) -> Option<Outcome> {
         let reason = status.reason.known();
-        let gets_wal =
-            status.streaming_epoch.is_some() || reason == Some(&Reason::RestoresFromArchive);
+        let gets_wal = status.is_streaming() || reason == Some(&Reason::RestoresFromArchive);
         if status.data_id != self.old_data && gets_wal {
             return Some(Ok(Success::Rebuilt { member }));
         }

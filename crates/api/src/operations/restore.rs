@@ -8,6 +8,7 @@ use howdah_backup::worker::preview::{Preview, preview};
 use howdah_core::backup::{BackupCommand, BackupConflict, Target, Task};
 use howdah_core::operation::{Operation, OperationError, Success};
 use howdah_core::reason::Diagnostic;
+use howdah_core::standby_cluster::StandbyRefusal;
 use howdah_core::{Lsn, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::access::Caller;
@@ -27,6 +28,9 @@ pub(super) async fn answer(
     request: RestoreRequest,
 ) -> Result<RestoreResponse, Status> {
     let state = node.state();
+    if state.is_standby_cluster() {
+        return Err(super::refused(OperationError::StandbyCluster(StandbyRefusal::NeedsPrimary)));
+    }
     let begin =
         |task, runner| backups::run(node, caller, BeginTask { task, runner, epoch: state.epoch() });
     let (target, undo) = match request.action {

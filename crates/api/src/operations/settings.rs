@@ -206,7 +206,22 @@ fn requested(state: &ClusterState, request: &EditConfigRequest) -> Result<Edit, 
             "pause: use `howdah pause` or `howdah resume`".to_owned(),
         ));
     }
+    if request.replace {
+        keep_source(&mut document, state);
+    }
     Ok(if request.replace { Edit::Replace(document.into()) } else { Edit::Patch(document.into()) })
+}
+
+/// A file with all settings stays valid across the promotion: it neither causes one, nor tries to undo it.
+fn keep_source(document: &mut serde_json::Map<String, Value>, state: &ClusterState) {
+    const KEY: &str = howdah_config::standby_cluster::KEY;
+    let was_promoted =
+        state.settings_history.versions.iter().any(|it| it.settings.standby_cluster.is_some());
+    if state.is_standby_cluster() {
+        document.entry(KEY).or_insert_with(|| cluster::shown(&state.settings)[KEY].take());
+    } else if was_promoted {
+        document.remove(KEY);
+    }
 }
 
 /// Waits for the reachable members. Returns the members that have not put this version in force.

@@ -48,6 +48,9 @@ impl Perform for SwitchoverRequest {
         first_unmet(&checks).map_or(Ok(()), Err)?;
         let to = candidate.ok_or(OperationError::NoCandidate)?;
         let state = run.node.state();
+        if state.is_standby_cluster() {
+            return super::standby_cluster::change_leader(run, to).await;
+        }
         let from = state.held().ok_or(OperationError::NoLeader)?.holder.clone();
         let (epoch, at) = (state.epoch(), clock::wall());
         run.apply(RequestSwitchover { epoch, from: from.clone(), to: to.clone(), at }).await?;

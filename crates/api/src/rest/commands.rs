@@ -205,9 +205,6 @@ async fn restart(node: &Arc<NodeHandle>, caller: &Caller, body: &[u8]) -> Result
     let timeout_ms = fields.milliseconds("timeout")?.unwrap_or(0);
     let only_if_pending = fields.flag("restart_pending")?;
     fields.end()?;
-    if role == "standby_leader" {
-        return Err(Answer::message(503, "restart conditions are not satisfied"));
-    }
     match (RestartConditions { role: &role, pending: false, version_below: &version }).invalid() {
         Some(RestartCondition::UnknownRole { .. }) => {
             return Err(Answer::field(

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use howdah_config::standby_cluster::KEY as SOURCE;
 use howdah_config::{Finding, cluster};
 use howdah_core::Rejection;
 use howdah_core::operation::OperationError;
+use howdah_core::standby_cluster::Risk;
 use howdah_node::NodeHandle;
 use howdah_pki::Role;
 use howdah_rpc::access::{AuthMethod, Caller, Principal};
@@ -15,9 +17,11 @@ use super::answer::Answer;
 use super::body::Fields;
 use crate::operations::pause::Pause;
 use crate::operations::settings::EditError;
+use crate::operations::standby_cluster::Promote;
 use crate::runner;
 
-/// Responds with the new configuration. As in Patroni, the key `pause` switches maintenance mode.
+/// Responds with the new configuration. As in Patroni, the key `pause` switches maintenance mode, and
+/// `standby_cluster: null` promotes the cluster.
 pub(super) async fn edit(
     node: &Arc<NodeHandle>,
     caller: &Caller,
@@ -26,8 +30,10 @@ pub(super) async fn edit(
 ) -> Result<Answer, Answer> {
     let mut fields = Fields::read(body)?;
     let pause = fields.has("pause").then(|| fields.flag("pause")).transpose()?;
-    let document = fields.rest();
-    if document.is_empty() && (replace || pause.is_none()) {
+    let mut document = fields.rest();
+    let promotes = !replace && document.get(SOURCE).is_some_and(Value::is_null);
+    document.retain(|key, _| !promotes || key != SOURCE);
+    if document.is_empty() && (replace || pause.is_none() && !promotes) {
         return Err(Answer::bad(
             "the body contains no setting",
             "send, for example, {\"ttl\": 10}",
@@ -42,6 +48,12 @@ pub(super) async fn edit(
     }
     for warning in warnings {
         tracing::warn!("{warning}");
+    }
+    if promotes && node.state().is_standby_cluster() {
+        check_permission(caller)?;
+        let promote = Promote { accepts: Risk::LostCommits, waits: false };
+        let result = runner::ending(runner::start(node, caller, promote)).await.result;
+        result.map_err(|error| refused(EditError::Failed(error)))?;
     }
     if let Some(paused) = pause.filter(|paused| *paused != node.state().pause_wanted) {
         let result = runner::ending(runner::start(node, caller, Pause { paused })).await.result;

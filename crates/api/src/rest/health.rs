@@ -142,7 +142,9 @@ pub(super) fn check(
     query: &BTreeMap<String, String>,
 ) -> Option<Answer> {
     let health = observe(view);
-    let replica = health.standby && health.running;
+    let standby = health.standby && health.running;
+    let is_standby_leader = view.state.standby_leader() == Some(view.me);
+    let (standby_leader, replica) = (standby && is_standby_leader, standby && !is_standby_leader);
     let lease_only = query.get("lease_only").is_some_and(|value| value == "true");
     let primary = if lease_only { health.leads } else { health.writable };
     let max_lag = query.get("lag").map(|text| parse_size(text).ok_or(text)).transpose();
@@ -156,15 +158,16 @@ pub(super) fn check(
     let available = replica && !health.noloadbalance && is_within(health.lag_bytes) && has_state;
     let or_primary = |standby: bool| tagged && (primary || (available && standby));
     let ok = match first_part(path) {
-        "" | "primary" | "read-write" | "master" | "leader" => primary,
+        "" | "primary" | "read-write" | "master" => primary,
+        "leader" => primary || standby_leader,
         "replica" => tagged && available,
         "async" | "asynchronous" => tagged && available && !health.sync_standby,
         "sync" | "synchronous" => tagged && available && health.is_sync(Mode::On),
         "quorum" => tagged && available && health.is_sync(Mode::Quorum),
-        "read-only" => or_primary(true),
+        "read-only" => or_primary(true) || tagged && standby_leader,
         "read-only-sync" | "read-only-synchronous" => or_primary(health.is_sync(Mode::On)),
         "read-only-quorum" => or_primary(health.is_sync(Mode::Quorum)),
-        "standby-leader" | "standby_leader" => false,
+        "standby-leader" | "standby_leader" => standby_leader,
         "health" => tagged && health.running,
         "liveness" => return Some(liveness(view, &health, counters.loop_age(view.now))),
         "readiness" => {
@@ -173,7 +176,9 @@ pub(super) fn check(
             // The parameter `lag` replaces the limit in the cluster's settings.
             let permitted = query.contains_key("lag")
                 || lag.is_some_and(|lag| view.state.settings.permits_lag(lag));
-            primary || (replica && health.streaming && permitted && is_within(lag))
+            primary
+                || standby_leader
+                || (replica && health.streaming && permitted && is_within(lag))
         }
         "ready" => return Some(ready(view.own.readiness)),
         "writable" => return Some(writable(view, &health)),

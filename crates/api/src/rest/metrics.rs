@@ -165,8 +165,13 @@ fn patroni(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "WAL position of this member in bytes, if it is the primary; otherwise 0",
         position(primary, own.position.lsn),
     );
-    page.flag("patroni_standby_leader", "Always 0: standby clusters are not supported", false);
-    page.flag("patroni_replica", "1 if this member is a standby", standby);
+    let leads = view.state.standby_leader() == Some(view.me);
+    page.flag("patroni_standby_leader", "1 if this member is the standby leader", standby && leads);
+    page.flag(
+        "patroni_replica",
+        "1 if this member is a standby, but not the standby leader",
+        standby && !leads,
+    );
     let mode = view.state.settings.synchronous_mode;
     let is_sync = |required: Mode| standby && mode == required && view.is_sync_standby(view.me);
     page.flag(
@@ -328,7 +333,7 @@ fn members(page: &mut Page<'_>, view: &ClusterView<'_>, members: &[MemberReport]
     // Without the leader, a standby that gets no WAL cannot know how far it is behind. Released versions always have this sample.
     let own = view.own;
     let is_known = own.is_primary()
-        || own.streaming_epoch.is_some()
+        || own.is_streaming()
         || own.replay_lag_ms > 0
         || view.delay_of(view.me).is_some();
     let lag = if is_known { own.replay_lag_ms as f64 / 1000.0 } else { f64::NAN };

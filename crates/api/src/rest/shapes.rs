@@ -35,6 +35,8 @@ pub(super) fn member(view: &ClusterView<'_>, local: LocalFacts) -> Value {
     let own = view.own;
     let primary = own.is_primary();
     let state = if own.state.is_up() { &MemberState::Running } else { &own.state };
+    let as_standby =
+        if view.state.standby_leader() == Some(view.me) { "standby_leader" } else { "replica" };
     let xlog = if primary {
         json!({ "location": own.position.lsn })
     } else {
@@ -47,7 +49,7 @@ pub(super) fn member(view: &ClusterView<'_>, local: LocalFacts) -> Value {
     };
     let mut body = json!({
         "state": state.name(),
-        "role": if primary { "primary" } else { "replica" },
+        "role": if primary { "primary" } else { as_standby },
         "server_version": own.server_version.unwrap_or(0),
         "timeline": own.position.timeline,
         "database_system_identifier": own.system_identifier().unwrap_or(0).to_string(),
@@ -88,7 +90,7 @@ pub(super) fn member(view: &ClusterView<'_>, local: LocalFacts) -> Value {
     if let Some(restart) = scheduled_restart(view.state, view.me) {
         body["scheduled_restart"] = restart;
     }
-    if view.leader().is_none() {
+    if view.state.first_upstream().is_none() {
         body["cluster_unlocked"] = json!(true);
     }
     if let Some(me) = view.member_report(view.me) {
@@ -173,7 +175,7 @@ fn listed_member(state: &ClusterState, member: &MemberReport) -> Value {
     if !member.problems.is_empty() {
         body["troubles"] = member.problem_texts().into();
     }
-    if !member.leads() {
+    if state.first_upstream() != Some(&member.name) {
         let lag = |bytes: Option<u64>| bytes.map_or(json!("unknown"), Value::from);
         body["receive_lsn"] = json!(member.receive_lsn.unwrap_or_default().to_string());
         body["receive_lag"] = lag(member.lag.map(|lag| lag.receive_bytes));

@@ -18,6 +18,7 @@ use howdah_core::operation::{
     Ending, Operation, OperationError, Progress, Step, Success, WaitingFor,
 };
 use howdah_core::report::ClusterView;
+use howdah_core::standby_cluster::StandbyRefusal;
 use howdah_core::{Audit, Command, level};
 use howdah_node::{NodeHandle, Proposer, Seen, clock};
 use howdah_rpc::access::Caller;
@@ -140,6 +141,11 @@ impl Run {
             if P::LEVEL > self.node.state().feature_level.max(level::V0_1_0) {
                 return Err(OperationError::MembersTooOld.into());
             }
+            if self.node.state().is_standby_cluster()
+                && operation.for_audit().is_some_and(|it| it.needs_primary())
+            {
+                return Err(OperationError::StandbyCluster(StandbyRefusal::NeedsPrimary).into());
+            }
             self.node.with_view(|view| operation.check(view))?;
             Box::pin(operation.perform(self)).await
         };
@@ -158,7 +164,7 @@ pub(crate) fn start(
     let (run, receiver) = Run::new(node, caller);
     tokio::spawn(async move {
         let (result, entry) = run.execute(operation).await;
-        let leader = run.node.with_view(|view| view.leader().cloned());
+        let leader = run.node.with_view(|view| view.state.first_upstream().cloned());
         let ending = Progress::Ended(Ending { result: result.clone(), leader });
         // Neither waits for the other: the client may not read, and the majority may be lost.
         let _ = tokio::join!(run.progress.send(ending), entry.end(&run.node, result));

@@ -120,6 +120,15 @@ pub fn restore_command(config: &Config) -> Option<String> {
     Some(scripts::restore_command(data_dir, &scripts::current_history(data_dir), &fetch))
 }
 
+/// The command for `backup.bootstrap.follow`.
+pub fn source_restore_command(config: &Config) -> Option<String> {
+    let backup = config.backup.as_ref().filter(|it| it.follows_archive())?;
+    Some(scripts::follow_command(&crate::pgbackrest::source_fetch_command(
+        &backup.program,
+        &config.postgresql.data_dir,
+    )))
+}
+
 /// Returns when this member has applied the command.
 async fn propose(node: &NodeHandle, command: BackupCommand) -> Result<()> {
     node.apply(command, Proposer::Member).await.map_err(|why| BackupError(why.to_string()))

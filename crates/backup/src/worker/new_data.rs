@@ -6,10 +6,10 @@ use howdah_config::backup::FirstData;
 use howdah_core::member::host::Answer;
 use howdah_core::{Epoch, MemberName, Position, Timeline};
 use howdah_postgres::actions::{copy, rebuild};
-use howdah_postgres::files;
 use howdah_postgres::initdb::NEW_DATA;
 use howdah_postgres::layout::{Place, Stage};
 use howdah_postgres::local::RequestError;
+use howdah_postgres::{files, source};
 use tokio::time::Instant;
 
 use super::{LocalBackups, store};
@@ -17,7 +17,7 @@ use crate::pgbackrest::PgBackRest;
 use crate::plan::{self, Request};
 use crate::progress::Meter;
 use crate::recovery::{Route, Site};
-use crate::{BackupError, Engine, Result, wal};
+use crate::{BackupError, Contents, Engine, Result, wal};
 
 /// If data from a backup has not helped, the next attempts within this time copy the leader.
 const COPY_PAUSE: Duration = Duration::from_secs(3600);
@@ -57,7 +57,11 @@ impl LocalBackups {
     }
 }
 
-async fn restore_other_cluster(local: &LocalBackups, source: &FirstData) -> Result<()> {
+/// The archive that `backup.bootstrap` names. Its version of PostgreSQL is chosen.
+async fn open_other_archive(
+    local: &LocalBackups,
+    source: &FirstData,
+) -> Result<(PgBackRest, Contents)> {
     let own = local.engine()?;
     let names = own.archives().await?;
     let name = match (&source.archive, &names[..]) {
@@ -76,6 +80,24 @@ async fn restore_other_cluster(local: &LocalBackups, source: &FirstData) -> Resu
     let engine = own.other_archive(name)?;
     let contents = engine.contents().await?;
     local.postgres.context.use_programs(contents.major)?;
+    tracing::info!(archive = name, "reading the archive of another cluster");
+    Ok((engine, contents))
+}
+
+/// Restores the newest backup of the archive that a standby cluster follows.
+async fn restore_source(local: &LocalBackups, source: &FirstData) -> Result<()> {
+    let (engine, contents) = open_other_archive(local, source).await?;
+    let request =
+        Request { accept_gap: true, replaces_nothing: true, ..Request::new(source.target.clone()) };
+    let plan = plan::plan(&engine, &contents, request, "").await?;
+    rebuild::link_wal_dir(&local.postgres)?;
+    let route = Route { backup: &plan.backup, path: &plan.path, archived_until: plan.reach.end };
+    local.site(&engine, &local.meter()).restore_standby(route).await?;
+    Ok(source::set_configuration_aside(&Place::of(local.node.data_dir())?.stage(Stage::New))?)
+}
+
+async fn restore_other_cluster(local: &LocalBackups, source: &FirstData) -> Result<()> {
+    let (engine, contents) = open_other_archive(local, source).await?;
     let request = Request {
         accept_gap: source.accept_gap,
         replaces_nothing: true,
@@ -86,7 +108,7 @@ async fn restore_other_cluster(local: &LocalBackups, source: &FirstData) -> Resu
     if let Some(flaw) = plan.backup.flaw {
         tracing::warn!(backup = plan.backup.label, "the best backup for the first data {flaw}");
     }
-    tracing::info!(archive = name, backup = plan.backup.label, "restoring the first data");
+    tracing::info!(backup = plan.backup.label, "restoring the first data");
     let timeline = Timeline(contents.history_files.last().map_or(1, |it| it.0).saturating_add(1));
     rebuild::link_wal_dir(&local.postgres)?;
     let route = Route { backup: &plan.backup, path: &plan.path, archived_until: plan.reach.end };
@@ -126,6 +148,14 @@ pub async fn copy(
     source: &MemberName,
     epoch: Epoch,
 ) -> std::result::Result<Answer, RequestError> {
+    if epoch == Epoch(0) {
+        let backup = local.node.config.backup.as_ref().filter(|it| it.follows_archive());
+        let Some(archive) = backup.and_then(|it| it.first_data.as_ref()) else {
+            return Box::pin(source::copy(&local.postgres, source)).await;
+        };
+        Box::pin(restore_source(local, archive)).await?;
+        return Ok(Answer::Copied { wal_saved: false });
+    }
     local.postgres.context.use_programs_of_cluster()?;
     match Box::pin(restore_standby(local, epoch)).await {
         Ok(Some(answer)) => return Ok(answer),

@@ -35,7 +35,8 @@ impl Worker {
         let path = self.archive_of(&state).map(|(_, path)| path);
         let update = move || -> Result<_> {
             // Until the cluster has an archive, a store that cannot be used must not fill the volume.
-            let unused = state.leader.is_some().then_some((END_OF_WAL, 1 << 30));
+            let unused = (state.leader.is_some() || state.is_standby_cluster())
+                .then_some((END_OF_WAL, 1 << 30));
             scripts::release_before(
                 &data_dir,
                 state.backups.archive.as_ref().map(|it| (it.next, it.segment_size)).or(unused),

@@ -40,6 +40,18 @@ pub struct InitArgs {
     /// With --from-backup: name of the archive, if the destination has several
     #[arg(long, value_name = "NAME", requires = "from_backup")]
     pub archive: Option<String>,
+    /// Create a standby cluster of these servers; name each one that can be the primary
+    #[arg(
+        long,
+        value_name = "HOST[:PORT]",
+        value_delimiter = ',',
+        requires = "standby_user",
+        conflicts_with = "from_backup"
+    )]
+    pub standby_of: Vec<String>,
+    /// With --standby-of: a role that may replicate from there; its password is read from the variable PGPASSWORD
+    #[arg(long, value_name = "ROLE", requires = "standby_of")]
+    pub standby_user: Option<String>,
     /// Do not copy the CA's key to the members; you must then renew their certificates by hand
     #[arg(long)]
     pub without_ca_key: bool,

@@ -48,8 +48,13 @@ pub(super) async fn run(global: &Global, args: &AdoptArgs) -> Result<u8, Failure
     }
     let question = format!(
         "At its next start, cluster {} chooses its data again, and begins a new history and a new archive. Howdah must \
-         be stopped on all members.",
-        config.scope
+         be stopped on all members.{}",
+        config.scope,
+        match config.bootstrap.settings.standby_cluster {
+            Some(_) =>
+                " It then accepts no writes, because this member's file makes it a standby cluster.",
+            None => "",
+        }
     );
     confirm(&question, &Confirm::Type(&config.scope), args.yes)?;
     // They describe the previous data, which may have had more WAL.

@@ -5,6 +5,7 @@
 //! when it is complete: after a crash, a hidden directory `.howdah-init-…` beside it remains, which can be deleted.
 
 pub(super) mod install;
+mod source;
 mod start;
 
 use std::collections::BTreeMap;
@@ -162,7 +163,7 @@ fn error(why: impl std::fmt::Display) -> Failure {
 
 pub(super) async fn run(global: &Global, args: &InitArgs) -> Result<u8, Failure> {
     let members = members(args)?;
-    let files = configurations(args, &members);
+    let files = configurations(args, &members, source::of(args)?);
     let mut warnings = check_files(&members, &files)?;
     let dir = args.dir.clone().unwrap_or_else(|| PathBuf::from(&args.scope));
     let witnesses = members.iter().filter(|it| it.is_witness && !args.without_ca_key);
@@ -231,13 +232,19 @@ fn host_of(text: &str) -> Result<String, Failure> {
 }
 
 /// Returns the configuration of each member.
-fn configurations(args: &InitArgs, members: &[MemberArg]) -> Vec<String> {
+fn configurations(
+    args: &InitArgs,
+    members: &[MemberArg],
+    source: Option<source::Source>,
+) -> Vec<String> {
     let mut tail = String::new();
     tail.extend(
         args.bin_dir.iter().map(|dir| format!("  bin_dir: {}\n", yaml_text(dir.display()))),
     );
-    // Restored data keeps its password.
-    if args.from_backup.is_none() {
+    // Restored or copied data keeps the superuser's password.
+    if let Some(source) = &source {
+        tail += &source.authentication;
+    } else if args.from_backup.is_none() {
         tail += &format!(
             "  # The superuser of new data gets this password. `howdah psql` uses it to reach other members.\n  \
              authentication: {{ superuser: {{ password: \"{:032x}\" }} }}\n",
@@ -247,6 +254,7 @@ fn configurations(args: &InitArgs, members: &[MemberArg]) -> Vec<String> {
     tail += TAIL;
     // Of two members, neither takes over automatically.
     tail += if members.len() >= 3 && args.members.len() >= 2 { "quorum\n" } else { "off\n" };
+    tail.extend(source.map(|it| it.settings));
     members.iter().map(|member| yaml(args, members, member, &tail)).collect()
 }
 
@@ -475,7 +483,7 @@ mod tests {
     fn config(words: &str, index: usize) -> Config {
         let args = args(words);
         let members = members(&args).unwrap();
-        let text = configurations(&args, &members).swap_remove(index);
+        let text = configurations(&args, &members, None).swap_remove(index);
         let variables = BTreeMap::from([("HOWDAH_POSTGRESQL_BIN_DIR".into(), "/bin".into())]);
         let (config, warnings) =
             Config::from_text(Path::new("t.yml"), &text, 0o600, &variables).unwrap();
@@ -540,7 +548,7 @@ mod tests {
         ] {
             let args = args(words);
             let result = members(&args).and_then(|members| {
-                let files: Vec<_> = configurations(&args, &members);
+                let files: Vec<_> = configurations(&args, &members, None);
                 check_files(&members, &files)
             });
             let error = result.expect_err(words);
@@ -555,7 +563,7 @@ mod tests {
     fn two_members_cause_a_warning() {
         let args = args("--scope main n1=10.0.0.1 n2=10.0.0.2");
         let members = members(&args).unwrap();
-        let files: Vec<_> = configurations(&args, &members);
+        let files: Vec<_> = configurations(&args, &members, None);
         let all_warnings = check_files(&members, &files).unwrap();
         assert_eq!(all_warnings.len(), 1, "{all_warnings:?}");
         assert!(

@@ -26,6 +26,7 @@ pub(crate) mod member;
 mod pause;
 pub(crate) mod pki;
 mod procedure;
+mod promote;
 pub(crate) mod proxy;
 mod psql;
 mod ready;
@@ -149,6 +150,11 @@ pub enum Command {
         after_long_help = "Examples:\n  howdah failover --candidate n3\n  howdah failover --holder-is-stopped      # in maintenance mode, if the leader is unreachable"
     )]
     Failover(failover::FailoverArgs),
+    /// Make a standby cluster accept writes, after its source has stopped
+    #[command(
+        after_long_help = "Examples:\n  howdah promote --wait\n  howdah promote --allow-data-loss      # if the source is lost"
+    )]
+    Promote(promote::PromoteArgs),
     /// Replace a standby's data with a new copy of the leader's
     #[command(after_long_help = "Examples:\n  howdah reinit n3 --yes")]
     Reinit(reinit::ReinitArgs),
@@ -294,6 +300,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Events(args) => block_on(events::run(&global, &args)),
         Command::Switchover(args) => block_on(switchover::run(&global, &args)),
         Command::Failover(args) => block_on(failover::run(&global, &args)),
+        Command::Promote(args) => block_on(promote::run(&global, &args)),
         Command::Reinit(args) => block_on(reinit::run(&global, &args)),
         Command::Config(command) => block_on(config::run(&global, command)),
         Command::EditConfig(args) => block_on(edit_config::run(&global, &args)),

@@ -52,7 +52,11 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
     show_cluster(global.output, &reached)?;
     if !args.dry_run {
         show_losses(global.output, &mut reached, &args.candidate, &args.site).await?;
-        let leader = named(&args.leader).or(reached.status.leader.clone()).unwrap_or_default();
+        let standby_leader = reached.status.standby_leader().map(|member| member.name.clone());
+        let leader = named(&args.leader)
+            .or(reached.status.leader.clone())
+            .or(standby_leader)
+            .unwrap_or_default();
         let question = format!(
             "Are you sure you want to switch over cluster {}? The leader {leader} becomes a standby.",
             reached.status.scope

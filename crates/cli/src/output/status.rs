@@ -242,11 +242,16 @@ fn pairs(map: &BTreeMap<String, impl std::fmt::Display>, separator: &str) -> Str
 fn title(status: &ClusterReport) -> String {
     let ClusterReport { scope, epoch, voters, .. } = status;
     let identifier = text(status.system_identifier).unwrap_or("not bootstrapped".to_owned());
-    let timeline = status.timeline.unwrap_or_default();
+    let data = match status.is_standby_cluster() {
+        true => "standby cluster".to_owned(),
+        false => {
+            format!("{identifier}, epoch {epoch}, timeline {}", status.timeline.unwrap_or_default())
+        }
+    };
     let raft_leader = status.raft_leader.as_ref().map_or("none", |name| name.as_str());
     let lost = if voters.has_quorum || voters.lacks_only_a_raft_leader() { "" } else { " (lost)" };
     format!(
-        "Cluster {scope} ({identifier}, epoch {epoch}, timeline {timeline})   raft leader: {raft_leader}   quorum \
+        "Cluster {scope} ({data})   raft leader: {raft_leader}   quorum \
          {}/{}{lost}",
         voters.reachable, voters.total
     )
@@ -264,7 +269,10 @@ fn row(member: &MemberReport, depth: usize) -> Vec<String> {
     let timeline = text(member.timeline).unwrap_or_default();
     let host = if member.is_witness() { &member.control_address } else { &member.host };
     let mut row = vec![name, host.clone(), member.role.to_string(), state, timeline];
-    if member.leads() || member.is_witness() {
+    if member.leads()
+        || member.is_witness()
+        || member.role == howdah_core::report::MemberRole::StandbyLeader
+    {
         row.extend(std::iter::repeat_n(String::new(), 4));
     } else {
         let lag = |lag: Option<u64>| lag.map_or("unknown".to_owned(), bytes);

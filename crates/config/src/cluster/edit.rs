@@ -11,7 +11,9 @@ use super::{changes, document};
 use crate::reader::{Origin, Report, Section};
 use crate::secret::{NOT_SHOWN, shown_parameter, without_secrets};
 use crate::value::{Entry, Node, Place, Value};
-use crate::{Config, ConfigError, Finding, SourceFile, bootstrap, parameters, translate};
+use crate::{
+    Config, ConfigError, Finding, SourceFile, bootstrap, parameters, standby_cluster, translate,
+};
 
 const PREFIX: &str = "bootstrap.dcs.";
 const PARAMETERS: &str = "postgresql.parameters.";
@@ -47,7 +49,13 @@ pub fn edit(
     let mut wanted = match edit {
         Edit::Patch(patch) => merged(document(current), with_usual_names(patch)),
         Edit::Replace(new) => with_usual_names(new),
-        Edit::Restore(settings) => document(&settings),
+        // An earlier version neither undoes a promotion nor causes one.
+        Edit::Restore(mut settings) => {
+            if settings.standby_cluster.is_some() != current.standby_cluster.is_some() {
+                settings.standby_cluster.clone_from(&current.standby_cluster);
+            }
+            document(&settings)
+        }
     };
     restore_secrets(&mut wanted, current);
     let (known, (mut settings, mut findings)) =
@@ -80,6 +88,7 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
     bootstrap::check_size(&section, &settings);
     section.report_unknown_keys();
     check_rules(&settings, current, &report);
+    check_source(&settings, current, config, &report);
     let of_archive = crate::backup::PARAMETERS
         .into_iter()
         .filter(|_| config.is_some_and(|it| it.backup.is_some()));
@@ -150,10 +159,32 @@ fn check_rules(settings: &Settings, current: &Settings, report: &Report) {
     }
 }
 
+fn check_source(settings: &Settings, current: &Settings, config: Option<&Config>, report: &Report) {
+    let key = &format!("{PREFIX}{}", standby_cluster::KEY);
+    let mistake = match (&current.standby_cluster, &settings.standby_cluster) {
+        (None, None) => None,
+        (None, Some(_)) => Some((
+            "cannot be added to an existing cluster",
+            "stop all members, add it to their files, and run `howdah adopt`; see docs/standby-clusters.md",
+        )),
+        (Some(_), None) => {
+            Some(("cannot be removed by a change of the settings", "run `howdah promote`"))
+        }
+        (Some(_), Some(source)) => config
+            .and_then(|config| standby_cluster::mistake(source, config))
+            .map(|(_, what, remedy)| (what, remedy)),
+    };
+    if let Some((what, remedy)) = mistake {
+        report.error(&Place::Whole, key, what, remedy);
+    }
+}
+
 /// Replaces what `show-config` prints for a secret by the current value.
 fn restore_secrets(wanted: &mut Json, current: &Settings) {
-    if let Some(Json::Object(parameters)) = wanted.pointer_mut("/postgresql/parameters") {
-        for (name, value) in &current.parameters {
+    let of_source = current.standby_cluster.iter().map(|it| ("/standby_cluster", &it.parameters));
+    for (section, values) in of_source.chain([("/postgresql/parameters", &current.parameters)]) {
+        let Some(Json::Object(parameters)) = wanted.pointer_mut(section) else { continue };
+        for (name, value) in values {
             if let Some(given) = parameters
                 .get_mut(name)
                 .filter(|it| **it == shown_parameter(name, value) || **it == NOT_SHOWN)

@@ -140,10 +140,6 @@ pub const WITHOUT_EFFECT: &[(&str, Advice)] = &[
     ("bootstrap.dcs.primary_stop_timeout", STOP_TIMEOUT),
     ("bootstrap.dcs.master_stop_timeout", STOP_TIMEOUT),
     ("bootstrap.dcs.failsafe_mode", not_needed("there is no external store that could fail")),
-    ("bootstrap.dcs.standby_cluster", refuse(
-        "standby clusters are not supported: howdah would create an independent cluster",
-        "remove it only if this is what you want",
-    )),
     ("bootstrap.dcs.ignore_slots", not_needed("howdah drops only its own slots")),
     ("bootstrap.dcs.member_slots_ttl", not_needed("`max_slot_wal_keep_size` limits the slot of a member that is down")),
     ("bootstrap.dcs.pause", refuse("maintenance mode is not a setting", "remove it, and use `howdah pause`")),

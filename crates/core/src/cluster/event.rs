@@ -179,6 +179,13 @@ pub enum EventDetail {
     Upgrade(crate::upgrade::UpgradeEvent),
     /// The cluster has moved to this site.
     SiteActive(String),
+    StandbyLeaderChosen,
+    /// A standby cluster continues with the member's data, which ends here.
+    Promoted {
+        end: Position,
+        /// The source's shutdown checkpoint, if the WAL ends with one.
+        shutdown: Option<Lsn>,
+    },
     PasswordsReplaced,
     TokenCreated {
         name: String,
@@ -216,7 +223,10 @@ impl EventDetail {
             | Self::Recovered { .. }
             | Self::Refounded
             | Self::Incident(_) => EventKind::Member,
-            Self::BootstrapStarted { .. } | Self::BootstrapFinished => EventKind::Bootstrap,
+            Self::BootstrapStarted { .. }
+            | Self::BootstrapFinished
+            | Self::StandbyLeaderChosen
+            | Self::Promoted { .. } => EventKind::Bootstrap,
             Self::ElectionOpened { .. } => EventKind::ElectionOpened,
             Self::BallotCast { .. } => EventKind::Ballot,
             Self::LeaderElected { .. }

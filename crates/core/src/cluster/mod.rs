@@ -19,6 +19,7 @@ pub mod schedule;
 pub mod settings;
 pub mod settings_history;
 pub mod sites;
+pub mod standby_cluster;
 pub mod state;
 pub mod succession;
 pub mod support;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::level::{V0_1_0, V0_3_0, Versioned, levels};
+use crate::standby_cluster::StandbyCluster;
 use crate::sync::choose::{Mode, SyncPolicy};
 use crate::timings::{FAILOVER_AFTER_MIN, Profile, Timings};
 
@@ -54,9 +55,12 @@ pub struct Settings {
     pub slots: BTreeMap<String, PermanentSlot>,
     #[serde(skip_serializing_if = "BackupSettings::is_empty")]
     pub backup: BackupSettings,
+    /// Only a promotion removes it, and no change of the settings adds it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby_cluster: Option<StandbyCluster>,
 }
 
-levels!(struct Settings { profile, synchronous_mode, slots, backup, failover_delay, failover_after });
+levels!(struct Settings { profile, synchronous_mode, slots, backup, failover_delay, failover_after, standby_cluster });
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverDelay {
@@ -152,6 +156,7 @@ impl Default for Settings {
             maximum_lag_on_syncnode_bytes: None,
             slots: BTreeMap::new(),
             backup: BackupSettings::default(),
+            standby_cluster: None,
         }
     }
 }

@@ -129,6 +129,9 @@ pub struct ClusterState {
     /// Raft nodes that were removed, or are being removed. Their ids are never used again.
     pub tombstones: BTreeSet<NodeId>,
     pub bootstrap: Bootstrap,
+    /// In a standby cluster, the last request under the present grant of the bootstrap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub promotion: Option<crate::standby_cluster::Promotion>,
     pub leader: Option<LeaderRecord>,
     pub election: Option<Election>,
     pub timelines: Timelines,

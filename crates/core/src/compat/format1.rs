@@ -165,6 +165,8 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         | E::DrillEnded(_)
         | E::Upgrade(_)
         | E::SiteActive(_)
+        | E::StandbyLeaderChosen
+        | E::Promoted { .. }
         | E::WitnessJoined
         | E::MemberLeaves
         | E::MemberRemoved

@@ -113,6 +113,8 @@ pub enum Action {
         id: u64,
         action: crate::member::UpgradeAction,
     },
+    /// See `Request::ExamineSource`. Jobs can run meanwhile.
+    ExamineSource(Option<crate::standby_cluster::Risk>),
     /// End the agent, after PostgreSQL was stopped.
     End,
 }
@@ -184,6 +186,7 @@ impl std::fmt::Display for Action {
             Action::SwitchOver { epoch, to } => write!(f, "switch over to={to} epoch={epoch}"),
             Action::PrepareUpgrade { id } => write!(f, "prepare upgrade {id}"),
             Action::Upgrade { id, action } => write!(f, "upgrade {id} {action:?}"),
+            Action::ExamineSource(_) => f.write_str("examine the source"),
             Action::End => f.write_str("end"),
         }
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::host::{Arming, Effect, End, Request};
 use super::identity::Change;
+use super::source::Circumstances;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data, task};
 use crate::action::Action;
@@ -55,6 +56,13 @@ impl Member {
                 let prepare = Request::Upgrade { id: *id, step: super::UpgradeStep::Prepare };
                 self.begin(Purpose::Preparation, [Step::Ask(prepare)]);
             }
+            Action::ExamineSource(_) if self.runs(Purpose::Examination) => {}
+            Action::ExamineSource(accepts) => {
+                let promotion = accepts.and(state.bootstrap.attempt());
+                let was_detached = self.local().promise_proven.is_some();
+                self.source.examining = Some(Circumstances { promotion, was_detached });
+                self.begin(Purpose::Examination, [Step::Ask(Request::ExamineSource(*accepts))]);
+            }
             Action::End => self.effects.push(Effect::End(End::Orderly)),
             other => self.begin_job(other),
         }
@@ -84,6 +92,9 @@ impl Member {
             *keep_old = is_dispensable == Some(false);
         }
         self.abort_job();
+        if replaces_data(job) {
+            self.forget_source();
+        }
         match action {
             Action::Promote { epoch, .. } => {
                 self.postgres.may_become_primary(*epoch);

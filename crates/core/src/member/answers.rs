@@ -7,7 +7,7 @@ use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
 use crate::command::{CastBallot, Command, RecordTimeline, TransferLease};
-use crate::ids::{ClusterId, DataId, WallTime};
+use crate::ids::{ClusterId, DataId, Epoch, WallTime};
 use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
 use crate::view::{DataView, Job};
@@ -91,6 +91,7 @@ impl Member {
             self.postgres.copies.leader_is_full = false;
         }
         if let Some(task) = self.tasks.get_mut(&id) {
+            task.found.is_of_source |= matches!(request, Request::Copy { epoch: Epoch(0), .. });
             task.asked = Some(request.clone());
         }
         self.effects.push(Effect::Ask { task: id, request });
@@ -312,6 +313,7 @@ impl Member {
             Answer::Status(status) => found.position.lsn = status.received,
             Answer::HandedOver { end, ballot } => found.handed_over = Some((end, *ballot)),
             Answer::Data(data) => found.data = Some(data),
+            Answer::Source(report) => found.source = Some(report),
             Answer::Copied { wal_saved } => found.wal_saved = wal_saved,
             Answer::Restored => found.is_restored = true,
             _ => {}
@@ -423,6 +425,10 @@ impl Member {
             }
             Purpose::Renewal => self.lease.renewing = false,
             Purpose::Inspection => self.inspected(result.map(|()| task.found.data)),
+            Purpose::Examination => {
+                let report = result.map(|()| *task.found.source.unwrap_or_default());
+                self.source.examined(report, self.now);
+            }
             Purpose::Adoption(pid) if result.is_err() && self.postgres.pid() == Some(pid) => {
                 self.reload_adopted(pid, self.now + ADOPTION_PAUSE);
             }

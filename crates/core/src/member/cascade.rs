@@ -16,6 +16,8 @@ pub enum WalSource {
     Standby(MemberName),
     /// `restore_command` only.
     Archive,
+    /// The source of a standby cluster.
+    External,
 }
 
 const DELAYED: &str = "delayed_replay";

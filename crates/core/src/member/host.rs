@@ -265,7 +265,8 @@ pub enum Request {
         fork: Position,
     },
     /// Save the WAL that only this member has, and copy the source's data into a new directory beside the present
-    /// data: `Answer::Copied`, `Answer::Restored` or `Answer::CopyBroke`.
+    /// data: `Answer::Copied`, `Answer::Restored` or `Answer::CopyBroke`. A standby leader names itself, and copies the
+    /// source of the cluster.
     Copy {
         source: MemberName,
         epoch: Epoch,
@@ -306,6 +307,9 @@ pub enum Request {
         /// A server is running, so the end of the WAL is not searched for.
         running: bool,
     },
+    /// Read the end of the own WAL, and then ask the hosts of a standby cluster's source: `Answer::Source`. For a promotion,
+    /// the risk that it accepts is given, and the archive is tried, too.
+    ExamineSource(Option<crate::standby_cluster::Risk>),
     /// Remove the data that a copy has replaced.
     RemoveOldData,
     /// A step of the attempt `id` to upgrade PostgreSQL, or to undo this.
@@ -354,7 +358,7 @@ impl Upstream {
         match &self.source {
             WalSource::Leader => Some(&self.leader),
             WalSource::Standby(name) => Some(name),
-            WalSource::Archive => None,
+            WalSource::Archive | WalSource::External => None,
         }
     }
 }
@@ -404,6 +408,7 @@ pub enum Answer {
         ballot: Box<Ballot>,
     },
     Data(DataView),
+    Source(Box<super::source::SourceReport>),
     Bundle(Box<crate::upgrade::Bundle>),
     /// The start of the last checkpoint; `None` unless the server was shut down cleanly.
     Checkpoint(Option<Position>),

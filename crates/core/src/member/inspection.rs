@@ -40,7 +40,9 @@ impl Member {
     }
 
     fn awaits_first_data(&self) -> bool {
-        self.state.system_identifier().is_none() && safety_rules().inspected_after_grant
+        self.state.system_identifier().is_none()
+            && !self.state.is_standby_cluster()
+            && safety_rules().inspected_after_grant
     }
 
     /// Begins an inspection if the last one is too old for this action. Returns whether the action must wait for it.

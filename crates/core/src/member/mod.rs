@@ -20,6 +20,7 @@ pub mod lease;
 mod origin;
 mod postgres;
 pub mod reason;
+pub mod source;
 mod start;
 mod status;
 mod task;
@@ -112,6 +113,7 @@ pub struct Member {
     floor_recorded: BootInstant,
     evidence: Evidence,
     upgrade: UpgradeWork,
+    source: source::SourceView,
     decision: Decision,
     effects: Vec<Effect>,
 }
@@ -142,6 +144,7 @@ impl Member {
             floor_recorded: now,
             evidence: Evidence::default(),
             upgrade: UpgradeWork::default(),
+            source: source::SourceView::default(),
             decision: Decision::wait(Reason::Probing),
             effects: Vec::new(),
         };
@@ -248,6 +251,9 @@ impl Member {
                 }
                 self.record_floor();
                 self.collect_evidence();
+                if self.postgres.gets_wal() && self.state.pending_promotion().is_none() {
+                    self.forget_source();
+                }
             }
             Event::SeenOnDisk { pid, evidence } if self.postgres.pid() == Some(pid) => {
                 self.seen_on_disk(evidence);
@@ -334,7 +340,8 @@ impl Member {
         let due = self.now.since(self.floor_recorded) >= FLOOR_INTERVAL;
         let higher = on_disk.filter(|end| flushed && end.lsn > self.identity().floor.lsn);
         let floor = higher.filter(|_| safety_rules().floor).map(Change::Floor);
-        let streams = self.postgres.streaming_epoch() != Epoch(0) && self.job().is_none();
+        let follows = self.postgres.streaming_epoch() != Epoch(0) || self.gets_wal_of_source();
+        let streams = follows && self.job().is_none();
         let is_recorded = self.identity().standby && self.identity().has_followed;
         let is_current =
             self.postgres.streaming_epoch() >= self.state.foreign_data_since.unwrap_or_default();
@@ -394,6 +401,12 @@ impl Member {
             self.tasks.remove(&id);
             self.effects.push(Effect::Abort(id));
         }
+    }
+
+    /// Called when the WAL or the data changes, because the findings concern its previous end.
+    fn forget_source(&mut self) {
+        self.abort(Purpose::Examination);
+        self.source = source::SourceView::default();
     }
 
     /// Aborts the running job. If it was replacing the data, the data directory must be inspected again.

@@ -34,7 +34,8 @@ impl Member {
     }
 
     pub(super) fn check_origin(&self, source: MemberName, fork: Option<Position>) -> Next {
-        if self.has_data_of_cluster() {
+        // A standby cluster has no primary to compare with. That is done after its promotion.
+        if self.has_data_of_cluster() || self.state.is_standby_cluster() {
             return Next::Done;
         }
         Next::Ask(Request::CompareWal { source, fork })
@@ -92,7 +93,8 @@ impl Member {
         found: &Found,
     ) -> Next {
         let keep_old = keep_old || !found.wal_saved || !self.has_data_of_cluster();
-        if !found.is_restored {
+        // The data of a source has an unknown origin, too: another copy may follow that differs from it.
+        if !found.is_restored && !found.is_of_source {
             self.push_front(id, Step::Record(Change::SameWal));
         }
         self.push_front(id, Step::Ask(Request::UseCopy { keep_old }));

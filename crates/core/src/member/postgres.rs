@@ -272,6 +272,17 @@ impl Postgres {
         following.map(|(_, epoch)| *epoch).unwrap_or_default()
     }
 
+    /// Whether the server streams, or has replayed WAL from the archive that is its only source.
+    pub fn gets_wal(&self) -> bool {
+        self.server.following.is_some()
+            && (self.server.has_restored || self.status().is_some_and(|status| status.streaming))
+    }
+
+    /// Whether the next probe decides if the stream has ended.
+    pub fn may_have_lost_stream(&self) -> bool {
+        self.server.stream_loss_ignored
+    }
+
     /// Roles and slots were created.
     pub fn prepared(&mut self) {
         self.primary_prepared = true;
@@ -362,10 +373,11 @@ impl Postgres {
             has_caught_up: false,
             promise: identity.promise,
             promise_proven: self.promise_proven,
-            // `Member::local` sets these three, because they depend on the replicated state.
+            // `Member::local` sets these, because they depend on the replicated state.
             promoted_by_hand: None,
             has_known_origin: false,
             upgrade: super::UpgradeWork::default(),
+            source: super::source::SourceView::default(),
             inspected_in: self.inspected_in,
             pg: self.pg(now, probe_timeout),
             may_write: self.may_write(),

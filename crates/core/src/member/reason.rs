@@ -23,21 +23,28 @@ pub enum CloneCause {
     /// The end of the WAL on disk cannot be read.
     UnreadableWal,
     /// The data has diverged at this position, and pg_rewind cannot be used.
-    CannotRewind { fork: Position },
+    CannotRewind {
+        fork: Position,
+    },
     /// The leader no longer has the WAL that this member needs.
-    WalRemoved { from: Lsn },
+    WalRemoved {
+        from: Lsn,
+    },
     /// PostgreSQL reports this about the leader's WAL.
     WalDoesNotFit(Diagnostic),
     /// A rewind or a comparison of the WAL gets no connection, and the leader's commits wait for a standby.
     LeaderIsFull,
     /// The data belongs to another major version than the cluster.
     OtherVersion,
+    /// The source of a standby cluster has continued without a part of the data's WAL.
+    AbandonedBySource,
+    PromotedByHand,
 }
 
 levels!(enum CloneCause {
     V0_2_0: [Damaged, UnreadableWal, CannotRewind, WalRemoved, WalDoesNotFit],
     V0_3_0: [LeaderIsFull],
-    V0_4_0: [OtherVersion],
+    V0_4_0: [OtherVersion, AbandonedBySource, PromotedByHand],
 });
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -187,4 +194,15 @@ pub enum Reason {
     CancelsUpgrade(crate::upgrade::UpgradeFailure),
     /// The undo of an upgrade has fenced all members.
     UndoesUpgrade,
+    AwaitsStandbyLeader,
+    /// The standby leader copies the source, for this cause if it has data.
+    CopiesSource(Option<CloneCause>),
+    StreamsFromSource,
+    AwaitsSource,
+    SourceIsOtherSystem {
+        found: u64,
+        own: u64,
+    },
+    PreparesPromotion,
+    RefusesPromotion(crate::standby_cluster::StandbyRefusal),
 }

@@ -5,7 +5,7 @@ use super::host::{Access, Request, Start, TaskId, Upstream};
 use super::identity::Change;
 use super::task::Step;
 use crate::cascade::WalSource;
-use crate::ids::Lsn;
+use crate::ids::{Epoch, Lsn};
 use crate::reason::Diagnostic;
 use crate::view::Job;
 
@@ -22,17 +22,21 @@ impl Member {
                 && record.epoch >= self.identity().promise
                 && !self.config.is_stopped_side
         });
-        let (leader, epoch) = match (leader, missing) {
-            (Some(record), _) if missing.is_some() || self.may_profit_from_new_wal() => {
-                (record.holder.clone(), record.epoch)
+        let of_standby_cluster =
+            crate::decide::upstream_in_standby_cluster(&self.view(&self.state))
+                .filter(|_| missing.is_some() || self.has_failed_to_start());
+        let (leader, epoch, source) = match (leader, missing, of_standby_cluster) {
+            (.., Some((leader, source))) => (leader, Epoch(0), source),
+            (Some(record), ..) if missing.is_some() || self.may_profit_from_new_wal() => {
+                (record.holder.clone(), record.epoch, WalSource::Leader)
             }
-            (None, Some(end)) => {
+            (None, Some(end), _) => {
                 let why = format!("PostgreSQL needs WAL up to {end}, which only a leader can send");
                 return Err(Diagnostic(why));
             }
             _ => return Ok(()),
         };
-        let (source, data_id) = (WalSource::Leader, self.identity().data_id);
+        let data_id = self.identity().data_id;
         let upstream = Some(Upstream { leader, epoch, source, data_id });
         let start = Request::Start(Start { upstream, ..Start::default() });
         if let Some(task) = self.tasks.get_mut(&id) {
@@ -92,8 +96,8 @@ mod tests {
     use crate::member::identity::{Identity, Origin};
     use crate::view::{ClusterData, DataView};
     use crate::{
-        BootInstant, ClusterState, Epoch, HistoryEntry, Incarnation, LeaderRecord, LeaseState,
-        NodeId, Position, Settings, Timeline,
+        BootInstant, ClusterState, HistoryEntry, Incarnation, LeaderRecord, LeaseState, NodeId,
+        Position, Settings, Timeline,
     };
 
     const FORK: u64 = 0x5000;

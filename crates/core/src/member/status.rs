@@ -59,6 +59,7 @@ impl Member {
             promoted_by_hand: present.and_then(by_hand),
             has_known_origin,
             upgrade,
+            source: self.source.clone(),
             has_caught_up: self.evidence.has_caught_up,
             ..view
         }
@@ -100,7 +101,9 @@ impl Member {
         let server = self.postgres.status();
         let running = matches!(local.pg, PgView::Running(_));
         // The other members would take a position in the WAL of another system for one in theirs.
-        let cluster = self.postgres.cluster().filter(|_| self.data_of_other_system().is_none());
+        let is_foreign = self.data_of_other_system().is_some()
+            || self.state.is_standby_cluster() && local.promoted_by_hand.is_some();
+        let cluster = self.postgres.cluster().filter(|_| !is_foreign);
         let end = cluster.and_then(|data| data.disk_end).unwrap_or_default();
         let stopping = self.stopping != Stopping::No;
         let is_new = self.state.system_identifier().is_none();
@@ -132,7 +135,9 @@ impl Member {
             oldest_wal: None,
             commits_waited: self.waiting_commits().map(|(_, waited)| waited).unwrap_or_default(),
             history: match self.postgres.cluster().filter(|_| is_new) {
-                Some(data) => newest_ancestors(&data.history).to_vec(),
+                Some(data) => {
+                    newest_ancestors(server.map_or(&data.history, |it| &it.history)).to_vec()
+                }
                 None => Vec::new(),
             },
             was_writable: is_new && self.postgres.cluster().is_some_and(|data| data.was_writable),
@@ -145,9 +150,15 @@ impl Member {
                 },
                 lacks_slot: server.is_some_and(|server| server.lacks_slot),
                 gets_data: self.gets_data(&local),
+                gets_wal_of_source: self.gets_wal_of_source(),
+                cannot_start: self.state.is_standby_cluster() && local.cannot_start(),
                 is_replay_blocked: server.is_some_and(|server| server.replay == Replay::Blocked),
             },
         }
+    }
+
+    pub(super) fn gets_wal_of_source(&self) -> bool {
+        self.state.is_standby_cluster() && self.postgres.gets_wal()
     }
 
     /// See `PeerFacts::gets_data`. After a copy, the server needs some time until it streams.
@@ -182,6 +193,7 @@ impl Member {
         let catches_up = state.barrier_pending()
             && self.server().is_some_and(|it| it.in_recovery && it.replayed < it.received);
         is_target
+            || self.postgres.may_have_lost_stream() && state.standby_leader() == Some(me)
             || catches_up
             || self.decision.actions.contains(&Action::UnblockReplay)
             || state.election.is_some()
@@ -215,9 +227,9 @@ impl Member {
 
     fn request_copy(&mut self) -> Result<(), LocalRefusal> {
         match self.state.held() {
-            None => Err(LocalRefusal::NoLeader),
+            None if !self.state.is_standby_cluster() => Err(LocalRefusal::NoLeader),
             Some(record) if record.holder == self.config.me => Err(LocalRefusal::IsLeader),
-            Some(_) => {
+            _ => {
                 self.postgres.reinit = true;
                 self.postgres.copies.forget();
                 Ok(())

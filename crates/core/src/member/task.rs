@@ -39,6 +39,8 @@ pub(super) enum Purpose {
     Unblock,
     /// Preparing a major upgrade.
     Preparation,
+    /// Examining the source of a standby cluster.
+    Examination,
     /// Removing the data that a copy has replaced.
     Cleanup,
     /// Replacing the data by that of a restore.
@@ -98,10 +100,13 @@ pub(super) struct Found {
     pub position: Position,
     pub history: Vec<HistoryEntry>,
     pub data: Option<DataView>,
+    pub source: Option<Box<super::source::SourceReport>>,
     /// All WAL that only this member has was saved.
     pub wal_saved: bool,
     /// See `Answer::Restored`.
     pub is_restored: bool,
+    /// The copy began in a standby cluster.
+    pub is_of_source: bool,
     /// The end of the shutdown checkpoint, and the target's ballot.
     pub handed_over: Option<(Lsn, Ballot)>,
 }
@@ -205,6 +210,7 @@ pub(super) fn job(
         | Action::RecordTimeline { .. }
         | Action::Checkpoint
         | Action::UnblockReplay
+        | Action::ExamineSource(_)
         | Action::PrepareUpgrade { .. }
         | Action::End => return None,
     })

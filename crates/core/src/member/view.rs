@@ -146,9 +146,15 @@ pub struct LocalView {
     /// The guard does not answer, so PostgreSQL cannot be started.
     pub guard_hangs: bool,
     pub upgrade: crate::member::UpgradeWork,
+    pub source: crate::source::SourceView,
 }
 
 impl LocalView {
+    /// Whether several starts in a row have failed.
+    pub fn cannot_start(&self) -> bool {
+        self.failed.as_ref().is_some_and(|it| it.job == Job::Start && it.count >= 3)
+    }
+
     /// The job, as others see it. A restart begins with a checkpoint, during which other jobs can run.
     pub fn activity(&self) -> Option<Job> {
         let prepares_restart = self.restart && matches!(self.pg, PgView::Running(_));
@@ -441,6 +447,12 @@ pub struct PeerFacts {
     /// The member is getting its data, and will soon be able to pass it on.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub gets_data: bool,
+    /// In a standby cluster: it gets WAL, from the source or through the standby leader.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub gets_wal_of_source: bool,
+    /// In a standby cluster: see `LocalView::cannot_start`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_start: bool,
 }
 
 impl PeerView {

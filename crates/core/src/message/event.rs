@@ -39,12 +39,10 @@ impl Event {
             | E::SiteActive(_)
             | E::Refounded => self.membership(),
             E::Incident(incident) => format!("{member} {incident}"),
-            E::BootstrapStarted { attempt } => {
-                format!("{member} provides the cluster's first data (attempt {attempt})")
-            }
-            E::BootstrapFinished => {
-                format!("{member} leads in epoch {epoch}: it has the first data")
-            }
+            E::BootstrapStarted { .. }
+            | E::BootstrapFinished
+            | E::StandbyLeaderChosen
+            | E::Promoted { .. } => self.first_data(),
             E::ElectionOpened { reason } => {
                 format!("{member} opened the election of epoch {}: {reason}", epoch.next())
             }
@@ -93,6 +91,24 @@ impl Event {
             E::DrillEnded(drill) => drill.to_string(),
             E::Upgrade(event) => event.text(member, epoch),
             E::Format1 { text, .. } => text.to_string(),
+        }
+    }
+
+    fn first_data(&self) -> String {
+        let (member, leads) =
+            (&self.member, format!("{} leads in epoch {}", self.member, self.epoch));
+        match &self.detail {
+            EventDetail::BootstrapStarted { attempt } => {
+                format!("{member} provides the cluster's first data (attempt {attempt})")
+            }
+            EventDetail::StandbyLeaderChosen => format!("{member} is the standby leader"),
+            EventDetail::Promoted { shutdown: Some(at), .. } => {
+                format!("{leads}: it has the source's WAL up to the shutdown checkpoint at {at}")
+            }
+            EventDetail::Promoted { end, .. } => {
+                format!("{leads}: it has the source's WAL up to {end}")
+            }
+            _ => format!("{leads}: it has the first data"),
         }
     }
 

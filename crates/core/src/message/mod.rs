@@ -18,6 +18,7 @@ mod rejection;
 mod report;
 mod sites;
 mod slots;
+mod standby_cluster;
 mod summary;
 mod switchover;
 mod units;

@@ -8,6 +8,8 @@ use crate::operation::{
 };
 
 /// Programs compare these texts: the field `what` of `howdah audit -o json`.
+use crate::standby_cluster::Risk;
+
 impl Display for Operation {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let best = |candidate: &Option<String>| candidate.clone().unwrap_or("the best".to_owned());
@@ -36,6 +38,8 @@ impl Display for Operation {
             Self::Apply => f.write_str("apply a file"),
             Self::Upgrade { to } => write!(f, "upgrade to PostgreSQL {to}"),
             Self::UndoUpgrade => f.write_str("undo the upgrade of PostgreSQL"),
+            Self::Promote(Risk::Nothing) => f.write_str("promote"),
+            Self::Promote(_) => f.write_str("promote, with a possible loss of data"),
             Self::FinishUpgrade => f.write_str("delete the data from before the upgrade"),
             Self::Drill(kind) => write!(f, "run a {} drill", kind.name()),
             Self::BeginProcedure(kind) => write!(f, "begin a {kind}"),
@@ -94,6 +98,7 @@ impl Display for Step {
             Self::FenceRequested { member, fenced: false } => {
                 write!(f, "{member} starts its PostgreSQL")
             }
+            Self::AwaitsSource(why) => write!(f, "waiting: {why}"),
             Self::Applying(text) | Self::Upgrading(text) => f.write_str(text),
             Self::DrillWrites(leader) => write!(f, "a client commits on {leader}"),
             Self::DrillFails(leader) => {
@@ -140,6 +145,12 @@ impl Display for Success {
             }
             Self::AlreadyRuns { major } => write!(f, "the cluster already runs PostgreSQL {major}"),
             Self::UpgradeFinished => f.write_str("the upgrade is final"),
+            Self::StandbyLeaderChanged(member) => write!(f, "{member} is the standby leader"),
+            Self::Promoted { leader, timeline } => write!(
+                f,
+                "{leader} accepts writes on timeline {timeline}; keep the source stopped, or start it only as a standby"
+            ),
+            Self::AlreadyPromoted => f.write_str("the cluster already accepts writes"),
             Self::SiteLeadsAlready(site) => write!(f, "site {site} already leads"),
             Self::DrillPassed { outage_ms } => {
                 write!(
@@ -273,7 +284,8 @@ impl Display for OperationError {
             Self::Cancelled => f.write_str("cancelled by an operator; this step may still take effect"),
             Self::Superseded => f.write_str("ended by another `howdah apply`, or by a recovery; see `howdah audit`"),
             Self::CannotUpgrade(why) => write!(f, "refused: {why}"),
-            Self::Site(why) => write!(f, "refused: {why}"),
+            Self::StandbyCluster(why) => write!(f, "refused: {why}"),
+Self::Site(why) => write!(f, "refused: {why}"),
             Self::UpgradeCancelled(cause) => write!(f, "cancelled, and the version is unchanged: {cause}"),
             Self::TooLarge => f.write_str("the changes do not fit into one entry of the replicated log"),
             Self::Expired => f.write_str("skipped, because the previous step was more than an hour ago; run the command again"),
@@ -344,7 +356,8 @@ impl Display for Unchanged {
 impl Display for WaitingFor {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Self::Voters => f.write_str("the new site leads, but still needs the votes of the old one; see `howdah member list`"),
+            Self::Promotion => f.write_str("the standby leader has not completed the promotion; check `howdah list` before you start the source"),
+Self::Voters => f.write_str("the new site leads, but still needs the votes of the old one; see `howdah member list`"),
 Self::NewLeader => f.write_str("no new leader accepts writes yet"),
             Self::Status { member } => write!(f, "no status received from {member}"),
             Self::Restart { member } => write!(f, "{member} has not restarted yet"),

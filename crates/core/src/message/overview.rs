@@ -141,7 +141,9 @@ impl ClusterView<'_> {
     fn lag_text(&self, member: &MemberReport, is_late: bool) -> String {
         let delay_s = self.delay_of(&member.name).map_or(0, |delay| delay.replay_s);
         match member.lag.filter(|_| !is_late) {
-            _ if member.leads() || member.is_witness() => String::new(),
+            _ if self.state.first_upstream() == Some(&member.name) || member.is_witness() => {
+                String::new()
+            }
             None => "unknown".to_owned(),
             Some(lag) if delay_s == 0 => size(lag.replay_bytes),
             Some(lag) => format!("{}, {}", size(lag.replay_bytes), super::seconds(delay_s)),

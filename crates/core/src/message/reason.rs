@@ -20,7 +20,9 @@ impl Display for CloneCause {
                 "the leader's commits wait for a standby, and its clients leave no connection for the rewind role",
             ),
             Self::OtherVersion => f.write_str("the local data belongs to another major version than the cluster"),
-Self::WalRemoved { from } => write!(f, "the leader no longer has the WAL from {from}"),
+            Self::AbandonedBySource => f.write_str("the source has failed over without a part of the local WAL"),
+            Self::PromotedByHand => f.write_str("the local data was made writable outside Howdah"),
+            Self::WalRemoved { from } => write!(f, "the leader no longer has the WAL from {from}"),
             Self::WalDoesNotFit(cause) => {
                 write!(f, "the leader's WAL does not continue the local data ({cause})")
             }
@@ -68,6 +70,13 @@ impl Display for Reason {
             | Self::BootstrapByOther(_)
             | Self::BootstrapRunsInitdb
             | Self::BootstrapFinishes => bootstrap(self, f),
+            Self::AwaitsStandbyLeader
+            | Self::CopiesSource(_)
+            | Self::StreamsFromSource
+            | Self::AwaitsSource
+            | Self::SourceIsOtherSystem { .. }
+            | Self::PreparesPromotion
+            | Self::RefusesPromotion(_) => super::standby_cluster::reason(self, f),
             Self::OpensElection(_)
             | Self::Promises(_)
             | Self::DelaysBallot

@@ -49,6 +49,7 @@ impl Display for NotWritable {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::NoData => f.write_str("the cluster has no data yet"),
+            Self::StandbyCluster => f.write_str("this is a standby cluster, which accepts writes after `howdah promote`"),
             Self::NoMajority(voters) => write!(
                 f,
                 "only {} of {} voters are reachable, which is not a majority; start the others or, if they are lost \

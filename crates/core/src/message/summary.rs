@@ -70,6 +70,7 @@ impl Writer<'_> {
         match situation {
             Situation::TwoPrimaries(names) => self.two_primaries(names),
             Situation::Initializing => self.initializing(),
+            Situation::StandbyCluster => self.standby_cluster(),
             Situation::NoMajority => match self.report.why_apart() {
                 Some(problem) => {
                     let what = ProblemReport::new(problem, None).what;
@@ -247,6 +248,18 @@ impl Writer<'_> {
             vec![detail],
             "The other members then copy this data.",
             "",
+        )
+    }
+
+    fn standby_cluster(&self) -> Parts {
+        let (headline, detail) = super::standby_cluster::headline(self.view);
+        let details = detail.into_iter().chain(self.worst_problems(2)).collect();
+        let command = if self.report.problems.is_empty() { "" } else { "howdah doctor" };
+        parts(
+            headline,
+            details,
+            "To accept writes, stop the source, and run `howdah promote`.",
+            command,
         )
     }
 

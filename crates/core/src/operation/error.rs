@@ -109,6 +109,7 @@ pub enum OperationError {
     CannotUpgrade(Diagnostic),
     UpgradeCancelled(crate::upgrade::UpgradeFailure),
     Site(super::SiteRefusal),
+    StandbyCluster(crate::standby_cluster::StandbyRefusal),
 }
 
 levels!(enum OperationError {
@@ -125,7 +126,7 @@ levels!(enum OperationError {
         Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost, AwaitedRestart,
         MayLoseSlots,
     ],
-    V0_4_0: [Cancelled, Expired, Superseded, TooLarge, CannotUpgrade, UpgradeCancelled, Site],
+    V0_4_0: [Cancelled, Expired, Superseded, TooLarge, CannotUpgrade, UpgradeCancelled, Site, StandbyCluster],
 });
 
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
@@ -213,12 +214,13 @@ pub enum WaitingFor {
     Step { member: MemberName },
     Join { member: MemberName },
     Voters,
+    Promotion,
 }
 
 levels!(enum WaitingFor {
     V0_2_0: [NewLeader, Status, Restart, Pause, Resume, Stop, Start, Passwords],
     V0_3_0: [Removal],
-    V0_4_0: [CatchUp, Step, Join, Voters],
+    V0_4_0: [CatchUp, Step, Join, Voters, Promotion],
 });
 
 impl OperationError {
@@ -239,6 +241,7 @@ impl OperationError {
             | Self::MayLoseSlots(_)
             | Self::CannotUpgrade(_)
             | Self::Site(_)
+            | Self::StandbyCluster(_)
             | Self::AwaitedRestart(_)
             | Self::MayLoseCommits => "condition",
             Self::CommitsLost(_) => "commits_lost",

@@ -200,6 +200,10 @@ impl Turn<'_> {
 
     fn begin_switchover(&self) -> Verdict {
         let (view, state, member) = (self.view, self.view.state, &self.step.member);
+        // No member has writes to hand over.
+        if state.is_standby_cluster() {
+            return Verdict::End(Ok(None));
+        }
         let Some(leader) = view.leader().filter(|_| view.why_not_serving().is_none()) else {
             return Verdict::Wait;
         };

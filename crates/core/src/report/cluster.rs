@@ -149,6 +149,7 @@ pub struct Synchrony {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotWritable {
     NoData,
+    StandbyCluster,
     NoMajority(Voters),
     /// The lease of the old Raft group has not expired yet, or these survivors have not joined the new one.
     Recovering(Vec<MemberName>),
@@ -231,7 +232,9 @@ impl MemberReport {
 
     /// Whether a standby gets WAL in the way that its tags call for.
     pub fn gets_wal(&self) -> bool {
-        self.state == MemberState::Streaming || self.has_tag("nostream") && self.admits_clients
+        let restores =
+            self.has_tag("nostream") || self.reason.known() == Some(&Reason::RestoresFromArchive);
+        self.state == MemberState::Streaming || restores && self.admits_clients
     }
 }
 
@@ -338,7 +341,8 @@ impl ClusterView<'_> {
         Some(MemberReport {
             has_stalled_stream,
             lag: self
-                .leader()
+                .state
+                .first_upstream()
                 .and_then(|leader| self.recent_status(leader))
                 .and(self.last_lag(name)),
             state: match &status.state {
@@ -370,8 +374,12 @@ impl ClusterView<'_> {
     /// The lag behind the leader's last known position, however old that is. Health checks use it, so that the standbys
     /// continue to serve reads while the leader's agent is down.
     pub fn last_lag(&self, name: &MemberName) -> Option<Lag> {
-        let (status, _) = self.status_of(name).filter(|_| self.leader() != Some(name))?;
-        let (end, received) = (self.leader_lsn()?, Some(status.position.lsn));
+        let (status, _) =
+            self.status_of(name).filter(|_| self.state.first_upstream() != Some(name))?;
+        let of_standby_leader =
+            || Some(self.status_of(self.state.standby_leader()?)?.0.position.lsn);
+        let (end, received) =
+            (self.leader_lsn().or_else(of_standby_leader)?, Some(status.position.lsn));
         Some(Lag {
             receive_bytes: end.bytes_since(received.filter(|lsn| *lsn != Lsn(0))?),
             replay_bytes: end.bytes_since(status.replay_lsn?),
@@ -381,6 +389,8 @@ impl ClusterView<'_> {
     fn role(&self, name: &MemberName) -> MemberRole {
         if self.leader() == Some(name) {
             MemberRole::Leader
+        } else if self.state.standby_leader() == Some(name) {
+            MemberRole::StandbyLeader
         } else if self.state.is_witness(name) {
             MemberRole::Witness
         } else if !self.is_sync_standby(name) {

@@ -105,12 +105,14 @@ impl ClusterReport {
         } else if reachable < total {
             found.push(Problem::VotersMissing { reachable, total });
         }
-        found.extend(self.not_writable.as_ref().map(|why| match self.system_identifier {
-            None if self.leader.is_none() && !self.members.is_empty() => {
-                Problem::NotCreated(self.reason.to_string())
-            }
-            _ => Problem::NotWritable(why.to_string()),
-        }));
+        found.extend(self.not_writable.as_ref().filter(|_| !self.is_standby_cluster()).map(
+            |why| match self.system_identifier {
+                None if self.leader.is_none() && !self.members.is_empty() => {
+                    Problem::NotCreated(self.reason.to_string())
+                }
+                _ => Problem::NotWritable(why.to_string()),
+            },
+        ));
         if self.paused {
             found.push(Problem::Paused);
         } else if self.pause_wanted {
@@ -179,7 +181,10 @@ impl ClusterReport {
             found.push(Problem::Fenced);
         } else if let Some(problem) = self.delay_problem(member) {
             found.push(problem);
-        } else if !member.leads() && !member.gets_wal() && self.not_serving().is_none() {
+        } else if !member.leads()
+            && !member.gets_wal()
+            && (self.not_serving().is_none() || self.is_standby_cluster())
+        {
             // While no primary serves clients, the standbys cannot stream, and the cluster has a problem that says why.
             found.push(match (&member.state, &member.reason) {
                 (MemberState::Copying, _) => {

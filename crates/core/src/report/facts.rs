@@ -47,6 +47,12 @@ pub struct MemberFacts {
     /// Its guard has suspended PostgreSQL.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_suspended: bool,
+    /// On a standby leader: the host from which it streams.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_host: Option<String>,
+    /// On a standby leader that does not stream: whether a promotion would lose nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub promotion: Option<Result<(), crate::standby_cluster::StandbyRefusal>>,
     /// It has a section `notifications`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub notifies: bool,

@@ -23,6 +23,7 @@ mod readiness;
 mod removal;
 mod restart;
 mod sites;
+mod standby_cluster;
 mod status;
 mod summary;
 mod takeover;

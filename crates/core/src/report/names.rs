@@ -74,6 +74,7 @@ named!(
     #[derive(Default)]
     MemberRole {
         Leader = "Leader",
+        StandbyLeader = "Standby Leader",
         SyncStandby = "Sync Standby",
         QuorumStandby = "Quorum Standby",
         Witness = "Witness",

@@ -74,6 +74,8 @@ impl OutageWatch {
         wall: WallTime,
     ) -> Option<RecordOutage> {
         self.has_been_standby |= view.own.is_standby();
+        // The time before a promotion is no outage.
+        self.open.take_if(|_| view.state.is_standby_cluster());
         let writable = writable(view, local).filter(|_| !self.has_overslept(view));
         let Some(writable) = writable else {
             if let Some(last) = self.last.take() {

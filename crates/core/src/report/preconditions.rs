@@ -38,6 +38,9 @@ impl ClusterView<'_> {
         named_leader: Option<&MemberName>,
         named_candidate: Option<&MemberName>,
     ) -> (Vec<Check>, Option<MemberName>) {
+        if self.state.is_standby_cluster() {
+            return self.standby_leader_checks(named_leader, named_candidate);
+        }
         let leader = self.leader();
         let found = Found::Members(leader.into_iter().cloned().collect());
         let no_leader = leader.is_none().then_some(OperationError::NoLeader);

@@ -144,7 +144,7 @@ impl ClusterView<'_> {
 
     /// Whether this member streams, according to itself and to the leader.
     pub fn streams(&self) -> bool {
-        self.own.streaming_epoch.is_some() && !self.has_stalled_stream(self.me)
+        self.own.is_streaming() && !self.has_stalled_stream(self.me)
     }
 }
 

@@ -73,7 +73,10 @@ fn after_start(view: &ClusterView<'_>) -> Readiness {
     let has_joined = is_in(&raft.voters) || is_spare;
     let leads = view.leader() == Some(view.me);
     let needs_no_stream = view.state.members.get(view.me).is_some_and(|me| me.tags.nostream())
-        || view.state.is_witness(view.me);
+        || view.state.is_witness(view.me)
+        // The source can be down for any time.
+        || view.state.standby_leader() == Some(view.me) || view.state.follows_archive()
+        || own.peer_facts.gets_wal_of_source;
     if !view.voters().has_quorum {
         Readiness::NoMajority
     } else if !has_joined {

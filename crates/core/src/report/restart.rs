@@ -30,7 +30,11 @@ impl RestartConditions<'_> {
     }
 
     fn check(&self, member: &MemberReport) -> Result<(), RestartCondition> {
-        if self.must_lead()?.is_some_and(|must_lead| must_lead != member.leads()) {
+        let has_role = match self.role {
+            "standby_leader" => member.role == super::MemberRole::StandbyLeader,
+            _ => self.must_lead()?.is_none_or(|must_lead| must_lead == member.leads()),
+        };
+        if !has_role {
             return Err(RestartCondition::OtherRole { expected: self.role.to_owned() });
         }
         if self.pending && member.pending_restart.is_empty() {
@@ -46,7 +50,7 @@ impl RestartConditions<'_> {
 
     fn must_lead(&self) -> Result<Option<bool>, RestartCondition> {
         match self.role {
-            "" | "any" => Ok(None),
+            "" | "any" | "standby_leader" => Ok(None),
             "primary" | "leader" | "master" => Ok(Some(true)),
             "replica" | "standby" => Ok(Some(false)),
             role => Err(RestartCondition::UnknownRole { role: role.to_owned() }),

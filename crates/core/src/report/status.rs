@@ -213,6 +213,12 @@ impl MemberStatus {
         self.running && !self.in_recovery
     }
 
+    /// Whether it streams from a leader, or in a standby cluster.
+    pub fn is_streaming(&self) -> bool {
+        let restores = self.reason.known() == Some(&Reason::RestoresFromArchive);
+        self.streaming_epoch.is_some() || self.peer_facts.gets_wal_of_source && !restores
+    }
+
     pub fn is_standby(&self) -> bool {
         self.running && self.in_recovery
     }

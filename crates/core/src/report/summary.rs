@@ -53,6 +53,7 @@ pub enum Situation {
     TwoPrimaries(Vec<MemberName>),
     Initializing,
     NoMajority,
+    StandbyCluster,
     Restoring(MemberName),
     /// The step of a major upgrade, or of its undo, for which writes have stopped.
     Upgrading(String),
@@ -86,6 +87,7 @@ impl Situation {
         match self {
             Self::TwoPrimaries(_) => "two_primaries",
             Self::Initializing => "initializing",
+            Self::StandbyCluster => "standby_cluster",
             Self::NoMajority => "no_majority",
             Self::Restoring(_) => "restoring",
             Self::Upgrading(_) => "upgrading",
@@ -122,7 +124,7 @@ impl Situation {
             | Self::MembersDown(_)
             | Self::BackupOverdue
             | Self::Problems => worst.max(Level::Warning),
-            Self::Paused => worst.max(Level::Info),
+            Self::Paused | Self::StandbyCluster => worst.max(Level::Info),
             Self::Initializing
             | Self::Restoring(_)
             | Self::Upgrading(_)
@@ -162,6 +164,7 @@ impl ClusterView<'_> {
         }
         match (why, self.state.backups.restore(), self.switchover().filter(|_| leader.is_none())) {
             (Some(NotWritable::NoData), ..) => Situation::Initializing,
+            (Some(NotWritable::StandbyCluster), ..) => Situation::StandbyCluster,
             (Some(NotWritable::NoMajority(_)), ..) => Situation::NoMajority,
             (_, Some(run), _) => Situation::Restoring(run.runner.clone()),
             (.., Some((from, to))) => Situation::Switchover { from, to },

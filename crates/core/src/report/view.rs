@@ -129,6 +129,9 @@ impl<'a> ClusterView<'a> {
     }
 
     fn why_no_primary(&self) -> Option<NotWritable> {
+        if self.state.is_standby_cluster() {
+            return Some(NotWritable::StandbyCluster);
+        }
         if self.state.system_identifier().is_none() {
             return Some(NotWritable::NoData);
         }

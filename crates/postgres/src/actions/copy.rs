@@ -11,7 +11,7 @@ use nix::sys::statvfs::statvfs;
 
 use super::rebuild::{link_wal_dir, require_tablespaces, rewind_source, save_diverged_before_copy};
 use super::until_epoch_ends;
-use crate::data::clone::{self, Destination};
+use crate::data::clone::{self, Destination, Source};
 use crate::data::control::ControlData;
 use crate::data::datadir::Marker;
 use crate::data::{rewind, swap};
@@ -60,10 +60,23 @@ pub async fn copy(
     }
     let whose = if is_leader { "the leader's" } else { "a standby's" };
     tracing::info!(%source, %epoch, "copying {whose} data");
+    Ok(match transfer(postgres, (&from, slot, epoch), &to, system).await? {
+        Answer::Copied { .. } => Answer::Copied { wal_saved },
+        broken => broken,
+    })
+}
+
+/// Runs pg_basebackup with this slot, until the epoch ends. The copy must have the system identifier `system`.
+pub(crate) async fn transfer(
+    postgres: &LocalPostgres,
+    (from, slot, epoch): (&Source, Option<String>, Epoch),
+    to: &Destination,
+    system: Option<u64>,
+) -> Result<Answer, RequestError> {
     let has_begun = AtomicBool::new(false);
     let mut args = postgres.context.config.basebackup.clone();
     args.extend(slot.map(|slot| format!("--slot={slot}")));
-    let copying = clone::base_backup(postgres.install(), &to, &from, &args, |progress| {
+    let copying = clone::base_backup(postgres.install(), to, from, &args, |progress| {
         has_begun.store(true, Ordering::Relaxed);
         let percent = progress.bytes.saturating_mul(100) / progress.total.max(1);
         postgres.data.set_progress(u32::try_from(percent.min(100)).unwrap_or(100), progress.bytes);
@@ -71,9 +84,9 @@ pub async fn copy(
     let why = tokio::select! {
         result = copying => match result {
             Ok(()) => match ControlData::read(postgres.install(), &to.new_data()).await {
-                Ok(control) if Some(control.system_identifier) == system => return Ok(Answer::Copied { wal_saved }),
+                Ok(control) if Some(control.system_identifier) == system => return Ok(Answer::Copied { wal_saved: false }),
                 // This member has not applied a major upgrade yet.
-                Ok(_) => RequestError::Failed(format!("{source} has another system identifier than the cluster")),
+                Ok(_) => RequestError::Failed(format!("{} has another system identifier than the cluster", from.host)),
                 Err(why) => why.into(),
             },
             Err(why) => why.into(),

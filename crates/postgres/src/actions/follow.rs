@@ -1,5 +1,6 @@
 //! Makes a standby get the leader's WAL.
 
+use howdah_core::cascade::WalSource;
 use howdah_core::member::host::Upstream;
 
 use crate::conf::hba::HbaMode;
@@ -24,7 +25,12 @@ pub(super) fn settings(
 ) -> Result<Dynamic, RequestError> {
     let synchronous_standby_names = postgres.configuration.initial_sync_names()?;
     let Some(server) = upstream.server() else {
-        let upstream = settings::Upstream::Archive;
+        let upstream = match upstream.source {
+            WalSource::External => {
+                postgres.roles.passfile().map(|_| settings::Upstream::Source(Default::default()))?
+            }
+            _ => settings::Upstream::Archive,
+        };
         return Ok(Dynamic { upstream, synchronous_standby_names, ..super::start::isolation() });
     };
     let source = postgres.roles.source(server, &postgres.context.config.replication.username)?;

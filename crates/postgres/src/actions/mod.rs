@@ -14,7 +14,7 @@ pub mod follow;
 pub mod promise;
 pub mod promote;
 pub mod rebuild;
-mod restore;
+pub(crate) mod restore;
 pub mod start;
 pub mod stop;
 pub mod sync_standbys;

@@ -1,12 +1,15 @@
 //! Fills an empty data directory with a command of the user; see [`restored`].
 
+use std::path::Path;
+
 use howdah_core::MemberName;
 
+use crate::data::clone::Source;
 use crate::data::control::ControlData;
 use crate::data::datadir::Marker;
 use crate::data::initdb::NEW_DATA;
 use crate::data::restored;
-use crate::files;
+use crate::files::{self, FileError};
 use crate::hooks::{Method, OUTPUT_IS_IN_LOG};
 use crate::server::local::{LocalPostgres, RequestError};
 
@@ -43,18 +46,42 @@ pub(super) async fn bootstrap(
     Ok(Marker::Restoring.clear(dir)?)
 }
 
-/// Tries the methods for a new standby, and returns whether one has succeeded. [`Marker::Restoring`] then remains until
-/// the data has its id.
+/// Tries the methods for a new standby of `source`; see [`with_methods`].
 pub(super) async fn standby(
     postgres: &LocalPostgres,
     source: &MemberName,
+) -> Result<bool, RequestError> {
+    let config = postgres.context.current_config();
+    let from = postgres.roles.source(source, &config.replication.username)?;
+    let methods: Vec<_> = config.hooks.replica_methods.iter().collect();
+    with_methods(
+        postgres,
+        &methods,
+        (Some(&from), postgres.state().system_identifier()),
+        |_| Ok(()),
+    )
+    .await
+}
+
+/// The server from which a method may copy, and the system identifier that the data must have, as far as they are known.
+type Upstream<'a> = (Option<&'a Source>, Option<u64>);
+
+/// Returns whether one of the methods has succeeded. [`Marker::Restoring`] then remains until the data has its id. `prepare` can
+/// change the data before its first recovery.
+pub(crate) async fn with_methods(
+    postgres: &LocalPostgres,
+    methods: &[&Method],
+    upstream: Upstream<'_>,
+    prepare: fn(&Path) -> Result<(), FileError>,
 ) -> Result<bool, RequestError> {
     if !restored::is_empty(&postgres.data_dir())? {
         return Ok(false);
     }
     Marker::Restoring.clear(&postgres.data_dir())?;
-    for method in &postgres.context.current_config().hooks.replica_methods {
-        match discard_if_failed(postgres, create_standby(postgres, method, source).await).await {
+    for method in methods {
+        match discard_if_failed(postgres, create_standby(postgres, method, upstream, prepare).await)
+            .await
+        {
             Ok(()) => {
                 postgres.context.script_ended(&method.name, Ok(()));
                 return Ok(true);
@@ -73,19 +100,22 @@ pub(super) async fn standby(
 async fn create_standby(
     postgres: &LocalPostgres,
     method: &Method,
-    source: &MemberName,
+    (from, system): Upstream<'_>,
+    prepare: fn(&Path) -> Result<(), FileError>,
 ) -> Result<(), RequestError> {
     let (install, dir) = (postgres.install(), &postgres.data_dir());
-    let from = postgres.roles.source(source, &postgres.context.config.replication.username)?;
     let mut params = common_params(postgres);
     params.push("--role=replica".to_owned());
-    params.push(format!("--connstring={}", from.conninfo(Some("postgres"))?));
-    restored::run(install, dir, (method, &params), from.passfile.as_deref()).await?;
-    let system = ControlData::read(install, dir).await?.system_identifier;
-    if Some(system) != postgres.state().system_identifier() {
+    let conninfo = from.map(|from| from.conninfo(Some("postgres"))).transpose()?;
+    params.push(format!("--connstring={}", conninfo.unwrap_or_default()));
+    restored::run(install, dir, (method, &params), from.and_then(|it| it.passfile.as_deref()))
+        .await?;
+    let found = ControlData::read(install, dir).await?.system_identifier;
+    if system.is_some_and(|wanted| wanted != found) {
         let text = format!("the method {} has restored the data of another cluster", method.name);
         return Err(RequestError::Failed(text));
     }
+    prepare(dir)?;
     restored::make_consistent(install, dir, postgres.configuration.restore_command()).await?;
     restored::complete(install, dir).await
 }

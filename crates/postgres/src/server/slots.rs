@@ -56,7 +56,10 @@ fn fits(c: char) -> bool {
 /// The physical slots that the member `me` has as the primary, those of the members first.
 pub fn wanted(state: &ClusterState, me: &MemberName) -> Vec<String> {
     let others = state.members.iter().filter(|(name, member)| {
-        *name != me && state.settings.has_slots() && !member.tags.nostream()
+        *name != me
+            && state.settings.has_slots()
+            && !member.tags.nostream()
+            && !state.follows_archive()
     });
     // In Patroni, such a slot is that of the member. Here, nothing would use it.
     let of_member = |slot: &str| {
@@ -65,7 +68,8 @@ pub fn wanted(state: &ClusterState, me: &MemberName) -> Vec<String> {
             .keys()
             .any(|name| name.as_str().to_lowercase().replace(['-', '.'], "_") == slot)
     };
-    let permanent = state.settings.slots.iter();
+    // In a standby cluster, their consumers still use the source.
+    let permanent = state.settings.slots.iter().filter(|_| !state.is_standby_cluster());
     let permanent =
         permanent.filter(|(name, slot)| **slot == PermanentSlot::Physical && !of_member(name));
     let others = others.map(|(name, _)| slot_name(name));

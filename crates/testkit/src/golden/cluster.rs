@@ -14,6 +14,7 @@ use super::parse::{Args, position, span};
 use crate::sim::Sim;
 use crate::sim::faults::Fault;
 use crate::sim::script::Contents;
+use crate::sim::standby_cluster::of_standby_cluster;
 
 #[derive(Default)]
 pub(super) struct Cluster {
@@ -39,10 +40,16 @@ impl Cluster {
         if name == "cluster" || name == "healthy" {
             let (settings, expected) = (settings(args)?, args.number("expected")?.unwrap_or(0));
             let has_beats = args.text("beats") == Some("yes");
+            let has_source = args.text("source") == Some("yes");
             let members: Vec<MemberName> =
                 std::iter::from_fn(|| args.word()).map(MemberName::from).collect();
             self.seen = self.seen();
-            let sim = Sim::scripted(settings, &members, expected);
+            let sim = match has_source {
+                true => {
+                    Sim::scripted(of_standby_cluster(settings), &members, expected).with_source()
+                }
+                false => Sim::scripted(settings, &members, expected),
+            };
             let sim = self.sim.insert(if has_beats { sim.with_support() } else { sim });
             if name == "healthy" {
                 sim.run_until_healthy()?;
@@ -64,6 +71,14 @@ impl Cluster {
             "failover" => failover(sim, args),
             "remove" => sim.remove(&args.member()?),
             "upgrade" => sim.request_upgrade(args.word().map(MemberName::from)),
+            "promote-cluster" => sim.request_promotion(),
+            // `crash-source for=2s loses=900`: after this time, the source's standby continues without these bytes.
+            "stop-source" | "crash-source" => {
+                let (loses, lasts) =
+                    (args.number("loses")?, span(args.text("for").unwrap_or("3600s"))?);
+                sim.interrupt_source(name == "stop-source", loses, lasts)
+                    .ok_or("there is no source")?;
+            }
             "undo" => sim.request_undo(),
             _ => {
                 let member = args.member()?;

@@ -66,6 +66,7 @@ impl Sim {
         self.request_sequences();
         self.request_upgrades();
         self.disturb_sites();
+        self.disturb_source();
         self.let_outsiders_act();
         if self.datagrams.is_some() && self.chance.once_in(150) {
             let fault = match self.chance.between(0, 4) {

@@ -174,6 +174,9 @@ impl Sim {
                 }
                 self.record(format!("log: {command:?}"));
             }
+            // A request and a refusal have no event.
+            (Command::AdvancePromotion(_), Outcome::Applied) if self.state.is_standby_cluster() => {
+            }
             (_, Outcome::Applied) => {
                 self.note_sync_change(&before);
                 if let Some(change) = self.state.changes.back().filter(|c| c.epoch > before.epoch())
@@ -184,7 +187,8 @@ impl Sim {
                         ChangeKind::Upgrade => self.check_upgrade(),
                         ChangeKind::UpgradeUndo => self.check_undo(),
                         ChangeKind::Election => _ = self.check_election(&before),
-                        ChangeKind::Bootstrap | ChangeKind::Switchover | ChangeKind::Reclaim => {}
+                        ChangeKind::Bootstrap => _ = self.check_promotion(),
+                        ChangeKind::Switchover | ChangeKind::Reclaim => {}
                     }
                 }
                 let last = self.state.events.back().map(|event| event.text());

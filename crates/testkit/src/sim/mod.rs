@@ -29,6 +29,7 @@ pub(crate) mod script;
 mod sequences;
 mod settings;
 pub mod sites;
+pub mod standby_cluster;
 mod support;
 mod take_over;
 mod upgrade;
@@ -112,6 +113,8 @@ pub struct Sim {
     restores: restore::Restores,
     upgrades: upgrade::Upgrades,
     sites: sites::Sites,
+    /// The source, if the cluster begins as a standby cluster.
+    foreign: Option<standby_cluster::Foreign>,
     begins_sequences: bool,
     interruptions: interruptions::Interruptions,
     evidence: evidence::Evidence,
@@ -153,6 +156,7 @@ impl Sim {
             restores: restore::Restores::default(),
             upgrades: upgrade::Upgrades::default(),
             sites: sites::Sites::default(),
+            foreign: None,
             begins_sequences: false,
             interruptions: interruptions::Interruptions::default(),
             evidence: evidence::Evidence::default(),
@@ -196,6 +200,7 @@ impl Sim {
             if self.now >= faults.1 {
                 self.end_operator_requests();
                 self.help_blocked_election();
+                self.complete_migration();
             }
             self.step();
             if let Some(failure) = &self.failure {
@@ -273,6 +278,7 @@ impl Sim {
         self.start_agents();
         self.deliver();
         self.promote_late();
+        self.run_source();
         // Before the guards act, because a resumed server may write for a moment after its deadline.
         self.write_and_stream();
         self.acknowledge();
@@ -383,12 +389,20 @@ impl Sim {
                 continue;
             };
             let Some(upstream) = &server.files.upstream else { continue };
+            if upstream.source == WalSource::External {
+                let new = self.wal_of_source(name).filter(|wal| machine.disk.wal.is_prefix_of(wal));
+                let new = new.filter(|_| machine.disk.system == Some(requests::SYSTEM));
+                let new = new.filter(|_| server.streaming || server.report.is_none()).cloned();
+                self.stream(name, new.is_some(), new);
+                continue;
+            }
             // The archive has the leader's WAL.
             let source = &self.machines[upstream.server().unwrap_or(&upstream.leader)];
             if source.is_halted(now) {
                 continue;
             }
-            let cascades = matches!(upstream.source, WalSource::Standby(_));
+            let cascades =
+                matches!(upstream.source, WalSource::Standby(_)) || upstream.epoch == Epoch(0);
             let serves = (source.serves(now) || cascades && source.is_reachable(now))
                 && !machine.is_cut(now)
                 && (server.streaming || server.report.is_none());
@@ -411,8 +425,8 @@ impl Sim {
         let Some(machine) = self.machines.get_mut(name) else { return };
         let lag = late || now < machine.lags_until;
         let Some(server) = machine.server.as_mut() else { return };
-        server.streaming =
-            streams && server.files.upstream.as_ref().is_some_and(|one| one.server().is_some());
+        server.streaming = streams
+            && server.files.upstream.as_ref().is_some_and(|one| one.source != WalSource::Archive);
         if let Some(wal) = new.filter(|_| !lag) {
             machine.disk.wal = wal;
         }

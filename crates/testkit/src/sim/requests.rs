@@ -46,6 +46,7 @@ fn requirements(request: &Request) -> (u64, u64, bool) {
         Request::SetCommitQuorum { .. } => (1, 4, true),
         Request::PrepareRewind { .. } => (5, 30, true),
         Request::Initdb | Request::Rewind { .. } => (5, 30, false),
+        Request::ExamineSource(_) => (1, 6, false),
         Request::Copy { .. } => (20, 100, false),
         Request::Upgrade { step, .. } => super::upgrade_steps::requirements(*step),
     }
@@ -254,6 +255,8 @@ impl Sim {
                 machine.end_server(now, delay);
             }
             Request::Rewind { source, fork } => return self.rewind(name, source, *fork),
+            Request::Copy { source, .. } if source == name => return self.copy_source(name),
+            Request::ExamineSource(_) => return self.examine_source(name),
             Request::Copy { source, .. } => return self.copy(name, source),
             Request::UseCopy { keep_old } => return self.use_copy(name, *keep_old),
             Request::CompareWal { source, .. } => return self.compare_wal(name, source),

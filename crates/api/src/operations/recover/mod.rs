@@ -36,6 +36,11 @@ impl Perform for RecoverRequest {
     }
 
     async fn perform(self, run: &Run) -> Result<RecoverResponse, OperationError> {
+        if run.node.state().is_standby_cluster() && run.node.log.apart().is_none() {
+            return Err(OperationError::StandbyCluster(
+                howdah_core::standby_cluster::StandbyRefusal::NeedsAdoption,
+            ));
+        }
         let (me, keeps) = (&run.node.me, self.keep == run.node.me.0);
         let refusal = match run.node.log.apart() {
             Some(Apart::Stopped(rival)) if rival.has_dismissed_us => {

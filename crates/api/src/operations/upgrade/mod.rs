@@ -18,6 +18,7 @@ use howdah_core::operation::{
 };
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::{ClusterView, first_unmet};
+use howdah_core::standby_cluster::StandbyRefusal;
 use howdah_core::upgrade::{UpgradeEvent, UpgradeFailure};
 use howdah_core::{ClusterState, EventDetail, level, millis};
 use howdah_node::Seen;
@@ -57,6 +58,9 @@ pub(crate) fn start(
     let steps = |receiver| ReceiverStream::new(receiver).boxed();
     let ended =
         |result| futures::stream::iter([Progress::Ended(Ending { result, leader: None })]).boxed();
+    if state.is_standby_cluster() {
+        return Ok(ended(Err(OperationError::StandbyCluster(StandbyRefusal::NeedsPrimary))));
+    }
     let to = match (request.action, request.dry_run) {
         (Some(Action::To(to)), _) => to,
         (Some(Action::Undo(true)), _) if state.upgrades.undoing.is_some() => {

@@ -53,7 +53,7 @@ fn mistakes_name_their_key() {
         ("{postgresql: {pg_hba: [host all all]}}", "postgresql.pg_hba: "),
         ("{slots: {Bad: {}}}", "slots.Bad: invalid name"),
         ("{slots: {cdc: {type: logical}}}", "slots.cdc: is not a valid slot"),
-        ("{standby_cluster: {host: a}}", "standby_cluster: standby clusters are not supported"),
+        ("{standby_cluster: {host: a}}", "standby_cluster: cannot be added to an existing cluster"),
         ("[1]", "expected a section"),
     ] {
         let found = patched(&Settings::default(), yaml).unwrap_err();

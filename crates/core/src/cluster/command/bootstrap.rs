@@ -11,7 +11,7 @@ use crate::lineage::in_order;
 use crate::record::{Bootstrap, ChangeKind};
 use crate::state::{ClusterState, SyncState};
 
-/// Lets one member create the cluster's first data, or contribute its own.
+/// Lets one member create the cluster's first data, or contribute its own. In a standby cluster, it becomes the standby leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantBootstrap {
     /// One more than the previous attempt.
@@ -43,7 +43,13 @@ impl Apply for GrantBootstrap {
             return Err(Rejection::UnknownMember(member));
         }
         state.bootstrap = Bootstrap::Granted { attempt, member: member.clone(), incarnation };
-        entry.record(state, at, &member, EventDetail::BootstrapStarted { attempt });
+        state.promotion = None;
+        state.own_hba_replaces |= state.is_standby_cluster();
+        let event = match state.is_standby_cluster() {
+            true => EventDetail::StandbyLeaderChosen,
+            false => EventDetail::BootstrapStarted { attempt },
+        };
+        entry.record(state, at, &member, event);
         Ok(())
     }
 
@@ -78,7 +84,7 @@ impl Apply for FinishBootstrap {
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { attempt, member, incarnation, system_identifier, position, history, at } = self;
         let granted = Bootstrap::Granted { attempt, member: member.clone(), incarnation };
-        if state.bootstrap != granted {
+        if state.bootstrap != granted || state.is_standby_cluster() {
             return Err(Rejection::Bootstrap(BootstrapConflict::OtherAttempt));
         }
         can_begin_with(position.timeline, &history)?;
@@ -113,7 +119,10 @@ impl Apply for FinishBootstrap {
 }
 
 /// Checks that other members can follow data with this history.
-fn can_begin_with(timeline: Timeline, history: &[HistoryEntry]) -> Result<(), Rejection> {
+pub(super) fn can_begin_with(
+    timeline: Timeline,
+    history: &[HistoryEntry],
+) -> Result<(), Rejection> {
     if timeline == Timeline(0) || timeline == Timeline(u32::MAX) {
         return Err(Rejection::Bootstrap(BootstrapConflict::UnusableTimeline(timeline)));
     }

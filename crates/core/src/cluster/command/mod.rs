@@ -19,6 +19,7 @@ mod lease;
 mod maintenance;
 mod membership;
 mod notification;
+mod promotion;
 mod removal;
 mod schedule;
 mod sequence;
@@ -45,6 +46,7 @@ pub use lease::*;
 pub use maintenance::*;
 pub use membership::*;
 pub use notification::*;
+pub use promotion::*;
 pub use removal::*;
 pub use schedule::*;
 pub use sequence::*;
@@ -109,4 +111,5 @@ commands! {
     BeginApply(BeginApply),
     AdvanceApply(AdvanceApply),
     AdvanceUpgrade(AdvanceUpgrade),
+    AdvancePromotion(AdvancePromotion),
 }

@@ -42,6 +42,9 @@ impl Apply for ChangeSettings {
         {
             return Err(Rejection::InvalidTimings);
         }
+        if settings.standby_cluster.is_some() != state.is_standby_cluster() {
+            return Err(Rejection::OtherSettings(current));
+        }
         clip(&mut by);
         clip(&mut keys);
         let (old, epoch) =

@@ -47,11 +47,8 @@ pub(super) fn clone(view: &View<'_>, why: impl FnOnce(MemberName) -> Reason) -> 
     let Some(record) = leader(view) else {
         return Decision::wait(Reason::AwaitsLeader(view.state.epoch()));
     };
-    let copies = &view.local.useless_copies;
-    let again =
-        copies.last().filter(|_| copies.len() >= USELESS_COPIES_MAX).map(|at| *at + COPY_PAUSE);
-    if let Some(again) = again.filter(|again| view.now < *again) {
-        return Decision::wait(Reason::CopiesDoNotHelp(copies.len())).until(again);
+    if let Some(wait) = after_useless_copies(view) {
+        return wait;
     }
     // The roles and slots for copies exist when the leader has completed its first checkpoint. Copies and
     // rewinds need not wait until clients are admitted.
@@ -68,6 +65,13 @@ pub(super) fn clone(view: &View<'_>, why: impl FnOnce(MemberName) -> Reason) -> 
     let source = source::standby_to_copy(view).unwrap_or(&record.holder).clone();
     let action = Action::Clone { source: source.clone(), epoch: record.epoch };
     view.unless_failed(Job::Clone, Decision::act(action, why(source)))
+}
+
+/// The decision to wait, if the last copies have not helped.
+pub(super) fn after_useless_copies(view: &View<'_>) -> Option<Decision> {
+    let copies = &view.local.useless_copies;
+    let again = *copies.last().filter(|_| copies.len() >= USELESS_COPIES_MAX)? + COPY_PAUSE;
+    (view.now < again).then(|| Decision::wait(Reason::CopiesDoNotHelp(copies.len())).until(again))
 }
 
 fn clone_because(view: &View<'_>, cause: CloneCause) -> Decision {
@@ -203,13 +207,15 @@ fn running(
     view.unless_failed(Job::Follow, copy_if_locked_out(view, record).unwrap_or(follow))
 }
 
-fn activity(source: &WalSource, streaming: bool, leader: &MemberName) -> Reason {
+pub(super) fn activity(source: &WalSource, streaming: bool, leader: &MemberName) -> Reason {
     match (source, streaming) {
         (WalSource::Leader, true) => Reason::Streams(leader.clone()),
         (WalSource::Leader, false) => Reason::AwaitsStream(leader.clone()),
         (WalSource::Standby(name), true) => Reason::StreamsFromStandby(name.clone()),
         (WalSource::Standby(name), false) => Reason::AwaitsStandbyStream(name.clone()),
         (WalSource::Archive, _) => Reason::RestoresFromArchive,
+        (WalSource::External, true) => Reason::StreamsFromSource,
+        (WalSource::External, false) => Reason::AwaitsSource,
     }
 }
 

@@ -82,6 +82,7 @@ fn is_harmless(action: &Action) -> bool {
         | Action::RecordTimeline { .. }
         | Action::Checkpoint
         | Action::UnblockReplay
+        | Action::ExamineSource(_)
         | Action::PreparePrimary { .. }
         | Action::SetSynchronousStandbys { .. }
         | Action::AdmitClients { .. } => true,

@@ -19,6 +19,7 @@ mod replay;
 mod restarts;
 mod shutdown;
 mod source;
+mod standby_cluster;
 mod support;
 mod switchover;
 mod sync;
@@ -30,6 +31,7 @@ use std::time::Duration;
 
 pub(crate) use bootstrap::newest_ancestors;
 pub(crate) use source::UPSTREAM_PATIENCE;
+pub(crate) use standby_cluster::upstream as upstream_in_standby_cluster;
 pub(crate) use switchover::Unprepared;
 
 use crate::action::{Action, Decision};
@@ -98,6 +100,9 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
     // A clone of a machine would release the lease of the original, or vote in its name.
     if view.agent.has_moved && view.own_lease().is_none() && safety_rules().known_address {
         return Decision::wait(Reason::AwaitsNewAddress);
+    }
+    if view.state.is_standby_cluster() {
+        return standby_cluster::decide(view);
     }
     if view.state.system_identifier().is_none() {
         return bootstrap::decide(view);
@@ -186,7 +191,10 @@ fn unusable_data(view: &View<'_>) -> Option<Decision> {
         }
         None if matches!(view.local.pg, PgView::Running(_)) => Decision::act(Action::Stop, reason),
         None if view.local.reinit && matches!(reason, Reason::UnusableData(_)) => {
-            follower::clone(view, Reason::ClonesOnRequest)
+            match view.state.is_standby_cluster() {
+                true => standby_cluster::copy(view, None),
+                false => follower::clone(view, Reason::ClonesOnRequest),
+            }
         }
         None => Decision::wait(reason),
     })

@@ -212,7 +212,11 @@ fn forced(
         forced.push((name, asked.max(least).to_string()));
     }
     // With the default of 5 s, a promotion can wait that long at the end of the WAL stream.
-    forced.push(("wal_retrieve_retry_interval", "100ms".to_owned()));
+    // The source of a standby cluster can be down for days, and each attempt costs a request or a line in the log.
+    let is_patient = settings.is_standby_cluster
+        && matches!(now.upstream, Upstream::Source(_) | Upstream::Archive);
+    forced
+        .push(("wal_retrieve_retry_interval", if is_patient { "1s" } else { "100ms" }.to_owned()));
     for name in RECOVERY_TARGETS {
         forced.push((name, String::new()));
     }
@@ -227,6 +231,7 @@ fn forced(
     let (conninfo, slot, restore) = match &now.upstream {
         Upstream::Isolated => Default::default(),
         Upstream::Archive => (String::new(), String::new(), restore),
+        Upstream::Source(source) => (source.conninfo.clone(), source.slot.clone(), restore),
         Upstream::Follow(follow) => {
             (conninfo(follow, settings, user)?, follow.slot.clone().unwrap_or_default(), restore)
         }

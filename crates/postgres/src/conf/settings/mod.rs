@@ -108,6 +108,7 @@ pub struct PgSettings {
     pub is_awaited: bool,
     /// The database that the agent uses while its own ones are closed.
     pub spare_database: Option<String>,
+    pub is_standby_cluster: bool,
 }
 
 /// Where a server receives WAL from.
@@ -118,6 +119,15 @@ pub enum Upstream {
     Follow(Follow),
     /// Only `restore_command`.
     Archive,
+    /// The source of a standby cluster.
+    Source(SourceStream),
+}
+
+/// The values of `primary_conninfo` and `primary_slot_name`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SourceStream {
+    pub conninfo: String,
+    pub slot: String,
 }
 
 /// The server that a standby streams from.

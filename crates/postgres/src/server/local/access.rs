@@ -22,8 +22,10 @@ impl Configuration {
 
     /// The parameters of the cluster, overridden by those of this member.
     pub(super) fn configured_parameters(&self) -> BTreeMap<String, String> {
-        let mut parameters = self.context.state().settings.parameters.clone();
+        let settings = &self.context.state().settings;
+        let mut parameters = settings.parameters.clone();
         parameters.extend(self.context.current_config().parameters.clone());
+        parameters.extend(settings.standby_cluster.iter().flat_map(|it| it.parameters.clone()));
         let exists = self.context.config.has_parameter;
         parameters.retain(|name, _| exists(self.context.install().major, name));
         parameters
@@ -89,6 +91,7 @@ impl Configuration {
             awaited_slots: None,
             is_awaited: false,
             spare_database: self.sessions.spare_database(),
+            is_standby_cluster: state.is_standby_cluster(),
         }
     }
 

@@ -28,6 +28,13 @@ fn lacks_stream(probe: &Probe) -> bool {
 
 impl Configuration {
     pub(crate) fn restore_command(&self) -> Option<String> {
+        // The cluster's own archive begins with the promotion.
+        if let Some(source) = &self.context.state().settings.standby_cluster {
+            return source
+                .restore_command()
+                .or(self.context.config.source_restore_command.as_ref())
+                .cloned();
+        }
         let own = self.parameters().remove("restore_command").filter(|command| !command.is_empty());
         own.or_else(|| self.context.config.restore_command.clone())
     }

@@ -26,6 +26,8 @@ pub struct LocalConfig {
     pub parameters: BTreeMap<String, String>,
     /// Used unless the parameters contain one.
     pub restore_command: Option<String>,
+    /// Reads the archive that `backup.bootstrap.follow` names.
+    pub source_restore_command: Option<String>,
     pub pg_hba: Vec<String>,
     pub pg_ident: Vec<String>,
     /// The lines of `bootstrap.pg_hba`; `None` if `bootstrap.dcs` has lines, which take precedence.
@@ -76,7 +78,7 @@ pub trait Cluster: Send + Sync {
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn>;
     /// The end of the WAL of another member, if it streams in the present epoch.
     fn streamed_to(&self, member: &MemberName) -> Option<Lsn>;
-    /// The positions of the slots of another member, a primary; `None` if unknown.
+    /// The positions of the slots of another member, a primary or a standby leader; `None` if unknown.
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>>;
     /// The slots of another member, a primary, that standbys can copy; `None` if unknown.
     fn copied_slots(&self, member: &MemberName) -> Option<BTreeSet<String>>;

@@ -86,6 +86,11 @@ impl Context {
         self.cluster.state()
     }
 
+    /// Whether the other members stream from this server: it is a primary, or the standby leader.
+    pub(crate) fn is_first_upstream(&self, in_recovery: bool) -> bool {
+        !in_recovery || self.state().standby_leader() == Some(&self.config.name)
+    }
+
     /// Notes the result of a script. `script` is the last part of its key.
     pub(crate) fn script_ended(&self, script: &str, result: Result<(), String>) {
         self.cluster.script_ended(script, result);

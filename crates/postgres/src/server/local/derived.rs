@@ -40,6 +40,7 @@ impl Configuration {
     pub(super) fn syncs_slots(&self, configured: &BTreeMap<String, String>) -> bool {
         let is_requested = configured.get(SYNC).is_some_and(|it| boolean(it) == Some(true));
         versions::has_slot_sync(self.context.install().major)
+            && !self.context.state().is_standby_cluster()
             && (is_requested || may_have_copies(&self.context.state()))
     }
 

@@ -124,7 +124,8 @@ impl DataDirectory {
     /// If not, a server that uses the data belongs to someone else. The data of a new cluster can have the files of an
     /// earlier one.
     pub(super) fn controls_data(&self) -> bool {
-        self.has_used_data() && self.context.state().system_identifier().is_some()
+        let state = self.context.state();
+        self.has_used_data() && (state.system_identifier().is_some() || state.is_standby_cluster())
     }
 
     /// Whether Howdah may have started a server with this data.
@@ -188,7 +189,7 @@ impl DataDirectory {
     }
 
     /// A rewind copies the source's control file last, so its checkpoint can be later than the WAL that was copied.
-    async fn scan(
+    pub(crate) async fn scan(
         &self,
         control: &ControlData,
         from: Position,

@@ -161,6 +161,13 @@ impl Configuration {
                 role_settings.restore_command = self.restore_command_in_use();
             }
             Upstream::Archive => role_settings.restore_command = self.restore_command(),
+            Upstream::Source(stream) => match &self.context.state().settings.standby_cluster {
+                Some(source) => {
+                    *stream = crate::source::stream(source, &config);
+                    role_settings.restore_command = self.restore_command();
+                }
+                None => role_settings = role_settings.promised(),
+            },
             Upstream::Isolated => {}
         }
         for warning in prepare::prepare(&settings, &role_settings, mode)?.warnings {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::reason::Diagnostic;
 use howdah_core::report::WalClock;
+use howdah_core::standby_cluster::SourceHost;
 use howdah_core::sync::Standby;
 use howdah_core::view::Replay;
 use howdah_core::{BootInstant, Lsn, Problem, Timeline};
@@ -138,7 +139,7 @@ impl Probes {
     ) -> Result<ServerStatus, SessionError> {
         let probe = session.probe().await?;
         self.configuration.adopt_sync_names(&probe.synchronous_standby_names);
-        if !probe.in_recovery {
+        if self.context.is_first_upstream(probe.in_recovery) {
             self.report_slots(self.slots.maintain_slots(session, &probe).await);
         }
         let is_blocked = self.is_replay_blocked(session, &probe).await?;
@@ -249,6 +250,9 @@ impl Probes {
             flushed: probe.flush_lsn,
             is_delayed: (follows || !probe.has_apply_delay).then_some(probe.has_apply_delay),
             last_replayed: probe.last_replayed,
+            upstream: probe.wal_receiver.as_ref().and_then(|it| {
+                Some(SourceHost { host: it.host.clone()?, port: it.port?.try_into().ok()? })
+            }),
             replication: probe.replication.clone(),
             logical_slots: self.slots.slots_left_behind(probe),
             copied_slots: Some(self.slots.copied_slots(probe)),
@@ -380,7 +384,8 @@ fn streaming(
 /// seconds, so that the status does not change with each probe. The commit time comes from the
 /// primary's clock, so the value may be inaccurate and is only displayed.
 fn replay_lag_ms(probe: &Probe) -> u64 {
-    let left = probe.in_recovery && probe.receive_lsn > probe.replay_lsn;
+    let of_upstream = probe.wal_receiver.as_ref().and_then(|receiver| receiver.latest_end);
+    let left = probe.in_recovery && probe.receive_lsn.max(of_upstream) > probe.replay_lsn;
     let last = probe.last_replayed.filter(|_| left);
     last.map_or(0, |last| probe.now.0.saturating_sub(last.0) / 1000 * 1000)
 }

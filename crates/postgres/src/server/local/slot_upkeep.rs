@@ -26,7 +26,7 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// On a primary, creates missing and lost physical slots, and drops those of former members.
+    /// On a primary or a standby leader, creates missing and lost physical slots, and drops those of former members.
     pub(crate) async fn maintain_slots(
         &self,
         session: &Session,
@@ -35,7 +35,9 @@ impl Slots {
         let state = self.context.state();
         // A state that does not contain this member may be incomplete. Slots that are still needed
         // would then be dropped.
-        if probe.in_recovery || !state.members.contains_key(&self.context.config.name) {
+        if !self.context.is_first_upstream(probe.in_recovery)
+            || !state.members.contains_key(&self.context.config.name)
+        {
             return Ok(());
         }
         let wanted = slots::wanted(&state, &self.context.config.name);
@@ -51,7 +53,11 @@ impl Slots {
     /// On a primary, the positions that the standbys' copies follow. They include one for this member, which needs
     /// WAL from the next leader.
     pub(super) fn slot_positions(&self, probe: &Probe) -> BTreeMap<String, Lsn> {
-        let (state, Some(end)) = (self.context.state(), probe.flush_lsn) else {
+        let end = probe
+            .flush_lsn
+            .or(probe.replay_lsn)
+            .filter(|_| self.context.is_first_upstream(probe.in_recovery));
+        let (state, Some(end)) = (self.context.state(), end) else {
             return BTreeMap::new();
         };
         let is_kept = |slot: &&Slot| {
@@ -93,7 +99,10 @@ impl Slots {
     /// On a standby, the positions of the leader's slots, if they are known.
     pub(super) fn leaders_slots(&self, probe: &Probe) -> Option<BTreeMap<String, Lsn>> {
         let state = self.context.state();
-        self.context.cluster.slot_positions(&state.held().filter(|_| probe.in_recovery)?.holder)
+        let leader = state
+            .first_upstream()
+            .filter(|_| !self.context.is_first_upstream(probe.in_recovery))?;
+        self.context.cluster.slot_positions(leader)
     }
 
     /// Advances the physical slots whose consumers are connected to another server.

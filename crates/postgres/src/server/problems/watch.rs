@@ -148,7 +148,7 @@ async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
         .context
         .problems
         .set(Detector::UnguardedServer, unguarded.then_some(Problem::UnguardedServer));
-    let oldest = if primary {
+    let oldest = if postgres.context.is_first_upstream(!primary) {
         replication::oldest_wal(&postgres.data, postgres.data_dir()).await
     } else {
         None
@@ -190,7 +190,7 @@ async fn check_server(postgres: &LocalPostgres, memory: &mut Memory) -> Result<b
     replication::check_stream(postgres, probe, &mut memory.not_streaming_since).await;
     log_failure(postgres.configuration.choose_wal_source(probe).await);
     let followed = postgres.slots.follow_slots(session, probe).await;
-    if !primary {
+    if !postgres.context.is_first_upstream(!primary) {
         postgres.probes.report_slots(followed);
     }
     log_failure(postgres.sessions.keep_way_in(session).await);

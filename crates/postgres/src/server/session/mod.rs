@@ -82,6 +82,9 @@ pub fn options_for_program(major: u32) -> String {
     )
 }
 
+/// The message `SSLRequest`, which a server answers with one byte.
+pub(crate) const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+
 /// How long a closed session may take to disconnect from the server.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 
@@ -273,7 +276,6 @@ pub async fn accepts_connections(
     port: u16,
     limit: Duration,
 ) -> Result<(), SessionError> {
-    const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
     let asked = async {
         let path = socket_dir.join(format!(".s.PGSQL.{port}"));
         let mut stream =

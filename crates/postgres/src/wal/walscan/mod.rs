@@ -160,6 +160,12 @@ impl<'a> WalScan<'a> {
         matches!(read, Ok(Next::Record { .. })).then_some(data)
     }
 
+    /// Whether a valid shutdown checkpoint starts at `at`.
+    pub(crate) fn is_shutdown_checkpoint(&self, at: Lsn) -> bool {
+        let read = Reader::new(self).record(at.0, None, |_, _| ());
+        matches!(read, Ok(Next::Record { header, .. }) if record::is_shutdown_checkpoint(&header))
+    }
+
     /// The first byte of the record at `at`, if it is incomplete although its first segment is full.
     pub(crate) fn torn_record(&self, at: Lsn) -> Option<Lsn> {
         self.check_segment_size().ok()?;

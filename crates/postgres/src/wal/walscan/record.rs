@@ -14,6 +14,11 @@ const MAX_LENGTH: usize = 1020 << 20;
 /// Resource manager and type of the record after which the rest of a segment is unused.
 const XLOG_RMGR: u8 = 0;
 const XLOG_SWITCH: u8 = 0x40;
+const XLOG_CHECKPOINT_SHUTDOWN: u8 = 0x00;
+
+pub(super) fn is_shutdown_checkpoint(header: &[u8; HEADER]) -> bool {
+    header[17] == XLOG_RMGR && header[16] & 0xF0 == XLOG_CHECKPOINT_SHUTDOWN
+}
 
 pub(super) enum Next {
     Record {

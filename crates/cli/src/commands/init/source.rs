@@ -1,0 +1,45 @@
+//! The parts of a member's file for `howdah init --standby-of`.
+
+use howdah_config::HostPort;
+
+use super::{host_of, usage};
+use crate::args::InitArgs;
+use crate::failure::Failure;
+use crate::member_file::quoted;
+
+const PASSWORD: &str = "PGPASSWORD";
+
+pub(super) struct Source {
+    /// A line of the section `postgresql`.
+    pub authentication: String,
+    /// Lines of the section `bootstrap.dcs`.
+    pub settings: String,
+}
+
+/// `None` without `--standby-of`.
+pub(super) fn of(args: &InitArgs) -> Result<Option<Source>, Failure> {
+    let Some(user) = &args.standby_user else { return Ok(None) };
+    let password = std::env::var(PASSWORD).ok().filter(|it| !it.is_empty());
+    let password = password
+        .ok_or_else(|| usage(format!("set the variable {PASSWORD} to the password of {user}")))?;
+    let (mut hosts, mut ports) = (Vec::new(), Vec::new());
+    for text in &args.standby_of {
+        let (host, port) = match (host_of(text), HostPort::parse(text)) {
+            (Err(_), Some(HostPort { host, port })) => (host, port),
+            (host, _) => (host?, 5432),
+        };
+        hosts.push(host);
+        ports.push(port.to_string());
+    }
+    let (user, password) = (quoted(user), quoted(password));
+    Ok(Some(Source {
+        authentication: format!(
+            "  authentication: {{ replication: {{ username: {user}, password: {password} }} }}\n"
+        ),
+        settings: format!(
+            "    # Remove this after `howdah promote`; see docs/standby-clusters.md.\n    standby_cluster: {{ host: {}, port: {} }}\n",
+            quoted(hosts.join(",")),
+            quoted(ports.join(","))
+        ),
+    }))
+}

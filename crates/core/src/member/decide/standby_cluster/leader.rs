@@ -1,0 +1,102 @@
+//! Which member becomes the standby leader, and when.
+
+use std::cmp::Reverse;
+
+use super::leads;
+use crate::action::Action;
+use crate::command::GrantBootstrap;
+use crate::ids::{MemberName, Position, WallTime};
+use crate::record::Bootstrap;
+use crate::view::{DataView, PeerData, PeerView, PgView, Stopping, View};
+
+/// Of two members, the one with the higher rank is preferred.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    has_data: bool,
+    may_lead: bool,
+    position: Position,
+}
+
+/// The proposal with which this member takes the grant, if it should.
+pub(super) fn request(view: &View<'_>) -> Option<Action> {
+    let own = own_rank(view).filter(|_| !leads(view))?;
+    let is_better = |name: &MemberName| {
+        let rank = view.recent_peer(name).and_then(|peer| rank_of(view, name, peer));
+        match view.state.standby_leader() {
+            // The present holder does not compete with its successor.
+            Some(holder) if holder == name => false,
+            Some(holder) if *holder == view.me => rank > Some(own),
+            _ => rank.is_some_and(|rank| (rank, Reverse(name)) > (own, Reverse(&view.me))),
+        }
+    };
+    let others = || view.state.members.keys().filter(|name| **name != view.me);
+    let has_waited = view.now >= view.agent.registered_at + view.timings.status_valid;
+    let has_reported = |name| view.recent_peer(name).is_some_and(|peer| peer.data.is_some());
+    let is_informed = has_waited
+        || view.state.all_members().count() >= view.agent.members_expected
+            && others().all(has_reported);
+    if !is_informed || others().any(is_better) || !is_vacant(view, own) {
+        return None;
+    }
+    let attempt = view.state.bootstrap.attempt().unwrap_or(0).checked_add(1)?;
+    let (member, incarnation) = (view.me.clone(), view.agent.incarnation);
+    let grant = GrantBootstrap { attempt, member, incarnation, at: WallTime::default() };
+    Some(Action::Propose(Box::new(grant.into())))
+}
+
+/// `None` if the member cannot be the standby leader.
+fn rank(view: &View<'_>, name: &MemberName, end: Option<Position>) -> Option<Rank> {
+    let restrictions = view.state.restrictions(name);
+    (!restrictions.is_fenced && !view.state.is_leaving(name)).then_some(Rank {
+        has_data: end.is_some(),
+        may_lead: restrictions.permit_leading(),
+        position: end.unwrap_or_default(),
+    })
+}
+
+fn own_rank(view: &View<'_>) -> Option<Rank> {
+    let end = match &view.local.data {
+        DataView::Cluster(_) if view.local.promoted_by_hand.is_some() => None,
+        DataView::Cluster(data) => Some(data.disk_end?),
+        DataView::Empty | DataView::Incomplete => None,
+        DataView::Unknown | DataView::Unusable(_) | DataView::InUse => return None,
+    };
+    let is_able =
+        view.agent.registered && view.agent.stopping == Stopping::No && !view.local.cannot_start();
+    rank(view, &view.me, end).filter(|_| is_able)
+}
+
+fn rank_of(view: &View<'_>, name: &MemberName, peer: &PeerView) -> Option<Rank> {
+    let has_data = matches!(peer.data, Some(PeerData::Cluster(_))) && peer.position.lsn.0 > 0;
+    let is_able =
+        !peer.stopping && !peer.facts.cannot_start && peer.data != Some(PeerData::Unusable);
+    rank(view, name, has_data.then_some(peer.position)).filter(|_| is_able)
+}
+
+/// Whether the grant has no holder who should keep it.
+fn is_vacant(view: &View<'_>, own: Rank) -> bool {
+    let Bootstrap::Granted { member, incarnation, .. } = &view.state.bootstrap else { return true };
+    if *member == view.me {
+        return true;
+    }
+    let limit = view.timings.status_valid;
+    let is_settled = view.now >= view.lease.record_seen + limit;
+    let Some(peer) = view.peers.get(member).filter(|peer| peer.age < limit) else {
+        return is_settled;
+    };
+    let Some(holder) = rank_of(view, member, peer) else { return true };
+    if peer.incarnation != *incarnation {
+        // A holder that has restarted requests the grant again, unless this member is better.
+        return peer.data.is_some() && own > holder;
+    }
+    let (PgView::Running(_), DataView::Cluster(data)) = (&view.local.pg, &view.local.data) else {
+        return false;
+    };
+    let is_comparable =
+        peer.running && peer.data == Some(PeerData::Cluster(data.system_identifier));
+    // Without the source, the holder cannot get the WAL that this member has.
+    let is_behind = !peer.facts.gets_wal_of_source
+        && !view.state.follows_archive()
+        && view.now >= view.local.pg_since + limit;
+    is_settled && is_comparable && own > holder && (is_behind || !holder.may_lead && own.may_lead)
+}

@@ -1,0 +1,82 @@
+//! The standby leader's part in a promotion: it examines the source, disconnects from it, and examines it again.
+//!
+//! Only the second examination is decisive, because no WAL can arrive after it. The first one keeps a premature request from
+//! ending the stream, which may be about to deliver the source's last WAL.
+
+use super::{EPOCH, leads};
+use crate::action::{Action, Decision};
+use crate::command::{AdvancePromotion, PromotedData, PromotionStep};
+use crate::decide::newest_ancestors;
+use crate::ids::{MemberName, Position, WallTime};
+use crate::reason::Reason;
+use crate::source::SourceReport;
+use crate::standby_cluster::{Risk, StandbyRefusal};
+use crate::view::{DataView, Job, PeerData, PgView, View};
+
+/// `None` unless this member must carry out a promotion.
+pub(super) fn decide(view: &View<'_>) -> Option<Decision> {
+    let accepts = view.state.pending_promotion().filter(|_| leads(view))?.accepts;
+    let attempt = view.state.bootstrap.attempt()?;
+    let (step, reason) = match next(view, attempt, accepts) {
+        Ok(Next::Act(decision)) => return Some(decision.until(view.now + view.timings.window)),
+        Ok(Next::Complete(data)) => (PromotionStep::Complete(data), Reason::PreparesPromotion),
+        Err(why) => (PromotionStep::Refuse(why.clone()), Reason::RefusesPromotion(why)),
+    };
+    let command = AdvancePromotion { attempt, step, at: WallTime::default() };
+    Some(Decision::act(Action::Propose(Box::new(command.into())), reason))
+}
+
+enum Next {
+    Act(Decision),
+    Complete(PromotedData),
+}
+
+fn next(view: &View<'_>, attempt: u64, accepts: Risk) -> Result<Next, StandbyRefusal> {
+    // The operator's command has ended by then, and the source may have been started again.
+    if view.now >= view.lease.record_seen + view.timings.promotion_request {
+        return Err(StandbyRefusal::Interrupted);
+    }
+    let (DataView::Cluster(data), PgView::Running(_), None) =
+        (&view.local.data, &view.local.pg, view.local.promoted_by_hand)
+    else {
+        return Err(StandbyRefusal::NotRunning(view.me.clone()));
+    };
+    let act = |action| Decision::act(action, Reason::PreparesPromotion);
+    let (source, examine) = (&view.local.source, act(Action::ExamineSource(Some(accepts))));
+    let current = source.last.as_ref().map(|(it, _)| it).filter(|it| it.promotion == Some(attempt));
+    let (Some(circumstances), Some(verdict)) = (current, source.verdict(accepts)) else {
+        return Ok(Next::Act(examine));
+    };
+    verdict?;
+    if view.local.promise_proven != Some(EPOCH) {
+        return Ok(Next::Act(
+            view.unless_failed(Job::Promise, act(Action::Promise { epoch: EPOCH })),
+        ));
+    }
+    let Some(report) = source.report().filter(|_| circumstances.was_detached) else {
+        return Ok(Next::Act(examine));
+    };
+    if let Some(name) = member_with_more_wal(view, data.system_identifier, report) {
+        return Err(StandbyRefusal::MemberIsAhead(name.clone()));
+    }
+    Ok(Next::Complete(PromotedData {
+        system_identifier: data.system_identifier,
+        end: report.own.end,
+        history: newest_ancestors(&report.own.history).to_vec(),
+        shutdown: report.shutdown,
+    }))
+}
+
+fn member_with_more_wal<'a>(
+    view: &View<'a>,
+    system: u64,
+    report: &SourceReport,
+) -> Option<&'a MemberName> {
+    view.state.members.keys().find(|name| {
+        let peer = view.recent_peer(name).filter(|it| it.data == Some(PeerData::Cluster(system)));
+        // The received WAL can end within a record.
+        let end = peer.and_then(|it| Some(Position { lsn: it.replayed?, ..it.position }));
+        end.is_some_and(|end| end > report.own.end && end.lsn != report.own.end.lsn)
+            && !view.state.fenced.contains(name)
+    })
+}
