@@ -41,6 +41,9 @@ enum Command {
         /// Add a witness to the cluster
         #[arg(long)]
         witness: bool,
+        /// Add two members at a second site, with a round trip of 100 ms
+        #[arg(long, conflicts_with_all = ["witness", "members"])]
+        second_site: bool,
         /// System under test: a Howdah cluster, a cluster of Patroni and etcd (see tools/needs
         /// patroni), or, as a control in which no anomaly may be found, one PostgreSQL server
         #[arg(long, default_value = "howdah", env = "AGAINST", value_parser = ["howdah", "patroni", "postgres"])]
@@ -94,6 +97,7 @@ fn main() -> ExitCode {
             mode,
             members,
             witness,
+            second_site,
             against,
             through,
             without,
@@ -111,6 +115,7 @@ fn main() -> ExitCode {
                 mode,
                 members,
                 witness,
+                second_site,
                 against,
                 through,
                 without,

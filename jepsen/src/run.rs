@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::check::outages::{FaultPeriod, longest_outage};
 use crate::check::{Anomaly, Verdict, lost};
 use crate::clients::{Clients, Endpoint, Endpoints, Histories, tables};
-use crate::nemesis::{Environment, Nemesis, RECOVERY_LIMIT, Target};
+use crate::nemesis::{Environment, Nemesis, RECOVERY_LIMIT, Target, sites};
 use crate::progress::Progress;
 use crate::schedule::{Schedule, ScheduledFault};
 use crate::verdicts::of_histories;
@@ -48,6 +48,9 @@ pub struct Plan {
     /// The cluster also has a witness.
     #[serde(default)]
     pub witness: bool,
+    /// The cluster has two further members at another site.
+    #[serde(default)]
+    pub second_site: bool,
     /// The system under test: howdah, patroni or postgres.
     #[serde(default = "howdah")]
     pub against: String,
@@ -74,7 +77,11 @@ impl Plan {
         let mut command = Command::new(program?);
         command.arg("run").arg("--dir").arg(dir).env_remove("ROUNDS");
         command.args(["--seed", &self.seed.to_string(), "--mode", &self.mode]);
-        command.args(["--members", &self.members.to_string(), "--against", &self.against]);
+        match self.second_site {
+            true => command.arg("--second-site"),
+            false => command.args(["--members", &self.members.to_string()]),
+        };
+        command.args(["--against", &self.against]);
         command.args(["--through", &self.through, "--minutes", &minutes.to_string()]);
         command.args(self.without.iter().flat_map(|what| ["--without", what]));
         command.args(self.witness.then_some("--witness"));
@@ -169,16 +176,16 @@ pub trait System {
 /// If the cluster did not start, or did not respond at the end.
 pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     prepare(&plan, dir)?;
-    let net = if Net::possible() {
-        Some(Net::new(plan.members + u16::from(plan.witness))?)
-    } else {
-        None
-    };
     let options = options(&plan);
+    let net =
+        Net::possible().then(|| Net::new(options.members + u16::from(plan.witness))).transpose()?;
     let mut cluster = match &net {
         Some(net) => Cluster::in_network("jepsen", options, net)?,
         None => Cluster::new("jepsen", options)?,
     };
+    if plan.second_site {
+        sites::prepare(&mut cluster, net.as_ref())?;
+    }
     let machines = Machine::prepare(&mut cluster, VOLUME_MB)?;
     let disks = Disks::prepare(&mut cluster)?;
     let available = [net.is_some(), !machines.is_empty(), disks.is_some()];
@@ -360,6 +367,7 @@ fn kinds([net, volumes, disks]: [bool; 3], plan: &Plan) -> (Vec<Nemesis>, Vec<St
     // In strict mode, two servers accept writes only while both run.
     let applies = |one: &Nemesis| match one {
         Nemesis::WitnessKilled => plan.witness,
+        Nemesis::SitesCut | Nemesis::OtherSiteDown | Nemesis::SiteSwitchover => plan.second_site,
         other => {
             plan.members > 2
                 || !other.removes_member()
@@ -395,7 +403,8 @@ fn options(plan: &Plan) -> Options {
         "off" => Options::asynchronous(),
         mode => Options::synchronous(mode, true),
     };
-    (options.members, options.witness) = (plan.members, plan.witness);
+    (options.members, options.witness) =
+        (plan.members + 2 * u16::from(plan.second_site), plan.witness);
     for (what, variable, value) in WITHOUT {
         if plan.without.iter().any(|one| one == what) {
             options.env.insert(variable.to_owned(), value.to_owned());

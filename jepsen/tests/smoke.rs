@@ -25,6 +25,7 @@ async fn eight_faults_cause_no_anomaly() -> Result<()> {
         mode: "quorum".into(),
         members: 3,
         witness: false,
+        second_site: false,
         against: "howdah".into(),
         through: "direct".into(),
         without: Vec::new(),

@@ -140,9 +140,11 @@ impl Cluster {
         self.witness.iter_mut().try_for_each(|witness| witness.start(flags, env))
     }
 
-    /// Waits until the group has all its voters, and they respond.
+    /// Waits until the group has all its voters at the first site, and they respond.
     pub async fn wait_for_voters(&self) -> Result<()> {
-        let expected = howdah_core::voters::voters_for(self.with_witness().count());
+        let expected = howdah_core::voters::voters_for(
+            self.with_witness().filter(|it| it.site.is_none()).count(),
+        );
         wait_for(&format!("{expected} voters"), || async {
             let ClusterStatus { quorum_reached, quorum_size, .. } = self.status().await?;
             let is_complete = quorum_reached == quorum_size && quorum_size as usize == expected;

@@ -10,6 +10,7 @@ mod mistakes;
 mod operator_actions;
 mod phase;
 mod second_fault;
+pub(crate) mod sites;
 
 use std::time::Duration;
 
@@ -164,6 +165,12 @@ pub enum Nemesis {
     AdoptedAlone,
     /// The machine restarts without the disk of a tablespace.
     TablespaceMissing,
+    /// The link between the sites is broken.
+    SitesCut,
+    /// All machines of the second site crash.
+    OtherSiteDown,
+    /// A switchover to the second site and back. Each time, the link breaks, or the leader or the target's site crashes.
+    SiteSwitchover,
 }
 
 /// The member that a fault affects.
@@ -388,6 +395,8 @@ impl Nemesis {
             | Self::ManySessions
             | Self::Checkpoints
             | Self::Cancel
+            | Self::SitesCut
+            | Self::OtherSiteDown
             | Self::WitnessKilled => true,
             Self::Member(Fault::Switchover) => false,
             Self::Member(_)
@@ -495,6 +504,9 @@ impl Nemesis {
             Self::TablespaceMissing => {
                 mistakes::lose_tablespace(environment.cluster, index, length).await
             }
+            Self::SitesCut | Self::OtherSiteDown | Self::SiteSwitchover => {
+                sites::inject(self, environment, length, rng).await
+            }
             Self::RunnerKilled => backups::kill_runner(environment.cluster, index, length).await,
             Self::StoreKilled => backups::kill_store(environment.cluster, length).await,
             Self::Report | Self::ReportAndFailover | Self::StuckQuery | Self::SaturatedLink => {
@@ -568,7 +580,15 @@ impl Nemesis {
 /// A standby that can take over: with synchronous replication, only a synchronous one.
 async fn candidate(cluster: &Cluster, wanted: usize) -> Result<usize> {
     if cluster.options.synchronous_mode.as_deref() == Some("off") {
-        return Ok(wanted);
+        let leader = cluster.leader().await?;
+        let is_near = |index: &usize| {
+            *index != leader && cluster.members[*index].site == cluster.members[leader].site
+        };
+        return [wanted]
+            .into_iter()
+            .chain(0..cluster.members.len())
+            .find(is_near)
+            .context("there is no standby");
     }
     wait_up_to("a synchronous standby", RECOVERY_LIMIT, || async {
         let synchronous = cluster.sync_standbys().await?;
