@@ -34,10 +34,13 @@ pub enum Scenario {
     Isolation,
     /// A standby's machine crashes and starts again soon.
     StandbyCrash,
+    /// A switchover from a site with three members to one with two, and the move of the voters.
+    SiteSwitchover,
 }
 
 impl Scenario {
-    pub const ALL: [Scenario; 5] = [
+    pub const ALL: [Scenario; 6] = [
+        Scenario::SiteSwitchover,
         Scenario::Switchover,
         Scenario::MachineCrash,
         Scenario::PostgresCrash,
@@ -50,10 +53,11 @@ impl Scenario {
     fn begin(self, sim: &mut Sim) -> Result<Duration, String> {
         let seconds = Duration::from_secs;
         let leader = sim.state.held().map(|record| record.holder.clone()).unwrap_or_default();
+        // The names at the second site come first.
         let standby = sim.machines.keys().find(|name| **name != leader).cloned();
         let standby = standby.unwrap_or_default();
         let (fault, lasts, skipped, takes) = match self {
-            Scenario::Switchover => {
+            Scenario::Switchover | Scenario::SiteSwitchover => {
                 sim.commit_operator_command(|state| {
                     let (epoch, at) = (state.epoch(), WallTime(0));
                     Command::from(RequestSwitchover { epoch, from: leader, to: standby, at })
@@ -102,7 +106,7 @@ impl Explorer {
     /// # Errors
     /// The first run that failed.
     pub fn explore(&mut self, scenario: Scenario, settings: Settings) -> Result<(), String> {
-        let mut sim = healthy(settings)?;
+        let mut sim = healthy(settings, matches!(scenario, Scenario::SiteSwitchover))?;
         let takes = scenario.begin(&mut sim)?;
         self.deviate(sim, takes, self.deviations)
     }
@@ -139,11 +143,15 @@ impl Default for Explorer {
 }
 
 /// A cluster that has been running for some time.
-fn healthy(settings: Settings) -> Result<Sim, String> {
+fn healthy(settings: Settings, has_sites: bool) -> Result<Sim, String> {
     let members = ["n1", "n2", "n3"].map(MemberName::from);
     let mut sim = Sim::scripted(settings, &members, 0);
     sim.chance.source = Source::Exploration(Deviation::default());
     sim.run_until_healthy()?;
+    if has_sites {
+        sim = sim.with_sites(2);
+        sim.run_until_healthy()?;
+    }
     for machine in sim.machines.values_mut() {
         machine.snapshot = Some(machine.disk.clone());
     }
