@@ -224,8 +224,15 @@ impl DataDirectory {
         };
         let scan_history = full.clone();
         let end = tokio::task::spawn_blocking(move || {
-            WalScan::of(&data_dir, &control, &scan_history, newest)
-                .disk_end_after(from, replayed.unwrap_or_default())
+            let scan = WalScan::of(&data_dir, &control, &scan_history, newest);
+            let find = || scan.disk_end_after(from, replayed.unwrap_or_default());
+            let found = find();
+            let end = found.as_ref().map(|it| it.position.lsn).unwrap_or_default();
+            Ok::<_, RequestError>(if scan.complete_first_segments(from, end)? {
+                find()?
+            } else {
+                found?
+            })
         })
         .await??;
         let history =

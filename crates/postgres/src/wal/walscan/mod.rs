@@ -12,6 +12,7 @@
 //! record is not valid, the result is an error, not an end.
 
 mod decode;
+mod fork;
 mod page;
 mod record;
 mod records;

@@ -300,3 +300,26 @@ fn other_clusters_and_invalid_starts_are_errors() {
     odd.segment_size = 12_345;
     assert!(matches!(odd.disk_end(position(1, first)), Err(WalScanError::SegmentSize(12_345))));
 }
+
+#[test]
+fn an_incomplete_first_segment_of_a_timeline_is_completed_up_to_the_fork() {
+    let mut old = Writer::new(1);
+    let first = old.record(&[1; 100], HEAP, 0);
+    old.record(&[2; 1_100_000], HEAP, 0);
+    let checkpoint = old.record(&[3; 50_000], HEAP, 0);
+    let fork = old.at;
+    old.record(&[9; 700], HEAP, 0);
+    let history = [HistoryEntry { timeline: Timeline(1), end: Lsn(fork) }];
+    for (received, from) in [(0, first), (30_000, first), (80_000, first), (30_000, checkpoint)] {
+        let dir = tempfile::tempdir().unwrap();
+        old.save(dir.path());
+        let mut bytes = old.bytes[SEGMENT as usize..][..received].to_vec();
+        bytes.resize(SEGMENT as usize, 0);
+        std::fs::write(dir.path().join(segment_name(Timeline(2), 2, SEGMENT)), bytes).unwrap();
+        let (scan, from) = (scan(dir.path(), &history, 2), position(1, from));
+        let end = || scan.disk_end(from).map_or(Position::default(), |it| it.position);
+        assert!(scan.complete_first_segments(from, end().lsn).unwrap(), "{received}");
+        assert_eq!(end(), position(1, fork), "{received}");
+        assert!(!scan.complete_first_segments(from, end().lsn).unwrap());
+    }
+}
