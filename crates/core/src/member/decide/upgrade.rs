@@ -16,6 +16,8 @@ use crate::{BootInstant, LeaderRecord};
 
 /// After this number of failures to put the new data in use, a leader releases the lease, and a standby copies the data.
 const SWAP_ATTEMPTS: u32 = 3;
+/// The same for the keeper's copy of its own files. It tries longer, because no undo is possible after a copy of the leader.
+const KEEPER_ATTEMPTS: u32 = 6;
 
 fn propose(id: u64, change: UpgradeChange, reason: Reason) -> Decision {
     Decision::act(Action::Propose(Box::new(AdvanceUpgrade::new(id, change).into())), reason)
@@ -199,7 +201,10 @@ pub(super) fn data_of_other_version<'v>(view: &'v View<'_>) -> Option<&'v Cluste
 }
 
 fn has_outdated_state(view: &View<'_>) -> bool {
-    view.local.promise > view.state.epoch() && safety_rules().upgrade_known_state
+    let bundle = view.state.upgrades.attempt.as_ref().and_then(|it| it.bundle.as_ref());
+    let is_upgraded = matches!((&view.local.data, bundle), (DataView::Cluster(data), Some(bundle))
+        if data.system_identifier == bundle.system_identifier);
+    (view.local.promise > view.state.epoch() || is_upgraded) && safety_rules().upgrade_known_state
 }
 
 /// Such data is never started, and gives no ballot. It is replaced by the data that the member has built or kept, or else
@@ -213,7 +218,8 @@ pub(super) fn replace_data(view: &View<'_>) -> Option<Decision> {
         return Some(Decision::act(Action::Stop, Reason::StopsPostgres));
     }
     let own = view.state.upgrades.last.as_ref().and_then(|last| use_own_data(view, last, data));
-    let fails = view.failures(Job::Swap) >= SWAP_ATTEMPTS;
+    let fails = view.failures(Job::Swap) >= SWAP_ATTEMPTS
+        || view.failures(Job::AddFiles) >= KEEPER_ATTEMPTS;
     Some(match (own.filter(|_| !view.state.awaits_other_data()), view.own_lease()) {
         (Some(own), Some(_)) if !fails => own,
         (_, Some(record)) => give_up(view, record),
