@@ -77,6 +77,14 @@ async fn the_second_site_only_follows(cluster: &Cluster) -> Result<()> {
         Ok(())
     })
     .await?;
+    wait_for("the members of the second site are ready", || async {
+        let (code, text) =
+            howdah_tests::rest::send(&cluster.members[4], None, howdah_tests::rest::get("/ready"))
+                .await?;
+        ensure!(code == 200, "{text}");
+        Ok(())
+    })
+    .await?;
     let list = cluster.howdah(&["list"])?;
     ensure!(list.contains("Site dr is less than 2 s behind"), "{list}");
     let served_by = session(&read_only_config(cluster, 3))

@@ -68,7 +68,16 @@ fn after_start(view: &ClusterView<'_>) -> Readiness {
     let is_in = |nodes: &[GroupNode]| nodes.iter().any(|node| node.node_id == raft.node_id);
     let is_reachable =
         |node: &&GroupNode| view.recent_status(&node.member.as_str().into()).is_some();
-    let available = raft.voters.len() + raft.learners.iter().filter(is_reachable).count();
+    // With three sites, the number of voters also depends on how they can be spread.
+    let may_vote = |node: &&GroupNode| {
+        view.state.sites.is_none()
+            || view
+                .state
+                .voting_site()
+                .is_some_and(|site| view.state.site_of(&node.member.as_str().into()) == Some(site))
+    };
+    let available =
+        raft.voters.len() + raft.learners.iter().filter(is_reachable).filter(may_vote).count();
     let is_spare = is_in(&raft.learners) && raft.voters.len() >= voters_for(available);
     let has_joined = is_in(&raft.voters) || is_spare;
     let leads = view.leader() == Some(view.me);
