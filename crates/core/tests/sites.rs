@@ -56,3 +56,8 @@ fn in_strict_mode_the_old_site_takes_over_again_if_the_new_leader_gets_no_standb
     let planned = Some((0, Disturbance::NeighborsAreLost));
     assert_eq!(trial(Mode::Quorum, true).switch_over(planned), Ok("main"));
 }
+
+#[test]
+fn members_that_were_down_do_not_prove_that_their_site_was_not_recovered() {
+    assert_eq!(trial(Mode::Quorum, true).restart_without_d1(), Ok(None));
+}

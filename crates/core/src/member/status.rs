@@ -151,6 +151,7 @@ impl Member {
                 lacks_slot: server.is_some_and(|server| server.lacks_slot),
                 gets_data: self.gets_data(&local),
                 gets_wal_of_source: self.gets_wal_of_source(),
+                has_caught_up: self.state.sites.is_some() && local.has_caught_up,
                 cannot_start: self.state.is_standby_cluster() && local.cannot_start(),
                 is_replay_blocked: server.is_some_and(|server| server.replay == Replay::Blocked),
             },
@@ -166,7 +167,8 @@ impl Member {
         let is_copying = matches!(local.data, DataView::Empty | DataView::Unknown)
             || local.job == Some(Job::Clone);
         let is_starting = matches!(local.data, DataView::Cluster(_))
-            && !self.evidence.has_caught_up
+            && !(self.evidence.has_caught_up
+                && matches!(&local.pg, PgView::Running(pg) if pg.admits_clients))
             && self.now.since(local.pg_since) < self.config.timings.streaming_errors;
         self.state.sites.is_some()
             && (is_copying || is_starting)

@@ -453,6 +453,9 @@ pub struct PeerFacts {
     /// In a standby cluster: see `LocalView::cannot_start`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cannot_start: bool,
+    /// With sites: see `LocalView::has_caught_up`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_caught_up: bool,
 }
 
 impl PeerView {

@@ -223,6 +223,20 @@ impl SiteTrial {
         state.members.keys().filter(|name| state.site_may_lead(name)).cloned().collect()
     }
 
+    /// All machines crash, and all but d1 return. Returns the site that accepts writes a minute later.
+    ///
+    /// # Errors
+    /// The trace, if a check fails.
+    pub fn restart_without_d1(&self) -> Result<Option<&'static str>, String> {
+        let mut sim = self.0.clone();
+        sim.inject(&"d1".into(), Fault::MachineCrash, RECOVERY_LIMIT);
+        for site in [DEFAULT_SITE, SECOND] {
+            sim.inject_at(site, Fault::MachineCrash, Duration::from_secs(5));
+        }
+        sim.run_for(Duration::from_secs(60))?;
+        Ok(sim.writable_site())
+    }
+
     /// The second site is cut off. Then the leader's machine crashes, or all machines of the first site restart. Returns the site
     /// that accepts writes a minute later.
     ///

@@ -94,17 +94,18 @@ fn silent_partner<'a>(view: &View<'a>) -> Option<&'a MemberName> {
 }
 
 /// The same for a site that has a majority, and may have been down while the other one was recovered. An agent that has had all
-/// WAL of a leader, or a status from another site, has seen the cluster since then (rule T5).
+/// WAL of a leader has seen the cluster since then. Without one at either site, each server there could be a survivor (rule T5).
 fn silent_site<'a>(view: &View<'a>) -> Option<&'a MemberName> {
     let (state, voters) = (view.state, &view.state.membership.voters);
-    let is_here = |name: &&MemberName| state.are_at_same_site(name, &view.me);
-    let has_majority = voters.iter().filter(is_here).count() * 2 > voters.len();
-    let mut elsewhere = partners(view).filter(|name| !is_here(name));
-    let has_seen_cluster =
-        view.local.has_caught_up || elsewhere.clone().any(|name| view.peers.contains_key(name));
-    elsewhere
-        .next()
-        .filter(|_| has_majority && !has_seen_cluster && safety_rules().restarted_site_waits)
+    let has_majority_at = |member: &&MemberName| {
+        voters.iter().filter(|name| state.are_at_same_site(name, member)).count() * 2 > voters.len()
+    };
+    let voter = voters.iter().find(has_majority_at)?;
+    let mut elsewhere = partners(view).filter(|name| !state.are_at_same_site(name, voter));
+    let has_caught_up = |name| view.peers.get(name).is_some_and(|it| it.facts.has_caught_up);
+    let has_seen_cluster = view.local.has_caught_up || elsewhere.clone().any(has_caught_up);
+    let is_silent = |name: &&MemberName| !view.peers.contains_key(*name);
+    elsewhere.find(is_silent).filter(|_| !has_seen_cluster && safety_rules().restarted_site_waits)
 }
 
 /// An operator is not advised to accept a loss while a member that may prevent it is about to vote.
