@@ -80,6 +80,8 @@ pub enum StandbyRefusal {
     SourceIsSilent(SourceHost),
     /// This host ran after the last WAL had arrived, and may have had more.
     SourceContinued(SourceHost),
+    /// The standby leader cannot know whether that has happened, or has never streamed from the source.
+    NotWatched,
     NotStoppedCleanly {
         last_commit: Option<WallTime>,
     },

@@ -254,6 +254,9 @@ impl Member {
                 if self.postgres.gets_wal() && self.state.pending_promotion().is_none() {
                     self.forget_source();
                 }
+                if self.postgres.streams_from_source() {
+                    self.source.streamed(self.now);
+                }
             }
             Event::SeenOnDisk { pid, evidence } if self.postgres.pid() == Some(pid) => {
                 self.seen_on_disk(evidence);

@@ -278,6 +278,10 @@ impl Postgres {
             && (self.server.has_restored || self.status().is_some_and(|status| status.streaming))
     }
 
+    pub fn streams_from_source(&self) -> bool {
+        self.gets_wal() && self.server.source == WalSource::External
+    }
+
     /// Whether the next probe decides if the stream has ended.
     pub fn may_have_lost_stream(&self) -> bool {
         self.server.stream_loss_ignored

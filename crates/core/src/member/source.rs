@@ -1,9 +1,14 @@
 //! What the standby leader knows of the source of a standby cluster, and what follows from it.
 
+use std::time::Duration;
+
 use crate::ids::{BootInstant, HistoryEntry, Lsn, Position, WallTime};
 use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
 use crate::standby_cluster::{Risk, SourceHost, StandbyRefusal};
+
+/// If no host has answered for this time, the source may have been started and stopped again.
+const LONGEST_GAP: Duration = Duration::from_secs(10);
 
 /// The end of a server's WAL, and the timelines before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,23 +18,20 @@ pub struct WalLine {
 }
 
 impl WalLine {
-    /// Whether `upstream` has continued without a part of this WAL. A server on an older timeline proves nothing, because it
-    /// may only be behind.
+    /// Whether `upstream` has continued without a part of this WAL. It may also only be behind.
     pub fn is_abandoned_by(&self, upstream: &Self) -> bool {
-        let Some(its_fork) = upstream.history.last() else { return false };
-        if upstream.end.timeline < self.end.timeline {
-            return false;
-        }
-        let same_timeline = |own: &HistoryEntry| upstream.history.contains(own);
-        let left_at = upstream.history.iter().find(|it| it.timeline == self.end.timeline);
-        match self.history.last() {
-            Some(own_fork) if upstream.end.timeline == self.end.timeline => own_fork != its_fork,
-            None if upstream.end.timeline == self.end.timeline => false,
-            own_fork => {
-                left_at.is_none_or(|it| it.end < self.end.lsn)
-                    || !own_fork.is_none_or(same_timeline)
-            }
-        }
+        let differs = self.history.iter().zip(&upstream.history).any(|(own, its)| own != its);
+        // Where their common history ends, each one has left the timeline, or is still on it.
+        let depth = self.history.len().min(upstream.history.len());
+        let on_last = |wal: &Self| match wal.history.get(depth) {
+            Some(left) => (Position { timeline: left.timeline, lsn: left.end }, true),
+            None => (wal.end, false),
+        };
+        let ((own, has_left), (its, it_has_left)) = (on_last(self), on_last(upstream));
+        differs
+            || own.timeline != its.timeline
+            || it_has_left && its.lsn < own.lsn
+            || has_left && own.lsn < its.lsn
     }
 }
 
@@ -97,11 +99,22 @@ pub struct SourceView {
     pub examined_at: BootInstant,
     /// This host was running after the member's WAL had reached this end, and may have had more.
     continued: Option<(Position, SourceHost)>,
+    /// The member has streamed from the source, and has examined it without a gap until this time.
+    watched_until: Option<BootInstant>,
 }
 
 impl SourceView {
+    /// Called whenever the member is seen to stream from the source.
+    pub(super) fn streamed(&mut self, now: BootInstant) {
+        self.watched_until = Some(now);
+    }
+
     pub(super) fn examined(&mut self, result: Result<SourceReport, Diagnostic>, now: BootInstant) {
+        self.watched_until.take_if(|until| now.since(*until) > LONGEST_GAP);
         if let Ok(report) = &result {
+            if report.host_that(|it| *it != HostState::Silent).is_some() {
+                self.watched_until = self.watched_until.and(Some(now));
+            }
             let end = report.own.end;
             let may_have_more = report.host_that(|state| match state {
                 HostState::Serves(SourceServer { wal, system_identifier, .. }) => {
@@ -151,13 +164,17 @@ impl SourceView {
             .filter(|_| safety_rules().source_is_stopped)
             .or(is_unclean.then_some(StandbyRefusal::NotStoppedCleanly { last_commit }))
             .or(continued.map(|(_, host)| StandbyRefusal::SourceContinued(host)))
+            .or(self.watched_until.is_none().then_some(StandbyRefusal::NotWatched))
     }
 }
 
+/// During a smart shutdown, the existing sessions continue.
 fn may_write(state: &HostState) -> bool {
     matches!(
         state,
-        HostState::Refuses(_) | HostState::Serves(SourceServer { is_primary: true, .. })
+        HostState::Refuses(_)
+            | HostState::StartsOrStops
+            | HostState::Serves(SourceServer { is_primary: true, .. })
     )
 }
 
@@ -185,7 +202,9 @@ mod tests {
             (wal(2, 40, &[(1, 25)]), true),
             (wal(3, 99, &[(1, 20), (2, 50)]), false),
             (wal(3, 60, &[(1, 20), (2, 55)]), true),
-            (wal(4, 99, &[(1, 20)]), false),
+            (wal(4, 99, &[(1, 20)]), true),
+            (wal(4, 99, &[(1, 20), (2, 50), (3, 90)]), false),
+            (wal(4, 99, &[(1, 20), (2, 50), (3, 80)]), true),
         ] {
             assert_eq!(own.is_abandoned_by(&upstream), is_abandoned, "{own:?}");
         }
@@ -196,19 +215,42 @@ mod tests {
         SourceHost { host: "a".into(), port: 1 }
     }
 
-    /// The verdict after these examinations, each with the end of the own WAL and the state of the only host.
-    fn after(examinations: &[(u64, HostState)], accepts: Risk) -> Result<(), StandbyRefusal> {
-        let mut view = SourceView::default();
+    /// The verdict after these examinations, each with the end of the own WAL and the state of the only host. They are 4 s apart.
+    fn continuing(
+        mut view: SourceView,
+        examinations: &[(u64, HostState)],
+        accepts: Risk,
+    ) -> Result<(), StandbyRefusal> {
         for (end, state) in examinations.iter().cloned() {
             let (own, shutdown, hosts) =
                 (wal(1, end, &[]), Some(Lsn(end - 8)), vec![(host(), state)]);
             view.examining = Some(Circumstances::default());
-            view.examined(
-                Ok(SourceReport { own, shutdown, hosts, ..Default::default() }),
-                BootInstant(0),
-            );
+            let now = view.examined_at + Duration::from_secs(4);
+            view.examined(Ok(SourceReport { own, shutdown, hosts, ..Default::default() }), now);
         }
         view.verdict(accepts).unwrap()
+    }
+
+    fn after(examinations: &[(u64, HostState)], accepts: Risk) -> Result<(), StandbyRefusal> {
+        let mut view = SourceView::default();
+        view.streamed(BootInstant(0));
+        continuing(view, examinations, accepts)
+    }
+
+    #[test]
+    fn only_a_member_that_has_watched_the_source_since_its_stream_is_promoted() {
+        let (stopped, silent) = ((50, HostState::Stopped), (50, HostState::Silent));
+        let long = vec![stopped.clone(); 9];
+        assert_eq!(after(&long, Risk::Nothing), Ok(()));
+        assert_eq!(
+            continuing(SourceView::default(), &long, Risk::Nothing),
+            Err(StandbyRefusal::NotWatched)
+        );
+        assert_eq!(after(&[silent.clone(), stopped.clone()], Risk::Nothing), Ok(()));
+        assert_eq!(
+            after(&[silent.clone(), silent, stopped], Risk::Nothing),
+            Err(StandbyRefusal::NotWatched)
+        );
     }
 
     fn serves(is_primary: bool, end: u64) -> HostState {
@@ -241,7 +283,7 @@ mod tests {
         for (state, permitted) in [
             (HostState::Stopped, [true, true, true]),
             (HostState::Silent, [false, true, true]),
-            (HostState::StartsOrStops, [false, true, true]),
+            (HostState::StartsOrStops, [false, false, true]),
             (serves(false, 50), [false, true, true]),
             (serves(true, 50), [false, false, true]),
             (HostState::Refuses(Diagnostic::default()), [false, false, true]),

@@ -29,6 +29,7 @@ pub(crate) use problem::{Description, describe};
 pub(crate) use procedure::steps_in_progress;
 pub use report::postgres_version;
 pub(crate) use report::{answers_as_other_node, no_status_for, without_last_standby};
+pub(crate) use standby_cluster::for_standby_leader;
 pub(crate) use summary::summary;
 use units::seconds;
 pub use units::{duration, precise_duration, size};

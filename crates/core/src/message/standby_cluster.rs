@@ -4,7 +4,7 @@ use std::fmt::{Display, Formatter, Result};
 use std::time::Duration;
 
 use super::duration;
-use crate::report::ClusterView;
+use crate::report::{ClusterView, ProblemCode};
 use crate::standby_cluster::{SourceHost, StandbyRefusal};
 use crate::{MemberName, Reason};
 
@@ -38,6 +38,10 @@ impl Display for StandbyRefusal {
             Self::SourceContinued(host) => write!(
                 f,
                 "{host} ran after the last WAL had arrived, and may have more commits; start the source until the cluster streams again, or {ACCEPT}"
+            ),
+            Self::NotWatched => write!(
+                f,
+                "the standby leader has not watched the source ever since it streamed from there, so the source may have more commits; start it until the cluster streams again, or {ACCEPT}"
             ),
             Self::NotStoppedCleanly { last_commit } => {
                 f.write_str("the source did not stop cleanly, or its last WAL has not arrived; ")?;
@@ -100,4 +104,15 @@ pub(super) fn headline(view: &ClusterView<'_>) -> (String, Option<String>) {
         ms => duration(Duration::from_millis(ms)),
     };
     (format!("Read-only: {leader} follows {source}, {lag} behind"), None)
+}
+
+/// Adapts the texts of a standby's problem, because the standby leader has the source in the place of a leader.
+pub(crate) fn for_standby_leader(code: &ProblemCode, what: &mut String, remedy: &mut String) {
+    if matches!(code, ProblemCode::Copying | ProblemCode::NotStreaming) {
+        *what = what.replacen("the leader", "the source", 1);
+    }
+    if *code == ProblemCode::NotStreaming {
+        "check that the source is running, that standby_cluster.host names its primary, and that its pg_hba.conf admits this member"
+            .clone_into(remedy);
+    }
 }

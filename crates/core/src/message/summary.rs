@@ -280,7 +280,11 @@ impl Writer<'_> {
                     joined(&silent, "or")
                 }
             ),
-            "howdah recover --dry-run",
+            if self.view.state.is_standby_cluster() {
+                "howdah adopt --help"
+            } else {
+                "howdah recover --dry-run"
+            },
         )
     }
 

@@ -1,5 +1,6 @@
 //! Finds the problems of a cluster: those that its members report, and those that follow from its state.
 
+use super::MemberRole;
 use serde::{Deserialize, Serialize};
 
 use super::problem::Problem;
@@ -44,8 +45,11 @@ impl ProblemReport {
     /// `member` is `None` for a problem of the whole cluster.
     pub fn new(problem: &Problem, member: Option<&MemberReport>) -> Self {
         let name = member.map(|member| member.name.clone());
-        let Description { code, severity, what, remedy } =
+        let Description { code, severity, mut what, mut remedy } =
             describe(problem, name.as_ref().map_or("MEMBER", MemberName::as_str));
+        if member.is_some_and(|it| it.role == MemberRole::StandbyLeader) {
+            crate::message::for_standby_leader(&code, &mut what, &mut remedy);
+        }
         let severity = match member {
             // An operator has taken it out of service, for example to repair its machine.
             Some(member) if member.fenced && !member.leads() => Severity::Warning,

@@ -16,6 +16,8 @@ use crate::wal::Wal;
 
 /// The length of a checkpoint's record.
 const CHECKPOINT: u64 = 120;
+/// The operator sees all members stream for this time, and then stops the source.
+const WATCHED: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -36,6 +38,8 @@ pub(super) struct Foreign {
     cut_until: BootInstant,
     /// The ends of its shutdown checkpoints.
     shutdowns: BTreeSet<Position>,
+    /// After the faults: since when all members stream.
+    streams_since: Option<BootInstant>,
     /// After the faults, all members have streamed, and the operator has stopped the source for good.
     is_retired: bool,
 }
@@ -85,6 +89,7 @@ impl Sim {
             phase_until: self.now,
             cut_until: self.now,
             shutdowns: BTreeSet::new(),
+            streams_since: None,
             is_retired: false,
         });
         self
@@ -190,11 +195,16 @@ impl Sim {
                 .is_some_and(|it| it.streaming && it.admits_clients())
                 && self.machines[name].disk.wal.is_prefix_of(&source.wal)
         };
+        let leader = &self.machines[self.state.standby_leader()?];
         if source.is_retired {
             self.state.pending_promotion().is_none().then(|| self.request_promotion());
-        } else if self.machines[self.state.standby_leader()?].disk.wal == source.wal
-            && source.phase == Phase::Runs
-            && self.names.iter().all(is_current)
+        } else if source.phase != Phase::Runs
+            || leader.disk.wal != source.wal
+            || !self.names.iter().all(is_current)
+        {
+            self.foreign.as_mut()?.streams_since = None;
+        } else if self.now.since(*self.foreign.as_mut()?.streams_since.get_or_insert(self.now))
+            >= WATCHED
         {
             self.end_primary_of_source(true, Phase::Stopped);
             self.foreign.as_mut()?.is_retired = true;
@@ -240,7 +250,7 @@ impl Sim {
                 wal.end
             ));
         } else if wal != source.wal {
-            // Nothing can tell that the source was started and stopped again while no member could reach it.
+            // Nothing can tell that the source was started and stopped again between two examinations.
             self.note_situation(&leader, "it is promoted at an earlier stop of the source");
         } else if !source.is_retired {
             self.note_situation(&leader, "it is promoted during the faults");
