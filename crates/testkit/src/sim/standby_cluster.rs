@@ -7,7 +7,7 @@ use std::time::Duration;
 use howdah_core::command::{AdvancePromotion, PromotionStep};
 use howdah_core::member::host::Answer;
 use howdah_core::source::{HostState, SourceReport, SourceServer, WalLine};
-use howdah_core::standby_cluster::{Risk, SourceHost, StandbyCluster};
+use howdah_core::standby_cluster::{Risk, SourceHost, StandbyCluster, StandbyRefusal};
 use howdah_core::{BootInstant, Lsn, MemberName, Position, Settings, Timeline, WallTime};
 
 use super::Sim;
@@ -38,7 +38,7 @@ pub(super) struct Foreign {
     cut_until: BootInstant,
     /// The ends of its shutdown checkpoints.
     shutdowns: BTreeSet<Position>,
-    /// After the faults: since when all members stream.
+    /// After the faults: since when all members stream. The first request after the final stop resets it.
     streams_since: Option<BootInstant>,
     /// After the faults, all members have streamed, and the operator has stopped the source for good.
     is_retired: bool,
@@ -196,8 +196,16 @@ impl Sim {
                 && self.machines[name].disk.wal.is_prefix_of(&source.wal)
         };
         let leader = &self.machines[self.state.standby_leader()?];
-        if source.is_retired {
-            self.state.pending_promotion().is_none().then(|| self.request_promotion());
+        let refusal = self.state.promotion.as_ref().and_then(|it| it.refusal.as_ref());
+        if source.is_retired
+            && source.streams_since.is_none()
+            && refusal == Some(&StandbyRefusal::NotWatched)
+        {
+            // A fault has outlasted the others. The operator follows the hint, and starts the source again.
+            self.foreign.as_mut()?.is_retired = false;
+        } else if source.is_retired && self.state.pending_promotion().is_none() {
+            self.request_promotion();
+            self.foreign.as_mut()?.streams_since = None;
         } else if source.phase != Phase::Runs
             || leader.disk.wal != source.wal
             || !self.names.iter().all(is_current)
