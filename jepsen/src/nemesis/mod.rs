@@ -484,9 +484,7 @@ impl Nemesis {
             Self::GuardStopped | Self::AgentAndGuardStopped => {
                 let member = &environment.cluster.members[index];
                 let mut pids = vec![member.guard()?];
-                if self == Self::AgentAndGuardStopped {
-                    pids.extend(member.agent());
-                }
+                pids.extend(member.agent().ok().filter(|_| self == Self::AgentAndGuardStopped));
                 suspend(&pids, length).await
             }
             Self::LogWiped => data::wipe(environment, index, length, data::Wipe::Log).await,

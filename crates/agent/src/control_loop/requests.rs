@@ -91,12 +91,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::ReadHistory(timeline) => {
             return Ok(Answer::History(history::read_history(&postgres.data_dir(), timeline)?));
         }
-        Request::FindMissingWal => {
-            // If the guard hangs, the start fails here, before it has begun.
-            postgres.server.find_postmaster().await?;
-            Box::pin(survivor::fetch_archived_wal(&context.node, postgres)).await;
-            return Ok(Answer::MissingWal(start::missing_wal(postgres).await?));
-        }
+        Request::FindMissingWal => return find_missing_wal(context).await,
         Request::Start(start) => return start::start(postgres, start).await,
         Request::Reload => postgres.server.reload().await?,
         Request::CompareWal { source, fork } => {
@@ -134,6 +129,13 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::RemoveOldData => copy::remove_old_data(postgres).await?,
     }
     Ok(Answer::Done)
+}
+
+async fn find_missing_wal(context: &Context) -> Result<Answer, RequestError> {
+    // If the guard hangs, the start fails here, before it has begun.
+    context.postgres.server.find_postmaster().await?;
+    Box::pin(survivor::fetch_archived_wal(&context.node, &context.postgres)).await;
+    Ok(Answer::MissingWal(start::missing_wal(&context.postgres).await?))
 }
 
 async fn propose(context: &Context, command: Command, limit: Duration) -> Result<(), RequestError> {

@@ -196,7 +196,11 @@ fn patroni(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "Replayed WAL position in bytes, if this member is a standby; otherwise 0",
         replayed,
     );
-    let streaming = view.streams();
+    patroni_server(page, view);
+}
+
+fn patroni_server(page: &mut Page<'_>, view: &ClusterView<'_>) {
+    let (own, streaming) = (view.own, view.streams());
     page.flag("patroni_postgres_streaming", "1 if the standby is streaming", streaming);
     let in_archive_recovery = own.replication_state == Some(ReplicationState::ArchiveRecovery);
     page.flag(
@@ -210,8 +214,12 @@ fn patroni(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "Version of PostgreSQL, for example 150018",
         version,
     );
-    let unlocked = view.leader().is_none();
-    page.flag("patroni_cluster_unlocked", "1 if no member holds the lease", unlocked);
+    let unlocked = view.state.first_upstream().is_none();
+    page.flag(
+        "patroni_cluster_unlocked",
+        "1 if there is neither a leader nor a standby leader",
+        unlocked,
+    );
     page.gauge(
         "patroni_postgres_timeline",
         "Timeline of the data",

@@ -134,6 +134,9 @@ impl Sim {
     }
 
     pub(super) fn copy(&mut self, name: &MemberName, source: &MemberName) -> Result {
+        if source == name {
+            return self.copy_source(name);
+        }
         // A standby can be copied, too.
         let (from, now) = (&self.machines[source], self.now);
         if !from.is_reachable(now) || from.is_frozen(now) || self.machines[name].is_cut(now) {

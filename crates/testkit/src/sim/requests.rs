@@ -230,9 +230,7 @@ impl Sim {
             Request::ShutDown { .. } => machine.shut_down(now, delay),
             Request::Kill => machine.end_server(now, delay),
             Request::FindEnd => return Ok(answer_with_end(machine)),
-            Request::ReadHistory(_) => {
-                return Ok(Answer::History(machine.disk.wal.history.clone()));
-            }
+            Request::ReadHistory(_) => return Ok(history_of(machine)),
             Request::FindMissingWal => return Ok(Answer::MissingWal(None)),
             Request::Inspect { .. } => return Ok(Answer::Data(machine.data(now))),
             Request::Start(start) => return self.start(name, start),
@@ -255,7 +253,6 @@ impl Sim {
                 machine.end_server(now, delay);
             }
             Request::Rewind { source, fork } => return self.rewind(name, source, *fork),
-            Request::Copy { source, .. } if source == name => return self.copy_source(name),
             Request::ExamineSource(_) => return self.examine_source(name),
             Request::Copy { source, .. } => return self.copy(name, source),
             Request::UseCopy { keep_old } => return self.use_copy(name, *keep_old),
@@ -367,6 +364,10 @@ fn cannot_shut_down(machine: &Machine) -> bool {
         .server
         .as_ref()
         .is_some_and(|it| it.hung || it.report.is_some_and(|report| report.is_stuck))
+}
+
+fn history_of(machine: &Machine) -> Answer {
+    Answer::History(machine.disk.wal.history.clone())
 }
 
 pub(super) fn answer_with_end(machine: &Machine) -> Answer {

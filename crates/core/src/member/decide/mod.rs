@@ -107,6 +107,11 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
     if view.state.system_identifier().is_none() {
         return bootstrap::decide(view);
     }
+    with_first_data(view)
+}
+
+/// The decisions once the cluster has chosen its first data.
+fn with_first_data(view: &View<'_>) -> Decision {
     if let Some(decision) = authority::release_previous_incarnation(view) {
         return decision;
     }
