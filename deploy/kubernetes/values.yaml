@@ -15,6 +15,24 @@ imagePullSecrets: []
 # are the options of `howdah upgrade`. See docs/major-upgrade.md.
 postgres: { major: null, maxPause: "", keepOld: "" }
 
+# Each site of a cluster is a release. See docs/kubernetes.md.
+site:
+  # This cannot be changed later.
+  name: main
+  # For a further site: NAME of the first one.
+  joins: ""
+  # The members of the other sites, such as pg-1.db.svc.cluster.local.
+  peers: []
+
+# A new release follows these servers until `howdah promote`. See docs/standby-clusters.md.
+standbyOf:
+  hosts: []
+  port: 5432
+  slot: ""
+  # A role that may replicate from there, and a Secret with its `password`. Keep both after the promotion.
+  user: ""
+  existingSecret: ""
+
 # A member without PostgreSQL, which only votes.
 witness:
   enabled: false
@@ -119,6 +137,8 @@ networkPolicy:
   enabled: false
   clients: [{ podSelector: {} }]
   monitoring: [{ namespaceSelector: {} }]
+  # The pods of other sites.
+  sites: []
 
 # With false, no pod has access to the API: the pods get no role labels, and you create all Secrets.
 rbac: { create: true }

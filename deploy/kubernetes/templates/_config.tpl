@@ -4,13 +4,20 @@
 {{- end }}
 
 {{- define "howdah.ownConfig" -}}
-scope: {{ include "howdah.name" . | quote }}
+scope: {{ include "howdah.scope" . | quote }}
+{{- if ne (include "howdah.site" .) "main" }}
+tags: { site: {{ include "howdah.site" . | quote }} }
+{{- end }}
 label_pods: {{ .Values.rbac.create }}
 raft: { password_file: /run/secrets/howdah/raft }
 # The ports stay open until the Services have left a pod that stops.
 proxy: { read_write: "*:5000", read_only: "*:5001", any: "*:5002", stop_delay: 4s }
 postgresql:
-  authentication: { superuser: { password_file: /run/secrets/howdah/superuser } }
+  authentication:
+    superuser: { password_file: /run/secrets/howdah/superuser }
+    {{- with (.Values.standbyOf).user }}
+    replication: { username: {{ quote . }}, password_file: /run/secrets/howdah/standbyOf }
+    {{- end }}
   {{- /* On a node with huge pages, PostgreSQL would take them, and be killed because its pod has none. */}}
   {{- if not (or (contains "hugepages-" (toJson .Values.resources)) (hasKey (.Values.settings.postgresql.parameters | default dict) "huge_pages")) }}
   parameters: { huge_pages: "off" }
@@ -64,6 +71,12 @@ backup:
       "full_schedule" (.fullSchedule | default "never") "drill" (.drill | default "never") "retention_policy" .retentionPolicy)) }}
   {{- end }}
 {{- end }}
+{{- with .Values.standbyOf }}
+  {{- if .hosts }}
+    {{- $source := dict "host" (join "," .hosts) "port" (.port | default 5432 | int) "primary_slot_name" (.slot | default "") }}
+    {{- $_ := set $settings "standby_cluster" (merge (dig "standby_cluster" dict $settings) $source) }}
+  {{- end }}
+{{- end }}
 {{- /* A CPU limit can stop the guard together with the sessions, for longer than the default permits. */}}
 {{- $isSynchronous := not (has $settings.synchronous_mode (list "off" false nil)) }}
 {{- $hasOwnTimes := or (hasKey $settings "failover_after") $settings.ttl $settings.failover_delay .Values.config.profile }}
@@ -84,7 +97,7 @@ backup:
 {{- range include "howdah.members" . | fromJsonArray }}
   {{- $members = append $members (printf "%s.%s" . (include "howdah.domain" $)) }}
 {{- end }}
-{{- $config := dict "raft" (dict "members" $members) }}
+{{- $config := dict "raft" (dict "members" (concat $members ((.Values.site).peers | default list))) }}
 {{- if .Values.backup.bootstrap.archive }}
   {{- $_ := set $config "backup" (dict "bootstrap" .Values.backup.bootstrap) }}
 {{- end }}
@@ -136,6 +149,8 @@ backup:
 {{- end }}
 {{- toPrettyJson (dict
   "scope" (include "howdah.name" .)
+  "joins" ((.Values.site).joins | default nil)
+  "site" (include "howdah.site" .)
   "servers" (include "howdah.servers" . | fromYamlArray)
   "witness" (include "howdah.witness" . | default nil)
   "revision" (include "howdah.revision" (list . "server"))

@@ -1,6 +1,15 @@
-{{/* The name of the cluster, which begins those of all objects. */}}
+{{/* It begins the names of all objects. */}}
 {{- define "howdah.name" -}}
 {{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
+{{/* The name of the cluster. */}}
+{{- define "howdah.scope" -}}
+{{ (.Values.site).joins | default (include "howdah.name" .) }}
+{{- end }}
+
+{{- define "howdah.site" -}}
+{{ (.Values.site).name | default "main" }}
 {{- end }}
 
 {{- define "howdah.selector" -}}
@@ -50,11 +59,12 @@ labels: {{- include "howdah.selector" $ | nindent 2 }}
 
 {{/* The Services for clients. Each routes to a proxy, which finds the right server even if a label is out of date. */}}
 {{- define "howdah.services" -}}
-rw: { port: 5000, labels: { howdah/role: primary } }
+{{- $writes := (.Values.site).peers | empty | ternary "howdah/role: primary" "howdah/writes: 'true'" }}
+rw: { port: 5000, labels: { {{ $writes }} } }
 ro: { port: 5001, labels: { howdah/role: replica } }
 r: { port: 5002, labels: { howdah/reachable: "true" } }
 {{- if .Values.pooler.enabled }}
-pooler-rw: { port: 6432, labels: { howdah/role: primary }, pools: rw }
+pooler-rw: { port: 6432, labels: { {{ $writes }} }, pools: rw }
 {{- if .Values.pooler.readOnly }}
 pooler-ro: { port: 6433, labels: { howdah/role: replica }, pools: ro }
 {{- end }}
@@ -86,6 +96,9 @@ The leader reads those with a `role` from the API, so that a new role needs no n
 {{- range $file, $it := $all }}
   {{- $_ := mergeOverwrite $it (dict "key" "password" "generated" (empty $it.name) "value" (print $it.value ".existingSecret")) }}
   {{- $_ := set $it "name" ($it.name | default (printf "%s-%s" (include "howdah.name" $) $file)) }}
+{{- end }}
+{{- with ($v.standbyOf).existingSecret }}
+  {{- $_ := set $all "standbyOf" (dict "value" "standbyOf.existingSecret" "name" . "key" "password") }}
 {{- end }}
 {{- if $v.backup.destinationPath }}
   {{- $s3 := $v.backup.s3Credentials }}

@@ -20,7 +20,7 @@ spec:
 {{- $spec := $.Files.Get "files/monitoring/rules.yml" | required "the chart lacks files/monitoring/rules.yml" | fromYaml }}
 {{- $overrides := deepCopy .rules.overrides }}
 {{- /* Each release has its own rules, which select only its samples. */}}
-{{- $selector := printf "${0}{namespace=%q,scope=%q}" $.Release.Namespace (include "howdah.name" $) }}
+{{- $selector := printf "${0}{namespace=%q,scope=%q}" $.Release.Namespace (include "howdah.scope" $) }}
 {{- range $group := $spec.groups }}
   {{- $rules := list }}
   {{- range $rule := $group.rules }}

@@ -71,6 +71,9 @@ spec:
         - port: {{ .port }}
         {{- end }}
     {{- end }}
+    {{- with .Values.networkPolicy.sites }}
+    - from: {{ toJson . }}
+    {{- end }}
     {{- with .Values.networkPolicy.monitoring }}
     - from: {{ toJson . }}
       ports: [{ port: 8008 }]

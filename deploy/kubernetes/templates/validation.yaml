@@ -45,6 +45,25 @@
     {{- fail "an encrypted archive needs its key; put the output of `howdah backup key` into a Secret, and set backup.encryptionKey" }}
   {{- end }}
 {{- end }}
+{{- with ($v.site).joins }}
+  {{- if or (eq . $name) (empty $v.site.peers) (empty $v.raft.existingSecret) }}
+    {{- fail "a further site needs a release with another name, site.peers, and the first site's password in raft.existingSecret" }}
+  {{- end }}
+  {{- if eq (include "howdah.site" $) "main" }}
+    {{- fail "a further site needs its own site.name" }}
+  {{- end }}
+{{- end }}
+{{- with dig "data" "release.json" "" (lookup "v1" "ConfigMap" $namespace $name) }}
+  {{- $installed := fromJson . }}
+  {{- if or (ne ($installed.site | default "main") (include "howdah.site" $)) (ne ($installed.joins | default $name) (include "howdah.scope" $)) }}
+    {{- fail "site.name and site.joins cannot be changed; keep them, or install another release" }}
+  {{- end }}
+{{- end }}
+{{- with $v.standbyOf }}
+  {{- if and (or .hosts .user .existingSecret) (not (and .user .existingSecret)) }}
+    {{- fail "standbyOf needs user and existingSecret: a role that may replicate from the source, and a Secret with its password" }}
+  {{- end }}
+{{- end }}
 
 {{- $isConnected := lookup "v1" "ServiceAccount" $namespace "default" }}
 {{- $isRunning := dig "status" "replicas" 0 (lookup "apps/v1" "StatefulSet" $namespace $name) }}

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use howdah_config::desired::Desired;
 use howdah_core::reason::Diagnostic;
-use howdah_core::report::{Detector, FileFacts};
+use howdah_core::report::{ClusterView, Detector, FileFacts};
 use howdah_core::text::clip;
 use howdah_core::{MemberName, Problem, WallTime};
 use howdah_node::{NodeHandle, clock};
@@ -22,7 +22,7 @@ pub use source::{CHART_FILE, Source};
 use steps::Steps;
 use tokio::time::Instant;
 
-use crate::kubernetes;
+use crate::kubernetes::{self, release::Release};
 
 /// How often the file is read.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -49,10 +49,15 @@ struct Memory {
 /// Runs until the agent ends.
 pub(crate) async fn run((local, path): (crate::Local, PathBuf)) {
     let node = local.node.clone();
-    let config_map = node.config.labels_pods.then_some(node.config.scope.as_str());
+    let mounted = path.parent().and_then(|dir| Release::read(dir).ok()?);
+    let name = mounted.as_ref().map_or(&node.config.scope, |release| &release.scope);
+    let config_map = node.config.labels_pods.then_some(name.as_str());
+    let has_duty = |view: &ClusterView<'_>| {
+        plan::is_in_charge(view) || mounted.is_some() && kubernetes::stands_in_for_leader(view)
+    };
     let mut memory = Memory::default();
     loop {
-        let is_in_charge = node.with_view(plan::is_in_charge);
+        let is_in_charge = node.with_view(has_duty);
         let source = Source::read(&path, config_map.filter(|_| is_in_charge)).await;
         let secret = serde_json::to_vec(&node.state().secrets).unwrap_or_default();
         let checksum = source.as_ref().ok().map(|source| source.checksum(&secret));
@@ -77,8 +82,7 @@ pub(crate) async fn run((local, path): (crate::Local, PathBuf)) {
             publish(result.is_ok());
             memory.report(&node, result.err()).await;
         }
-        node.wait_until(INTERVAL, |view| (plan::is_in_charge(view) != is_in_charge).then_some(()))
-            .await;
+        node.wait_until(INTERVAL, |view| (has_duty(view) != is_in_charge).then_some(())).await;
     }
 }
 
@@ -101,11 +105,16 @@ impl Memory {
             self.contents = None;
             return Err(Obstacle::Passing);
         }
+        let mut release = source.release().map_err(Obstacle::Failed)?;
         if source.object.is_none() {
-            node.with_view(|view| plan::check_agreement(view, checksum))?;
+            node.with_view(|view| plan::check_agreement(view, checksum, release.is_some()))?;
         }
-        let desired = source.desired().map_err(Obstacle::Failed)?;
-        let release = source.release().map_err(Obstacle::Failed)?;
+        let mut desired = source.desired().map_err(Obstacle::Failed)?;
+        // What concerns the whole cluster is up to the release that has the leader.
+        if let Some(release) = release.as_mut().filter(|_| !node.with_view(plan::is_in_charge)) {
+            desired = Desired { members: desired.members, ..Desired::default() };
+            release.postgres.major = None;
+        }
         let steps =
             Steps { node, postgres: local.postgres.as_ref(), source, release: release.as_ref() };
         if node.with_view(|view| plan::may_differ(view, self.changed_at, clock::wall())) {

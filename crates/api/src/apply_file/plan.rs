@@ -11,6 +11,8 @@ use howdah_core::{
 };
 use howdah_rpc::access::AuthMethod;
 
+use crate::kubernetes::is_of_own_release;
+
 /// A failure is reported when a repetition has failed, too.
 const FAILURE_PATIENCE: Duration = Duration::from_secs(5);
 /// Kubernetes needs up to 90 s to update a mounted file, and longer to provide a node.
@@ -51,7 +53,7 @@ impl From<OperationError> for Obstacle {
 /// Whether this member applies the file. Without a leader, the first reachable server does, because the file may be the repair.
 pub(super) fn is_in_charge(view: &ClusterView<'_>) -> bool {
     let first = || view.state.members.keys().find(|name| view.recent_status(name).is_some());
-    view.voters().has_quorum && view.leader().or_else(first) == Some(view.me)
+    view.voters().has_quorum && view.state.first_upstream().or_else(first) == Some(view.me)
 }
 
 /// Whether the cluster cannot take changes now.
@@ -76,8 +78,13 @@ pub(super) fn may_differ(view: &ClusterView<'_>, changed_at: WallTime, now: Wall
 }
 
 /// A file counts when a majority of the members has it. A new leader with an outdated copy would otherwise undo the last change.
-pub(super) fn check_agreement(view: &ClusterView<'_>, checksum: u16) -> Result<(), Obstacle> {
+pub(super) fn check_agreement(
+    view: &ClusterView<'_>,
+    checksum: u16,
+    is_of_chart: bool,
+) -> Result<(), Obstacle> {
     let members = view.state.all_members().map(|(name, _)| name);
+    let members = members.filter(|name| !is_of_chart || is_of_own_release(view, name));
     let agrees = |name: &&MemberName| {
         let file = view.recent_status(name).and_then(|status| status.facts.file);
         *name == view.me || file.is_some_and(|file| file.checksum == checksum)
@@ -97,12 +104,17 @@ pub(super) fn would_block_commits(view: &ClusterView<'_>, new: &Settings) -> boo
     blocks(new) && !blocks(&view.state.settings)
 }
 
-/// The members that the file does not name.
-pub(super) fn surplus(view: &ClusterView<'_>, wanted: &BTreeSet<String>) -> BTreeSet<MemberName> {
+/// The members that the file does not name. That of the chart describes only one site.
+pub(super) fn surplus(
+    view: &ClusterView<'_>,
+    wanted: &BTreeSet<String>,
+    is_of_chart: bool,
+) -> BTreeSet<MemberName> {
     let nodes = view.raft.voters.iter().chain(&view.raft.learners);
     let removed = nodes.map(|node| MemberName(node.member.clone()));
     let removed = removed.filter(|name| view.state.membership.removed.contains(name));
-    let all = view.state.all_members().map(|(name, _)| name.clone()).chain(removed);
+    let members = view.state.all_members().map(|(name, _)| name.clone());
+    let all = members.filter(|name| !is_of_chart || is_of_own_release(view, name)).chain(removed);
     all.filter(|name| !wanted.contains(&name.0)).collect()
 }
 
@@ -207,9 +219,9 @@ mod tests {
             });
         };
         set(&mut it, "n1", 2);
-        assert!(check_agreement(&it.view(), 1).is_err());
+        assert!(check_agreement(&it.view(), 1, false).is_err());
         set(&mut it, "n3", 1);
-        assert_eq!(check_agreement(&it.view(), 1), Ok(()));
+        assert_eq!(check_agreement(&it.view(), 1, false), Ok(()));
     }
 
     #[test]

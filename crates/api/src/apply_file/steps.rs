@@ -80,7 +80,8 @@ impl Steps<'_> {
     /// A role whose Secret is missing keeps its password, and delays no other role.
     pub async fn objects(&self, mut objects: Objects) -> Result<(), Obstacle> {
         let (node, mut result) = (self.node, Ok(()));
-        if objects.is_empty() {
+        // Until its promotion, a standby cluster has the roles and databases of its source.
+        if objects.is_empty() || node.state().is_standby_cluster() {
             return Ok(());
         } else if node.with_view(|view| view.why_not_serving().is_some()) {
             return Err(Obstacle::Passing);
@@ -122,7 +123,7 @@ impl Steps<'_> {
         }
         let (node, host) = (self.node, members::backup_host(self.node));
         let next = node.with_view(|view| {
-            let surplus = plan::surplus(view, wanted);
+            let surplus = plan::surplus(view, wanted, self.release.is_some());
             let obstacle =
                 view.obstacle_to_removals((0, &surplus), &view.state.settings, host.as_ref());
             // A surplus leader hands over first, because Kubernetes may have deleted its address already.

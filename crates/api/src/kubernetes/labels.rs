@@ -13,7 +13,7 @@ use howdah_node::NodeHandle;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::ApiError;
+use super::{ApiError, is_of_own_release, stands_in_for_leader};
 
 /// Labels that something else has changed are corrected at this interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,27 +25,35 @@ const TOLERATED: Duration = Duration::from_secs(30);
 struct Pod {
     name: MemberName,
     role: Option<&'static str>,
+    /// Its proxy should get the site's writes.
+    takes_writes: bool,
     /// A new pod has no labels, even if the role is the same.
     incarnation: Option<Incarnation>,
 }
 
-/// The leader's pod comes first, so that the Service for writes is never empty. Other members label nothing.
+/// The leader's pod comes first, so that the Service for writes is never empty. Other members at its site label nothing.
 fn wanted(view: &ClusterView<'_>) -> Vec<Pod> {
-    if view.leader() != Some(view.me) || !view.voters().has_quorum {
+    let leads = view.state.first_upstream() == Some(view.me) && view.voters().has_quorum;
+    if !leads && !stands_in_for_leader(view) {
         return Vec::new();
     }
     let pod = |name: &MemberName| {
         let status = view.recent_status(name);
         let role = match status {
-            _ if name == view.me => Some("primary"),
+            _ if name == view.me && leads => Some("primary"),
             Some(_) if !view.state.is_leaving(name) => Some("replica"),
             _ => None,
         };
-        Pod { name: name.clone(), role, incarnation: status.map(|it| it.incarnation) }
+        let takes_writes = if leads { name == view.me } else { role.is_some() };
+        Pod { name: name.clone(), role, takes_writes, incarnation: status.map(|it| it.incarnation) }
     };
     // An agent that has just started knows nothing of the others, which does not make them unreachable.
     let is_new = view.peers.is_empty();
-    let others = view.state.members.keys().filter(|name| *name != view.me && !is_new);
+    let others = view
+        .state
+        .members
+        .keys()
+        .filter(|name| *name != view.me && !is_new && is_of_own_release(view, name));
     [view.me].into_iter().chain(others).map(pod).collect()
 }
 
@@ -80,8 +88,10 @@ pub(crate) async fn run(node: Arc<NodeHandle>) {
 async fn label(node: &NodeHandle, pod: &Pod) -> Result<bool, ApiError> {
     let path = format!("pods/{}", pod.name);
     let Some(seen) = super::get(&path).await? else { return Ok(true) };
-    // The selector of a Service cannot ask for either role, so there is a second label.
-    let labels = json!({ "howdah/role": pod.role, "howdah/reachable": pod.role.map(|_| "true") });
+    // The selector of a Service cannot ask for either role, so there are further labels.
+    let (reachable, writes) = (pod.role.map(|_| "true"), pod.takes_writes.then_some("true"));
+    let labels =
+        json!({ "howdah/role": pod.role, "howdah/reachable": reachable, "howdah/writes": writes });
     let mut entries = labels.as_object().into_iter().flatten();
     let is_set = entries.all(|(key, value)| seen["metadata"]["labels"][key] == *value);
     if is_set {

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use axum::http::{Method, Request, StatusCode, header};
 use howdah_config::HostPort;
+use howdah_core::MemberName;
+use howdah_core::report::ClusterView;
 use howdah_pki::files::{self, FileError};
 use serde_json::{Value, json};
 
@@ -31,6 +33,19 @@ pub enum ApiError {
     Http(#[from] HttpError),
     #[error("the API of Kubernetes answers {0}: {1}")]
     Status(StatusCode, String),
+}
+
+/// Whether the member belongs to the release of this one. Each site is a release.
+pub(crate) fn is_of_own_release(view: &ClusterView<'_>, member: &MemberName) -> bool {
+    view.state.are_at_same_site(view.me, member)
+}
+
+/// Whether the leader is at another site, and this member looks after the pods of its own. It is the first reachable server there.
+pub(crate) fn stands_in_for_leader(view: &ClusterView<'_>) -> bool {
+    let mut servers = view.state.members.keys().filter(|name| is_of_own_release(view, name));
+    view.voters().has_quorum
+        && view.state.first_upstream().is_some_and(|leader| !is_of_own_release(view, leader))
+        && servers.find(|name| view.recent_status(name).is_some()) == Some(view.me)
 }
 
 /// `None` if the object does not exist.

@@ -15,7 +15,10 @@ pub const FILE: &str = "release.json";
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct Release {
+    /// The name of the release, and usually of the cluster.
     pub scope: String,
+    /// The name of the cluster, if this release is a further site of it.
+    pub joins: Option<String>,
     /// In the order of their ordinals.
     pub servers: Vec<String>,
     pub witness: Option<String>,

@@ -199,7 +199,8 @@ async fn publish_ca(
     if ca.text(SOURCE).as_ref() == Some(&source) {
         return ca.set(&release.scope, Keys::new()).await;
     }
-    let authority = derived::authority(&release.scope, &password)?;
+    let authority =
+        derived::authority(release.joins.as_ref().unwrap_or(&release.scope), &password)?;
     let certificate = match ca.text("ca.crt") {
         Some(known) if authority.has_key_of(&known) => known,
         Some(_) if is_running && !release.hibernates => {

@@ -14,7 +14,8 @@ use howdah_api::kubernetes::release::{self, Release};
 use howdah_api::kubernetes::secrets::{self, SecretError};
 use howdah_config::Config;
 use howdah_config::desired::Desired;
-use howdah_core::report::ClusterReport;
+use howdah_core::report::{ClusterReport, MemberReport};
+use howdah_core::sites::{DEFAULT_SITE, SITE};
 use howdah_pki::{CertificateRequest, Identity, Paths, Role, ca, derived};
 use tokio::time::sleep;
 
@@ -92,7 +93,8 @@ pub(super) async fn run(global: &Global, args: &ChartArgs) -> Result<u8, Failure
             report("these values are installed already")?;
         }
         Step::Prepare => {
-            Job::new(global, &args.dir, release).await?.prepare(read(&args.installed)?).await?
+            let job = Job::new(global, &args.dir, release).await?;
+            Box::pin(job.prepare(read(&args.installed)?)).await?
         }
         Step::Finish => {
             let job = Job::new(global, &args.dir, release).await?;
@@ -188,13 +190,21 @@ impl Job {
         for name in self.release.members().filter(|name| !stays(name)) {
             member::admit(&mut client::reach(&self.endpoints).await?, name).await?;
         }
-        let surplus = self.release.surplus(status.all_members().map(|it| &it.name.0));
+        let site = self.config.tags.all.get(SITE).map_or(DEFAULT_SITE, String::as_str);
+        let is_here = |member: &&MemberReport| {
+            member.tags.get(SITE).map_or(DEFAULT_SITE, String::as_str) == site
+        };
+        let surplus =
+            self.release.surplus(status.all_members().filter(is_here).map(|it| &it.name.0));
         if surplus.is_empty() {
             return Ok(());
         }
         // Fewer members can need fewer synchronous standbys.
-        let settings = Desired { settings: self.desired.settings.clone(), ..Desired::default() };
-        self.apply(settings, Applying::WithoutRestart).await?;
+        if !status.members.iter().any(|it| it.leads() && !is_here(&it)) {
+            let settings =
+                Desired { settings: self.desired.settings.clone(), ..Desired::default() };
+            self.apply(settings, Applying::WithoutRestart).await?;
+        }
         if surplus.iter().any(|name| status.is_leader(name)) {
             self.move_leader(status).await?;
         }

@@ -5,6 +5,7 @@ mod failures;
 mod gitops;
 mod operations;
 mod release;
+mod sites;
 mod templates;
 mod variants;
 
@@ -23,7 +24,7 @@ const TOOLS: &str = "/var/tmp/howdah-kubernetes/conda/bin";
 const SHORT: &str = "wrong_values,delete_leader,cut_leader,parameter";
 const ALL: &str = "wrong_values,delete_leader,kill_leader,cut_leader,cut_standby,drain,three_drains,lost_node,\
     rolling_update,parameter,passwords,scale,hibernate,supervised,larger_volumes,without_api,witness,no_rights,\
-    templates_alone,dependency,from_0_3_0,major_upgrade,backups";
+    templates_alone,dependency,from_0_3_0,major_upgrade,backups,second_site,standby_of";
 
 /// A shell with Helm and kubectl, in which `$CHART` is the chart.
 fn shell(test: &str) -> Result<Shell> {
@@ -94,6 +95,8 @@ async fn run(shell: &Shell, scenario: &str, shared: &mut Option<Release>) -> Res
         "dependency" => gitops::dependency(alone()?),
         "from_0_3_0" => gitops::from_0_3_0(alone()?).await,
         "major_upgrade" => gitops::major_upgrade(alone()?).await,
+        "second_site" => sites::second_site(alone()?).await,
+        "standby_of" => sites::standby_of(alone()?).await,
         "backups" => backups::backups(alone()?).await,
         _ => match shared {
             Some(release) => on_release(release, scenario).await,

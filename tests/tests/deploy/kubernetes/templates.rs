@@ -23,6 +23,8 @@ fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
             "resources.limits.memory=1Gi,settings.postgresql.parameters.shared_buffers=1GB",
             "does not fit",
         ),
+        ("site.name=dr,site.joins=first", "site.peers"),
+        ("standbyOf.hosts={a}", "needs user and existingSecret"),
         ("app.owner=postgres", "manages the role postgres"),
         ("roles.a_b.login=true,roles.A-b.login=true", "would share a Secret"),
         ("backup.destinationPath=s3://a", "s3Credentials"),
@@ -34,6 +36,8 @@ fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
         ("instances=3", "minDomains: 3"),
         ("resources.limits.cpu=1", r#""failover_after": "3s""#),
         ("service.overrides.rw.type=LoadBalancer", "type: LoadBalancer"),
+        ("site.peers={dr-1.db}", "howdah/writes"),
+        ("standbyOf.hosts={a},standbyOf.user=b,standbyOf.existingSecret=c", r#""host": "a""#),
         ("fullnameOverride=db", r#"name: "db-rw""#),
         ("superuser.remoteLogin=false", "host all postgres all reject"),
     ] {

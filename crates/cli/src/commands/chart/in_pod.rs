@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use howdah_api::apply_file::{CHART_FILE, Source};
 use howdah_api::kubernetes::release::Release;
-use howdah_core::report::{FileFacts, ProblemCode};
+use howdah_core::report::{MemberReport, ProblemCode};
 use tokio::time::{Instant, sleep};
 
 use super::{PAUSE, error, report};
@@ -59,16 +59,19 @@ pub(super) async fn wait(global: &Global, dir: &Path, mounted: &Release) -> Resu
         let (source, release) = installed(dir, mounted).await?;
         let checksum = source.checksum(&[]);
         let status = client::reach(&endpoints).await?.status;
-        let leader = status.members.iter().find(|member| member.leads());
-        let file =
-            leader.and_then(|leader| leader.facts.file).filter(|file| file.checksum == checksum);
-        let problem =
-            status.problems.iter().find(|problem| problem.code == ProblemCode::FileNotApplied);
+        // Only the member in charge of this release reports either result.
+        let file_of =
+            |member: &MemberReport| member.facts.file.filter(|file| file.checksum == checksum);
+        let is_applied = status.members.iter().filter_map(file_of).any(|file| file.is_applied);
+        let problem = status.problems.iter().find(|problem| {
+            let member = problem.member.as_ref().and_then(|name| status.any_member(name.as_str()));
+            problem.code == ProblemCode::FileNotApplied && member.and_then(file_of).is_some()
+        });
         let members: Vec<String> = release.members().cloned().collect();
-        let why = match (file, problem, release.awaited(&status, &members, false)) {
-            (Some(_), Some(problem), _) => return Err(Failure::Refused(problem.what.clone())),
-            (.., Some(why)) => why,
-            (Some(FileFacts { is_applied: true, .. }), ..) => {
+        let why = match (problem, release.awaited(&status, &members, false)) {
+            (Some(problem), _) => return Err(Failure::Refused(problem.what.clone())),
+            (_, Some(why)) => why,
+            _ if is_applied => {
                 return report("The cluster is as its values describe it.");
             }
             _ if status.pause_wanted => "maintenance mode is on; run `howdah resume`".to_owned(),
