@@ -32,19 +32,23 @@ impl Sim {
         self
     }
 
-    /// Makes a request every three seconds on average. The log rejects many of them.
+    /// Makes a request every 1.5 seconds on average. The log rejects many of them.
     pub(super) fn request_upgrades(&mut self) {
-        if !self.upgrades.are_random || self.is_recovering() || !self.chance.once_in(60) {
+        if !self.upgrades.are_random || self.is_recovering() || !self.chance.once_in(30) {
             return;
         }
         let (begun, member) = (self.state.upgrades.begun, self.any_member());
         let command = match self.state.upgrades.way_back() {
-            Some((last, _)) if self.chance.once_in(2) => {
+            Some((last, _)) if self.chance.once_in(4) => {
                 AdvanceUpgrade::new(last.id, UpgradeChange::Finish)
             }
             Some(_) => AdvanceUpgrade::new(begun + 1, UpgradeChange::Undo),
             None => {
-                let keeper = self.chance.once_in(2).then(|| self.any_member());
+                // An upgrade with a keeper needs all three members, so it succeeds less often.
+                let standby =
+                    self.names.iter().filter(|it| self.state.first_upstream() != Some(it)).cycle();
+                let standby = standby.take(4).nth(self.chance.between(0, 3) as usize).cloned();
+                let keeper = standby.filter(|_| !self.chance.once_in(3));
                 let max_pause_ms = self.chance.between(1_000, 20_000);
                 self.upgrade_request(keeper, max_pause_ms)
             }
