@@ -21,8 +21,8 @@ pub enum UpgradeAction {
     AddFiles { as_links: bool },
     /// Put the new data in use. `epoch` is one in which it is the cluster's data.
     Swap { epoch: Epoch, keep_old: bool },
-    /// On the keeper: check the old data.
-    FindOld,
+    /// On the keeper: check the old data. If that `is_in_use`, no swap follows, so the check must prove its origin.
+    FindOld { is_in_use: bool },
     /// On the keeper: put the old data in use.
     SwapBack { epoch: Epoch },
 }
@@ -101,7 +101,10 @@ pub(super) fn job(
         UpgradeAction::Swap { epoch, keep_old } => {
             (Job::Swap, swap(epoch, &[Change::NewData(data_id)], UpgradeStep::Swap { keep_old }))
         }
-        UpgradeAction::FindOld => (Job::FindOld, vec![ask(UpgradeStep::FindOld)]),
+        UpgradeAction::FindOld { is_in_use } => {
+            let proof = is_in_use.then_some(Step::Record(Change::SameWal));
+            (Job::FindOld, [ask(UpgradeStep::FindOld)].into_iter().chain(proof).collect())
+        }
         UpgradeAction::SwapBack { epoch } => (
             Job::Swap,
             swap(epoch, &[Change::NewData(new_id()), Change::SameWal], UpgradeStep::SwapBack),

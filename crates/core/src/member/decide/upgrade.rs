@@ -41,7 +41,9 @@ pub(super) fn deadline(view: &View<'_>, attempt: &Attempt) -> Option<BootInstant
 
 /// The preparation is not a job, because clients still write, and a synchronous standby may have to be replaced.
 pub(super) fn must_prepare(view: &View<'_>) -> Option<Action> {
-    let attempt = view.state.upgrades.attempt.as_ref().filter(|_| view.own_lease().is_some())?;
+    // The lease leaves maintenance mode only with its next renewal.
+    let leads = view.own_lease().is_some_and(|record| !record.paused);
+    let attempt = view.state.upgrades.attempt.as_ref().filter(|_| leads)?;
     let is_due = !view.local.upgrade.is_prepared
         && view.local.upgrade.failure.is_none()
         && attempt.bundle.is_none();
@@ -177,12 +179,14 @@ pub(super) fn undo(view: &View<'_>) -> Option<Decision> {
     if *keeper != view.me || !usual.actions.is_empty() {
         return Some(usual.until(limit.max(view.now + view.timings.window)));
     }
+    let is_in_use = matches!(&view.local.data, DataView::Cluster(data)
+        if data.system_identifier == last.previous.system_identifier);
     Some(if let Some(cause) = &work.failure {
         cancel(id, UpgradeFailure::Failed(cause.clone()))
     } else if !matches!(view.local.data, DataView::Cluster(_)) {
         cancel(id, UpgradeFailure::NotReady(vec![keeper.clone()]))
-    } else if !work.has_old_data {
-        act(view, id, UpgradeAction::FindOld, Job::FindOld)
+    } else if !work.has_old_data || is_in_use && view.failures(Job::FindOld) > 0 {
+        act(view, id, UpgradeAction::FindOld { is_in_use }, Job::FindOld)
     } else if view.state.held().is_some() && safety_rules().undo_after_release {
         usual
     } else {
