@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::Result;
 use howdah_tests::queries::{PREPARE, start_report, start_stuck_query};
 
-use super::{Environment, Nemesis, candidate, switchover};
+use super::injection::{candidate, switchover};
+use super::{Environment, Nemesis};
 
 const SLOW_LINK_MEGABITS: u32 = 20;
 

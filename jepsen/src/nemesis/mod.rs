@@ -1,10 +1,11 @@
-//! The faults: how each is injected into a cluster and removed again. Jepsen calls the process that
-//! does this the nemesis.
+//! The faults and their properties. Jepsen calls the process that injects and removes them the nemesis.
 
 mod administrator;
 mod busy;
 mod cut;
 mod data;
+mod environment;
+mod injection;
 mod membership;
 mod mistakes;
 mod operator_actions;
@@ -14,18 +15,12 @@ pub(crate) mod sites;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use howdah_rpc::control::RestartRequest;
-use howdah_tests::fault::suspend;
-use howdah_tests::net::Net;
-use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Disks, Fault, Machine, wait_up_to};
+use howdah_tests::Fault;
 use serde::{Deserialize, Serialize};
 
-use crate::backups;
-use crate::run::System;
 pub(crate) use cut::{Ports, cut};
+pub use environment::Environment;
 pub(crate) use operator_actions::repeat_sql;
 pub(crate) use second_fault::SecondFault;
 
@@ -182,108 +177,6 @@ pub enum Target {
     /// A standby that a switchover can promote.
     Candidate,
     Leader,
-}
-
-/// A cluster, and the parts of its machines that faults can change.
-pub struct Environment<'a> {
-    pub cluster: &'a mut Cluster,
-    /// Network namespaces, if this machine permits them.
-    pub net: Option<&'a Net>,
-    /// The members' volumes; empty if this machine does not permit loop mounts.
-    pub machines: &'a [Machine],
-    /// Controls the members' `fsync`, if the library for that is built.
-    pub disks: Option<&'a Disks>,
-    /// The number of copies before the last fault, if that fault must not cause one.
-    pub copies: Option<usize>,
-    /// The epoch before the last fault, if that fault must not change it.
-    pub epoch: Option<u64>,
-    /// The cluster has a logical slot, and has recovered only when each member could continue it.
-    pub has_consumer: bool,
-}
-
-impl<'a> Environment<'a> {
-    fn network(&self) -> Result<&'a Net> {
-        self.net.context("the members have no network namespaces")
-    }
-
-    fn disks(&self) -> Result<Disks> {
-        self.disks.cloned().context("the library that replaces fsync is not built")
-    }
-
-    fn ports(&self) -> Ports {
-        let first = &self.cluster.members[0];
-        let last = u16::try_from(self.cluster.members.len()).unwrap_or(u16::MAX) - 1;
-        Ports {
-            peers: (
-                first.control_port,
-                first.control_port + last + u16::from(self.cluster.options.witness),
-            ),
-            postgres: (first.pg_port, first.pg_port + last),
-            members: last + 1,
-        }
-    }
-}
-
-impl System for Environment<'_> {
-    fn names(&self) -> Vec<String> {
-        self.cluster.members.iter().map(|member| member.name.clone()).collect()
-    }
-
-    fn recovery_limit(&self) -> Duration {
-        RECOVERY_LIMIT
-    }
-
-    async fn wait_until_healthy(&self) -> Result<usize> {
-        self.cluster.wait_for_voters().await?;
-        if self.has_consumer {
-            self.cluster.settle_quietly().await?;
-            howdah_tests::subscriber::wait_for_copies(self.cluster).await?;
-        }
-        let leader = self.cluster.settle_quietly().await?;
-        ensure!(
-            self.copies.is_none_or(|before| before == self.cluster.copies()),
-            "a member has copied the data without need"
-        );
-        if let Some(before) = self.epoch {
-            ensure!(
-                self.cluster.status_of(leader).await?.epoch == before,
-                "the leader has lost its lease, although it could reach a majority:\n{}",
-                self.cluster.howdah(&["explain"])?
-            );
-        }
-        Ok(leader)
-    }
-
-    async fn candidate(&self, wanted: usize) -> Result<usize> {
-        candidate(self.cluster, wanted).await
-    }
-
-    async fn inject(
-        &mut self,
-        fault: Nemesis,
-        index: usize,
-        length: Duration,
-        rng: &mut SeededRng,
-    ) -> Result<Option<String>> {
-        let (ports, names) = (self.ports(), self.names());
-        let second = match self.net {
-            Some(net) if fault.allows_second_fault() => {
-                SecondFault::draw(&ports, &names, net, length, rng)?.map(|second| (second, net))
-            }
-            _ => None,
-        };
-        // A second fault can interrupt a rewind.
-        self.copies = (!fault.may_cause_copy() && second.is_none()).then(|| self.cluster.copies());
-        let before = self.cluster.status_of(self.cluster.leader().await?).await?;
-        let keeps_leader = fault.must_cause_no_failover(before.leader == names[index]);
-        self.epoch = (keeps_leader && second.is_none()).then_some(before.epoch);
-        let Some((second, net)) = second else {
-            return fault.inject(self, index, length, rng).await.map(|()| None);
-        };
-        let (one, other) = tokio::join!(fault.inject(self, index, length, rng), second.inject(net));
-        one.and(other)?;
-        Ok(Some(second.name))
-    }
 }
 
 impl From<Nemesis> for String {
@@ -450,158 +343,4 @@ impl Nemesis {
             ),
         }
     }
-
-    /// Injects this fault into a member, for `length` if it is not momentary, and removes it.
-    ///
-    /// # Errors
-    /// If the fault cannot be injected or removed.
-    pub async fn inject(
-        self,
-        environment: &mut Environment<'_>,
-        index: usize,
-        length: Duration,
-        rng: &mut SeededRng,
-    ) -> Result<()> {
-        match self {
-            Self::Member(Fault::Switchover) => switchover(environment.cluster, index).await,
-            _ if self.is_network_fault() => {
-                cut::cut(self, environment.network()?, &environment.ports(), index, length).await
-            }
-            Self::Member(fault) => {
-                fault.inject(environment.cluster, environment.net, index, length, rng).await
-            }
-            Self::DiskFull => data::fill(environment, index, length).await,
-            Self::LogFull => data::fill_log(environment, index, length, rng).await,
-            Self::PowerLost => data::lose_power(environment, &[index], length).await,
-            Self::Blackout => {
-                let all: Vec<usize> = (0..environment.cluster.members.len()).collect();
-                data::lose_power(environment, &all, length).await
-            }
-            Self::FsyncSlow => environment.disks()?.slow(index, length, rng).await,
-            Self::FsyncFails => environment.disks()?.fail(environment.cluster, index, length).await,
-            Self::WritesTorn => environment.disks()?.tear(environment.cluster, index, length).await,
-            Self::DiskHung | Self::LogHung => data::hang(self, environment, index, length).await,
-            Self::GuardStopped | Self::AgentAndGuardStopped => {
-                let member = &environment.cluster.members[index];
-                let mut pids = vec![member.guard()?];
-                pids.extend(member.agent().ok().filter(|_| self == Self::AgentAndGuardStopped));
-                suspend(&pids, length).await
-            }
-            Self::LogWiped => data::wipe(environment, index, length, data::Wipe::Log).await,
-            Self::LogOlder => data::restore_old_log(environment, index, length).await,
-            Self::DataOlder => data::restore_old_data(environment, index, length).await,
-            Self::SnapshotRestored => data::restore_snapshot(environment, index, length).await,
-            Self::Wiped => data::wipe(environment, index, length, data::Wipe::Everything).await,
-            Self::NewLeaderFails => phase::fail_new_leader(environment, index, rng).await,
-            Self::SwitchoverInterrupted => {
-                phase::interrupt_switchover(environment.cluster, index, rng).await
-            }
-            Self::CopyInterrupted => phase::interrupt_copy(environment.cluster, index, rng).await,
-            Self::StrayRecovered => mistakes::recover_stray(environment, index.max(1), rng).await,
-            Self::AdoptedAlone => mistakes::adopt_alone(environment, index, length).await,
-            Self::TablespaceMissing => {
-                mistakes::lose_tablespace(environment.cluster, index, length).await
-            }
-            Self::SitesCut | Self::OtherSiteDown | Self::SiteSwitchover => {
-                sites::inject(self, environment, length, rng).await
-            }
-            Self::RunnerKilled => backups::kill_runner(environment.cluster, index, length).await,
-            Self::StoreKilled => backups::kill_store(environment.cluster, length).await,
-            Self::Report | Self::ReportAndFailover | Self::StuckQuery | Self::SaturatedLink => {
-                busy::inject(self, environment, index, length).await
-            }
-            Self::Removed
-            | Self::RemovedWhileDown
-            | Self::RemovalInterrupted
-            | Self::MajorityLost
-            | Self::AgentsRestarted
-            | Self::WitnessKilled => {
-                membership::change(self, environment.cluster, index, length, rng).await
-            }
-            Self::LinesRefused
-            | Self::ConfigurationBroken
-            | Self::LimitChanged
-            | Self::RolesChanged
-            | Self::DatabaseClosed
-            | Self::SettingsChanged
-            | Self::Reloads => {
-                administrator::administer(self, environment.cluster, index, length, rng).await
-            }
-            _ => self.operate(environment.cluster, index, length).await,
-        }
-    }
-
-    /// Commands of operators, and SQL commands.
-    async fn operate(self, cluster: &Cluster, index: usize, length: Duration) -> Result<()> {
-        let name = &cluster.members[index].name;
-        match self {
-            Self::RestartedByHand
-            | Self::PromotedByHand
-            | Self::StoppedByHand
-            | Self::SystemAltered => {
-                administrator::intervene(self, &cluster.members[index], length.min(SHORT)).await
-            }
-            Self::Reinit => cluster.reinit(name).await,
-            Self::Restart => {
-                let request = RestartRequest { member: name.clone(), ..Default::default() };
-                cluster.restart(request).await
-            }
-            // If Raft has just lost its leader, it can be unknown whether a command was executed.
-            // Then it is repeated, as an operator would do.
-            Self::Pause => {
-                wait_up_to("maintenance mode", COMMAND_TIMEOUT, || cluster.pause(true)).await?;
-                tokio::time::sleep(length).await;
-                wait_up_to("the end of maintenance mode", COMMAND_TIMEOUT, || cluster.pause(false))
-                    .await
-            }
-            Self::Fence => {
-                wait_up_to("a fence", COMMAND_TIMEOUT, || cluster.fence(name, true)).await?;
-                tokio::time::sleep(length.min(SHORT)).await;
-                wait_up_to("the end of the fence", COMMAND_TIMEOUT, || {
-                    cluster.fence_via(index, name, false)
-                })
-                .await
-            }
-            _ => {
-                let member = &cluster.members[index];
-                operator_actions::repeat_sql(
-                    self,
-                    |sql| member.psql_command(sql),
-                    length.min(SHORT),
-                )
-                .await
-            }
-        }
-    }
-}
-
-/// A standby that can take over: with synchronous replication, only a synchronous one.
-async fn candidate(cluster: &Cluster, wanted: usize) -> Result<usize> {
-    if cluster.options.synchronous_mode.as_deref() == Some("off") {
-        let leader = cluster.leader().await?;
-        let is_near = |index: &usize| {
-            *index != leader && cluster.members[*index].site == cluster.members[leader].site
-        };
-        return [wanted]
-            .into_iter()
-            .chain(0..cluster.members.len())
-            .find(is_near)
-            .context("there is no standby");
-    }
-    wait_up_to("a synchronous standby", RECOVERY_LIMIT, || async {
-        let synchronous = cluster.sync_standbys().await?;
-        let fits = synchronous.iter().find(|one| **one == wanted).or(synchronous.first());
-        fits.copied().context("there is none")
-    })
-    .await
-}
-
-/// Repeats a switchover until it succeeds, because it may be rejected for a moment after a fault.
-async fn switchover(cluster: &Cluster, to: usize) -> Result<()> {
-    let name = &cluster.members[to].name;
-    wait_up_to("a switchover", COMMAND_TIMEOUT, || async {
-        let done = cluster.switchover(name).await;
-        if cluster.leader().await? == to { Ok(()) } else { done }
-    })
-    .await
 }
