@@ -138,7 +138,7 @@ fn election(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
         Rejection::NoneEligible(candidates) => candidates.fmt(f),
         Rejection::PositionNotReached { member, required, why } => {
             write!(f, "only {member} has the required WAL ({required}), and it cannot lead")?;
-            why.as_ref().map_or(Ok(()), |why| write!(f, ": {why}"))
+            why.as_ref().map_or(Ok(()), |why| write!(f, ": {}", in_election(why)))
         }
         Rejection::VotesMissing { have, need, missing, complete } => {
             write!(f, "{have} of {need} required ballots of synchronous standbys; ")?;
@@ -195,13 +195,27 @@ impl Display for Counter {
     }
 }
 
+/// Without a leader, a switchover is not possible.
+fn in_election(why: &Ineligible) -> String {
+    match why {
+        Ineligible::OtherSite(site) => {
+            format!(
+                "it is at site {site}; to move the cluster there, use `howdah failover --site {site}`"
+            )
+        }
+        why => why.to_string(),
+    }
+}
+
 impl Display for Candidates {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::Ineligible(members) if members.is_empty() => f.write_str("no member has voted"),
             Self::Ineligible(members) => {
-                let each: Vec<String> =
-                    members.iter().map(|(member, why)| format!("{member}: {why}")).collect();
+                let each: Vec<String> = members
+                    .iter()
+                    .map(|(member, why)| format!("{member}: {}", in_election(why)))
+                    .collect();
                 write!(f, "no member is eligible ({})", each.join("; "))?;
                 let any = |is: fn(&Ineligible) -> bool| members.iter().any(|(_, why)| is(why));
                 if any(|why| matches!(why, Ineligible::UnknownTimeline(_))) {

@@ -11,6 +11,7 @@ use howdah_core::command::{
 use howdah_core::event::{AsyncReason, CancelReason, ReleaseReason};
 use howdah_core::reason::Diagnostic;
 use howdah_core::record::{Ballot, Member};
+use howdah_core::sites::SITE;
 use howdah_core::sync::choose::Mode;
 use howdah_core::sync::{CommitQuorum, ElectionQuorum, Standby};
 use howdah_core::{
@@ -132,12 +133,13 @@ impl World {
         })
     }
 
-    /// `member n4 node=7`: n4 joins, or joins again as another Raft node.
+    /// `member n4 node=7 [site=dr]`: n4 joins, or joins again as another Raft node.
     fn join(&mut self, args: &mut Args<'_>) -> Output {
         let name = args.member()?;
         let node_id = NodeId(args.number("node")?.ok_or("node=N is missing")?);
         let feature_level = args.number("level")?.unwrap_or(FEATURE_LEVEL);
-        let member = Member { node_id, feature_level, ..Member::default() };
+        let mut member = Member { node_id, feature_level, ..Member::default() };
+        member.tags.other.extend(args.text("site").map(|site| (SITE.into(), site.into())));
         self.members.entry(name.clone()).or_default();
         self.commit(Command::from(UpsertMember { name, member, at: WallTime(0) }))
     }

@@ -77,7 +77,8 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
         result = tally.result();
     }
     if matches!(result.1, Err(Rejection::PositionNotReached { .. })) {
-        result = tally.result_without_diverged().unwrap_or(result);
+        let without_some = tally.result_without_diverged().or_else(|| tally.result_at_own_site());
+        result = without_some.unwrap_or(result);
     }
     if election.allow_data_loss && state.feature_level >= V0_2_0 {
         tally.reconsider(|member, ballot| accepted_by_operator(state, election, member, ballot));
@@ -153,6 +154,14 @@ impl Tally<'_> {
         let applies = self.state.feature_level >= V0_2_0 && !self.gives_up_timelines();
         let mut others = applies.then(|| self.clone())?;
         others.verdicts.retain(|one| !matches!(one.ineligible, Some(Ineligible::Diverged { .. })));
+        Some(others.result()).filter(|(_, winner)| winner.is_ok())
+    }
+
+    /// A member at another site can have more WAL than was acknowledged, but cannot lead. No election waits for its ballot, so
+    /// if the other ballots are sufficient, the result is the same as if it had not voted.
+    fn result_at_own_site(&self) -> Option<Standing> {
+        let mut others = self.clone();
+        others.verdicts.retain(|one| self.state.site_may_lead(&one.member));
         Some(others.result()).filter(|(_, winner)| winner.is_ok())
     }
 
