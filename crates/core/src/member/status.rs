@@ -166,10 +166,12 @@ impl Member {
     fn gets_data(&self, local: &LocalView) -> bool {
         let is_copying = matches!(local.data, DataView::Empty | DataView::Unknown)
             || local.job == Some(Job::Clone);
+        let progressed =
+            local.pg_since.max(local.useless_copies.last().copied().unwrap_or_default());
         let is_starting = matches!(local.data, DataView::Cluster(_))
             && !(self.evidence.has_caught_up
                 && matches!(&local.pg, PgView::Running(pg) if pg.admits_clients))
-            && self.now.since(local.pg_since) < self.config.timings.streaming_errors;
+            && self.now.since(progressed) < self.config.timings.streaming_errors;
         self.state.sites.is_some()
             && (is_copying || is_starting)
             && local.failed.is_none()

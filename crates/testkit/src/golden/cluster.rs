@@ -244,8 +244,9 @@ fn contents(args: &mut Args<'_>) -> Result<Contents, Box<dyn Error>> {
     })
 }
 
-/// `delayed`, `nofailover`, `nosync`, `clonefrom`, `nostream` or `replicatefrom=MEMBER`.
+/// `delayed`, `nofailover`, `nosync`, `clonefrom`, `nostream`, `replicatefrom=MEMBER` or `site=NAME`.
 fn tags(args: &mut Args<'_>) -> Tags {
+    let site = args.text("site").map(|name| ("site".into(), name.to_owned()));
     let (upstream, word) = (args.text("replicatefrom").map(str::to_owned), args.word());
     if word == Some("delayed") {
         return Tags::default().delayed();
@@ -256,7 +257,7 @@ fn tags(args: &mut Args<'_>) -> Tags {
         nofailover: word == Some("nofailover"),
         nosync: word == Some("nosync"),
         clonefrom: word == Some("clonefrom"),
-        other: upstream.into_iter().chain(nostream).collect(),
+        other: upstream.into_iter().chain(nostream).chain(site).collect(),
         ..Tags::default()
     }
 }
