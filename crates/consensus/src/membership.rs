@@ -38,6 +38,11 @@ pub(crate) fn refuse(core: &NodeCore, refusal: &JoinRefusal) -> JoinResponse {
     }
 }
 
+/// openraft refuses a change until the last one is committed. That one may have timed out, or be a former leader's.
+fn awaits_commit(metrics: &RaftMetrics<Types>) -> bool {
+    metrics.membership_config.log_id() != metrics.committed_membership_config.log_id()
+}
+
 /// Changes the membership. A node that loses its vote remains as a learner. The caller must hold the lock `changing`.
 async fn change(core: &NodeCore, change: Change) -> Result<(), String> {
     let text = change.to_string();
@@ -67,6 +72,7 @@ pub(crate) async fn join(core: &NodeCore, request: JoinRequest) -> JoinResponse 
     let known = membership.get_node(&request.node_id).cloned();
     let joined = match known {
         Some(known) if known == peer => Ok(()),
+        _ if awaits_commit(&metrics) => Err("an earlier change is not finished".to_owned()),
         Some(known) => {
             let refusal = address::why_not_moved(core, request.node_id, &known, &peer.address);
             if let Some(refusal) = refusal.await {
@@ -230,6 +236,9 @@ pub(crate) async fn maintain(core: &NodeCore, contacts: &mut Contacts) -> bool {
     let Ok(_one_at_a_time) = core.changing.try_lock() else { return false };
     let (metrics, state) = (core.metrics(), core.context.state());
     let nodes = contacts.observe(core, &metrics);
+    if awaits_commit(&metrics) {
+        return false;
+    }
     let step = voters::next_step(&state, &nodes, NodeId(core.context.me));
     let result = match (repair(core, &metrics), step) {
         (Some(repair), _) => change(core, repair).await,
