@@ -245,7 +245,7 @@ pub(crate) async fn maintain(core: &NodeCore, contacts: &mut Contacts) -> bool {
         (None, Some(step)) => carry_out(core, step).await,
         // Neither a learner that catches up nor a member that leaves changes the status, so they are checked regularly.
         (None, None) => {
-            let is_complete = status.voters.len() >= voters::voters_for(nodes.len());
+            let is_complete = voters::is_complete(&state, &nodes, NodeId(core.context.me));
             return is_complete && state.membership.leaving.is_empty();
         }
     };

@@ -60,6 +60,13 @@ pub fn next_step(state: &ClusterState, nodes: &[Node], leader: NodeId) -> Option
     change.or_else(|| group.drop_node()).or_else(|| group.command())
 }
 
+/// Whether the group has as many voters as it would have if all its nodes were ready to vote.
+pub fn is_complete(state: &ClusterState, nodes: &[Node], leader: NodeId) -> bool {
+    let group = Group { state, nodes, leader };
+    let permitted: Vec<&Node> = nodes.iter().filter(|it| group.may_vote(&it.member)).collect();
+    group.voters().count() >= group.size(&permitted)
+}
+
 impl Node {
     fn responds(&self) -> bool {
         matches!(self.contact, Contact::Responds(_))
