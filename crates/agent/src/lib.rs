@@ -13,6 +13,7 @@ mod client_access;
 mod context;
 mod control_loop;
 mod directories;
+mod distance;
 #[doc(hidden)]
 pub mod fuzzing;
 mod hand_over;

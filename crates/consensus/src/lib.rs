@@ -263,6 +263,12 @@ impl Node {
         self.core.current_status()
     }
 
+    /// How long the node at `address` takes to answer a greeting; `None` if it does not answer.
+    pub async fn round_trip(&self, address: &str) -> Option<Duration> {
+        let began = tokio::time::Instant::now();
+        self.core.context.hello(address).await.map(|_| began.elapsed())
+    }
+
     /// Notifies of changes to the Raft leader, the membership, the term and the quorum.
     pub fn status_changes(&self) -> watch::Receiver<RaftStatus> {
         self.core.status.subscribe()

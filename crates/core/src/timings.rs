@@ -255,6 +255,11 @@ pub struct Timings {
 }
 
 impl Timings {
+    /// A longer round trip leaves little reserve for opening a connection.
+    pub fn long_round_trip(&self) -> Duration {
+        self.connect_timeout * 2 / 3
+    }
+
     /// The limits for a `ttl` that has already been checked; see [`Timings::for_profile`].
     #[allow(clippy::too_many_lines, reason = "one line for each limit")]
     pub fn new(profile: Profile, ttl: Duration) -> Timings {

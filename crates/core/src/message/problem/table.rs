@@ -84,6 +84,12 @@ problems! {
             "site {site} would have no automatic failover, because it has only {members} of the three members that this needs",
             "add a server or a witness there: `howdah member add NAME=HOST --site {site}`"
         }
+        /// See the [limits of the round trip](planning.md#zones). A link that is full for a long time has the same effect.
+        DistantSite = "distant_site", Warning, Problem::DistantSite { site, limit } => {
+            let limit = limit.as_millis();
+            "its round trip to site {site} exceeds {limit} ms, so its calls can time out",
+            "use a faster link, or make this site a standby cluster, which works at any distance"
+        }
         /// The leader and the last server of the active [site](sites.md) keep their tag `site`.
         SiteNotChanged = "site_not_changed", Warning, Problem::SiteNotChanged(site) => {
             "it has not changed to site {site}, because the active site needs it",

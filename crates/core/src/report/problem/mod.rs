@@ -86,6 +86,11 @@ pub enum Problem {
     },
     /// The cluster does not accept the site that the member's tags name.
     SiteNotChanged(String),
+    /// The round trip to the leader at this site exceeds the limit.
+    DistantSite {
+        site: String,
+        limit: std::time::Duration,
+    },
     OldDataKept(String),
     /// This member still has the data from before a major upgrade.
     OldVersionKept {
@@ -358,6 +363,7 @@ impl Problem {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Detector {
     Site,
+    Distance,
     DataVolume,
     WalVolume,
     RaftVolume,
