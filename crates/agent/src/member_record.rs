@@ -99,13 +99,23 @@ fn add_zone(tags: &mut Tags, node: &NodeHandle, state: &ClusterState) {
 
 /// The rest of the record must stay up to date while the cluster refuses a change of the site.
 fn keep_site(tags: &mut Tags, node: &NodeHandle, state: &ClusterState) {
-    let refused = state.must_keep_site(&node.me, tags).then(|| tags.site().to_owned());
+    let refused = refusal_of_site(tags, node, state);
     if refused.is_some() {
         tags.other.remove(SITE);
         let recorded = state.members.get(&node.me).and_then(|it| it.tags.other.get(SITE));
         tags.other.extend(recorded.map(|site| (SITE.to_owned(), site.clone())));
     }
-    node.problems.set(Detector::Site, refused.map(Problem::SiteNotChanged));
+    node.problems.set(Detector::Site, refused);
+}
+
+fn refusal_of_site(tags: &Tags, node: &NodeHandle, state: &ClusterState) -> Option<Problem> {
+    state.must_keep_site(&node.me, tags).then(|| Problem::SiteNotChanged(tags.site().to_owned()))
+}
+
+/// Why the cluster does not accept the site in the present configuration.
+pub fn site_problem(node: &NodeHandle) -> Option<Problem> {
+    let record = member_record(node, node.log.status().node_id);
+    refusal_of_site(&record.tags, node, &node.state())
 }
 
 /// Adds the tags that follow from what the server shows. While that is not known, they stay as they are recorded.

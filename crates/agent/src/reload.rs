@@ -5,7 +5,7 @@
 //! parameters for which PostgreSQL must be restarted. Changes in `bootstrap` have no effect on an
 //! existing cluster, and are reported as ignored. Other changes are reported, and take effect when
 //! howdah is restarted. If the file contains an error, nothing changes. Parameters and lines that
-//! PostgreSQL refuses are left out, and the rest takes effect.
+//! PostgreSQL refuses are left out, as is a site that the cluster refuses, and the rest takes effect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::context::Context;
 use crate::local_postgres::local_config;
+use crate::member_record;
 
 /// Reloads the configuration, and sends or logs the result. It does not wait for a job, which may take hours or may fail
 /// because of the configuration.
@@ -81,9 +82,12 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
     }
     context.node.problems.forget_failures();
     context.node.current_config.send_replace(Arc::new(config));
-    match postgres.configuration.refusals() {
-        Some(refusals) => Err(ReloadError::Partial(format!(
-            "PostgreSQL refuses {refusals}; the rest of the configuration is in force"
+    let by_postgres =
+        postgres.configuration.refusals().map(|it| format!("PostgreSQL refuses {it}"));
+    let by_cluster = member_record::site_problem(&context.node).map(|it| it.to_string());
+    match by_postgres.or(by_cluster) {
+        Some(refusal) => Err(ReloadError::Partial(format!(
+            "{refusal}; the rest of the configuration is in force"
         ))),
         None => Ok(reloaded),
     }

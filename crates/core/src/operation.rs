@@ -340,7 +340,7 @@ pub enum ReloadError {
     /// The configuration has an error, or PostgreSQL could not reload its part.
     #[error("{0}")]
     Invalid(String),
-    /// PostgreSQL refuses some parameters or lines. The rest is in force.
+    /// PostgreSQL refuses some parameters or lines, or the cluster a change of the site. The rest is in force.
     #[error("{0}")]
     Partial(String),
     #[error("{0}")]
