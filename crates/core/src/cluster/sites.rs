@@ -22,9 +22,14 @@ pub struct Sites {
     pub next: Option<String>,
 }
 
+/// The site that these tags name.
+pub fn named_by(tags: &BTreeMap<String, String>) -> &str {
+    tags.get(SITE).map(String::as_str).filter(|it| !it.is_empty()).unwrap_or(DEFAULT_SITE)
+}
+
 impl Tags {
     pub fn site(&self) -> &str {
-        self.other.get(SITE).map(String::as_str).filter(|it| !it.is_empty()).unwrap_or(DEFAULT_SITE)
+        named_by(&self.other)
     }
 }
 

@@ -8,15 +8,14 @@ use super::{ClusterReport, ClusterView, MemberReport};
 use crate::eligibility::Requirement;
 use crate::operation::{Check, Found, OperationError, PossibleLoss, Precondition, SiteRefusal};
 use crate::protection::Protection;
-use crate::sites::{DEFAULT_SITE, SITE};
-use crate::{MemberName, Problem};
+use crate::{MemberName, Problem, sites};
 
 /// With fewer members, a site has no automatic failover when it is the active one.
 const MEMBERS_FOR_FAILOVER: usize = 3;
 
 impl MemberReport {
     pub fn site(&self) -> &str {
-        self.tags.get(SITE).map(String::as_str).filter(|it| !it.is_empty()).unwrap_or(DEFAULT_SITE)
+        sites::named_by(&self.tags)
     }
 }
 
