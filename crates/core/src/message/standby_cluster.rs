@@ -82,7 +82,7 @@ pub(super) fn reason(reason: &Reason, f: &mut Formatter<'_>) -> Result {
     }
 }
 
-/// The headline of the summary, and a detail if the standby leader does not stream.
+/// The headline of the summary, and a detail if the standby leader does not stream, or delays its replay.
 pub(super) fn headline(view: &ClusterView<'_>) -> (String, Option<String>) {
     let with_status = |name: &'_ MemberName| view.recent_status(name);
     let leader = view.state.standby_leader();
@@ -103,7 +103,10 @@ pub(super) fn headline(view: &ClusterView<'_>) -> (String, Option<String>) {
         0 => "less than 1 s".to_owned(),
         ms => duration(Duration::from_millis(ms)),
     };
-    (format!("Read-only: {leader} follows {source}, {lag} behind"), None)
+    let is_delayed = view.state.members.get(leader).is_some_and(|it| it.tags.is_delayed());
+    let delay = is_delayed
+        .then(|| "Its replay is delayed on purpose, by recovery_min_apply_delay.".to_owned());
+    (format!("Read-only: {leader} follows {source}, {lag} behind"), delay)
 }
 
 /// Adapts the texts of a standby's problem, because the standby leader has the source in the place of a leader.
