@@ -1,4 +1,4 @@
-//! Kills an agent at a point of `howdah_postgres::failpoint`.
+//! Kills an agent at a point of `howdah_postgres::failpoint`, or holds it there.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -28,6 +28,15 @@ impl Failpoint {
         let fresh = self.0.with_extension("fresh");
         fs::write(&fresh, point)?;
         Ok(fs::rename(&fresh, &self.0)?)
+    }
+
+    /// The agent that reaches the point waits for [`Self::release`], and is not killed.
+    pub fn hold_at(&self, point: &str) -> Result<()> {
+        self.set(&format!("{point} wait"))
+    }
+
+    pub fn release(&self) -> Result<()> {
+        Ok(fs::remove_file(self.0.with_extension("reached"))?)
     }
 
     pub async fn wait_until_reached(&self) -> Result<()> {

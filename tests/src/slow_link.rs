@@ -4,7 +4,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
-use std::sync::mpsc;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,22 @@ use crate::net::{self, Net, ip};
 const DEVICE: &str = "slow";
 const MAX_PACKET_BYTES: usize = 2048;
 
+/// The round trip of a link.
+#[derive(Clone)]
+pub struct Distance(Arc<Mutex<Duration>>);
+
+impl Distance {
+    pub fn set(&self, round_trip: Duration) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = round_trip;
+    }
+
+    fn one_way(&self) -> Duration {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) / 2
+    }
+}
+
 /// Delays all packets between the two groups, until the network is removed.
-pub fn delay(net: &Net, groups: [&[u16]; 2], round_trip: Duration) -> Result<()> {
+pub fn delay(net: &Net, groups: [&[u16]; 2], round_trip: Duration) -> Result<Distance> {
     let router = net.router();
     let open = || net::enter(&router).and_then(|()| open_device());
     let mut device = thread::scope(|scope| scope.spawn(open).join())
@@ -38,10 +52,12 @@ pub fn delay(net: &Net, groups: [&[u16]; 2], round_trip: Duration) -> Result<()>
     }
     let (mut output, (queue, packets)) =
         (device.try_clone()?, mpsc::channel::<(Instant, Vec<u8>)>());
+    let distance = Distance(Arc::new(Mutex::new(round_trip)));
+    let link = distance.clone();
     thread::spawn(move || {
         let mut packet = [0; MAX_PACKET_BYTES];
         while let Ok(length) = device.read(&mut packet) {
-            _ = queue.send((Instant::now() + round_trip / 2, packet[..length].to_vec()));
+            _ = queue.send((Instant::now() + link.one_way(), packet[..length].to_vec()));
         }
     });
     thread::spawn(move || {
@@ -50,7 +66,7 @@ pub fn delay(net: &Net, groups: [&[u16]; 2], round_trip: Duration) -> Result<()>
             _ = output.write(&packet);
         }
     });
-    Ok(())
+    Ok(distance)
 }
 
 /// Creates the device in the namespace of the calling thread.

@@ -27,10 +27,15 @@ pub fn programs(major: u32) -> Result<PathBuf> {
 /// A cluster whose members have only this version so far.
 pub fn cluster(test: &str, major: u32, options: Options) -> Result<Cluster> {
     let mut cluster = Cluster::new(test, options)?;
+    restrict_to(&mut cluster, major)?;
+    Ok(cluster)
+}
+
+/// The members, which have not started yet, have only this version until [`install`] adds another.
+pub fn restrict_to(cluster: &mut Cluster, major: u32) -> Result<()> {
     let pattern = format!("{}/pg/{{major}}", cluster.test_env.dir.display());
     cluster.options.env.insert("HOWDAH_POSTGRESQL_BIN_DIR".to_owned(), pattern);
-    install(&cluster, major)?;
-    Ok(cluster)
+    install(cluster, major).map(drop)
 }
 
 /// Installs a version on all members, or repairs it. Returns its directory, in which a test may replace a program.

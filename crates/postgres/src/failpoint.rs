@@ -1,10 +1,11 @@
 //! Failpoints, at which a test can kill the agent: between a decision and its effect, and between
-//! the effect and its report. `tests/examples/deaths.rs` lists them.
+//! the effect and its report. `tests/tests/deaths.rs` lists them.
 //!
 //! Only builds with the feature `fault-injection` contain them; releases are built without it. The
 //! environment variable `HOWDAH_TEST_DIE_AT` names a file that contains a failpoint, for example
 //! `Promote reserved`. The first agent that reaches this failpoint removes the file, and kills
-//! itself with SIGKILL.
+//! itself with SIGKILL. With `wait` after the failpoint, it instead gives the file the extension
+//! `reached`, and continues when the test has removed that.
 
 use howdah_core::member::host::Request;
 
@@ -34,12 +35,19 @@ pub fn point(request: &str, stage: &str) {
 
     let Some(file) = std::env::var_os("HOWDAH_TEST_DIE_AT") else { return };
     let wanted = std::fs::read_to_string(&file).unwrap_or_default();
-    if wanted.trim() != format!("{request} {stage}") {
-        return;
-    }
-    // Only the agent that removes the file dies.
-    if std::fs::remove_file(&file).is_ok() {
-        tracing::warn!("killing this agent at the failpoint `{request} {stage}`");
-        let _ = kill(Pid::this(), Signal::SIGKILL);
+    let reached = std::path::Path::new(&file).with_extension("reached");
+    // Only the agent that removes or renames the file is affected.
+    match wanted.trim().strip_prefix(&format!("{request} {stage}")) {
+        Some("") if std::fs::remove_file(&file).is_ok() => {
+            tracing::warn!("killing this agent at the failpoint `{request} {stage}`");
+            let _ = kill(Pid::this(), Signal::SIGKILL);
+        }
+        Some(" wait") if std::fs::rename(&file, &reached).is_ok() => {
+            tracing::warn!("waiting at the failpoint `{request} {stage}`");
+            while reached.exists() {
+                std::thread::sleep(std::time::Duration::from_millis(1));
+            }
+        }
+        _ => {}
     }
 }

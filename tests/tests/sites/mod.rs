@@ -1,5 +1,9 @@
 //! n1, n2 and n3 are at the site `main`, n4 and n5 at `dr`, and a round trip between them takes 100 ms. The tests need root.
 
+mod data;
+mod distance;
+mod steps;
+
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -13,23 +17,32 @@ use howdah_tests::proxy_clients::{
     ProxyClients, check_rows, connection_errors, longest_gaps, read_only_config, read_write_config,
     session,
 };
+use howdah_tests::slow_link::Distance;
 use howdah_tests::{Cluster, Options, ask, check_speed, slow_link, wait_for};
 
 const MAIN: Range<usize> = 0..3;
 const DR: Range<usize> = 3..5;
+const ROUND_TRIP: Duration = Duration::from_millis(100);
 
-async fn start(name: &str, witness: bool) -> Result<Option<(Cluster, Net)>> {
+/// A cluster that has not started yet.
+fn prepare(name: &str, witness: bool) -> Result<Option<(Cluster, Net, Distance)>> {
     if !Net::possible() {
         return howdah_tests::skip("network namespaces need root and iproute2").map(|()| None);
     }
     let net = Net::new(6)?;
-    slow_link::delay(&net, [&[1, 2, 3], &[4, 5]], Duration::from_millis(100))?;
+    let distance = slow_link::delay(&net, [&[1, 2, 3], &[4, 5]], ROUND_TRIP)?;
     let mut cluster =
         Cluster::in_network(name, Options { members: 5, witness, ..Options::default() }, &net)?;
     cluster.members[DR].iter_mut().for_each(|member| member.site = Some("dr"));
     cluster.witness.iter_mut().for_each(|member| member.site = Some("third"));
     cluster.configure()?;
+    Ok(Some((cluster, net, distance)))
+}
+
+async fn start(name: &str, witness: bool) -> Result<Option<(Cluster, Net)>> {
+    let Some((mut cluster, net, _)) = prepare(name, witness)? else { return Ok(None) };
     cluster.start_all().await?;
+    ensure!(cluster.members[4].log().contains("copying the data of n4"), "n5 has used the link");
     Ok(Some((cluster, net)))
 }
 
@@ -40,6 +53,19 @@ fn link(net: &Net) -> Vec<Blackhole> {
 /// Runs a command on one member.
 fn on(cluster: &Cluster, index: usize, args: &[&str]) -> Result<String> {
     printed(cluster.command().args(["--endpoint", &cluster.members[index].control()]).args(args))
+}
+
+/// The command is repeated, because the site may not be ready yet.
+async fn move_to(cluster: &Cluster, site: &str) -> Result<usize> {
+    wait_for("the switchover", || async {
+        cluster.howdah(&["switchover", "--yes", "--site", site])
+    })
+    .await?;
+    cluster.settle().await
+}
+
+fn is_long_run() -> bool {
+    std::env::var_os("ALL_FAULTS").is_some()
 }
 
 fn is_refused(result: Result<String>, cause: &str) -> Result<()> {
@@ -62,7 +88,12 @@ async fn wait_for_voters(cluster: &Cluster, at_main: usize, at_dr: usize) -> Res
 #[tokio::test]
 async fn two_sites() -> Result<()> {
     let Some((mut cluster, net)) = start("sites", false).await? else { return Ok(()) };
-    ask!(cluster, the_second_site_only_follows, switchovers_lose_and_copy_nothing);
+    ask!(
+        cluster,
+        the_second_site_only_follows,
+        the_leader_keeps_its_site,
+        switchovers_lose_and_copy_nothing
+    );
     ask!(cluster with &net, a_site_without_wal_is_behind, each_site_serves_without_the_link, the_old_site_waits_after_a_recovery);
     cluster.check_logs()
 }
@@ -104,8 +135,20 @@ async fn the_second_site_only_follows(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+async fn the_leader_keeps_its_site(cluster: &mut Cluster) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let name = cluster.members[leader].name.clone();
+    cluster.members[leader].site = Some("dr");
+    cluster.configure()?;
+    is_refused(cluster.howdah(&["reload", &name]), "has not changed to site dr")?;
+    cluster.members[leader].site = None;
+    cluster.configure()?;
+    cluster.howdah(&["reload", &name])?;
+    cluster.wait_for_no_problem(leader).await
+}
+
 async fn switchovers_lose_and_copy_nothing(cluster: &Cluster) -> Result<()> {
-    let rounds = if std::env::var_os("ALL_FAULTS").is_some() { 10 } else { 1 };
+    let rounds = if is_long_run() { 10 } else { 1 };
     let (clients, mut began) = (ProxyClients::start(cluster, &[1, 4]), Vec::new());
     for (site, members, voters) in
         [("dr", DR, (0, 1)), ("main", MAIN, (3, 0))].into_iter().cycle().take(rounds * 2)
@@ -195,11 +238,7 @@ async fn the_old_site_waits_after_a_recovery(cluster: &mut Cluster, net: &Net) -
     ensure!(cluster.copies() == copies, "a member was copied instead of rewound");
     println!("{}", cluster.howdah(&["history", "--lost"])?);
 
-    wait_for("the way back", || async {
-        cluster.howdah(&["switchover", "--yes", "--site", "main"])
-    })
-    .await?;
-    ensure!(MAIN.contains(&cluster.settle().await?), "site dr still leads");
+    ensure!(MAIN.contains(&move_to(cluster, "main").await?), "site dr still leads");
     ensure!(lost(cluster, &acks).await?.is_empty(), "acknowledged writes are missing");
     Ok(())
 }
