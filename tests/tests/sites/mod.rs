@@ -94,7 +94,7 @@ async fn two_sites() -> Result<()> {
         the_leader_keeps_its_site,
         switchovers_lose_and_copy_nothing
     );
-    ask!(cluster with &net, a_site_without_wal_is_behind, each_site_serves_without_the_link, the_old_site_waits_after_a_recovery);
+    ask!(cluster with &net, a_site_without_wal_is_behind, a_restart_does_not_wait_for_the_other_site, each_site_serves_without_the_link, the_old_site_waits_after_a_recovery);
     cluster.check_logs()
 }
 
@@ -193,6 +193,18 @@ async fn a_site_without_wal_is_behind(cluster: &Cluster, net: &Net) -> Result<()
     })
     .await?;
     streams.iter().try_for_each(|packets| net.restore(packets))
+}
+
+async fn a_restart_does_not_wait_for_the_other_site(cluster: &Cluster, net: &Net) -> Result<()> {
+    let leader = &cluster.members[cluster.leader().await?];
+    [4, 5].into_iter().try_for_each(|node| net.limit_rate(node, Some(1)))?;
+    // These rows take more than a minute to cross the link.
+    leader.psql("CREATE TABLE wide AS SELECT repeat('x', 1000) FROM generate_series(1, 10000)")?;
+    let end = leader.psql("SELECT pg_current_wal_lsn()")?;
+    cluster.howdah(&["restart", "--yes", &leader.name])?;
+    let is_behind = format!("SELECT pg_last_wal_receive_lsn() < '{end}'");
+    ensure!(cluster.members[DR.start].psql(&is_behind)? == "t", "the restart has waited");
+    [4, 5].into_iter().try_for_each(|node| net.limit_rate(node, None))
 }
 
 async fn each_site_serves_without_the_link(cluster: &mut Cluster, net: &Net) -> Result<()> {

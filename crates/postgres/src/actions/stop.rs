@@ -22,10 +22,13 @@ const GRACE: Duration = Duration::from_millis(500);
 /// After `GRACE`, the server is examined at this interval.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Shuts the server down. Unless this `is_urgent`, a session that does not end gets as much time as any other obstacle.
+/// Shuts the server down. Unless this `is_urgent`, a session that does not end gets as much time as any other obstacle, and
+/// another site gets all WAL, however far behind it is.
 pub async fn shut_down(postgres: &LocalPostgres, is_urgent: bool) -> Result<Answer, RequestError> {
+    let (state, me) = (postgres.state(), &postgres.context.config.name);
+    let needs_wal = |member: &MemberName| !is_urgent || state.are_at_same_site(member, me);
     let senders =
-        async { other_walsenders(&postgres.sessions.any_session(GRACE).await?, |_| true).await };
+        async { other_walsenders(&postgres.sessions.any_session(GRACE).await?, needs_wal).await };
     let dispensable = senders.await.unwrap_or_else(|why| {
         tracing::debug!(%why, "cannot prepare the shutdown");
         Vec::new()
