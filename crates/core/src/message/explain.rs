@@ -237,7 +237,10 @@ fn describe_present(state: &ClusterState) -> Vec<String> {
     let count = crate::election::count(state, open);
     lines.extend(failed_script(state, state.epoch()));
     for verdict in count.verdicts {
-        let result = verdict.ineligible.map_or("eligible".to_owned(), |why| why.to_string());
+        let result = verdict
+            .ineligible
+            .as_ref()
+            .map_or("eligible".to_owned(), super::rejection::in_election);
         lines.push(format!("  {} has WAL up to {}: {result}.", verdict.member, verdict.position));
     }
     for name in state.members.keys().filter(|name| !open.ballots.contains_key(name)) {

@@ -196,7 +196,7 @@ impl Display for Counter {
 }
 
 /// Without a leader, a switchover is not possible.
-fn in_election(why: &Ineligible) -> String {
+pub(super) fn in_election(why: &Ineligible) -> String {
     match why {
         Ineligible::OtherSite(site) => {
             format!(

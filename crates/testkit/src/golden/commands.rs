@@ -327,7 +327,7 @@ impl World {
             non_electable: args.text("electable") == Some("no"),
             priority,
             unknown_origin: args.text("origin") == Some("unknown"),
-            restarted: false,
+            restarted: args.text("restarted") == Some("yes"),
             other_collation: args.text("collation") == Some("other"),
             lacks_extension: args.text("extension") == Some("missing"),
             lacks_slot: args.text("slot") == Some("missing"),

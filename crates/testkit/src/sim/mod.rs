@@ -200,6 +200,7 @@ impl Sim {
             if self.now >= faults.1 {
                 self.end_operator_requests();
                 self.help_blocked_election();
+                self.name_complete_site();
                 self.complete_migration();
             }
             self.step();

@@ -3,16 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::command::RequestSwitchover;
+use howdah_core::command::{Failover, RequestSwitchover};
+use howdah_core::eligibility::Ineligible;
+use howdah_core::recovery::{Plan, Survivor};
 use howdah_core::sites::{DEFAULT_SITE, SITE};
-use howdah_core::{ClusterId, ClusterState, Command, MemberName, Settings, Tags, WallTime};
+use howdah_core::{
+    ClusterId, ClusterState, Command, MemberName, Rejection, Settings, Tags, WallTime, election,
+};
 
 use super::chance::{Deviation, Source};
 use super::faults::Fault;
 use super::group::WITNESS;
 use super::recovery::is_first_of_recovery;
 use super::{RECOVERY_LIMIT, STEP, Sim};
-use howdah_core::recovery::{Plan, Survivor};
 
 /// Without a disturbance, a switchover and the move of the voters are over within this number of steps of time.
 pub const STEPS: u32 = 60;
@@ -76,6 +79,28 @@ impl Sim {
             if self.sites.of(name) == site {
                 self.inject(name, fault, lasts);
             }
+        }
+    }
+
+    /// A leader was lost for good, and an election says that only another site has its WAL. An operator follows the hint, and
+    /// accepts no loss.
+    pub(super) fn name_complete_site(&mut self) {
+        let open = self.state.election.as_ref().filter(|_| self.outsiders.has_lost_leader);
+        let Some(Err(Rejection::PositionNotReached {
+            member,
+            why: Some(Ineligible::OtherSite(_)),
+            ..
+        })) = open.map(|open| election::count(&self.state, open).winner)
+        else {
+            return;
+        };
+        // The members of the active site get some seconds to vote.
+        if self.chance.once_in(100) {
+            self.note_situation(&member, "an operator names its site, which alone has the WAL");
+            let (epoch, candidate, at) = (self.state.epoch(), Some(member), WallTime(0));
+            let request =
+                Failover { epoch, candidate, allow_data_loss: false, holder_is_stopped: false, at };
+            self.commit(request.into());
         }
     }
 

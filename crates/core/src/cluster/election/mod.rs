@@ -55,12 +55,12 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
     let mut tally = Tally { state, election, protection, verdicts: Vec::new() };
     let ballots = election.ballots.iter();
     tally.verdicts = ballots.map(|(member, ballot)| tally.judge(member, ballot)).collect();
-    let mut result = tally.result();
+    let mut result = tally.result_with_sites();
     if matches!(result.1, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. })) {
         tally.reconsider(|_, ballot| {
             ballot.non_electable.then(|| Ballot { non_electable: false, ..ballot.clone() })
         });
-        result = tally.result();
+        result = tally.result_with_sites();
     }
     // Queries that fail are better than indexes that give wrong answers, so the collation is given up last.
     if matches!(result.1, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. })) {
@@ -68,17 +68,16 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
             let waived = Ballot { non_electable: false, lacks_extension: false, ..ballot.clone() };
             ballot.lacks_extension.then_some(waived)
         });
-        result = tally.result();
+        result = tally.result_with_sites();
     }
     if matches!(result.1, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. })) {
         tally.reconsider(|_, ballot| {
             ballot.other_collation.then(|| without_reservations(ballot.clone()))
         });
-        result = tally.result();
+        result = tally.result_with_sites();
     }
     if matches!(result.1, Err(Rejection::PositionNotReached { .. })) {
-        let without_some = tally.result_without_diverged().or_else(|| tally.result_at_own_site());
-        result = without_some.unwrap_or(result);
+        result = tally.result_without_diverged().unwrap_or(result);
     }
     if election.allow_data_loss && state.feature_level >= V0_2_0 {
         tally.reconsider(|member, ballot| accepted_by_operator(state, election, member, ballot));
@@ -158,11 +157,18 @@ impl Tally<'_> {
     }
 
     /// A member at another site can have more WAL than was acknowledged, but cannot lead. No election waits for its ballot, so
-    /// if the other ballots are sufficient, the result is the same as if it had not voted.
-    fn result_at_own_site(&self) -> Option<Standing> {
-        let mut others = self.clone();
-        others.verdicts.retain(|one| self.state.site_may_lead(&one.member));
-        Some(others.result()).filter(|(_, winner)| winner.is_ok())
+    /// if the other ballots are sufficient, the result is the same as if it had not voted. The exception is a member that may
+    /// have been restored from a snapshot: only that ballot might show what it has lost.
+    fn result_with_sites(&self) -> Standing {
+        let result = self.result();
+        if !matches!(result.1, Err(Rejection::PositionNotReached { .. })) {
+            return result;
+        }
+        let mut near = self.clone();
+        near.verdicts.retain(|one| self.state.site_may_lead(&one.member));
+        let are_trusted =
+            near.verdicts.iter().all(|one| !self.election.ballots[&one.member].restarted);
+        Some(near.result()).filter(|(_, winner)| are_trusted && winner.is_ok()).unwrap_or(result)
     }
 
     /// How much of the cluster's history the member has. For diverged data, this is the fork point.
