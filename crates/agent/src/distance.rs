@@ -8,7 +8,7 @@ use howdah_core::report::Detector;
 use howdah_node::{NodeHandle, clock};
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A new connection or a burst of WAL makes fewer calls in a row slow.
+/// This many calls in a row must be slow, because a new connection or a burst of WAL can delay a few.
 const SLOW_CALLS: u32 = 6;
 
 /// Runs until the agent ends.

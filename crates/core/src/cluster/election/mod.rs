@@ -157,8 +157,8 @@ impl Tally<'_> {
     }
 
     /// A member at another site can have more WAL than was acknowledged, but cannot lead. No election waits for its ballot, so
-    /// if the other ballots are sufficient, the result is the same as if it had not voted. The exception is a member that may
-    /// have been restored from a snapshot: only that ballot might show what it has lost.
+    /// if the other ballots are sufficient, the result is the same as if it had not voted. This does not apply if a near
+    /// member may have been restored from a snapshot, because only the distant ballot might show what it has lost.
     fn result_with_sites(&self) -> Standing {
         let result = self.result();
         if !matches!(result.1, Err(Rejection::PositionNotReached { .. })) {
