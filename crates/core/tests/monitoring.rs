@@ -7,7 +7,7 @@ use howdah_core::journal::{DrillKind, KEPT_AT_MOST, OutageCause, OutageLoss};
 use howdah_core::report::{
     AgentFacts, DelayWatch, LocalEvidence, MemberState, OutageWatch, Reported, WalClock,
 };
-use howdah_core::{MemberName, OperationError, Problem, WallTime};
+use howdah_core::{MemberName, OperationError, Problem, Reason, Rejection, WallTime};
 use howdah_testkit::situations::{self, Situation, assert_golden};
 
 #[test]
@@ -63,6 +63,16 @@ fn the_summary_gives_the_reason_for_which_an_election_would_refuse_a_standby() {
     let details = it.overview().summary.details;
     assert_eq!(details[0], "n2 has the tag nofailover.");
     assert!(details[1].starts_with("n3 cannot lead: it sorts text differently"), "{details:?}");
+}
+
+#[test]
+fn the_summary_does_not_advise_to_start_a_survivor_that_runs_without_data() {
+    let (_, mut it) = situations::all().into_iter().find(|(name, _)| *name == "election").unwrap();
+    let why = Reason::ElectionBlocked(Rejection::SurvivorsWithoutData(vec!["n3".into()]));
+    let answering = it.view().me.0.clone();
+    it.status(&answering, |status| status.reason = Reported::Known(why.clone()));
+    let outlook = it.overview().summary.outlook;
+    assert!(outlook.contains("the data of n3, which is no longer usable"), "{outlook}");
 }
 
 #[test]

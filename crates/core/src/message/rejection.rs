@@ -13,6 +13,7 @@ impl Display for Rejection {
         match self {
             Self::AlreadyFounded => f.write_str("the Raft group already exists"),
             Self::SurvivorsMissing(_)
+            | Self::SurvivorsWithoutData(_)
             | Self::OtherWinner(_)
             | Self::StillNeeded(_)
             | Self::OtherKind(_)
@@ -87,6 +88,12 @@ fn membership(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
         Rejection::SurvivorsMissing(names) => write!(
             f,
             "the recovery waits for {}; start Howdah there, or {ACCEPT_LOSS}",
+            list(names)
+        ),
+        Rejection::SurvivorsWithoutData(names) => write!(
+            f,
+            "the recovery relies on the data of {}, which is no longer usable; bring it back if a volume is missing, \
+             or {ACCEPT_LOSS}",
             list(names)
         ),
         Rejection::OtherWinner(member) => write!(f, "a further ballot makes {member} the winner"),

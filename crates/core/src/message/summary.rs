@@ -14,7 +14,7 @@ use crate::report::{
     Severity, Situation, Summary,
 };
 use crate::text::plain;
-use crate::{Bootstrap, MemberName, Reason, WallTime};
+use crate::{Bootstrap, MemberName, Reason, Rejection, WallTime};
 
 const NO_WRITES: &str = "Not accepting writes";
 const NO_FAILOVER: &str = "A failover may not help, so Howdah does not start one.";
@@ -338,12 +338,21 @@ impl Writer<'_> {
             Err(_) if voted.is_empty() => {
                 parts(headline, details, "No member has voted yet.", "howdah explain")
             }
-            Err(why) => parts(
-                headline,
-                details,
-                format!("It cannot be closed yet: {why}."),
-                "howdah explain",
-            ),
+            Err(why) => {
+                // The member's decision also takes the status of the others into account.
+                let why = match self.report.reason.known() {
+                    Some(Reason::ElectionBlocked(exact @ Rejection::SurvivorsWithoutData(_))) => {
+                        exact
+                    }
+                    _ => &why,
+                };
+                parts(
+                    headline,
+                    details,
+                    format!("It cannot be closed yet: {why}."),
+                    "howdah explain",
+                )
+            }
         }
     }
 

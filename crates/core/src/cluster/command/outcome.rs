@@ -90,6 +90,8 @@ pub enum Rejection {
     AcknowledgedMissing(LogPosition),
     /// After a recovery, these survivors have not joined the new group, or have not voted.
     SurvivorsMissing(Vec<MemberName>),
+    /// The same, if all of them answer, but no longer have the data on which the recovery has relied.
+    SurvivorsWithoutData(Vec<MemberName>),
     /// A ballot that the proposer has not seen makes this member the winner.
     OtherWinner(MemberName),
     /// The member cannot be removed now.
@@ -145,7 +147,10 @@ levels!(enum Rejection {
     V0_3_0: [
         LeaderMissing, AcknowledgedMissing, SurvivorsMissing, OtherWinner, StillNeeded, OtherKind,
     ],
-    V0_4_0: [SequenceRunning(kind), SequenceChanged, Upgrade(conflict), MustKeepSite],
+    V0_4_0: [
+        SequenceRunning(kind), SequenceChanged, Upgrade(conflict), MustKeepSite,
+        SurvivorsWithoutData,
+    ],
 });
 
 impl std::error::Error for Rejection {}

@@ -110,6 +110,11 @@ fn silent_site<'a>(view: &View<'a>) -> Option<&'a MemberName> {
 
 /// An operator is not advised to accept a loss while a member that may prevent it is about to vote.
 fn why_open(view: &View<'_>, open: &Election, why: &Rejection) -> Reason {
+    if let Rejection::SurvivorsMissing(names) = why
+        && names.iter().all(|name| lacks_data(view, name))
+    {
+        return Reason::ElectionBlocked(Rejection::SurvivorsWithoutData(names.clone()));
+    }
     let may_help = |name: &&MemberName| match why {
         Rejection::LeaderMissing(leaders) => leaders.contains(name),
         other => matches!(other, Rejection::AcknowledgedMissing(_)),
@@ -121,6 +126,15 @@ fn why_open(view: &View<'_>, open: &Election, why: &Rejection) -> Reason {
         Some(name) => Reason::ElectionAwaits(name.clone()),
         None => Reason::ElectionBlocked(why.clone()),
     }
+}
+
+/// Whether a member is known to have no data with which it could vote.
+fn lacks_data(view: &View<'_>, name: &MemberName) -> bool {
+    if *name == view.me {
+        return matches!(view.local.data, DataView::Empty | DataView::Incomplete);
+    }
+    let data = view.recent_peer(name).and_then(|peer| peer.data);
+    matches!(data, Some(PeerData::Empty | PeerData::Unusable))
 }
 
 /// Whether ballots that can close the election prove that no acknowledged commit is lost (rule S7). Those of a machine
