@@ -201,6 +201,7 @@ impl Sim {
                 self.end_operator_requests();
                 self.help_blocked_election();
                 self.name_complete_site();
+                self.give_up_damaged_survivors();
                 self.complete_migration();
             }
             self.step();

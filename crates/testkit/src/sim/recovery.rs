@@ -7,14 +7,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::command::Failover;
 use howdah_core::recovery::{Loss, NewGroup, Plan, Survivor};
 use howdah_core::succession::LastEntry;
 use howdah_core::view::Job;
-use howdah_core::{BootInstant, ClusterId, ClusterState, Incarnation, LeaderRecord, MemberName};
+use howdah_core::{
+    Ballot, BootInstant, ClusterId, ClusterState, Incarnation, LeaderRecord, MemberName, Reason,
+    Rejection, WallTime,
+};
 
 use super::Sim;
 use super::durability::DurableCommits;
 use super::group::WITNESS;
+use super::host::Machine;
 
 #[derive(Clone, Debug, Default)]
 pub(super) enum Recovery {
@@ -140,6 +145,38 @@ impl Sim {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// A survivor has lost its data, or a part of its WAL, after it was counted. Only an operator can accept more loss than
+    /// the recovery has announced, and does so as the blocked election advises.
+    pub(super) fn give_up_damaged_survivors(&mut self) {
+        let Some(open) = self.state.election.as_ref().filter(|_| self.awaits_recovery()) else {
+            return;
+        };
+        let has_lost_wal = |(name, ballot): (&MemberName, &Ballot)| {
+            self.state.is_recovery_candidate(name) && ballot.unknown_origin
+        };
+        let advice = |machine: &Machine| match &machine.agent.as_ref()?.member.decision().reason {
+            // An operator waits for a volume that is only missing.
+            Reason::ElectionBlocked(Rejection::SurvivorsWithoutData(names)) => {
+                names.iter().all(|name| self.machines[name].disk.incomplete).then_some(None)
+            }
+            Reason::ElectionBlocked(Rejection::NoneEligible(_))
+                if open.ballots.iter().any(has_lost_wal) =>
+            {
+                let longest = open.ballots.iter().max_by_key(|(_, ballot)| ballot.position);
+                Some(longest.map(|(name, _)| name.clone()))
+            }
+            _ => None,
+        };
+        let Some(candidate) = self.machines.values().find_map(advice) else { return };
+        if self.chance.once_in(100) {
+            self.note_situation(&"an operator".into(), "gives up a damaged survivor");
+            let (epoch, at) = (self.state.epoch(), WallTime(0));
+            let request =
+                Failover { epoch, candidate, allow_data_loss: true, holder_is_stopped: false, at };
+            self.commit(request.into());
         }
     }
 
