@@ -229,8 +229,21 @@ impl Cluster {
         Ok(channel)
     }
 
-    /// The status of the cluster as reported by the first member that has a quorum.
+    /// The status of the cluster as reported by the first member that has a quorum. Even in a healthy cluster, no member has
+    /// one while the Raft leadership is transferred, so this waits for a moment.
     pub async fn status(&self) -> Result<ClusterStatus> {
+        let deadline = Instant::now() + Duration::from_secs(3);
+        loop {
+            match self.present_status().await {
+                Err(_) if Instant::now() < deadline => {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn present_status(&self) -> Result<ClusterStatus> {
         let mut last = anyhow::anyhow!("there are no members");
         for index in 0..self.members.len() {
             match self.status_of(index).await {
