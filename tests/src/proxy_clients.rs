@@ -191,6 +191,15 @@ pub fn connection_errors<'v>(attempts: &'v [Attempt]) -> Vec<&'v str> {
     attempts.iter().filter_map(why).collect()
 }
 
+/// Like [`connection_errors`], for a pause that depends on the speed of the machine, such as that of `pg_upgrade`. If it
+/// has reached the default of `proxy.hold_timeout`, connections that have waited for this long may get an error.
+pub fn unjustified_errors(attempts: &[Attempt], pause: Duration) -> Vec<&str> {
+    let is_long = pause >= Duration::from_secs(30);
+    let mut errors = connection_errors(attempts);
+    errors.retain(|why| !(is_long && why.contains("proxy.hold_timeout")));
+    errors
+}
+
 /// Each time in `since` begins an interval. Returns the longest pause of each interval, sorted by duration.
 /// A pause is the time between two acknowledgements, whichever clients receive them.
 pub fn longest_gaps(attempts: &[Attempt], since: &[Instant]) -> Vec<Duration> {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::proxy_clients::{check_rows, connection_errors, longest_gaps, read_write_config};
+use crate::proxy_clients::{check_rows, longest_gaps, read_write_config, unjustified_errors};
 use crate::{Cluster, Options, ProxyClients};
 
 /// The programs that `tools/needs pg-MAJOR` installs.
@@ -87,11 +87,11 @@ pub async fn upgrade(cluster: &Cluster, to: u32, options: &[&str]) -> Result<Upg
     clients.wait_for_writes(5).await?;
     let attempts = clients.finish().await;
     check_rows(&read_write_config(cluster, 0), &attempts).await?;
-    let refused = connection_errors(&attempts);
+    let pause = longest_gaps(&attempts, &[began]).pop().context("no write")?;
+    let refused = unjustified_errors(&attempts, pause);
     ensure!(refused.is_empty(), "connections were refused: {refused:?}");
     ensure!(cluster.copies() == copies, "a member was copied: {output}");
     check_version(cluster, to)?;
-    let pause = longest_gaps(&attempts, &[began]).pop().context("no write")?;
     Ok(Upgraded { output, pause, until_streaming })
 }
 

@@ -257,10 +257,8 @@ async fn major_upgrade() -> Result<()> {
     it.until_all_stream("n1").await?;
     let attempts = clients.finish().await;
     check_rows(&it.client, &attempts).await?;
-    ensure!(
-        howdah_tests::proxy_clients::connection_errors(&attempts).is_empty(),
-        "a connection was refused"
-    );
+    let refused = howdah_tests::proxy_clients::unjustified_errors(&attempts, pause);
+    ensure!(refused.is_empty(), "connections were refused: {refused:?}");
     let sql = "SELECT current_setting('server_version_num')::int / 10000 = 17
         AND (SELECT count(*) = 1 FROM words WHERE md5 LIKE '%c4ca4238a0b%')
         AND (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history)";
