@@ -23,7 +23,7 @@ use crate::keys;
 use crate::member::Member;
 use crate::net::Net;
 use crate::options::Options;
-use crate::test_env::{TestEnv, wait_for};
+use crate::test_env::{TestEnv, wait_for, wait_up_to};
 
 /// Password of role `tester`.
 pub const PASSWORD: &str = "for-tests-only";
@@ -232,15 +232,7 @@ impl Cluster {
     /// The status of the cluster as reported by the first member that has a quorum. Even in a healthy cluster, no member has
     /// one while the Raft leadership is transferred, so this waits for a moment.
     pub async fn status(&self) -> Result<ClusterStatus> {
-        let deadline = Instant::now() + Duration::from_secs(3);
-        loop {
-            match self.present_status().await {
-                Err(_) if Instant::now() < deadline => {
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
-                result => return result,
-            }
-        }
+        wait_up_to("a member has a quorum", Duration::from_secs(3), || self.present_status()).await
     }
 
     async fn present_status(&self) -> Result<ClusterStatus> {
