@@ -19,6 +19,7 @@ pub struct Howdah<const POOLED: bool> {
 impl<const POOLED: bool> System for Howdah<POOLED> {
     const NAME: &str = if POOLED { "Howdah behind PgBouncer" } else { "Howdah, default" };
     const BUSY_NAME: Option<&str> = if POOLED { None } else { Some("Howdah, busy") };
+    const APPLICATION_NAME: Option<&str> = if POOLED { None } else { Some("Howdah, application") };
     const FAULTS: &[Fault] = if POOLED { &[Fault::Switchover] } else { &Fault::ALL };
 
     /// After two silent leaders, the third would get twice the time (rule F8).

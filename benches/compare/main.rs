@@ -2,8 +2,8 @@
 //!
 //! Each system has three servers in network namespaces, of which one standby confirms each commit. Each of the `RUNS` (5)
 //! creates a cluster, and injects each fault once. `SYSTEMS` and `FAULTS` select those whose names contain one of their
-//! words, such as `Howdah,default`. Howdah and Patroni are also measured under load, as "busy". The exit code is 1 if Howdah loses a write, has two
-//! primaries, does not recover, or exceeds a limit.
+//! words, such as `Howdah,default`. Howdah and Patroni are also measured with an application that has a pool, and under
+//! load, as "busy". The exit code is 1 if Howdah loses a write, has two primaries, does not recover, or exceeds a limit.
 
 mod auto_failover;
 mod by_hand;
@@ -24,7 +24,7 @@ use howdah_benches::{is_started_by_cargo_bench, number_from_env};
 
 use crate::report::Results;
 use crate::system::System;
-use crate::trial::Run;
+use crate::trial::{Load, Run};
 
 fn is_selected(variable: &str, name: &str) -> bool {
     std::env::var(variable)
@@ -32,15 +32,25 @@ fn is_selected(variable: &str, name: &str) -> bool {
 }
 
 fn measure<S: System>(runs: u32, results: &mut Results) {
-    measure_variant::<S>(S::NAME, runs, results);
+    if let Some(name) = S::APPLICATION_NAME {
+        measure_variant::<S>(S::NAME, Load::Idle, runs, results);
+        measure_variant::<S>(name, Load::Application, runs, results);
+    } else {
+        measure_variant::<S>(S::NAME, Load::Application, runs, results);
+    }
     if let Some(name) = S::BUSY_NAME {
         // A busy cluster needs the machine for itself, so runs that mostly wait for timers would take very long.
-        measure_variant::<S>(name, if S::RUNS_SIDE_BY_SIDE { 1 } else { runs }, results);
+        measure_variant::<S>(
+            name,
+            Load::Busy,
+            if S::RUNS_SIDE_BY_SIDE { 1 } else { runs },
+            results,
+        );
     }
 }
 
 /// Each run has a thread, because the thread enters the network of its clients.
-fn measure_variant<S: System>(name: &'static str, runs: u32, results: &mut Results) {
+fn measure_variant<S: System>(name: &'static str, load: Load, runs: u32, results: &mut Results) {
     if !is_selected("SYSTEMS", name) {
         return;
     }
@@ -52,7 +62,7 @@ fn measure_variant<S: System>(name: &'static str, runs: u32, results: &mut Resul
         std::thread::scope(|scope| {
             let start = |number: &u32| {
                 let phase = f64::from(*number) / f64::from(runs);
-                let run = Run { phase, is_busy: name != S::NAME, machine };
+                let run = Run { name, phase, load, machine };
                 scope.spawn(move || {
                     let mut outcomes = Vec::new();
                     let mut parts = faults.chunks(S::FAULTS_PER_CLUSTER);

@@ -112,7 +112,9 @@ impl Results {
     pub fn check_limits(&self) -> bool {
         let (howdah, pooled) = (Howdah::<false>::NAME, Howdah::<true>::NAME);
         let busy = Howdah::<false>::BUSY_NAME.unwrap_or_default();
-        let own = || self.of(howdah).chain(self.of(pooled)).chain(self.of(busy));
+        let application = Howdah::<false>::APPLICATION_NAME.unwrap_or_default();
+        let variants = [howdah, pooled, busy, application];
+        let own = || variants.iter().flat_map(|it| self.of(it));
         let mut all_are_met = true;
         for (fault, other, limit) in LIMITS {
             let outages = self.outage(howdah, fault).zip(self.outage(other, fault));
@@ -145,10 +147,7 @@ impl Results {
             own().all(is_prompt),
         );
         report("no second outage".to_owned(), own().all(|it| it.second_outage <= LONGEST_PAUSE));
-        report(
-            "each run recovers".to_owned(),
-            [howdah, pooled, busy].iter().all(|it| self.failed_runs(it) == 0),
-        );
+        report("each run recovers".to_owned(), variants.iter().all(|it| self.failed_runs(it) == 0));
         let is_safe = |it: &Outcome| it.lost_writes == 0 && it.two_primaries.is_zero();
         report("no lost write, and never two primaries".to_owned(), own().all(is_safe));
         if let Some(errors) = self.of(pooled).map(|it| it.errors).reduce(|sum, it| sum + it) {

@@ -59,6 +59,9 @@ pub trait System: Sized {
     const NAME: &str;
     /// Its name in the busy variant, if it has one.
     const BUSY_NAME: Option<&str> = None;
+    /// Its name in the variant with the application, if that needs runs of its own. The application takes CPU time from
+    /// the servers, which prolongs an outage unless it consists of timers.
+    const APPLICATION_NAME: Option<&str> = None;
     const FAULTS: &[Fault] = &Fault::ALL;
     /// After this number of faults, a run continues with a new cluster.
     const FAULTS_PER_CLUSTER: usize = Fault::ALL.len();

@@ -37,11 +37,22 @@ pub struct Outcome {
     pub errors: i64,
 }
 
+/// What runs beside the clients that measure the outage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Load {
+    Idle,
+    /// An application with a pool, if the system has a router for it.
+    Application,
+    /// pgbench and a report.
+    Busy,
+}
+
 #[derive(Clone, Copy)]
 pub struct Run<'a> {
+    pub name: &'static str,
     /// From 0 to 1: when the faults occur within the system's period.
     pub phase: f64,
-    pub is_busy: bool,
+    pub load: Load,
     /// Short outages are measured while no other run does anything.
     pub machine: &'a RwLock<()>,
 }
@@ -58,7 +69,7 @@ impl Run<'_> {
         let starting = self.machine.read();
         let net = Net::new(3)?;
         let mut system = Box::pin(S::start(&net)).await?;
-        if self.is_busy {
+        if self.load == Load::Busy {
             load::prepare(&system).await?;
         }
         drop(starting);
@@ -71,12 +82,9 @@ impl Run<'_> {
             let lock =
                 (is_short.then(|| self.machine.write()), (!is_short).then(|| self.machine.read()));
             let outcome =
-                trial(&system, &net, primary, fault, self.is_busy).await.context(fault.name())?;
+                trial(&system, &net, primary, fault, self.load).await.context(fault.name())?;
             drop(lock);
-            eprintln!(
-                "{}: {outcome:.3?}",
-                S::BUSY_NAME.filter(|_| self.is_busy).unwrap_or(S::NAME)
-            );
+            eprintln!("{}: {outcome:.3?}", self.name);
             outcomes.push(outcome);
             if matches!(fault, Fault::Isolation | Fault::Silence) {
                 net.heal(node(primary)?)?;
@@ -105,8 +113,9 @@ async fn trial<S: System>(
     net: &Net,
     primary: usize,
     fault: Fault,
-    is_busy: bool,
+    load: Load,
 ) -> Result<Outcome> {
+    let is_busy = load == Load::Busy;
     let old = &system.cluster().members[primary];
     let start = |address| Client::start(net.name(Net::CLIENTS), address, Work::Write);
     let writers: Vec<Client> = system.addresses(primary).into_iter().map(start).collect();
@@ -121,7 +130,8 @@ async fn trial<S: System>(
         Ok(())
     })
     .await?;
-    let application = if is_busy { None } else { start_application(system).await? };
+    let application =
+        if load == Load::Application { start_application(system).await? } else { None };
     let _load = if is_busy { Some(load::start(system, primary).await?) } else { None };
     let began = inject(system, net, primary, fault).await?;
     let continued_for = |time: Duration| {
