@@ -81,8 +81,7 @@ impl Run<'_> {
             let is_short = matches!(fault, Fault::Switchover | Fault::Crash);
             let lock =
                 (is_short.then(|| self.machine.write()), (!is_short).then(|| self.machine.read()));
-            let outcome =
-                trial(&system, &net, primary, fault, self.load).await.context(fault.name())?;
+            let outcome = trial(&system, &net, primary, fault, self).await.context(fault.name())?;
             drop(lock);
             eprintln!("{}: {outcome:.3?}", self.name);
             outcomes.push(outcome);
@@ -113,7 +112,7 @@ async fn trial<S: System>(
     net: &Net,
     primary: usize,
     fault: Fault,
-    load: Load,
+    Run { name, load, .. }: Run<'_>,
 ) -> Result<Outcome> {
     let is_busy = load == Load::Busy;
     let old = &system.cluster().members[primary];
@@ -133,6 +132,8 @@ async fn trial<S: System>(
     let application =
         if load == Load::Application { start_application(system).await? } else { None };
     let _load = if is_busy { Some(load::start(system, primary).await?) } else { None };
+    // The time at which to look in the logs.
+    eprintln!("{name}: {} at {:?}", fault.name(), std::time::UNIX_EPOCH.elapsed()?);
     let began = inject(system, net, primary, fault).await?;
     let continued_for = |time: Duration| {
         let answers = answers_of(&writers);
@@ -196,8 +197,6 @@ async fn inject<S: System>(system: &S, net: &Net, primary: usize, fault: Fault) 
         Fault::Switchover | Fault::Isolation => Vec::new(),
     };
     let began = Instant::now();
-    // The time at which to look in the logs.
-    eprintln!("{}: {} at {:?}", S::NAME, fault.name(), std::time::UNIX_EPOCH.elapsed()?);
     match fault {
         Fault::Switchover => system.switch_over(primary, (primary + 1) % 3).await?,
         Fault::Isolation | Fault::Silence => net.isolate(node(primary)?)?,
