@@ -1,6 +1,6 @@
 //! The load of the busy variant: pgbench on the primary, and a report that holds back one standby.
 
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -16,11 +16,13 @@ const SCALE: &str = "21";
 /// The report holds back the WAL of this time.
 const BEFORE_FAULT: Duration = Duration::from_secs(5);
 
-/// Creates the tables, and allows reports of any length.
+/// Creates the tables, writes them to the disk, and allows reports of any length.
 pub async fn prepare<S: System>(system: &S) -> Result<()> {
     let (primary, members) = (system.wait_until_healthy().await?, &system.cluster().members);
     system.administer(primary, &format!("{PREPARE}; GRANT ALL ON SCHEMA public TO tester"))?;
     printed(members[primary].pgbench_command().args(["-i", "-I", "dtGvp", "-s", SCALE]))?;
+    // The three copies are still in the page cache. Whoever flushes them later stalls all commits on the shared disk.
+    printed(&mut Command::new("sync"))?;
     for server in 0..members.len() {
         system.administer(server, "ALTER SYSTEM SET max_standby_streaming_delay = '15min'")?;
         system.administer(server, "SELECT pg_reload_conf()")?;
