@@ -278,14 +278,15 @@ impl Member {
             // still finds it.
             let mut processes = self.processes();
             processes.extend(all_processes().into_iter().filter(|p| self.owns_process(p)));
+            // A process can fork before it gets the signal, so only a new list shows that none is left.
+            let is_last = !processes.iter().any(|p| alive(p.pid));
             for process in &processes {
                 let _ = kill(Pid::from_raw(process.pid), Signal::SIGKILL);
             }
             if let Some(child) = &mut self.child {
                 let _ = child.wait();
             }
-            let left = processes.iter().filter(|p| alive(p.pid)).count();
-            if left == 0 {
+            if is_last {
                 break;
             }
             std::thread::sleep(Duration::from_millis(10));
