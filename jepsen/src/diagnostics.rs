@@ -47,8 +47,8 @@ fn save_member(member: &Member, to: &Path) -> Result<String> {
     Ok(listing)
 }
 
-/// Adds the files below `at` to `listing`, and copies some of them to `to`. Ignores files that
-/// disappear meanwhile, because the servers are still running.
+/// Adds the files below `at` to `listing`, and copies some of them to `to`. A file that cannot be
+/// read is no error: the servers are still running, and a fault may have broken the volume.
 fn save_files(root: &Path, at: &Path, to: &Path, listing: &mut String) -> Result<()> {
     let Ok(entries) = fs::read_dir(at) else { return Ok(()) };
     let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
@@ -69,7 +69,9 @@ fn save_files(root: &Path, at: &Path, to: &Path, listing: &mut String) -> Result
         } else if meta.is_file() && is_copied(&path) {
             let under = path.strip_prefix(root).unwrap_or(&path);
             let name = under.display().to_string().replace('/', "_");
-            fs::copy(&path, to.join(&name)).with_context(|| format!("copy {}", path.display()))?;
+            if let Err(why) = fs::copy(&path, to.join(&name)) {
+                writeln!(listing, "  not copied: {why}")?;
+            }
         }
     }
     Ok(())
