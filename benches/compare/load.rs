@@ -21,7 +21,7 @@ pub async fn prepare<S: System>(system: &S) -> Result<()> {
     let (primary, members) = (system.wait_until_healthy().await?, &system.cluster().members);
     system.administer(primary, &format!("{PREPARE}; GRANT ALL ON SCHEMA public TO tester"))?;
     printed(members[primary].pgbench_command().args(["-i", "-I", "dtGvp", "-s", SCALE]))?;
-    // The three copies are still in the page cache. Whoever flushes them later stalls all commits on the shared disk.
+    // The three copies are still in the page cache. A flush during a trial would delay all commits on the shared disk.
     printed(&mut Command::new("sync"))?;
     for server in 0..members.len() {
         system.administer(server, "ALTER SYSTEM SET max_standby_streaming_delay = '15min'")?;
