@@ -101,7 +101,7 @@ async fn fetch_bundle(context: &Context, id: u64) -> Result<(), RequestError> {
     else {
         return Ok(());
     };
-    let path = upgrade::place_for_bundle(node.data_dir(), id)?;
+    let path = upgrade::place_for_bundle(&context.postgres, id).await?;
     let cannot_write = |why| failed(format!("cannot write {}: {why}", path.display()));
     let cannot_fetch =
         |why: &str| failed(format!("cannot get the result of pg_upgrade from {leader}: {why}"));

@@ -45,6 +45,7 @@ pub(super) async fn workshop(
     };
     workshop::unusable_path(&postgres.data_dir())?.map_or(Ok(()), |why| Err(failed(why)))?;
     shop.clear().await?;
+    postgres.upgrade.create_in_workshop(shop.dir.clone()).await?;
     Ok(shop)
 }
 

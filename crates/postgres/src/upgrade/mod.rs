@@ -47,15 +47,37 @@ pub struct Work {
     prepared: Mutex<Option<leader::Prepared>>,
 }
 
+impl Work {
+    /// Runs `work` on a thread, while no other step changes the stages.
+    async fn exclusively<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let lock = self.stages.clone().lock_owned().await;
+        tokio::task::spawn_blocking(move || {
+            let _lock = lock;
+            work()
+        })
+        .await?
+    }
+
+    /// Creates a directory in [`Stage::Workshop`], and that stage if it is missing. [`tidy`] removes the stage when it is
+    /// empty, so it must not run between the two.
+    async fn create_in_workshop(&self, dir: PathBuf) -> Result<(), RequestError> {
+        self.exclusively(move || Ok(create_dir(&dir)?)).await
+    }
+}
+
 /// Where the leader writes the bundle of the attempt `id`, and where the other members store it.
 pub fn bundle_file(data_dir: &Path, id: u64) -> Result<PathBuf, FileError> {
     Ok(attempt_dir(data_dir, id)?.join("bundle.tar.gz"))
 }
 
 /// Like [`bundle_file`], but creates the directory.
-pub fn place_for_bundle(data_dir: &Path, id: u64) -> Result<PathBuf, FileError> {
-    create_dir(&attempt_dir(data_dir, id)?)?;
-    bundle_file(data_dir, id)
+pub async fn place_for_bundle(postgres: &LocalPostgres, id: u64) -> Result<PathBuf, RequestError> {
+    let data_dir = postgres.data_dir();
+    postgres.upgrade.create_in_workshop(attempt_dir(&data_dir, id)?).await?;
+    Ok(bundle_file(&data_dir, id)?)
 }
 
 fn attempt_dir(data_dir: &Path, id: u64) -> Result<PathBuf, FileError> {
@@ -66,18 +88,13 @@ fn failed(why: impl ToString) -> RequestError {
     RequestError::Failed(why.to_string())
 }
 
-/// Runs `work` on a thread, while no other step changes the stages.
+/// Like [`Work::exclusively`], for work on the data directory.
 async fn exclusively<T: Send + 'static>(
     postgres: &LocalPostgres,
     work: impl FnOnce(&Path) -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, RequestError> {
-    let (lock, data_dir) =
-        (postgres.upgrade.stages.clone().lock_owned().await, postgres.data_dir());
-    tokio::task::spawn_blocking(move || {
-        let _lock = lock;
-        work(&data_dir)
-    })
-    .await?
+    let data_dir = postgres.data_dir();
+    postgres.upgrade.exclusively(move || work(&data_dir)).await
 }
 
 /// Creates a directory and its parents, for this user only.

@@ -45,7 +45,7 @@ pub async fn with_empty_cluster<T>(
             dir.join("new"),
             dir.join("empty"),
         );
-        super::create_dir(&empty)?;
+        postgres.upgrade.create_in_workshop(empty.clone()).await?;
         Tool::new(install, "initdb")
             .path_arg("--pgdata", &data_dir)
             .arg("--no-sync")

@@ -193,3 +193,18 @@ fn the_cause_of_a_failure_names_the_object_and_the_advice() {
         "public.t.c | Checking for reg* data types fatal Your installation contains one of them."
     );
 }
+
+#[tokio::test]
+async fn a_directory_can_be_created_in_the_workshop_while_the_empty_workshop_is_removed() {
+    let (root, work) = (tempfile::tempdir().unwrap(), Work::default());
+    let stage = root.path().join("workshop");
+    for _ in 0..200 {
+        let (dir, unused) = (stage.join("1"), stage.clone());
+        let tidy = work.exclusively(move || {
+            (0..50).for_each(|_| kept::remove_if_empty(&unused));
+            Ok(())
+        });
+        tokio::try_join!(tidy, work.create_in_workshop(dir.clone())).unwrap();
+        fs::remove_dir(dir).unwrap();
+    }
+}

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{create_dir, failed, file_name, walk};
+use super::{failed, file_name, walk};
 use crate::conf::settings::quote;
 use crate::data::control::ControlData;
 use crate::data::layout::{Place, Stage};
@@ -94,7 +94,7 @@ impl Workshop {
         tokio::task::spawn_blocking(move || remove(&dir)).await??;
         // After a kill, the process id in it can belong to another program.
         files::remove_if_there(&crate::conf::sockets::lock_file(&self.socket_dir, self.port))?;
-        Ok(create_dir(&self.dir)?)
+        Ok(())
     }
 
     /// Creates an empty cluster with the properties that `pg_upgrade` compares.
