@@ -89,10 +89,10 @@ fn require_checkpoint(dir: &Path, control: &ControlData) -> Result<(), RequestEr
 
 /// Removes what no attempt needs any longer. Returns whether this member keeps the data of an old version.
 pub async fn tidy(postgres: &LocalPostgres) -> Result<bool, RequestError> {
-    let (context, rehearsal) = (postgres.context.clone(), postgres.upgrade.rehearsal.try_lock());
-    let rehearses = rehearsal.is_err();
+    let (context, rehearsal) = (postgres.context.clone(), postgres.upgrade.rehearsal.clone());
     // The state is read under the lock, because a step may build a stage while this function waits.
     exclusively(postgres, move |data_dir| {
+        let rehearses = rehearsal.try_lock().is_err();
         remove_unused(data_dir, &context.state().upgrades, &context.config.name, rehearses)
     })
     .await

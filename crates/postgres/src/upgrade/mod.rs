@@ -41,8 +41,9 @@ pub use survey::{Needs, Survey, survey};
 pub struct Work {
     /// Held while the stages change. An aborted step can continue on its thread, and keeps the lock until it ends.
     stages: Arc<Mutex<()>>,
-    /// Held during a rehearsal.
-    rehearsal: Mutex<()>,
+    /// Held during a rehearsal. It is taken only under `stages`, so that a rehearsal does not mistake [`tidy`], which tests
+    /// this lock, for another rehearsal.
+    rehearsal: Arc<Mutex<()>>,
     /// On the leader: the attempt that is prepared, and what was found for it.
     prepared: Mutex<Option<leader::Prepared>>,
 }

@@ -61,11 +61,10 @@ async fn in_private_dir<T>(
     postgres: &LocalPostgres,
     work: impl AsyncFnOnce(PathBuf) -> Result<T, RequestError>,
 ) -> Result<T, RequestError> {
-    let _only = postgres
-        .upgrade
-        .rehearsal
-        .try_lock()
-        .map_err(|_| failed("another rehearsal is running"))?;
+    let _only = {
+        let _stages = postgres.upgrade.stages.lock().await;
+        postgres.upgrade.rehearsal.try_lock().map_err(|_| failed("another rehearsal is running"))?
+    };
     let dir = Place::of(&postgres.data_dir())?.stage(Stage::Workshop).join(DIR);
     let remove = || {
         let dir = dir.clone();
