@@ -84,12 +84,14 @@ impl Release {
         Ok(config)
     }
 
-    /// Waits until Kubernetes and Howdah both report that all members serve.
+    /// Waits until Kubernetes and Howdah both report that all members serve. Each standby must be synchronous, unless it is in
+    /// the leader's zone.
     pub async fn settle(&self) -> Result<()> {
         let line = r#"kubectl get pods -l "app.kubernetes.io/instance=$NAME,app.kubernetes.io/component!=job" -o json |
                 jq -e 'all(.items[]; (.metadata.deletionTimestamp | not) and any(.status.conditions[]; .type == "Ready" and .status == "True"))'
             howdah list -o json | jq -c '[(.summary | .state == "healthy" or .state == "problem" and (.details[0] | contains(env.TOLERATED // "(none)"))),
-                all(.members[]; .role != "Replica")], .summary'"#;
+                ([.members[] | select(.role | endswith("Leader")).tags.zone // empty] as $near |
+                    all(.members[]; .role != "Replica" or IN(.tags.zone; $near[])))], .summary'"#;
         self.eventually(line, "[true,true]").await
     }
 
