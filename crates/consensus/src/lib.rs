@@ -14,6 +14,7 @@ mod address;
 mod bootstrap;
 mod broken_link;
 mod context;
+mod discarded;
 #[doc(hidden)]
 pub mod fuzzing;
 mod greeting;

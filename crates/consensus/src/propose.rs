@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Code;
 
+use crate::discarded;
 use crate::node::NodeCore;
 use crate::types::{Logged, Reply};
 
@@ -66,7 +67,8 @@ pub enum UnknownCause {
 pub(crate) enum ProposeAnswer {
     /// The command was applied.
     Done { index: u64, outcome: Outcome },
-    /// The command is not in the log, because this node is not the leader, is handing over, or has lost its quorum.
+    /// The command is not in the log, because this node is not the leader, is handing over, has lost its quorum, or was
+    /// replaced before it could commit the command.
     NotLeader,
     /// See [`ProposeError::Unknown`].
     Unknown(UnknownCause),
@@ -90,17 +92,27 @@ pub(crate) async fn propose_here(
     logged: Logged,
     limit: Duration,
 ) -> ProposeAnswer {
-    let written = tokio::time::timeout(limit, core.raft.client_write(logged)).await;
-    match written {
-        Err(_) => ProposeAnswer::Unknown(UnknownCause::NotAppliedInTime),
-        Ok(Ok(response)) => match response.data {
+    let written = tokio::time::timeout(limit, write(core, logged)).await;
+    written.unwrap_or(ProposeAnswer::Unknown(UnknownCause::NotAppliedInTime))
+}
+
+async fn write(core: &NodeCore, logged: Logged) -> ProposeAnswer {
+    let first_index = core.applied.borrow().index + 1;
+    match core.raft.client_write(logged.clone()).await {
+        Ok(response) => match response.data {
             Reply(Some(outcome)) => ProposeAnswer::Done { index: response.log_id.index, outcome },
             Reply(None) => ProposeAnswer::Unknown(UnknownCause::NoCommand),
         },
-        Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-            ProposeAnswer::NotLeader
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => ProposeAnswer::NotLeader,
+        Err(error) => {
+            let is_discarded =
+                matches!(error, RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)));
+            if is_discarded && discarded::is_lost(core, &logged, first_index).await {
+                ProposeAnswer::NotLeader
+            } else {
+                ProposeAnswer::Unknown(UnknownCause::Diagnostic(error.to_string()))
+            }
         }
-        Ok(Err(error)) => ProposeAnswer::Unknown(UnknownCause::Diagnostic(error.to_string())),
     }
 }
 

@@ -1,7 +1,8 @@
 //! Runs members in the test process. Each has its own runtime, so that it can be killed with all its tasks.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use howdah_consensus::{Node, OpenError, Options, Proposed, RaftStatus, Timings};
@@ -18,6 +19,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Differs from the default, to show whether a member has applied the initial settings.
 const TTL_MS: u64 = 7777;
+
+const WORKER_THREADS: usize = 2;
 
 /// Waits until `condition` returns a value.
 pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
@@ -75,7 +78,7 @@ impl Member {
 
     pub fn start(&mut self) {
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
+            .worker_threads(WORKER_THREADS)
             .enable_all()
             .build()
             .unwrap();
@@ -105,6 +108,24 @@ impl Member {
             runtime.shutdown_timeout(Duration::from_secs(5));
             drop(node);
         }
+    }
+
+    /// Blocks all tasks of the member while `meanwhile` runs, like a process that is suspended.
+    pub fn suspend<T>(&self, meanwhile: impl FnOnce() -> T) -> T {
+        let running = self.running.as_ref().expect("the member is running");
+        let lock = Arc::new(RwLock::new(()));
+        let (_held, blocked) = (lock.write().unwrap(), Arc::new(AtomicUsize::new(0)));
+        for count in 1..=WORKER_THREADS {
+            let (lock, counter) = (lock.clone(), blocked.clone());
+            running.runtime.spawn(async move {
+                counter.fetch_add(1, Ordering::SeqCst);
+                drop(lock.read());
+            });
+            wait_for("a blocked thread", || {
+                (blocked.load(Ordering::SeqCst) == count).then_some(())
+            });
+        }
+        meanwhile()
     }
 
     pub fn wipe(&self) {

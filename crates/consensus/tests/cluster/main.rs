@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use harness::{Member, TIMEOUT, leader, members, renewal, wait_for, wait_for_group};
-use howdah_consensus::{Fatal, ProposeError};
+use howdah_consensus::{Fatal, ProposeError, Proposed};
 use howdah_core::command::{MembersTooOld, RecordIncident, RetireNode, UpsertMember};
 use howdah_core::incident::Incident;
 use howdah_core::membership::JoinRefusal;
@@ -135,6 +135,41 @@ fn a_killed_leader_is_replaced_and_followers_forward_commands() {
     wait_for_group(&members, 3);
     wait_for("the applied command on the previous leader", || {
         (members[first].node().applied().borrow().index >= next.index).then_some(())
+    });
+}
+
+/// Lets the leader append a command while the others are down, and lets them elect another one while it is suspended.
+/// Returns the result, or `None` if the leader had noticed the lost quorum before it could append the command.
+fn propose_at_a_replaced_leader(
+    members: &mut Vec<Member>,
+) -> Option<Result<Proposed, ProposeError>> {
+    wait_for_group(members, 3);
+    let old = members.remove(leader(members));
+    members.iter_mut().for_each(Member::kill);
+    let (node, last_log) = (old.node().clone(), old.status().last_log);
+    let runtime = &old.running.as_ref().unwrap().runtime;
+    let proposal = runtime.spawn(async move { node.propose(renewal(1), TIMEOUT).await });
+    wait_for("the end of the quorum", || (!old.status().quorum).then_some(()));
+    let is_appended = old.status().last_log > last_log;
+    let other = old.suspend(|| {
+        start_all(members);
+        members[0].propose(renewal(2))
+    });
+    let result = runtime.block_on(proposal).unwrap();
+    assert!(result.iter().all(|proposed| proposed.index > other.index));
+    members.push(old);
+    is_appended.then_some(result)
+}
+
+#[test]
+fn a_command_that_the_next_leader_discards_is_sent_again() {
+    let root = tempfile::tempdir().unwrap();
+    let mut members = members(root.path(), 24690, 3);
+    start_all(&mut members);
+    // On a busy machine, the second attempt can meet a further election or a connection that has timed out.
+    wait_for("an applied command", || {
+        let result = propose_at_a_replaced_leader(&mut members)?;
+        result.inspect_err(|why| assert!(!why.to_string().contains("discarded"), "{why}")).ok()
     });
 }
 

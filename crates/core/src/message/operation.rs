@@ -239,7 +239,7 @@ impl Display for OperationError {
             Self::CandidateNotReady { member, reason } => write!(f, "refused: {member} cannot lead: {reason}"),
             Self::Rejected(rejection) => write!(f, "refused: {rejection}"),
             Self::OutcomeUnknown => f.write_str(
-                "not known whether the command was accepted: the majority of members was lost; see `howdah list`",
+                "not known whether the command was accepted: no majority of members has confirmed it; see `howdah list`",
             ),
             Self::MemberBehindLog => f.write_str(
                 "accepted, but this member has not applied the command yet; see `howdah list`",
