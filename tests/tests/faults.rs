@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use howdah_tests::checks::{
     check_nothing_lost, check_single_writer, check_uninterrupted_writes, commit_locally,
     start_writer, supported_leader, turns, wait_for_ack_after, wait_for_acks_by,
@@ -422,7 +422,7 @@ async fn sigterm_switches_over_and_ends_all_processes(cluster: &mut Cluster) -> 
 
 /// After a change of leader, the control file of a standby names the old timeline until the next restartpoint.
 /// While the standby is not streaming, a new agent sees only this timeline. It must not conclude that the data has
-/// diverged.
+/// diverged, even if the standby has received only a part of the last record.
 async fn standby_with_a_restarted_agent_wins_the_first_election(
     cluster: &mut Cluster,
 ) -> Result<()> {
@@ -432,14 +432,24 @@ async fn standby_with_a_restarted_agent_wins_the_first_election(
     }
     // This is n3, so `members[..last]` are the standbys.
     let last = cluster.leader().await?;
-    wait_for("both standbys have all WAL of the leader", || async {
+    let before = cluster.status().await?.epoch;
+    wait_for("both standbys have the beginning of a record", || async {
+        let leader = &cluster.members[last];
         let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' \
-                   AND replay_lsn = pg_current_wal_lsn()";
-        ensure!(cluster.members[last].psql(sql)? == "2", "a standby is not streaming or is behind");
-        Ok(())
+                   AND flush_lsn = pg_current_wal_lsn() AND flush_lsn < pg_current_wal_insert_lsn() \
+                   AND (flush_lsn - '0/0') % 8192 = 0";
+        if leader.psql(sql)? == "2" {
+            return Ok(());
+        }
+        // Without a commit, the WAL writer flushes only the complete pages of this record.
+        if leader.psql("SELECT (pg_current_wal_lsn() - '0/0') % 8192 <> 0")? == "t" {
+            leader.psql(
+                "BEGIN; SELECT pg_logical_emit_message(false, 'test', repeat('x', 20000)); ROLLBACK",
+            )?;
+        }
+        bail!("a standby is not streaming, is behind, or has a complete record")
     })
     .await?;
-    let before = cluster.status().await?.epoch;
     cluster.members[last].kill_processes();
     for member in &cluster.members[..last] {
         member.signal(member.agent()?, Signal::SIGKILL)?;
@@ -448,9 +458,9 @@ async fn standby_with_a_restarted_agent_wins_the_first_election(
     cluster.start(last)?;
     ensure!(cluster.settle().await? == new, "the leader changed again");
     ensure!(cluster.status().await?.epoch == before + 1, "there was more than one election");
-    for member in &cluster.members[..last] {
-        let diverged = member.log().contains("to rewind it");
-        ensure!(!diverged, "{} considers its data diverged", member.name);
-    }
+    // On the other standby, the incomplete record does continue past the point at which the new timeline begins.
+    let winner = &cluster.members[new];
+    let diverged = winner.log().contains("past the fork point");
+    ensure!(!diverged, "{} considered its data diverged", winner.name);
     Ok(())
 }

@@ -208,7 +208,7 @@ impl Probes {
         let on_disk = match known {
             Some((_, on_disk)) => on_disk,
             None => {
-                let on_disk = self.timeline_on_disk(seen.received).await;
+                let on_disk = self.timeline_on_disk(seen.replayed).await;
                 *lock(&self.state.timeline_read_at) = Some((seen.received, on_disk));
                 on_disk
             }
@@ -220,13 +220,13 @@ impl Probes {
         }
     }
 
-    /// The timeline on which the WAL on disk ends. `None` if this WAL does not reach `lsn`, or if
-    /// it cannot be read.
-    async fn timeline_on_disk(&self, lsn: Lsn) -> Option<Timeline> {
+    /// The timeline on which the WAL on disk ends. `None` if this WAL does not reach `replayed`, or if
+    /// it cannot be read. It need not reach the received position, which can be inside a record.
+    async fn timeline_on_disk(&self, replayed: Lsn) -> Option<Timeline> {
         let control =
             ControlData::read(self.context.install(), &self.context.data_dir()).await.ok()?;
-        let (end, _) = self.data.disk_end(&control).await.ok()?;
-        (end.lsn >= lsn).then_some(end.timeline)
+        let (end, _) = self.data.disk_end_after(&control, Some(replayed)).await.ok()?;
+        (end.lsn >= replayed).then_some(end.timeline)
     }
 
     fn commits_wait_for_replay(&self) -> bool {
