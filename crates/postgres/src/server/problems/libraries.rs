@@ -60,7 +60,7 @@ impl Libraries {
         let postmaster = postgres.server.postmaster().await?;
         let (installed, running) =
             (self.installed(postgres).await, postgres.probes.details().server_version);
-        let newer = installed.filter(|installed| running != 0 && *installed > running);
+        let newer = installed.filter(|installed| is_minor_update(*installed, running));
         let problem = newer.map(|installed| Problem::NewPostgres { installed, running });
         postgres.context.problems.set(Detector::NewPostgres, problem);
         if self.catalogs.is_none_or(|(pid, due)| pid != postmaster || due <= Instant::now()) {
@@ -87,6 +87,11 @@ impl Libraries {
         }
         self.program?.1
     }
+}
+
+/// A restart never changes the major version. Just after an upgrade, `running` can still be that of the previous server.
+fn is_minor_update(installed: u32, running: u32) -> bool {
+    installed > running && installed / 10_000 == running / 10_000
 }
 
 /// Compares the collations and the extensions of all databases with this machine. Returns the pause until the next check.
@@ -147,4 +152,17 @@ async fn other_collation(
     let (mut recorded, actual) = (get(&row, 1, "its version")?, get(&row, 2, "its version")?);
     collation.iter_mut().chain([&mut recorded]).for_each(clip);
     Ok(Some(Problem::OtherCollation { database: database.to_owned(), collation, recorded, actual }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_minor_update;
+
+    #[test]
+    fn only_a_minor_update_needs_a_restart() {
+        assert!(is_minor_update(160_015, 160_014));
+        for running in [0, 160_014, 180_006, 180_007] {
+            assert!(!is_minor_update(180_006, running), "{running}");
+        }
+    }
 }
