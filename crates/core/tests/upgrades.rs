@@ -1,5 +1,7 @@
 //! A major upgrade and its undo survive a disturbance at each moment.
 
+use std::time::Duration;
+
 use howdah_core::Settings;
 use howdah_core::sync::choose::Mode;
 use howdah_core::upgrade::WayBack;
@@ -38,6 +40,27 @@ fn an_upgrade_ends_on_one_version_after_any_disturbance() {
             Disturbance::StandbyLags => assert_eq!(outcomes[0], (Some(WayBack::Open), 1)),
             _ => {}
         }
+    }
+}
+
+/// Only one of n2 and n3 is needed. `ttl` is 5 s, and the leader would cancel the upgrade after 27 s.
+#[test]
+fn a_standby_is_copied_only_if_it_links_much_more_slowly_than_the_others() {
+    let trial = upgrade();
+    let table = [
+        ([0, 0, 4], 0),
+        ([0, 0, 6], 1),
+        ([4, 4, 8], 0),
+        ([8, 8, 9], 0),
+        ([8, 8, 15], 0),
+        ([8, 8, 18], 1),
+        ([22, 22, 23], 0),
+        ([22, 22, 30], 1),
+    ];
+    for (seconds, copies) in table {
+        let outcome = trial.with_linking(seconds.map(Duration::from_secs)).run(None);
+        let outcome = outcome.unwrap_or_else(|trace| panic!("{seconds:?}: {trace}"));
+        assert_eq!(outcome, (Some(WayBack::Open), copies), "{seconds:?}");
     }
 }
 

@@ -170,9 +170,8 @@ async fn no_member_is_copied(cluster: &mut Cluster) -> Result<()> {
 #[tokio::test]
 async fn fourteen_to_seventeen_on_several_volumes() -> Result<()> {
     let extra = "  initdb: [{ encoding: UTF8 }, { wal-segsize: 4 }]\n".to_owned();
-    // The leader waits for the second standby only for `ttl`, and linking can take longer than 5 s beside other tests.
-    let options = Options { ttl: 15, extra, ..Options::default() };
-    let mut cluster = versions::cluster("major-volumes", 14, options)?;
+    let mut cluster =
+        versions::cluster("major-volumes", 14, Options { extra, ..Options::default() })?;
     let (user, location) = (cluster.test_env.user, cluster.test_env.dir.join("tablespace"));
     let Some(_volume) = Volume::new(&cluster.members[0].data, 900, user)? else {
         return cluster.check_logs();

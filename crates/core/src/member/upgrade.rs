@@ -62,6 +62,8 @@ pub struct UpgradeWork {
     pub bundle: Option<Bundle>,
     /// The id of the data from which the new data was built.
     pub linked: Option<DataId>,
+    /// When this agent saw that enough members have built the new data.
+    pub ready_at: Option<BootInstant>,
     pub has_files: bool,
     pub has_old_data: bool,
     /// A step has failed that is not repeated.
@@ -124,8 +126,12 @@ impl Member {
         } else if has_bundle(next) && !has_bundle(&self.state) {
             self.upgrade.since = self.now;
         }
-        if next.upgrades.attempt.is_none() {
-            self.abort(super::task::Purpose::Preparation);
+        match &next.upgrades.attempt {
+            Some(attempt) if next.is_ready_for(attempt) => {
+                self.upgrade.ready_at.get_or_insert(self.now);
+            }
+            Some(_) => {}
+            None => self.abort(super::task::Purpose::Preparation),
         }
     }
 

@@ -262,6 +262,8 @@ pub(super) struct Machine {
     pub rewinds_in: Epoch,
     /// Its next start of PostgreSQL takes this much longer.
     pub recovery: Duration,
+    /// In a major upgrade, linking the files takes this much longer.
+    pub linking: Duration,
     /// Its checkpoints end no earlier than this.
     pub checkpoints_until: BootInstant,
     /// It receives no datagrams until this time, but the others receive its own.

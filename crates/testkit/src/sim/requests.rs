@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use howdah_core::member::UpgradeStep;
 use howdah_core::member::host::{Answer, Arming, Effect, End, Request, TaskId, Upstream};
 use howdah_core::reason::Diagnostic;
 use howdah_core::{Lsn, MemberName, Position, Timeline};
@@ -114,6 +115,7 @@ impl Sim {
             Request::Rewind { .. } => machine.disk.incomplete = true,
             Request::Checkpoint => due = due.max(machine.checkpoints_until),
             Request::Start(_) => due = due + std::mem::take(&mut machine.recovery),
+            Request::Upgrade { step: UpgradeStep::Link, .. } => due = due + machine.linking,
             _ => {}
         }
         let Some(agent) = &mut machine.agent else { return };

@@ -69,6 +69,13 @@ impl UpgradeTrial {
         Ok(Self(sim))
     }
 
+    /// The same cluster, in which n1, n2 and n3 need these times to link their files.
+    pub fn with_linking(&self, times: [Duration; 3]) -> Self {
+        let mut sim = self.0.clone();
+        sim.machines.values_mut().zip(times).for_each(|(machine, time)| machine.linking = time);
+        Self(sim)
+    }
+
     /// Disturbs the cluster after this number of steps, and lets it recover. Returns the state of the way back, if the
     /// cluster was upgraded, and the number of copies of the data.
     ///

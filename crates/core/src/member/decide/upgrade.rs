@@ -93,10 +93,11 @@ fn why_cancelled(view: &View<'_>, attempt: &Attempt) -> Option<UpgradeFailure> {
         .then_some(UpgradeFailure::Interrupted)
 }
 
-/// The leader waits for all standbys, but only for `ttl` if enough of them are ready.
+/// A silent standby has `ttl` to answer. One that is running has until [`end_of_grace`].
 fn complete(view: &View<'_>, attempt: &Attempt) -> Decision {
     let state = view.state;
     let until = view.local.upgrade.since + view.timings.ttl;
+    let grace = end_of_grace(view, attempt);
     let is_pending = |name: &_| {
         !attempt.answers.contains_key(name)
             && (view.now < until || view.recent_peer(name).is_some())
@@ -105,7 +106,8 @@ fn complete(view: &View<'_>, attempt: &Attempt) -> Decision {
         let others = state.members.keys().filter(|name| attempt.data_of(name).is_none());
         return cancel(attempt.id, UpgradeFailure::NotReady(others.cloned().collect()));
     }
-    let has_waited = view.now >= until || !state.linking_standbys(None).any(is_pending);
+    let has_waited =
+        grace.is_some_and(|end| view.now >= end) || !state.linking_standbys(None).any(is_pending);
     if has_waited && state.is_ready_for(attempt) {
         return propose(
             attempt.id,
@@ -114,7 +116,19 @@ fn complete(view: &View<'_>, attempt: &Attempt) -> Decision {
         );
     }
     let again = if view.now < until { until } else { view.now + view.timings.window };
+    let again = grace.filter(|end| view.now < *end).map_or(again, |end| end.min(again));
     Decision::wait(Reason::AwaitsUpgrade).until(again)
+}
+
+/// When the leader stops waiting for further standbys; `None` until enough of them are ready. The time for linking grows
+/// with the number of relations, so the others get as much time again, and at least `ttl`. They get at most half of the
+/// time until the deadline, because a standby that is not needed must not cause a cancellation.
+fn end_of_grace(view: &View<'_>, attempt: &Attempt) -> Option<BootInstant> {
+    let work = &view.local.upgrade;
+    let ready_at = work.ready_at?;
+    let wanted = ready_at.since(work.since).max(view.timings.ttl);
+    let available = deadline(view, attempt)?.since(ready_at) / 2;
+    Some(ready_at + wanted.min(available))
 }
 
 fn link(view: &View<'_>, id: u64) -> Decision {
