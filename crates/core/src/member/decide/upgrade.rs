@@ -93,13 +93,14 @@ fn why_cancelled(view: &View<'_>, attempt: &Attempt) -> Option<UpgradeFailure> {
         .then_some(UpgradeFailure::Interrupted)
 }
 
-/// A silent standby has `ttl` to answer. One that is running has until [`end_of_grace`].
+/// The leader waits for all standbys until [`end_of_grace`], but for a silent one at most `ttl`. A fenced one never answers.
 fn complete(view: &View<'_>, attempt: &Attempt) -> Decision {
     let state = view.state;
     let until = view.local.upgrade.since + view.timings.ttl;
     let grace = end_of_grace(view, attempt);
     let is_pending = |name: &_| {
         !attempt.answers.contains_key(name)
+            && !state.fenced.contains(name)
             && (view.now < until || view.recent_peer(name).is_some())
     };
     if !state.has_enough_for(attempt, |name| attempt.data_of(name).is_some() || is_pending(name)) {
