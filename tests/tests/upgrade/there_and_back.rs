@@ -46,7 +46,7 @@ async fn obstacles_are_named(cluster: &mut Cluster) -> Result<()> {
     let leader = leader(cluster).await?;
     script(
         leader,
-        "CREATE EXTENSION adminpack; SELECT pg_create_physical_replication_slot('theirs'); ALTER SYSTEM SET db_user_namespace = off;",
+        "CREATE EXTENSION adminpack; SELECT pg_create_physical_replication_slot('theirs'); ALTER SYSTEM SET trace_recovery_messages = log; SELECT pg_reload_conf();",
     )?;
     let output = cluster
         .howdah(&["upgrade", "--to", "18", "--dry-run"])
@@ -56,13 +56,13 @@ async fn obstacles_are_named(cluster: &mut Cluster) -> Result<()> {
     for text in [
         "the extension adminpack is not installed",
         "the physical slot theirs",
-        "ALTER SYSTEM RESET db_user_namespace",
+        "ALTER SYSTEM RESET trace_recovery_messages",
     ] {
         ensure!(output.contains(text), "{output}");
     }
     script(
         leader,
-        "DROP EXTENSION adminpack; SELECT pg_drop_replication_slot('theirs'); ALTER SYSTEM RESET db_user_namespace;",
+        "DROP EXTENSION adminpack; SELECT pg_drop_replication_slot('theirs'); ALTER SYSTEM RESET trace_recovery_messages;",
     )?;
     leader.psql("CREATE VIEW outdated AS SELECT checkpoints_timed FROM pg_stat_bgwriter")?;
     expect(cluster, &["--to", "18"], 1, "checkpoints_timed")
