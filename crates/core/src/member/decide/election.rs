@@ -74,11 +74,22 @@ pub(super) fn decide(view: &View<'_>, open: &Election) -> Decision {
         return decision;
     }
     let decision = closing::close(view, open);
+    // This member may have the most WAL, but `closing` compares only the statuses of the others. They decide instead.
+    if !decision.actions.is_empty() && postpones_ballot(view, open) {
+        return Decision::wait(Reason::ElectionAwaits(view.me.clone()));
+    }
     match view.recent_failure(Job::Start) {
         // Decide again when the next attempt to start PostgreSQL is due.
         Some((_, again)) if view.local.pg == PgView::Stopped => decision.until(again),
         _ => decision,
     }
+}
+
+/// Whether this member will vote only when it has statuses from a majority again.
+fn postpones_ballot(view: &View<'_>, open: &Election) -> bool {
+    matches!(view.local.data, DataView::Cluster(_))
+        && cut_off::must_not_run(view)
+        && !open.ballots.contains_key(&view.me)
 }
 
 /// This member's next step towards its vote; `None` if it has voted or cannot vote now.

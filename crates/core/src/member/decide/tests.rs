@@ -105,6 +105,36 @@ fn a_former_primary_that_rejects_clients_runs_only_with_a_majority() {
 }
 
 #[test]
+fn a_member_that_will_vote_later_does_not_close_the_election() {
+    let mut state = state();
+    state.membership.voters = ["n1", "n2", "n3"].map(Into::into).into();
+    state.members = ["n1", "n2", "n3"].map(|name| (name.into(), Default::default())).into();
+    state.leader.as_mut().unwrap().state = LeaseState::Released;
+    let mut ballot = crate::Ballot::default();
+    ballot.position.timeline = Timeline(1);
+    state.election = Some(crate::record::Election {
+        epoch: Epoch(4),
+        reason: crate::record::OpenReason::Released,
+        opened_by: "n1".into(),
+        former: Some("n1".into()),
+        wal_lsn: Default::default(),
+        preferred: None,
+        allow_data_loss: false,
+        is_requested: false,
+        ballots: [("n3".into(), ballot)].into(),
+        opened_at: Default::default(),
+    });
+    let closes = |change: fn(&mut View<'_>)| {
+        let mut view = view(&state, "n1", PgView::Stopped);
+        view.now = view.now + Duration::from_secs(60);
+        change(&mut view);
+        decide(&view).reason == Reason::ClosesElection("n3".into())
+    };
+    assert!(closes(|view| view.local.data = DataView::Empty));
+    assert!(!closes(|_| ()), "it has no status from a majority");
+}
+
+#[test]
 fn only_a_leader_that_serves_under_a_deadline_names_supporters() {
     let mut state = ClusterState { feature_level: crate::FEATURE_LEVEL, ..state() };
     state.settings.failover_after.ms = Some(700);
