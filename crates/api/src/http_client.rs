@@ -79,8 +79,7 @@ impl Server<'_> {
             let file = self.ca.map(|file| file.display().to_string());
             return Err(file.map_or(HttpError::NoSystemAuthority, HttpError::NoAuthorityIn));
         }
-        let builder =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(howdah_pki::crypto_provider());
         let config = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots);
         Ok(Arc::new(config.with_no_client_auth()).into())
     }

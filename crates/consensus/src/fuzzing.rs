@@ -3,8 +3,8 @@
 use howdah_core::Command;
 use howdah_rpc::raft::{Envelope, HelloResponse};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteResponse,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -14,6 +14,7 @@ use crate::service::decode;
 use crate::store::Identity;
 pub use crate::store::fuzzing as store;
 use crate::types::{Logged, SnapshotMeta, Types, Vote};
+use crate::wire::{AppendAnswer, Candidacy};
 
 /// Number of message types that the payload of an `Envelope` or an `Answer` can contain, except JSON.
 pub const MESSAGES: usize = 8;
@@ -25,10 +26,10 @@ pub const MESSAGES: usize = 8;
 pub fn message(number: usize, payload: &[u8]) -> Result<Vec<u8>, String> {
     match number % MESSAGES {
         0 => reencode::<AppendEntriesRequest<Types>>(payload),
-        1 => reencode::<VoteRequest<Types>>(payload),
+        1 => reencode::<Candidacy>(payload),
         2 => reencode::<(Vote, SnapshotMeta, Vec<u8>)>(payload),
         3 => reencode::<TransferLeaderRequest<Types>>(payload),
-        4 => reencode::<AppendEntriesResponse<Types>>(payload),
+        4 => reencode::<AppendAnswer>(payload),
         5 => reencode::<VoteResponse<Types>>(payload),
         6 => reencode::<SnapshotResponse<Types>>(payload),
         _ => reencode::<TransferLeaderResponse<Types>>(payload),

@@ -28,6 +28,7 @@ mod service;
 mod store;
 mod succession;
 mod types;
+mod wire;
 
 use std::io;
 use std::path::PathBuf;
@@ -151,6 +152,8 @@ fn config(options: &Options) -> Result<Config, openraft::ConfigError> {
         max_payload_entries: ENTRIES_PER_MESSAGE,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
         max_in_snapshot_log_to_keep: ENTRIES_KEPT,
+        // `maintenance::send_heartbeats` replaces this timer. Elections have their own.
+        enable_tick: false,
         // Without pre-votes, a member that returns after a network failure would replace the Raft leader.
         enable_pre_vote: Some(true),
         // A restarted leader must win an election again, because its applied state may be out of date.
@@ -222,7 +225,7 @@ impl Node {
         spawn("Raft membership", self.task(maintenance::maintain_membership));
         spawn("Raft succession", self.task(succession::keep_in_touch));
         spawn("Raft memory", self.task(memory::keep));
-        spawn("Raft timers", self.task(maintenance::pause_election_timer));
+        spawn("Raft timers", self.task(maintenance::send_heartbeats));
         spawn("Raft link to the leader", self.task(broken_link::lead_if_holder_is_cut_off));
         spawn("Raft feature level", self.task(maintenance::record_feature_level));
     }

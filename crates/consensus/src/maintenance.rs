@@ -53,50 +53,24 @@ pub(crate) async fn watch_status(core: Arc<NodeCore>) {
     }
 }
 
-/// Pauses openraft's timer while it has nothing to do, to save CPU time. The timer fires about five times per heartbeat
-/// interval.
-///
-/// On a follower, no election can be due until the minimum election timeout has passed since the last contact with the
-/// leader. The timer is resumed a little earlier, so that elections are not delayed. On the leader, the timer would
-/// only trigger heartbeats, which this task does instead. Without a leader, the timer is never paused.
-pub(crate) async fn pause_election_timer(core: Arc<NodeCore>) {
-    let timings = core.context.options.timings;
-    let pause = timings.election_min * 3 / 4;
-    let (mut status, mut contact) = (core.status.subscribe(), core.last_leader_contact());
-    let mut leads_since = None;
-    loop {
-        let leader = status.borrow_and_update().leader.map(|leader| leader.0);
-        if leader == Some(core.context.me) {
-            core.raft.runtime_config().tick(false);
-            // An error means that Raft has stopped, which `watch_status` reports.
+/// Triggers the heartbeats while this node is the leader. openraft's own timer cannot follow [`sends_heartbeats`].
+pub(crate) async fn send_heartbeats(core: Arc<NodeCore>) {
+    let (timings, mut status) = (core.context.options.timings, core.status.subscribe());
+    let leads = |status: &RaftStatus| status.leader.is_some_and(|id| id.0 == core.context.me);
+    while status.wait_for(leads).await.is_ok() {
+        let leads_since = Instant::now();
+        while leads(&status.borrow_and_update()) {
             let answered =
                 core.raft.metrics().borrow_watched().last_quorum_acked.map(|at| at.elapsed());
-            let silence = answered
-                .unwrap_or(Duration::MAX)
-                .min(leads_since.get_or_insert_with(Instant::now).elapsed());
+            let silence = answered.unwrap_or(Duration::MAX).min(leads_since.elapsed());
             let sends = sends_heartbeats(silence, timings.election_max * 2);
-            let triggered = if sends { core.raft.trigger().heartbeat().await } else { Ok(()) };
-            let wake = Instant::now() + timings.heartbeat;
-            if triggered.is_err() || matches!(timeout_at(wake, status.changed()).await, Ok(Err(_)))
-            {
+            // An error means that Raft has stopped, which `watch_status` reports.
+            if sends && core.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
-            continue;
-        }
-        leads_since = None;
-        let last = contact.borrow_and_update().filter(|(from, _)| Some(*from) == leader);
-        let until = last.map(|(_, at)| at + pause).filter(|until| *until > Instant::now());
-        core.raft.runtime_config().tick(until.is_none());
-        let wake = until.unwrap_or_else(|| Instant::now() + timings.heartbeat);
-        // While heartbeats arrive, they end this wait, and no timer has to wake the process.
-        let changed = async {
-            tokio::select! {
-                changed = status.changed() => changed.is_ok(),
-                changed = contact.changed() => changed.is_ok(),
+            if let Ok(Err(_)) = timeout(timings.heartbeat, status.changed()).await {
+                return;
             }
-        };
-        if let Ok(false) = timeout_at(wake, changed).await {
-            return;
         }
     }
 }

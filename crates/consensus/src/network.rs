@@ -4,8 +4,8 @@
 //! before the next attempt; all other failures are `Network` errors. If the peer rejects a vote or append request, this
 //! is a normal response, not an error.
 //!
-//! A slow answer counts as long as it can still save a lease, for example if WAL fills the link. openraft gives up on a
-//! heartbeat after one interval, so its answer is reported with a later heartbeat.
+//! A slow answer counts as long as it can still save a lease, for example if WAL fills the link. The next heartbeat must
+//! not wait for it, so a heartbeat fails after one interval, and its answer is reported with a later one.
 //!
 //! If a peer responds that the group has removed this node, this node stops. If a peer has lost acknowledged entries,
 //! its responses to vote requests, entries and snapshots are replaced by errors: openraft would count them as votes or
@@ -23,7 +23,7 @@ use openraft::OptionalSend;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -33,6 +33,7 @@ use tonic::{Code, Response, Status};
 
 use crate::context::{NodeContext, lock};
 use crate::types::{LogId, Peer, Snapshot, Types, Vote};
+use crate::wire::{AppendAnswer, Candidacy, last_entry};
 
 /// Time limit for sending one snapshot.
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,7 +47,16 @@ impl RaftNetworkFactory<Types> for Network {
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> Link {
         self.0.set_address(target, &node.address);
-        Link { context: Arc::clone(&self.0), target, late_answer: Arc::default() }
+        Link {
+            context: Arc::clone(&self.0),
+            target,
+            late_answer: Arc::default(),
+            is_for_heartbeats: false,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Link {
+        Link { is_for_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -56,23 +66,24 @@ pub(crate) struct Link {
     context: Arc<NodeContext>,
     target: u64,
     late_answer: Arc<LateAnswer>,
+    is_for_heartbeats: bool,
 }
 
-/// The last answer that arrived after openraft had given up on its heartbeat, with the vote of that heartbeat.
+/// The last answer that arrived after its heartbeat had failed, with the vote of that heartbeat.
 #[derive(Default)]
 struct LateAnswer {
-    answer: Mutex<Option<(Vote, AppendEntriesResponse<Types>)>>,
+    answer: Mutex<Option<(Vote, AppendAnswer)>>,
     arrived: Notify,
 }
 
 impl LateAnswer {
-    fn put(&self, vote: Vote, answer: AppendEntriesResponse<Types>) {
+    fn put(&self, vote: Vote, answer: AppendAnswer) {
         *lock(&self.answer) = Some((vote, answer));
         self.arrived.notify_one();
     }
 
     /// Each answer is reported once, so a peer that has fallen silent does not seem to respond.
-    async fn take(&self, vote: Vote) -> AppendEntriesResponse<Types> {
+    async fn take(&self, vote: Vote) -> AppendAnswer {
         loop {
             let known = lock(&self.answer).take().filter(|(of, _)| *of == vote);
             match known {
@@ -92,10 +103,7 @@ fn network(why: impl ToString) -> Error {
 }
 
 impl Link {
-    async fn append(
-        &self,
-        rpc: &AppendEntriesRequest<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, Error> {
+    async fn append(&self, rpc: &AppendEntriesRequest<Types>) -> Result<AppendAnswer, Error> {
         let limit = self.context.options.timings.slowest_answer;
         let acknowledged = self.context.ack_history().acknowledged(self.target, rpc.vote);
         let sent = self.call(rpc, limit, |mut to, request| async move { to.append(request).await });
@@ -104,11 +112,8 @@ impl Link {
 
     /// Sends a message that asks for nothing but what the node has already acknowledged. If its answer is slow, that to an
     /// earlier one takes its place. openraft concludes from it only that it still leads, which no read of the state relies on.
-    async fn heartbeat(
-        &self,
-        rpc: AppendEntriesRequest<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, Error> {
-        use AppendEntriesResponse::{HigherVote, Success};
+    async fn heartbeat(&self, rpc: AppendEntriesRequest<Types>) -> Result<AppendAnswer, Error> {
+        use AppendAnswer::{HigherVote, Success};
         let (link, vote, (sender, own)) = (self.clone(), rpc.vote, oneshot::channel());
         tokio::spawn(async move {
             if let Err(Ok(answer @ (Success | HigherVote(_)))) =
@@ -159,19 +164,18 @@ impl Link {
         &self,
         rpc: &AppendEntriesRequest<Types>,
         acknowledged: Option<LogId>,
-        answer: AppendEntriesResponse<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, Error> {
+        answer: AppendAnswer,
+    ) -> Result<AppendAnswer, Error> {
         self.check_regressed()?;
         let mut history = self.context.ack_history();
         match answer {
-            AppendEntriesResponse::Success => {
-                let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-                history.record_ack(self.target, rpc.vote, last);
+            AppendAnswer::Success => {
+                history.record_ack(self.target, rpc.vote, last_entry(rpc));
             }
-            AppendEntriesResponse::PartialSuccess(upto) => {
+            AppendAnswer::PartialSuccess(upto) => {
                 history.record_ack(self.target, rpc.vote, upto);
             }
-            AppendEntriesResponse::Conflict => {
+            AppendAnswer::Conflict => {
                 let has_regressed =
                     history.record_missing(self.target, acknowledged, rpc.prev_log_id);
                 drop(history);
@@ -185,7 +189,7 @@ impl Link {
                 }
                 self.check_regressed()?;
             }
-            AppendEntriesResponse::HigherVote(_) => {}
+            AppendAnswer::HigherVote(_) => {}
         }
         Ok(answer)
     }
@@ -214,11 +218,18 @@ impl RaftNetworkV2<Types> for Link {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, Error> {
+        option: RPCOption,
+    ) -> Result<AppendResult<Types>, Error> {
         let acknowledged = self.context.ack_history().acknowledged(self.target, rpc.vote);
         let is_heartbeat = rpc.entries.is_empty() && rpc.prev_log_id <= acknowledged;
-        if is_heartbeat { self.heartbeat(rpc).await } else { self.append(&rpc).await }
+        let sent = async {
+            if is_heartbeat { self.heartbeat(rpc.clone()).await } else { self.append(&rpc).await }
+        };
+        let answer = match self.is_for_heartbeats {
+            true => tokio::time::timeout(option.hard_ttl(), sent).await.map_err(network)?,
+            false => sent.await,
+        };
+        answer?.result(&rpc).ok_or_else(|| network("the answer does not fit the request"))
     }
 
     async fn vote(
@@ -226,7 +237,7 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, Error> {
-        let limit = option.hard_ttl();
+        let (rpc, limit) = (Candidacy::from(rpc), option.hard_ttl());
         let sent = self.call(&rpc, limit, |mut to, request| async move { to.vote(request).await });
         let answer = sent.await?;
         self.check_regressed().map(|()| answer)
@@ -237,7 +248,7 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, Error> {
-        let limit = option.hard_ttl();
+        let (rpc, limit) = (Candidacy::from(rpc), option.hard_ttl());
         self.call(&rpc, limit, |mut to, request| async move { to.pre_vote(request).await }).await
     }
 

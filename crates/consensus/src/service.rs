@@ -26,6 +26,7 @@ use crate::node::NodeCore;
 use crate::propose::propose_here;
 use crate::succession::LogCopy;
 use crate::types::{Logged, SnapshotMeta, Types, Vote};
+use crate::wire::{AppendAnswer, Candidacy, last_entry};
 use crate::{greeting, membership};
 
 /// Time limit for commands from other nodes. The caller usually has a shorter one.
@@ -111,6 +112,12 @@ impl RaftService {
         }
         Ok(envelope)
     }
+
+    async fn vote_request(&self, envelope: &Envelope) -> Result<VoteRequest<Types>, Status> {
+        let candidacy: Candidacy = decode(envelope)?;
+        let own_vote = self.0.raft.with_raft_state(|state| *state.vote_ref()).await;
+        Ok(candidacy.request(own_vote.map_err(stopped)?))
+    }
 }
 
 #[tonic::async_trait]
@@ -118,19 +125,20 @@ impl Raft for RaftService {
     async fn append(&self, request: Request<Envelope>) -> Result<Response<Answer>, Status> {
         let envelope = self.check(request)?;
         let rpc: AppendEntriesRequest<Types> = decode(&envelope)?;
-        let response = self.0.raft.append_entries(rpc).await.map_err(stopped)?;
+        let last = last_entry(&rpc);
+        let result = self.0.raft.append_entries(rpc).await.map_err(stopped)?;
         self.0.record_leader_contact(envelope.sender);
-        answer(&response)
+        answer(&AppendAnswer::new(result, last))
     }
 
     async fn vote(&self, request: Request<Envelope>) -> Result<Response<Answer>, Status> {
-        let rpc: VoteRequest<Types> = decode(&self.check(request)?)?;
+        let rpc = self.vote_request(&self.check(request)?).await?;
         answer(&self.0.raft.vote(rpc).await.map_err(stopped)?)
     }
 
     async fn pre_vote(&self, request: Request<Envelope>) -> Result<Response<Answer>, Status> {
         let envelope = self.check(request)?;
-        let rpc: VoteRequest<Types> = decode(&envelope)?;
+        let rpc = self.vote_request(&envelope).await?;
         self.0.candidate.send_replace(envelope.sender);
         answer(&self.0.raft.pre_vote(rpc).await.map_err(stopped)?)
     }

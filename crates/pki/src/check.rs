@@ -53,7 +53,7 @@ fn as_server(loaded: &Loaded, roots: Arc<RootCertStore>) -> Result<(), Error> {
     let server = ServerVerifier {
         roots,
         scope: loaded.identity.scope.clone(),
-        provider: Arc::new(rustls::crypto::ring::default_provider()),
+        provider: crate::crypto_provider(),
     };
     // Members do not compare the host name.
     let host = ServerName::from(std::net::Ipv4Addr::LOCALHOST);

@@ -42,7 +42,7 @@ impl ServerFiles {
     pub fn load(&self) -> Result<Arc<ServerConfig>, ServerFilesError> {
         let chain = pem::certificates(&files::read(&self.cert)?).map_err(unusable(&self.cert))?;
         let key = pem::private_key(&files::read_key(&self.key)?).map_err(unusable(&self.key))?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::crypto_provider();
         let verifier = match &self.clients {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(ClientCheck { ca, is_required }) => {

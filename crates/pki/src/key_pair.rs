@@ -120,7 +120,7 @@ fn match_each_other(cert: &str, key: &str) -> bool {
     let (Ok(chain), Ok(key)) = (pem::certificates(cert), pem::private_key(key)) else {
         return false;
     };
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = crate::crypto_provider();
     CertifiedKey::from_der(chain, key, &provider).is_ok()
 }
 

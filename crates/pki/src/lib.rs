@@ -31,3 +31,12 @@ pub use renewal::Renewal;
 pub use tls_store::{Paths, TlsStore, TlsStoreError};
 pub use token_client::TokenClientTls;
 pub use verify::describe_tls_error;
+
+/// The cryptography of all TLS connections.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum algorithms, but Howdah builds without aws-lc"
+)]
+pub fn crypto_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
+    rustls::crypto::ring::default_provider().into()
+}

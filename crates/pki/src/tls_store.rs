@@ -234,7 +234,7 @@ pub fn postgres_client_config(paths: &Paths) -> Result<ClientConfig, TlsStoreErr
     let (cert_text, key_text) = key_pair::read(paths)?;
     let chain = certificates(&paths.cert, &cert_text)?;
     let key = private_key(paths, &key_text, &chain)?;
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ClientConfig::builder_with_provider(crate::crypto_provider())
         .with_safe_default_protocol_versions()
         .map_err(|why| content(&paths.key, &why))?
         .with_root_certificates(roots)
@@ -334,7 +334,7 @@ fn private_key(
     chain: &[CertificateDer<'static>],
 ) -> Result<PrivateKeyDer<'static>, TlsStoreError> {
     let key = pem::private_key(text).map_err(|why| content(&paths.key, &why))?;
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = crate::crypto_provider();
     let signer = provider.key_provider.load_private_key(key.clone_key()).map_err(|_| {
         let why = "the type or size of the key is not supported; use ECDSA with P-256 or P-384, Ed25519, \
                    or RSA with 2048 to 4096 bits";
@@ -366,7 +366,7 @@ fn configs(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
 ) -> Result<Configs, String> {
-    let provider: Arc<CryptoProvider> = Arc::new(rustls::crypto::ring::default_provider());
+    let provider: Arc<CryptoProvider> = crate::crypto_provider();
     let roots = Arc::new(roots);
     let inner = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let inner = inner.build().map_err(|why| why.to_string())?;

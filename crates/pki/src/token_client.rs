@@ -21,7 +21,7 @@ impl TokenClientTls {
     /// If the file is missing or invalid.
     pub fn load(ca: &Path, scope: &str) -> Result<Self, TlsStoreError> {
         let roots = trusted_cas(ca)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::crypto_provider();
         let (roots, scope) = (Arc::new(roots), scope.to_owned());
         let verifier = ServerVerifier { roots, scope, provider: provider.clone() };
         let mut client = ClientConfig::builder_with_provider(provider)

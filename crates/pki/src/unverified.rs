@@ -12,7 +12,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 /// # Errors
 /// If rustls has no usable protocol version.
 pub fn client_config() -> Result<ClientConfig, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::crypto_provider();
     let verifier = AnyServer(provider.signature_verification_algorithms.supported_schemes());
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;

@@ -119,7 +119,7 @@ fn the_chain_and_the_cluster_of_a_certificate_are_checked() {
 
 /// A client that verifies only the chain and the address.
 fn without_identity_check(paths: &Paths) -> Arc<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = howdah_pki::crypto_provider();
     let pem = |path: &Path| std::fs::read(path).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&pem(&paths.ca)).unwrap()).unwrap();
@@ -138,7 +138,7 @@ fn without_identity_check(paths: &Paths) -> Arc<ClientConfig> {
 fn a_client_without_a_certificate_is_rejected() {
     let test = TestPki::new();
     let member = test.store("ours", "ours", "demo", Role::Member, "n1");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = howdah_pki::crypto_provider();
     let mut roots = RootCertStore::empty();
     let pem = test.ca("ours").cert().to_owned();
     roots.add(CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()).unwrap();

@@ -13,7 +13,7 @@ use std::time::Duration;
 use howdah_core::{Profile, Timings};
 use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role, ca};
 use nix::unistd::{Uid, User};
-use rand::Rng;
+use rand::RngExt as _;
 
 use crate::args::{DemoArgs, SyncArg};
 use crate::client::{self, Endpoints};

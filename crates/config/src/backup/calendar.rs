@@ -12,6 +12,7 @@ use jiff::tz::TimeZone;
 use crate::reader::Section;
 
 const KEYS: [&str; 5] = ["schedule", "full_schedule", "drill", "time_zone", "retention_policy"];
+const SCHEDULES: [&str; 3] = ["schedule", "full_schedule", "drill"];
 /// Instead of an optional schedule. It lets the cluster-wide settings override one in the files.
 const NEVER: &str = "never";
 
@@ -36,8 +37,7 @@ impl Calendar {
     fn parse(texts: Texts) -> Option<Self> {
         // The member that has accepted a cluster-wide zone may know more zones than this one.
         let zone = TimeZone::get(texts.get("time_zone")?).unwrap_or(TimeZone::UTC);
-        let [usual, full, drill] = ["schedule", "full_schedule", "drill"]
-            .map(|key| Schedule::parse(texts.get(key)?, &zone));
+        let [usual, full, drill] = SCHEDULES.map(|key| Schedule::parse(texts.get(key)?, &zone));
         Some(Self {
             incremental: usual.clone().filter(|_| full.is_some()),
             full: full.or(usual)?,
@@ -48,7 +48,15 @@ impl Calendar {
     }
 
     pub(super) fn overridden_by(&self, settings: &BackupSettings) -> Self {
-        let merged = || self.texts.clone().into_iter().chain(settings.0.clone()).collect();
+        // An earlier version can have accepted a schedule that this one refuses. The other keys must stay in force, because
+        // the retention of the member's file may be shorter.
+        let is_readable = |(key, text): &(String, String)| {
+            !SCHEDULES.contains(&key.as_str())
+                || text == NEVER
+                || Schedule::parse(text, &TimeZone::UTC).is_some()
+        };
+        let readable = settings.0.clone().into_iter().filter(is_readable);
+        let merged = || self.texts.clone().into_iter().chain(readable).collect();
         let overridden = if settings.is_empty() { None } else { Self::parse(merged()) };
         overridden.unwrap_or_else(|| self.clone())
     }
@@ -69,7 +77,7 @@ impl Schedule {
     }
 
     fn parse(text: &str, zone: &TimeZone) -> Option<Self> {
-        let schedule = Self { cron: text.parse().ok()?, zone: zone.clone() };
+        let schedule = Self { cron: without_empty_entries(text).parse().ok()?, zone: zone.clone() };
         // A schedule such as February 30 never applies.
         schedule.next(WallTime(0)).map(|_| schedule)
     }
@@ -83,12 +91,25 @@ impl Schedule {
         wall(&self.cron.find_next_occurrence(&self.zoned(after)?, false).ok()?)
     }
 
-    fn zoned(&self, at: WallTime) -> Option<jiff::Zoned> {
-        Some(Timestamp::from_second((at.0 / 1000).cast_signed()).ok()?.to_zoned(self.zone.clone()))
+    fn zoned(&self, at: WallTime) -> Option<jiff::ZonedDateTime> {
+        Some(
+            Timestamp::from_second((at.0 / 1000).cast_signed())
+                .ok()?
+                .to_zoned_datetime(self.zone.clone()),
+        )
     }
 }
 
-fn wall(at: &jiff::Zoned) -> Option<WallTime> {
+/// Versions up to 0.4.0 accept a list such as `1,15,`, which the parser now refuses.
+fn without_empty_entries(text: &str) -> String {
+    let tidy = |field: &str| {
+        let entries: Vec<_> = field.split(',').filter(|entry| !entry.is_empty()).collect();
+        if entries.is_empty() { field.to_owned() } else { entries.join(",") }
+    };
+    text.split_whitespace().map(tidy).collect::<Vec<_>>().join(" ")
+}
+
+fn wall(at: &jiff::ZonedDateTime) -> Option<WallTime> {
     at.timestamp().as_millisecond().try_into().ok().map(WallTime)
 }
 
@@ -136,4 +157,28 @@ fn check(section: &Section<'_>, key: &str, text: &str) {
         ),
     };
     section.error(key, what, remedy);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_schedule_of_the_cluster_does_not_shorten_its_retention() {
+        let texts = |schedule: &str, period: &str| -> Texts {
+            let all = [("schedule", schedule), ("retention_policy", period), ("time_zone", "UTC")];
+            all.map(|(key, text)| (key.to_owned(), text.to_owned())).into()
+        };
+        let own = Calendar::parse(texts("0 2 * * *", "7d")).unwrap();
+        let calendar = own.overridden_by(&BackupSettings(texts("0 0 * mon *", "12m")));
+        assert_eq!(Some(calendar.retention), retention("12m"));
+        assert_eq!(calendar.next_backup(WallTime(0)), own.next_backup(WallTime(0)));
+    }
+
+    #[test]
+    fn empty_entries_of_a_list_are_ignored_but_an_empty_field_is_refused() {
+        let first = |text| Schedule::parse(text, &TimeZone::UTC)?.next(WallTime(0));
+        assert_eq!(first("0 ,2,,14, * * *"), Some(WallTime(2 * 3_600_000)));
+        assert_eq!(first("0 , 2 * * *"), None);
+    }
 }

@@ -22,7 +22,7 @@ pub(crate) fn parse(file: &Arc<Path>, text: &str) -> Result<Node, serde_saphyr::
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::PassThrough,
         strict_booleans: true,
         leading_zero_numbers_as_strings: true,
-        underscored_numbers_as_strings: true,
+        reject_tagged_field_names: false,
     };
     let only_comments = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
     if text.lines().all(only_comments) {
@@ -44,12 +44,12 @@ pub(crate) fn dropped_text(file: &Arc<Path>, text: &str) -> Vec<(Place, &'static
         let (line, column) = (start.line() as u64, start.col() as u64 + 1);
         let place = || Place::Line { file: Arc::clone(file), line, column };
         let tag = match event {
-            Event::Alias(anchor) => unused.remove(&anchor).and(None),
-            Event::Scalar(_, _, anchor, tag) => {
+            Event::Alias { anchor_id: anchor, .. } => unused.remove(&anchor).and(None),
+            Event::Scalar { anchor_id: anchor, tag, .. } => {
                 unused.extend((anchor != 0).then(|| (anchor, place())));
                 tag
             }
-            Event::SequenceStart(.., tag) | Event::MappingStart(.., tag) => tag,
+            Event::SequenceStart { tag, .. } | Event::MappingStart { tag, .. } => tag,
             _ => None,
         };
         if tag.is_some_and(|tag| !tag.is_yaml_core_schema() && tag.suffix() != "merge") {
@@ -163,6 +163,14 @@ impl<'de> Visitor<'de> for ValueVisitor {
         Ok(RawValue::Number(value.to_string()))
     }
 
+    fn visit_i128<E>(self, value: i128) -> Result<RawValue, E> {
+        Ok(RawValue::Number(value.to_string()))
+    }
+
+    fn visit_u128<E>(self, value: u128) -> Result<RawValue, E> {
+        Ok(RawValue::Number(value.to_string()))
+    }
+
     fn visit_f64<E>(self, value: f64) -> Result<RawValue, E> {
         Ok(RawValue::Number(value.to_string()))
     }
@@ -238,9 +246,18 @@ mod tests {
 
     #[test]
     fn numbers_keep_their_original_spelling() {
-        for text in
-            ["007", "1e3", "0x1F", "1_000", "+5", "1.50", "-0", "99999999999999999999", ".5"]
-        {
+        for text in [
+            "007",
+            "1e3",
+            "0x1F",
+            "1_000",
+            "+5",
+            "1.50",
+            "-0",
+            "99999999999999999999",
+            "-99999999999999999999",
+            ".5",
+        ] {
             for yaml in
                 [format!("k: {text}"), format!("k: [{text}, x]"), format!("é: 1\nk: {text}")]
             {

@@ -22,7 +22,7 @@ use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 
 use super::files::Files;
 use super::log::LogStore;

@@ -17,7 +17,7 @@ use howdah_core::{Command, NodeId, Outcome, WallTime};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, JoinRequest, JoinResponse};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 
 fn ids(members: &[Member]) -> Vec<NodeId> {
     members.iter().map(|member| member.status().node_id).collect()
