@@ -5,23 +5,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::command::{self, MembersTooOld, UpsertMember};
-use howdah_core::level::{V0_1_0, V0_2_0, V0_3_0, Versioned};
+use howdah_core::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
 use howdah_core::{
     ClusterState, Command, EventDetail, FEATURE_LEVEL, Member, Outcome, Rejection, WallTime,
     backup, eligibility, event, incident, journal, lineage, membership, operation, procedure,
-    reason, record, schedule, sync, view,
+    reason, record, schedule, sync, upgrade, view,
 };
 
 /// The variants that each release has added, by their names in the source.
-const RELEASES: [(u32, &str); 3] = [
+const RELEASES: [(u32, &str); 4] = [
     (V0_1_0, include_str!("released/variants-0.1.0.txt")),
     (V0_2_0, include_str!("released/variants-0.2.0.txt")),
     (V0_3_0, include_str!("released/variants-0.3.0.txt")),
+    (V0_4_0, include_str!("released/variants-0.4.0.txt")),
 ];
 /// Each command, as version 0.2.0 writes it to the log.
 const COMMANDS: &str = include_str!("released/commands-0.2.0.jsonl");
-/// The commands that version 0.3.0 has added.
+/// The commands that each later version has added.
 const COMMANDS_0_3_0: &str = include_str!("released/commands-0.3.0.jsonl");
+const COMMANDS_0_4_0: &str = include_str!("released/commands-0.4.0.jsonl");
 
 /// `Command`, and the enums that it can contain.
 fn variant_levels() -> Vec<(&'static str, &'static [(&'static str, u32)])> {
@@ -47,7 +49,8 @@ fn variant_levels() -> Vec<(&'static str, &'static [(&'static str, u32)])> {
         view: Job;
         journal: OutageCause WriteRefusal DrillKind;
         membership: MembershipRefusal;
-        procedure: Kind;
+        procedure: Kind Task Stage;
+        upgrade: UpgradeConflict;
     }
 }
 
@@ -86,7 +89,9 @@ fn every_released_command_keeps_its_json() {
     let of_release =
         |(level, commands): (u32, &'static str)| commands.lines().map(move |it| (level, it));
     for (first_level, json) in
-        [(V0_2_0, COMMANDS), (V0_3_0, COMMANDS_0_3_0)].into_iter().flat_map(of_release)
+        [(V0_2_0, COMMANDS), (V0_3_0, COMMANDS_0_3_0), (V0_4_0, COMMANDS_0_4_0)]
+            .into_iter()
+            .flat_map(of_release)
     {
         let command = decode(json);
         names.insert(command.name());

@@ -9,10 +9,12 @@ pub const V0_1_0: u32 = 1;
 pub const V0_2_0: u32 = 2;
 /// Adds changes of the membership, recoveries, early elections and the journal.
 pub const V0_3_0: u32 = 3;
+/// Adds procedures, major upgrades, sites and standby clusters.
 pub const V0_4_0: u32 = 4;
+pub const V0_5_0: u32 = 5;
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = V0_4_0;
+pub const FEATURE_LEVEL: u32 = V0_5_0;
 
 /// A value that a command can contain.
 pub trait Versioned {
