@@ -15,7 +15,6 @@ use howdah_api::kubernetes::secrets::{self, SecretError};
 use howdah_config::Config;
 use howdah_config::desired::Desired;
 use howdah_core::report::{ClusterReport, MemberReport};
-use howdah_core::sites;
 use howdah_pki::{CertificateRequest, Identity, Paths, Role, ca, derived};
 use tokio::time::sleep;
 
@@ -190,8 +189,8 @@ impl Job {
         for name in self.release.members().filter(|name| !stays(name)) {
             member::admit(&mut client::reach(&self.endpoints).await?, name).await?;
         }
-        let site = sites::named_by(&self.config.tags.all);
-        let is_here = |member: &&MemberReport| member.site() == site;
+        let site = status.site_of(&self.config.tags.all);
+        let is_here = |member: &&MemberReport| status.site_of(&member.tags) == site;
         let surplus =
             self.release.surplus(status.all_members().filter(is_here).map(|it| &it.name.0));
         if surplus.is_empty() {

@@ -2,6 +2,7 @@
 
 mod files;
 pub(crate) mod list;
+mod site;
 
 use std::path::PathBuf;
 
@@ -74,7 +75,7 @@ pub struct FileArgs {
     /// Value of the tag `zone`
     #[arg(long)]
     pub zone: Option<String>,
-    /// Value of the tag `site` (default: main, or that of the old machine)
+    /// Value of the tag `site` (default: that of the old machine, the cluster's only site, or main)
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub site: Option<String>,
     /// Check everything, and write nothing
@@ -137,6 +138,7 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
     let (status, dry_run) = (&reached.status.clone(), args.files.dry_run);
     require_majority(status)?;
     if !args.member.contains('=') {
+        site::check(status, &args.member, args.files.site.as_deref())?;
         if !dry_run {
             admit(reached, &args.member).await?;
         }
@@ -161,12 +163,13 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
     let prospect = status.prospect(&[(member.name.as_str().into(), member.is_witness)], &[]);
     let mut new = plan(global, &args.files, reached, member).await?;
     // A member at another site changes nothing for a failover.
-    let site = args.files.site.as_deref().unwrap_or(DEFAULT_SITE);
+    let site =
+        site::tag(status, &new.view.name, args.files.site.as_deref()).unwrap_or(DEFAULT_SITE);
     new.view.outlook = status
         .members
         .iter()
         .filter(|it| it.leads())
-        .all(|it| it.site() == site)
+        .all(|it| status.ignores_site_tag || status.site_of(&it.tags) == site)
         .then(|| prospect.to_string());
     if !dry_run {
         admit(reached, &new.view.name).await?;
@@ -182,6 +185,7 @@ async fn plan(
     member: MemberArg,
 ) -> Result<NewMember, Failure> {
     super::switchover::require_sites(&reached.status, args.site.as_deref().unwrap_or_default())?;
+    site::check(&reached.status, &member.name, args.site.as_deref())?;
     let section = reached.client.backup_section(BackupSectionRequest {}).await.ok();
     let section = section.and_then(|it| serde_json::from_str(&it.into_inner().json).ok());
     let section = section.filter(serde_json::Value::is_object);

@@ -33,7 +33,9 @@ impl ClusterState {
     /// have entries that need it.
     pub(super) fn raise_feature_level(&mut self) {
         let lowest = self.all_members().map(|(_, member)| member.feature_level).min().unwrap_or(0);
-        self.feature_level = self.feature_level.max(lowest);
+        let level = self.feature_level.max(lowest);
+        self.note_own_site_tag(level);
+        self.feature_level = level;
     }
 
     /// A counter without a next value. A command increments each counter at most once, except the number of the newest

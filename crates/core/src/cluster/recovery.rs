@@ -286,6 +286,7 @@ impl ClusterState {
             members: old.members,
             membership: old.membership,
             sites: old.sites.map(|_| crate::sites::Sites::default()),
+            has_own_site_tag: old.has_own_site_tag,
             recovery: old.recovery.map(|recovery| Recovery { archive: group.id, ..recovery }),
             tombstones: old.tombstones,
             overruled: old.overruled,

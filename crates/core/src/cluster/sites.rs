@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::level::V0_4_0;
+use crate::level::{V0_4_0, V0_5_0};
 use crate::safety_rules::safety_rules;
 use crate::{ClusterState, EventDetail, MemberName, Tags};
 
@@ -98,7 +98,7 @@ impl ClusterState {
     /// Whether the member must keep its site, although its tags name this one. The leader would otherwise move the cluster
     /// without a switchover, and the active site could be left without a server. A change that ends the sites is permitted.
     pub fn must_keep_site(&self, member: &MemberName, tags: &Tags) -> bool {
-        let known = self.members.get(member).filter(|_| self.feature_level >= V0_4_0);
+        let known = self.members.get(member).filter(|_| self.tag_names_sites());
         let Some(site) = known.map(|it| it.tags.site()).filter(|site| *site != tags.site()) else {
             return false;
         };
@@ -108,11 +108,39 @@ impl ClusterState {
         (leads || is_last) && others.any(|(_, other)| other.tags.site() != tags.site())
     }
 
-    /// Called before a member's record is stored. In earlier versions, `site` was a tag without a meaning, so the sites begin
-    /// only with a new member or a changed tag.
+    fn tag_names_sites(&self) -> bool {
+        self.feature_level >= V0_4_0 && !self.has_own_site_tag
+    }
+
+    /// Whether members have a tag `site` from before version 0.4.0, when it was one of the user's own. It names no site.
+    pub fn ignores_site_tag(&self) -> bool {
+        let values: BTreeSet<_> =
+            self.all_members().map(|(_, member)| member.tags.site()).collect();
+        let is_in_use = self
+            .all_members()
+            .filter_map(|(_, member)| member.tags.other.get(SITE))
+            .any(|value| !value.is_empty());
+        match self.feature_level {
+            // The first member of a new cluster is registering.
+            0 if self.leader.is_none() => false,
+            ..V0_4_0 => is_in_use,
+            // Different values that were set at this level would have begun the sites.
+            V0_4_0 => self.sites.is_none() && values.len() > 1,
+            _ => self.has_own_site_tag && is_in_use,
+        }
+    }
+
+    /// Called before the feature level becomes `level`. The user's own tag stays without a meaning until no member has it.
+    pub(super) fn note_own_site_tag(&mut self, level: u32) {
+        if level >= V0_5_0 && (self.feature_level < V0_5_0 || self.has_own_site_tag) {
+            self.has_own_site_tag = self.ignores_site_tag();
+        }
+    }
+
+    /// Called before a member's record is stored. The sites begin with a new member or a changed tag.
     pub(super) fn note_site(&mut self, member: &MemberName, tags: &Tags) {
         let is_new = self.any_member(member).is_none_or(|known| known.tags.site() != tags.site());
-        if is_new && self.feature_level >= V0_4_0 && self.sites.is_none() {
+        if is_new && self.tag_names_sites() && self.sites.is_none() {
             let active = self.leader_tags().map(|tags| tags.site().to_owned());
             self.sites = Some(Sites { active, next: None });
         }
@@ -181,7 +209,9 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Member;
+    use crate::command::UpsertMember;
+    use crate::level::V0_3_0;
+    use crate::{Member, Outcome, WallTime};
 
     fn at(site: &str) -> Tags {
         Tags { other: [(SITE.to_owned(), site.to_owned())].into(), ..Tags::default() }
@@ -198,13 +228,59 @@ mod tests {
         }
     }
 
+    /// Registers members of this feature level, each with its tag.
+    fn register(state: &mut ClusterState, feature_level: u32, members: &[(&str, &str)]) {
+        for (name, site) in members {
+            let member = Member { tags: at(site), feature_level, ..Member::default() };
+            let command = UpsertMember { name: (*name).into(), member, at: WallTime(0) };
+            assert_eq!(state.apply(1, command.into()), Outcome::Applied);
+        }
+    }
+
+    fn upgraded(levels: &[u32], members: &[(&str, &str)]) -> ClusterState {
+        let mut state = ClusterState::default();
+        levels.iter().for_each(|level| register(&mut state, *level, members));
+        state
+    }
+
     #[test]
-    fn a_tag_from_an_earlier_version_has_no_effect_until_a_member_is_added() {
-        let mut state = cluster(&[("a", "east"), ("b", "west")]);
-        state.note_site(&"b".into(), &at("west"));
-        assert!(state.are_at_same_site(&"a".into(), &"b".into()));
-        state.note_site(&"c".into(), &at("west"));
-        assert!(!state.are_at_same_site(&"a".into(), &"b".into()));
+    fn the_users_own_tag_names_no_site_until_all_members_have_dropped_it() {
+        for (levels, second) in [
+            (&[V0_3_0, V0_5_0][..], "west"),
+            (&[V0_3_0, V0_5_0], "east"),
+            (&[V0_3_0, V0_4_0, V0_5_0], "west"),
+        ] {
+            let mut state = upgraded(levels, &[("a", "east"), ("b", second)]);
+            for change in [("c", ""), ("c", "west"), ("a", "north"), ("a", ""), ("b", "")] {
+                register(&mut state, V0_5_0, &[change]);
+                assert!(
+                    state.sites.is_none() && state.ignores_site_tag(),
+                    "{levels:?}: {change:?}"
+                );
+            }
+            register(&mut state, V0_5_0, &[("c", ""), ("d", "dr")]);
+            assert_eq!(state.site_of(&"d".into()), Some("dr"), "{levels:?}");
+        }
+    }
+
+    #[test]
+    fn a_tag_from_version_0_4_0_or_later_names_a_site() {
+        for levels in [&[V0_4_0, V0_5_0][..], &[V0_5_0]] {
+            let state = upgraded(levels, &[("a", "east"), ("b", "west")]);
+            assert_eq!(state.members_by_site().len(), 2, "{levels:?}");
+            let mut state = upgraded(levels, &[("a", "east")]);
+            register(&mut state, V0_5_0, &[("b", "west")]);
+            assert_eq!(state.members_by_site().len(), 2, "{levels:?}");
+        }
+    }
+
+    /// Members of version 0.4.0 apply the same log, and must get the same state.
+    #[test]
+    fn at_level_4_a_new_member_gives_the_users_own_tag_its_meaning() {
+        let mut state = upgraded(&[V0_3_0, V0_4_0], &[("a", "east"), ("b", "west")]);
+        assert!(state.sites.is_none() && state.ignores_site_tag());
+        register(&mut state, V0_5_0, &[("c", "west")]);
+        assert_eq!(state.members_by_site().len(), 2);
     }
 
     #[test]

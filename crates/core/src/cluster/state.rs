@@ -159,6 +159,9 @@ pub struct ClusterState {
     pub upgrades: Upgrades,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sites: Option<crate::sites::Sites>,
+    /// See [`Self::ignores_site_tag`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_own_site_tag: bool,
     pub transfer: Option<Transfer>,
     pub failover: Option<FailoverRequest>,
     /// Maintenance mode is requested. `LeaderRecord::paused` shows whether it is on.

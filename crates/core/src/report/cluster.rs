@@ -52,6 +52,8 @@ pub struct ClusterReport {
     pub steps_in_progress: Vec<String>,
     /// The level that all members support; 0 if the member that answers is older than version 0.4.0.
     pub feature_level: u32,
+    /// The members' tag `site` is the user's own, and names no site.
+    pub ignores_site_tag: bool,
     /// `None` if `synchronous_mode` is off, and commits wait for no standby.
     pub synchrony: Option<Reported<Synchrony>>,
     /// The leader has applied maintenance mode.
@@ -268,6 +270,7 @@ impl ClusterView<'_> {
                 .map(|pending| (pending.from.clone(), pending.to.clone())),
             scheduled: state.schedule.iter().map(ScheduledOperation::of).collect(),
             sequence: state.sequence.clone(),
+            ignores_site_tag: state.ignores_site_tag(),
             steps_in_progress: crate::message::steps_in_progress(state),
             feature_level: state.feature_level,
             synchrony: self.synchrony().map(Reported::Known),

@@ -1,6 +1,7 @@
 //! How far a site is behind, and the preconditions of a move to it.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::preconditions::check;
@@ -13,18 +14,17 @@ use crate::{MemberName, Problem, sites};
 /// With fewer members, a site has no automatic failover when it is the active one.
 const MEMBERS_FOR_FAILOVER: usize = 3;
 
-impl MemberReport {
-    pub fn site(&self) -> &str {
-        sites::named_by(&self.tags)
-    }
-}
-
 impl ClusterReport {
+    /// The site of a member with these tags.
+    pub fn site_of<'t>(&self, tags: &'t BTreeMap<String, String>) -> &'t str {
+        if self.ignores_site_tag { sites::DEFAULT_SITE } else { sites::named_by(tags) }
+    }
+
     pub(super) fn is_at_leaders_site(&self, member: &MemberReport) -> bool {
         self.members
             .iter()
             .find(|it| it.leads())
-            .is_none_or(|leader| leader.site() == member.site())
+            .is_none_or(|leader| self.site_of(&leader.tags) == self.site_of(&member.tags))
     }
 }
 

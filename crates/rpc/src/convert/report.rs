@@ -56,6 +56,7 @@ impl From<ClusterReport> for ClusterStatus {
             pause_wanted: report.pause_wanted,
             scheduled: report.scheduled.into_iter().map(Into::into).collect(),
             feature_level: report.feature_level,
+            ignores_site_tag: report.ignores_site_tag,
             steps_in_progress: report.steps_in_progress,
             procedure_json: report
                 .sequence
@@ -107,6 +108,7 @@ impl From<ClusterStatus> for ClusterReport {
                 .map(|pending| (MemberName(pending.from), MemberName(pending.to))),
             scheduled: status.scheduled.into_iter().map(Into::into).collect(),
             feature_level: status.feature_level,
+            ignores_site_tag: status.ignores_site_tag,
             steps_in_progress: status.steps_in_progress,
             sequence: serde_json::from_str(&status.procedure_json).ok(),
             synchrony: synchrony.map(Reported::Text),
@@ -346,7 +348,8 @@ mod tests {
             }),
             left_behind: vec!["e".into()],
             feature_level: 4,
-            steps_in_progress: vec!["restore, step 1 of 3".into()],
+            ignores_site_tag: true,
+steps_in_progress: vec!["restore, step 1 of 3".into()],
             procedure_json: r#"{"id":1,"kind":"Restart","steps":[{"member":"n1","task":"CatchUp","result":{"Ok":null}}],"progressed_at":7}"#.into(),
             problems: vec![control::Problem {
                 code: "a code of a newer version".into(),

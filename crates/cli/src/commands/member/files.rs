@@ -219,8 +219,8 @@ fn adapt(document: &mut Value, member: &MemberArg, status: &ClusterReport, args:
         remove(document, "", "tags");
     }
     document["name"] = json!(member.name);
-    let old_site = status.any_member(&member.name).and_then(|it| it.tags.get(SITE));
-    for (tag, value) in [(ZONE, args.zone.as_ref()), (SITE, args.site.as_ref().or(old_site))] {
+    let site = super::site::tag(status, &member.name, args.site.as_deref());
+    for (tag, value) in [(ZONE, args.zone.as_deref()), (SITE, site)] {
         if let Some(value) = value {
             document["tags"][tag] = json!(value);
         }

@@ -25,8 +25,8 @@ pub struct MemberView {
     last_contact_ms: Option<u64>,
 }
 
-impl From<&MemberReport> for MemberView {
-    fn from(member: &MemberReport) -> Self {
+impl MemberView {
+    fn new(member: &MemberReport, status: &ClusterReport) -> Self {
         let reachable = member.state != MemberState::Unreachable;
         Self {
             name: member.name.to_string(),
@@ -38,7 +38,7 @@ impl From<&MemberReport> for MemberView {
                 RaftRole::None | RaftRole::Other(_) => "none",
             },
             zone: member.tags.get(ZONE).cloned(),
-            site: member.site().to_owned(),
+            site: status.site_of(&member.tags).to_owned(),
             leaving: member.has_tag("leaving"),
             howdah_version: member.howdah_version().map(str::to_owned),
             reachable,
@@ -47,9 +47,7 @@ impl From<&MemberReport> for MemberView {
                 .filter(|ms| reachable || *ms > 0),
         }
     }
-}
 
-impl MemberView {
     fn row(&self) -> Vec<String> {
         let kind = if self.witness { "witness" } else { "server" };
         vec![
@@ -72,7 +70,8 @@ impl MemberView {
 pub(super) fn print(format: Format, status: &ClusterReport) -> Result<u8, Failure> {
     const HEADER: &[&str] =
         &["Member", "Address", "Kind", "Vote", "Site", "Zone", "Howdah", "Last contact"];
-    let members: Vec<MemberView> = status.all_members().map(MemberView::from).collect();
+    let members: Vec<MemberView> =
+        status.all_members().map(|member| MemberView::new(member, status)).collect();
     let table =
         || output::table(HEADER, &members.iter().map(MemberView::row).collect::<Vec<_>>(), &[]);
     output::print(&output::render(format, &members, table)?)?;
