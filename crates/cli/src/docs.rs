@@ -202,6 +202,7 @@ fn sample(name: &str) -> Option<(&'static str, String)> {
             let problem = ProblemView {
                 code: "fenced".into(),
                 severity: Severity::Warning,
+                advice: false,
                 member: "n3".into(),
                 local: false,
                 what: "fenced: PostgreSQL is kept stopped".into(),

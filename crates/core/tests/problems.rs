@@ -16,6 +16,8 @@ exit code 1 if there is any. The [summary](monitoring.md#the-summary), the [web 
 
 Programs can compare the `code` in `howdah doctor -o json`, in notifications and in metrics; the messages can change.
 A problem with the severity *error on the leader* is a warning on other members, and so is each problem of a fenced member.
+*Advice* concerns a choice that can be intended, so it changes neither the exit code nor the summary. Programs see it as a
+warning, which has `advice: true` in the output of `howdah doctor`.
 Words in capitals stand for values.
 [Troubleshooting](troubleshooting.md) has the longer procedures.
 ";
@@ -35,6 +37,7 @@ fn row(Definition { code, severity, meaning, what, remedy, .. }: &Definition) ->
     let severity = match severity {
         SeverityRule::Error => "error",
         SeverityRule::Warning => "warning",
+        SeverityRule::Advice => "advice",
         SeverityRule::ErrorOnLeader => "error on the leader",
     };
     let (what, remedy) = (with_placeholders(what), with_placeholders(remedy));

@@ -68,8 +68,7 @@ bootstrap:
 TTL = "10s"
 # By synchronous mode. By default, an early election would follow each stall of such a machine.
 FAILOVER_AFTER = {"off": "", "quorum": "failover_after: 9s"}
-# A cluster is healthy only if no zone has the majority.
-ZONES = {"n1": "a", "n2": "b", "n3": "d", FOURTH: "b", WITNESS: "c"}
+ZONES = {"n1": "a", "n2": "b", "n3": "a", FOURTH: "b", WITNESS: "c"}
 # The member of the fixture "quorum" that has the CA key and an expired certificate.
 RENEWING_MEMBER = "n3"
 # The longest validity of a certificate.

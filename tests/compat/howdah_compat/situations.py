@@ -85,7 +85,8 @@ def describe_findings(findings: list[Any], roles: dict[str, str]) -> list[str]:
     counts: Counter[tuple[str, str]] = Counter()
     descriptions = []
     for finding in findings:
-        if finding["what"] and finding["remedy"]:
+        # Advice must not stand in for a recorded warning that has disappeared.
+        if finding["what"] and finding["remedy"] and not finding.get("advice"):
             subject = "machine" if finding["local"] else roles.get(finding["member"], "cluster")
             key = (finding["severity"], subject)
             counts[key] += 1

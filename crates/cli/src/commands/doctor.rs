@@ -16,7 +16,7 @@ use crate::output::doctor::{self, ProblemView};
 /// The output for programs.
 #[derive(Debug, Serialize)]
 pub struct DoctorView {
-    /// There are no problems.
+    /// There are no problems, apart from advice.
     pub healthy: bool,
     pub findings: Vec<ProblemView>,
     /// What a change of leader would lose, apart from WAL. This may be intended, so it is not a problem.
@@ -73,8 +73,8 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
         Err(_) if findings.iter().any(|problem| problem.severity == Severity::Error) => {}
         Err(why) => return Err(why),
     }
-    findings.sort_by_key(|problem| problem.severity);
-    Ok(DoctorView { healthy: findings.is_empty(), findings, left_behind, summary })
+    findings.sort_by_key(|problem| (problem.severity, problem.advice));
+    Ok(DoctorView { healthy: doctor::is_healthy(&findings), findings, left_behind, summary })
 }
 
 /// An upgrade of the package does not restart the member. Members of version 0.3.0 or later report this themselves.

@@ -11,6 +11,8 @@ use super::push_line;
 pub struct ProblemView {
     pub code: String,
     pub severity: Severity,
+    /// The cluster is healthy in spite of this warning.
+    pub advice: bool,
     /// The member's name; empty for the whole cluster and for this machine.
     pub member: String,
     /// The problem is in the configuration on this machine.
@@ -22,7 +24,15 @@ pub struct ProblemView {
 impl From<ProblemReport> for ProblemView {
     fn from(ProblemReport { code, severity, member, what, remedy, .. }: ProblemReport) -> Self {
         let member = member.unwrap_or_default().0;
-        Self { code: code.to_string(), severity, member, local: false, what, remedy }
+        Self {
+            code: code.to_string(),
+            severity,
+            advice: code.is_advice(),
+            member,
+            local: false,
+            what,
+            remedy,
+        }
     }
 }
 
@@ -45,15 +55,20 @@ pub fn left_behind(all: &[impl std::fmt::Display]) -> String {
     text
 }
 
+pub fn is_healthy(found: &[ProblemView]) -> bool {
+    found.iter().all(|problem| problem.advice)
+}
+
 /// The problems as text.
 pub fn for_people(found: &[ProblemView]) -> String {
-    if found.is_empty() {
-        return "No problems found.\n".to_owned();
-    }
     let mut text = String::new();
+    if is_healthy(found) {
+        text.push_str("No problems found.\n");
+    }
     for problem in found {
         let severity = match problem.severity {
             Severity::Error => "ERROR",
+            Severity::Warning if problem.advice => "advice",
             Severity::Warning => "warning",
         };
         let subject = match problem.member.as_str() {
@@ -76,6 +91,7 @@ mod tests {
         let problem = |member: &str, local, what: &str| ProblemView {
             code: String::new(),
             severity: Severity::Warning,
+            advice: false,
             member: member.into(),
             local,
             what: what.into(),
@@ -90,5 +106,18 @@ mod tests {
             assert!(text.contains(expected), "{expected}: {text}");
         }
         assert_eq!(for_people(&[]), "No problems found.\n");
+    }
+
+    #[test]
+    fn advice_is_shown_but_leaves_the_cluster_healthy() {
+        let (kind, place, members) = ("zone".into(), "a".into(), vec!["n1".into(), "n3".into()]);
+        let mut found =
+            vec![ProblemView::of_cluster(&Problem::SharedPlace { kind, place, members })];
+        assert!(is_healthy(&found));
+        assert!(
+            for_people(&found).contains("advice  cluster: the cluster would stop if the zone a")
+        );
+        found.push(ProblemView::of_cluster(&Problem::TwoVoters));
+        assert!(!is_healthy(&found));
     }
 }

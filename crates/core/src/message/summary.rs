@@ -144,7 +144,7 @@ impl Writer<'_> {
     }
 
     fn problems(&self) -> Parts {
-        let count = match self.report.problems.len() {
+        let count = match self.report.problems_without_advice().count() {
             1 => "1 problem needs".to_owned(),
             count => format!("{count} problems need"),
         };
@@ -168,7 +168,11 @@ impl Writer<'_> {
     }
 
     fn worst_problems(&self, count: usize) -> Vec<String> {
-        self.report.problems.iter().take(count).map(|it| self.problem_sentence(it)).collect()
+        self.report
+            .problems_without_advice()
+            .take(count)
+            .map(|it| self.problem_sentence(it))
+            .collect()
     }
 
     /// The leader's problems with these codes.
@@ -254,7 +258,7 @@ impl Writer<'_> {
     fn standby_cluster(&self) -> Parts {
         let (headline, detail) = super::standby_cluster::headline(self.view);
         let details = detail.into_iter().chain(self.worst_problems(2)).collect();
-        let command = if self.report.problems.is_empty() { "" } else { "howdah doctor" };
+        let command = self.report.problems_without_advice().next().map_or("", |_| "howdah doctor");
         parts(
             headline,
             details,

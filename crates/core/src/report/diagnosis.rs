@@ -84,6 +84,11 @@ impl ClusterReport {
         found
     }
 
+    /// The problems that keep the cluster from being healthy, errors first.
+    pub fn problems_without_advice(&self) -> impl Iterator<Item = &ProblemReport> {
+        self.problems.iter().filter(|problem| !problem.code.is_advice())
+    }
+
     /// The problem that separates the answering member from a majority, although the other members are running.
     pub fn why_apart(&self) -> Option<&Problem> {
         let own = self.any_member(self.answered_by.as_str()).filter(|_| !self.voters.has_quorum)?;
@@ -275,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_or_a_zone_with_the_majority_is_reported() {
+    fn a_node_or_a_zone_with_the_majority_is_reported_as_advice() {
         for (nodes, zones, expected) in [
             (["a", "b", "c"], ["x", "y", "z"], ""),
             (["a", "b", "c"], ["", "", ""], ""),
@@ -290,6 +295,8 @@ mod tests {
             }
             let found: String = report.diagnose().into_iter().map(|it| it.what).collect();
             assert_eq!(found.trim_start_matches("the cluster would stop "), expected);
+            report.problems = report.diagnose();
+            assert_eq!(report.problems_without_advice().count(), 0);
         }
     }
 

@@ -103,7 +103,7 @@ pub(super) async fn from_0_3_0(shell: &Shell) -> Result<()> {
     it.planned("an upgrade from the chart of 0.3.0", "upgrade --set image=howdah-test:17").await?;
     it.expect(secrets, &before)?;
     it.expect("sql pooler-rw 'SHOW work_mem'", "6MB")?;
-    it.eventually("! howdah doctor", "the cluster would stop if the node").await?;
+    it.eventually("howdah doctor", "the cluster would stop if the node").await?;
     it.run("kubectl uncordon node3; upgrade --set settings.postgresql.parameters.work_mem=7MB")?;
     it.eventually("sql rw 'SHOW work_mem'", "7MB").await?;
     it.uninstall()

@@ -79,6 +79,8 @@ pub enum SeverityRule {
     Warning,
     /// On the leader, the problem endangers the clients' writes. On another member, it is a warning.
     ErrorOnLeader,
+    /// A warning about a choice that can be intended. The cluster still counts as healthy.
+    Advice,
 }
 
 impl SeverityRule {
@@ -86,8 +88,16 @@ impl SeverityRule {
         match self {
             Self::Error => Severity::Error,
             Self::ErrorOnLeader if is_leader => Severity::Error,
-            Self::ErrorOnLeader | Self::Warning => Severity::Warning,
+            Self::ErrorOnLeader | Self::Warning | Self::Advice => Severity::Warning,
         }
+    }
+}
+
+impl ProblemCode {
+    /// See [`SeverityRule::Advice`].
+    pub fn is_advice(&self) -> bool {
+        let mut advice = DEFINITIONS.iter().filter(|row| row.severity == SeverityRule::Advice);
+        advice.any(|row| row.code == self.to_string())
     }
 }
 

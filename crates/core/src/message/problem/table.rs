@@ -74,7 +74,7 @@ problems! {
             "add a witness with `howdah member add NAME=HOST --witness`; until then, a failover needs `howdah recover`"
         }
         /// The [tags](members.md#voters) `node` and `zone` say where a member runs. An empty tag says nothing.
-        SharedPlace = "shared_place", Warning, Problem::SharedPlace { kind, place, members } => {
+        SharedPlace = "shared_place", Advice, Problem::SharedPlace { kind, place, members } => {
             let members = list(members);
             "the cluster would stop if the {kind} {place} failed, because {members} run there",
             "move a member to another {kind}; in Kubernetes, see the values in `spread`"
