@@ -13,9 +13,18 @@ def observe_membership(observer: Observer, members: Members, survivor: str, *los
     observe_witness(observer, members, survivor)
     adopt = ("adopt", "-c", str(members.root / survivor / "howdah.yml"))
     observer.exit_code("adopt on a running member", *adopt, "--yes")
-    members.stop(*members.running)
+    members.stop(survivor)
     observer.exit_code("adopt without --yes and without a terminal", *adopt)
     observer.exit_code("adopt", *adopt, "--yes")
+    # The witness was not stopped, and must follow.
+    members.start(survivor)
+    members.wait_until_healthy(running=1)
+    epoch = members.insist("list")["epoch"]
+    members.wait_for(
+        lambda status: status["quorum"] and status["epoch"] == epoch,
+        "the witness has not joined the new group",
+        f"list --endpoint {ADDRESSES[WITNESS]['control']}",
+    )
 
 
 def observe_recovery(observer: Observer, members: Members, survivor: str, *lost: str) -> None:

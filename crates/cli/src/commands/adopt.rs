@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use howdah_config::Config;
 use howdah_core::options::raft::ADOPT;
+use howdah_core::report::{ClusterReport, MemberReport};
 
 use super::act::{Confirm, confirm, say};
 use super::agent::config_file;
@@ -83,9 +84,19 @@ async fn running_member(global: &Global, config: &Config) -> Option<String> {
     addresses.extend(remembered.unwrap_or_default());
     for address in addresses.into_iter().collect::<std::collections::BTreeSet<_>>() {
         let endpoints = Endpoints { addresses: vec![address.clone()], ..endpoints.clone() };
-        if client::reach(&endpoints).await.is_ok() {
+        if client::reach(&endpoints).await.is_ok_and(|it| !is_lone_witness(&it.status, config)) {
             return Some(address);
         }
     }
     None
+}
+
+/// Whether the answer is from a witness of this member's cluster, which has no other server. No data but this member's is
+/// then at stake, and the witness joins the new group as it would after a restart.
+fn is_lone_witness(status: &ClusterReport, config: &Config) -> bool {
+    let is_this_machine = |server: &MemberReport| {
+        server.name == config.name && server.control_address == config.raft.self_addr
+    };
+    status.witnesses.iter().any(|witness| witness.name == status.answered_by)
+        && matches!(&status.members[..], [server] if is_this_machine(server))
 }
