@@ -76,3 +76,29 @@ pub(crate) async fn the_first_database_can_be_dropped_and_created_again(
     })
     .await
 }
+
+/// A login of the agent waits for the statement, which waits for the sessions that the agent has open.
+pub(crate) async fn the_first_database_can_be_copied_while_the_agent_logs_in(
+    cluster: &Cluster,
+) -> Result<()> {
+    let leader = &cluster.members[cluster.leader().await?];
+    let sessions =
+        "FROM pg_stat_activity WHERE application_name = 'howdah' AND datname = 'postgres'";
+    // Only the probes send four queries in one message. They log in when their session has ended, and every 10 s.
+    let probes = format!("{sessions} AND query ~ '^(EXECUTE [^;]*; ){{3}}EXECUTE [^;]*$'");
+    for before_login in
+        ["pg_sleep_until(backend_start + interval '9.9 s')", "pg_terminate_backend(pid)"]
+    {
+        let pid = wait_for("the agent has both its sessions", || async {
+            let pid = leader
+                .psql(&format!("SELECT pid {probes} AND (SELECT count(*) {sessions}) = 2"))?;
+            Ok(pid.parse::<i32>()?)
+        })
+        .await?;
+        let mut psql = leader.psql_command("\\connect template1");
+        psql.args(["-c", &format!("SELECT {before_login} {sessions} AND pid = {pid}")]);
+        psql.args(["-c", "CREATE DATABASE copy TEMPLATE postgres", "-c", "DROP DATABASE copy"]);
+        printed(&mut psql).context(before_login)?;
+    }
+    Ok(())
+}

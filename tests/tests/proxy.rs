@@ -41,6 +41,7 @@ async fn clients_reach_the_primary() -> Result<()> {
         crate::programs::a_parallel_dump_works_through_the_read_only_port,
         crate::programs::the_address_of_a_client_is_known_and_can_be_rejected,
         crate::programs::the_first_database_can_be_dropped_and_created_again,
+        crate::programs::the_first_database_can_be_copied_while_the_agent_logs_in,
         cancelled_wait_for_standbys_is_not_reported_as_success,
         new_connections_wait_during_a_switchover,
         no_client_reaches_the_old_primary_after_a_failover

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use howdah_core::Problem;
 use howdah_core::reason::Diagnostic;
+use tokio::sync::Notify;
 
 use super::{Context, lock};
 use crate::server::problems::Detector;
@@ -15,9 +16,11 @@ use crate::server::session::{self, Account, DATABASES, Session, SessionError};
 /// A kept session that does not answer within this time is not lent.
 const LENDING_LIMIT: Duration = Duration::from_millis(200);
 
-/// This is asked first, because reading `pg_locks` delays all sessions that take locks.
+/// This is asked first, because reading `pg_locks` delays all sessions that take locks. Without `track_activities`, the
+/// statement of a session is unknown.
 const CONCERNS_A_DATABASE: &str = "SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL)
-WHERE state = 'active' AND pid <> pg_backend_pid() AND query ~* '(drop|alter|create)[[:space:]]+database')";
+WHERE pid <> pg_backend_pid()
+  AND (state = 'disabled' OR state = 'active' AND query ~* '(drop|alter|create)[[:space:]]+database'))";
 const DATABASE_IS_LOCKED: &str =
     "SELECT EXISTS (SELECT FROM pg_locks l JOIN pg_database d ON l.objid = d.oid
 WHERE d.datname = current_database() AND l.classid = 'pg_database'::regclass
@@ -33,12 +36,21 @@ pub struct Sessions {
     kept_session: Mutex<Option<Session>>,
     /// See [`Self::for_checks`].
     check_session: Mutex<Option<Session>>,
+    /// See [`Self::make_way`].
+    left_first_database: Notify,
 }
 
 impl Sessions {
     pub(super) fn new(context: Arc<Context>) -> Self {
         let (account, needs_spare, kept_session, check_session) = Default::default();
-        Self { context, account, needs_spare, kept_session, check_session }
+        Self {
+            context,
+            account,
+            needs_spare,
+            kept_session,
+            check_session,
+            left_first_database: Notify::new(),
+        }
     }
 
     /// Offers the session of the probes to other tasks, or withdraws it.
@@ -64,6 +76,17 @@ impl Sessions {
     /// Opens a session with the account that has worked last, or else with the first one that works. If none does, the
     /// error is that of the first account.
     pub async fn session(&self, limit: Duration) -> Result<Session, SessionError> {
+        // A login waits for a statement that has locked its database. That statement may in turn wait for another session
+        // of the caller, so the login begins again in the second database.
+        loop {
+            tokio::select! {
+                () = self.left_first_database.notified() => {}
+                result = self.log_in(limit) => return result,
+            }
+        }
+    }
+
+    async fn log_in(&self, limit: Duration) -> Result<Session, SessionError> {
         let (accounts, config) = (self.accounts(), &self.context.config);
         let last = self.account.load(Ordering::Relaxed);
         let mut refusal = None;
@@ -122,7 +145,9 @@ impl Sessions {
     /// Leaves the first database if a statement is waiting to drop, rename or copy it, as the output of `pg_dumpall --clean`
     /// does. PostgreSQL waits 5 s for the other sessions.
     pub(crate) async fn make_way(&self) -> Result<(), SessionError> {
-        let Some(session) = lock(&self.kept_session).clone() else { return Ok(()) };
+        let mut open = [&self.kept_session, &self.check_session].into_iter();
+        let session = open.find_map(|kept| lock(kept).clone().filter(|it| !it.is_closed()));
+        let Some(session) = session else { return Ok(()) };
         for query in [CONCERNS_A_DATABASE, DATABASE_IS_LOCKED] {
             if !session.row(&session.repeated(&[query]).await?).await?.flag(0, "a database")? {
                 return Ok(());
@@ -132,6 +157,7 @@ impl Sessions {
         self.account.store(index - index % DATABASES.len() + 1, Ordering::Relaxed);
         self.close_check_session();
         self.lend(None);
+        self.left_first_database.notify_waiters();
         self.context.probe_soon();
         Ok(())
     }

@@ -151,8 +151,9 @@ impl Probes {
                 }
             }
         }
-        // The connection must be free if the server has no other one.
-        self.sessions.lend(None);
+        // A session that has failed must free its connection, because the server may have no other one. One that stays open
+        // must remain available to `make_way`, because the login can wait for a statement that waits for this session.
+        self.sessions.lend(old.as_ref().map(|old| old.session.clone()));
         let (mut session, mut result) =
             self.open_and_probe(limit, old.as_ref().map(|old| &old.session)).await;
         // The status must remain current while PostgreSQL accepts no new session.
