@@ -154,9 +154,9 @@ clusterDomain: cluster.local
 
 # The members are spread evenly over the available nodes and, if possible, over zones.
 spread:
-  # By default, members share a node only if three nodes are available; otherwise, one waits. With true, they never share one.
-  # With false, they always may, for example on a single node.
-  onePerNode: null
+  # With true, a member waits for a node of its own instead of sharing one. Set it in production: otherwise, a drain can
+  # leave the majority on one node.
+  onePerNode: false
   # Members share a zone only if three zones are available.
   requireZones: false
 podDisruptionBudget: { enabled: true }

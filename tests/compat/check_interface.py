@@ -13,6 +13,7 @@ from howdah_compat.local_scenario import observe_local_commands
 from howdah_compat.observer import Observer
 from howdah_compat.operations_scenario import observe_operations
 from howdah_compat.process import Program
+from howdah_compat.rendered_chart import check_rendering
 from howdah_compat.report import Report, progress_log, run_checks
 from howdah_compat.versions import REPOSITORY, recorded_versions
 
@@ -28,6 +29,10 @@ def check_syntax(program: Program, report: Report) -> None:
             check_configuration(probe, contract, version.directory / "examples", report)
             if "chart" in contract:
                 check_chart(contract["chart"], read_chart(REPOSITORY), report)
+    for version in recorded_versions():
+        if "chart" in version.contract():
+            log(f"what the chart of {version.name} renders")
+            check_rendering(version.name, report)
 
 
 def check_cluster(program: Program, report: Report) -> None:

@@ -22,12 +22,13 @@ from howdah_compat.mixed_commands import audit_problem
 from howdah_compat.observer import Observer
 from howdah_compat.process import ClusterError, Program, scratch_directory
 from howdah_compat.recent_file import require_only_in_recent
+from howdah_compat.rendered_chart import compare_objects, render
 from howdah_compat.report import Report
 from howdah_compat.situations import describe_findings
 from howdah_compat.stored_membership import compare_membership
 from howdah_compat.stored_operations import compare_operations
 from howdah_compat.stored_state import RECENT_TOKEN, compare_state, read_expected
-from howdah_compat.versions import ROOT, RecordedVersion, recorded_versions
+from howdah_compat.versions import REPOSITORY, ROOT, RecordedVersion, recorded_versions
 
 BINARY = Path(os.environ["HOWDAH"])
 VERSION = RecordedVersion(ROOT / "654b183")
@@ -250,8 +251,7 @@ class ChartTest(ChecksTest):
             (f"{values}.env.items", {"type": "string"}, ["`env.*`: type was"]),
             (f"{values}.config", {"additionalProperties": False}, ["`config.*`: is no longer"]),
             (f"{values}.config.properties", {"log": False}, ["`config.log`: is no longer"]),
-            ("defaults.spread", {"onePerNode": None}, []),
-            ("defaults.spread", {"onePerNode": True}, ["`spread.onePerNode`: was null, is true"]),
+            ("defaults.spread", {"onePerNode": None}, ["`spread.onePerNode`: was false, is null"]),
             ("defaults.storage", {"size": "1Gi"}, ['`storage.size`: was "10Gi", is "1Gi"']),
         ]
         for path, keys, expected in changes:
@@ -262,6 +262,21 @@ class ChartTest(ChecksTest):
                     target = target[name]
                 target.update(keys)
                 check_chart(recorded, current, report)
+                self.assert_failures(report, *expected)
+
+    def test_changes_of_the_rendered_objects_are_detected(self) -> None:
+        old = render(REPOSITORY)
+        for values, expected in (
+            ("podLabels.new=x", []),
+            ("spread.onePerNode=true", ["podAntiAffinity"]),
+            ("spread.requireZones=true", ["3 domains"]),
+            ("resources.requests.memory=9Gi", ["9Gi memory"]),
+            ("storage.size=1Gi", ["volumeClaimTemplates"]),
+            ("podDisruptionBudget.enabled=false", ["no longer exists"]),
+        ):
+            with self.subTest(values=values):
+                report = Report()
+                compare_objects(old, render(REPOSITORY, "--set", values), "", report)
                 self.assert_failures(report, *expected)
 
 

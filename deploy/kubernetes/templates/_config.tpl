@@ -158,7 +158,6 @@ backup:
   "supervised" (eq .Values.primaryUpdateStrategy "supervised")
   "hibernates" .Values.hibernate
   "postgres" (.Values.postgres | default dict)
-  "keeps_placement" (include "howdah.keepsPlacement" . | eq "true")
   "secrets" $generated
   "passwords" $passwords
   "raft_secret" $secrets.raft.name

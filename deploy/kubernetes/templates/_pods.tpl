@@ -6,15 +6,6 @@ and `server` or `witness`.
 r{{ include "howdah.memberPod" (append . "") | fromYaml | toJson | sha256sum | trunc 7 }}
 {{- end }}
 
-{{/*
-Whether a release of version 0.3.0 keeps its placement, because its volumes may be bound to a common node. This lasts until it
-sets spread.onePerNode.
-*/}}
-{{- define "howdah.keepsPlacement" -}}
-{{- $installed := dig "data" "release.json" "" (lookup "v1" "ConfigMap" .Release.Namespace (include "howdah.name" .)) }}
-{{- and (not (empty $installed)) (dig "keeps_placement" true ($installed | default "{}" | fromJson)) (not (kindIs "bool" .Values.spread.onePerNode)) }}
-{{- end }}
-
 {{/* What the pods of members and of Jobs have in common. Arguments: the root, and the values for the placement. */}}
 {{- define "howdah.pod" -}}
 enableServiceLinks: false
@@ -86,9 +77,8 @@ spec:
   serviceAccountName: {{ include "howdah.name" $ | quote }}
   terminationGracePeriodSeconds: {{ int $v.terminationGracePeriodSeconds }}
   topologySpreadConstraints:
-    {{- /* With minDomains, a member waits instead of joining another one while fewer than three nodes are available. */}}
-    {{- $isDefault := and (not (kindIs "bool" $v.spread.onePerNode)) (include "howdah.keepsPlacement" $ | ne "true") }}
-    {{- $waits := dict "kubernetes.io/hostname" $isDefault "topology.kubernetes.io/zone" $v.spread.requireZones }}
+    {{- /* With minDomains, a member waits instead of joining another one while fewer than three zones are available. */}}
+    {{- $waits := dict "kubernetes.io/hostname" false "topology.kubernetes.io/zone" $v.spread.requireZones }}
     {{- range $key, $isRequired := $waits }}
     - topologyKey: {{ $key }}
       maxSkew: 1

@@ -14,9 +14,6 @@ CHART = Path("deploy/kubernetes")
 # Keywords of the schema that restrict nothing, or that `restrictions` compares itself.
 NO_LIMITS = {"$schema", "definitions", "description", "title", "properties"}
 SUBSCHEMAS = ("additionalProperties", "items", "propertyNames")
-# Defaults that may differ from the released ones. With null, a new Helm release has one member on
-# each node, so that no drain puts the majority on one. An existing release keeps its placement.
-CORRECTED_DEFAULTS = {"spread.onePerNode": None}
 
 
 def read_chart(checkout: Path) -> Chart:
@@ -46,8 +43,9 @@ def check_chart(recorded: Chart, current: Chart, report: Report) -> None:
         # An empty map can have got keys.
         if value != {} or not any(other.startswith(f"{path}.") for other in defaults):
             now = defaults.get(path)
-            expected = value if now == value else CORRECTED_DEFAULTS.get(path, value)
-            report.check_equal(f"default of chart value `{path}`", expected, now)
+            # A switch that had no default may be off. `rendered_chart` compares the effect.
+            if value is not None or now is not False:
+                report.check_equal(f"default of chart value `{path}`", value, now)
 
 
 def leaves(path: str, value: Any) -> Iterator[tuple[str, Any]]:

@@ -86,5 +86,5 @@ pub(super) async fn lost_node(it: &Release) -> Result<()> {
         it.run(&format!("kubectl delete pod {pod}")).map(drop)
     };
     it.observe("the leader's node and volume are lost", action).await?;
-    it.run("upgrade --set spread.onePerNode=null").map(drop)
+    it.run("upgrade --set spread.onePerNode=true").map(drop)
 }

@@ -89,7 +89,7 @@ pub(super) fn dependency(shell: &Shell) -> Result<()> {
 
 /// The first members share a node, which the new chart must not forbid.
 pub(super) async fn from_0_3_0(shell: &Shell) -> Result<()> {
-    let it = Release::named(shell, "old").tolerating("would stop if");
+    let it = Release::named(shell, "old");
     it.run(
         r#"mkdir v3; git -C "$CHECKOUT" archive 4ad74821 deploy/kubernetes deploy/monitoring | tar -xC v3
         kubectl cordon node3

@@ -10,7 +10,7 @@ const NODES: [&str; 3] = ["node1", "node2", "node3"];
 pub(super) const LAST_CHANGE: &str = "howdah history -o json | jq -r '.[-1].kind'";
 
 pub(super) async fn install(shell: &Shell) -> Result<Release> {
-    let it = Release::install(shell, "pg", "")?;
+    let it = Release::install(shell, "pg", "--set spread.onePerNode=true")?;
     it.settle().await?;
     it.eventually("sql rw 'CREATE TABLE t (id bigint)'", "").await?;
     it.eventually("sql ro 'SELECT pg_is_in_recovery()::text'", "true").await?;
@@ -87,6 +87,7 @@ pub(super) async fn three_drains(it: &Release) -> Result<()> {
         it.planned(&format!("{node} is drained"), &line).await?;
     }
     it.eventually("howdah doctor", "No problems").await?;
+    it.run("! howdah doctor | grep 'if the node'")?;
     for node in NODES {
         it.await_early_elections().await?;
         let action = async |clients: &ProxyClients| {

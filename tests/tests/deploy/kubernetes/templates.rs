@@ -33,7 +33,8 @@ fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
         it.expect(&format!("! helm template pg \"$CHART\" --set {values} 2>&1"), cause)?;
     }
     for (values, part) in [
-        ("instances=3", "minDomains: 3"),
+        ("instances=3", "whenUnsatisfiable: DoNotSchedule"),
+        ("spread.requireZones=true", "minDomains: 3"),
         ("resources.limits.cpu=1", r#""failover_after": "3s""#),
         ("service.overrides.rw.type=LoadBalancer", "type: LoadBalancer"),
         ("site.peers={dr-1.db}", "howdah/writes"),
@@ -43,7 +44,11 @@ fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
     ] {
         it.expect(&format!("helm template pg \"$CHART\" --set {values}"), part)?;
     }
-    it.run(r#"! helm template pg "$CHART" --set spread.onePerNode=false | grep minDomains"#)?;
+    it.run(r#"! helm template pg "$CHART" | grep -E 'minDomains|podAntiAffinity'"#)?;
+    it.expect(
+        r#"helm template pg "$CHART" -f "$CHART/examples/production.yaml""#,
+        "podAntiAffinity",
+    )?;
     // A tool that packs the chart can drop links, so the chart has copies.
     it.run(
         r#"cd "$CHART"; [ -z "$(find . -type l)" ]
