@@ -130,8 +130,8 @@ impl PgBackRest {
         &self,
         tool: Tool,
         tolerated: i32,
-        out: impl FnMut(&str),
-        mut log: impl FnMut(&str),
+        out: impl FnMut(&str) + Send,
+        mut log: impl FnMut(&str) + Send,
     ) -> Result<i32> {
         let (program, mut messages) = (self.program.display(), Messages::default());
         let on_line = |line: &str| {
@@ -157,7 +157,7 @@ impl PgBackRest {
         }))
     }
 
-    async fn run_lines(&self, tool: Tool, out: impl FnMut(&str)) -> Result<()> {
+    async fn run_lines(&self, tool: Tool, out: impl FnMut(&str) + Send) -> Result<()> {
         self.run_with(tool, 0, out, |_| ()).await.map(drop)
     }
 
@@ -172,7 +172,7 @@ impl PgBackRest {
         &self,
         tool: Tool,
         on_percent: OnPercent<'_>,
-        mut log: impl FnMut(&str),
+        mut log: impl FnMut(&str) + Send,
     ) -> Result<()> {
         let log = |line: &str| messages::percent(line).map_or_else(|| log(line), on_percent);
         self.run_with(tool.arg("--log-level-stderr=detail"), 0, |_| (), log).await.map(drop)

@@ -168,7 +168,12 @@ impl Node {
     ///
     /// # Errors
     /// If the store cannot be used; see [`OpenError`].
-    pub async fn open(options: Options) -> Result<Node, OpenError> {
+    pub fn open(options: Options) -> futures::future::BoxFuture<'static, Result<Node, OpenError>> {
+        // Without the box, each crate that calls this function would compile openraft again.
+        Box::pin(Self::open_unboxed(options))
+    }
+
+    async fn open_unboxed(options: Options) -> Result<Node, OpenError> {
         let dir = options.dir.clone();
         let io_error = |error: String| OpenError::Io {
             dir: dir.clone(),

@@ -123,6 +123,13 @@ impl NodeHandle {
 
     /// Calls `read` with everything that this member knows about the cluster now.
     pub fn with_view<T>(&self, read: impl FnOnce(&ClusterView<'_>) -> T) -> T {
+        // This function has many callers, so only these lines are compiled for each of them.
+        let (mut read, mut result) = (Some(read), None);
+        self.show_view(&mut |view| result = read.take().map(|read| read(view)));
+        result.expect("the view is shown once")
+    }
+
+    fn show_view(&self, read: &mut dyn FnMut(&ClusterView<'_>)) {
         let (state, raft) = (self.state(), self.log.status());
         let (own, peers) = (self.statuses.own(), self.statuses.peers());
         let now = clock::boot();

@@ -13,6 +13,7 @@
 //! functions that link or remove many files, on a blocking thread.
 
 pub mod actions;
+mod blocking;
 mod conf;
 mod data;
 pub mod failpoint;
@@ -27,6 +28,8 @@ pub mod tool;
 pub mod upgrade;
 pub mod versions;
 mod wal;
+
+pub use blocking::spawn_blocking;
 
 // What other crates and the tests use of the folders.
 pub use conf::{args, hba, judge, passfile, prepare, running, settings, sockets, trial};

@@ -11,12 +11,15 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
-use tokio::process::{ChildStdout, Command};
+use tokio::process::Command;
 
 use crate::install::Install;
+
+type OnLine<'a> = &'a mut (dyn FnMut(&str) + Send);
 
 /// How many of the last lines of the error output become part of the error message.
 const TAIL_LINES: usize = 12;
@@ -161,7 +164,7 @@ impl Tool {
 
     /// Runs the program, passes each line of its error output to `line`, and fails if the program
     /// fails.
-    pub async fn run(self, line: impl FnMut(&str)) -> Result<Finished, ToolError> {
+    pub async fn run(self, line: impl FnMut(&str) + Send) -> Result<Finished, ToolError> {
         let program = self.program.clone();
         let finished = self.run_unchecked(line).await?;
         if finished.status.success() {
@@ -204,26 +207,37 @@ impl Tool {
     }
 
     /// Like [`Tool::run`], but a failure of the program is only visible in the status.
-    pub async fn run_unchecked(self, line: impl FnMut(&str)) -> Result<Finished, ToolError> {
-        self.run_reading(read_all, line).await
+    pub async fn run_unchecked(
+        self,
+        mut line: impl FnMut(&str) + Send,
+    ) -> Result<Finished, ToolError> {
+        self.run_boxed(None, &mut line).await
     }
 
     /// Like [`Tool::run_unchecked`], but passes each line of the standard output to `out`, so that only a line has a limit.
     pub async fn run_streaming(
         self,
-        mut out: impl FnMut(&str),
-        line: impl FnMut(&str),
+        mut out: impl FnMut(&str) + Send,
+        mut line: impl FnMut(&str) + Send,
     ) -> Result<Finished, ToolError> {
-        let read = |from| async move {
-            read_lines(from, MAX_STDOUT as usize, &mut out).await.map(|()| String::new())
-        };
-        self.run_reading(read, line).await
+        self.run_boxed(Some(&mut out), &mut line).await
     }
 
-    async fn run_reading<F: Future<Output = std::io::Result<String>>>(
+    /// Without the box, each crate that runs a program would compile this code again.
+    #[inline(never)]
+    fn run_boxed<'a>(
+        self,
+        out: Option<OnLine<'a>>,
+        line: OnLine<'a>,
+    ) -> BoxFuture<'a, Result<Finished, ToolError>> {
+        Box::pin(self.run_reading(out, line))
+    }
+
+    /// Without `out`, the standard output is part of the result.
+    async fn run_reading(
         mut self,
-        read_stdout: impl FnOnce(ChildStdout) -> F,
-        mut line: impl FnMut(&str),
+        out: Option<OnLine<'_>>,
+        line: OnLine<'_>,
     ) -> Result<Finished, ToolError> {
         let (program, stall_limit) = (self.program.clone(), self.stall_limit.take());
         let mut command = self.command();
@@ -242,9 +256,16 @@ impl Tool {
             }
             tail.push(text.to_owned());
         };
-        let both = async {
-            tokio::try_join!(read_stdout(stdout), read_lines(stderr, MAX_MESSAGE, &mut on_line))
+        let read_stdout = async {
+            match out {
+                Some(out) => {
+                    read_lines(stdout, MAX_STDOUT as usize, out).await.map(|()| String::new())
+                }
+                None => read_all(stdout).await,
+            }
         };
+        let both =
+            async { tokio::try_join!(read_stdout, read_lines(stderr, MAX_MESSAGE, &mut on_line)) };
         let output = |source| ToolError::Output { program: program.clone(), source };
         let (stdout, ()) = tokio::select! {
             read = both => read.map_err(output)?,
@@ -271,7 +292,7 @@ async fn read_all(mut from: impl AsyncRead + Unpin) -> std::io::Result<String> {
 async fn read_lines(
     mut from: impl AsyncRead + Unpin,
     max_bytes: usize,
-    on_line: &mut impl FnMut(&str),
+    on_line: OnLine<'_>,
 ) -> std::io::Result<()> {
     let mut buffer = [0_u8; 4096];
     let mut line = Vec::new();

@@ -19,7 +19,7 @@ pub(crate) struct Begin(pub Sequence);
 
 impl Begin {
     pub(super) fn requested(request: &Request<BeginProcedureRequest>) -> Result<Self, Status> {
-        let sequence: Sequence = serde_json::from_str(&request.get_ref().json)
+        let sequence: Sequence = serde_json::from_slice(request.get_ref().json.as_bytes())
             .map_err(|why| Status::invalid_argument(format!("invalid procedure: {why}")))?;
         if !(1..=MAX_STEPS).contains(&sequence.steps.len()) {
             return Err(Status::invalid_argument(format!(

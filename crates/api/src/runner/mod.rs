@@ -128,24 +128,43 @@ impl Run {
         (Self { node: node.clone(), caller: caller.clone(), progress }, receiver)
     }
 
+    /// Begins the entry in the audit log, and makes the checks that all operations have in common.
+    async fn admit(
+        &self,
+        entry: &mut audit::Entry,
+        operation: Option<Operation>,
+        required_level: u32,
+        needs_majority: bool,
+    ) -> Result<(), OperationError> {
+        // Older members could not decode the entry of a newer operation.
+        let known = self.node.state().feature_level.max(level::V0_2_0);
+        if let Some(recorded) = operation.clone().filter(|_| required_level <= known) {
+            entry.begin(&self.node, &self.caller, recorded, needs_majority).await?;
+        }
+        // The level is 0 until the first member has reported its own.
+        if required_level > self.node.state().feature_level.max(level::V0_1_0) {
+            return Err(OperationError::MembersTooOld);
+        }
+        if self.node.state().is_standby_cluster() && operation.is_some_and(|it| it.needs_primary())
+        {
+            return Err(OperationError::StandbyCluster(StandbyRefusal::NeedsPrimary));
+        }
+        Ok(())
+    }
+
+    /// Sends the result to the client and to the audit log.
+    async fn finish(&self, result: Outcome, entry: audit::Entry) {
+        let leader = self.node.with_view(|view| view.state.first_upstream().cloned());
+        let ending = Progress::Ended(Ending { result: result.clone(), leader });
+        // Neither waits for the other: the client may not read, and the majority may be lost.
+        let _ = tokio::join!(self.progress.send(ending), entry.end(&self.node, result));
+    }
+
     /// Returns the result, and the entry in the audit log, which the caller must end.
     async fn execute<P: Perform>(&self, operation: P) -> (Result<P::Done, P::Error>, audit::Entry) {
         let mut entry = audit::Entry::default();
         let steps = async {
-            // Older members could not decode the entry of a newer operation.
-            let known = self.node.state().feature_level.max(level::V0_2_0);
-            if let Some(recorded) = operation.for_audit().filter(|_| P::LEVEL <= known) {
-                entry.begin(&self.node, &self.caller, recorded, P::NEEDS_MAJORITY).await?;
-            }
-            // The level is 0 until the first member has reported its own.
-            if P::LEVEL > self.node.state().feature_level.max(level::V0_1_0) {
-                return Err(OperationError::MembersTooOld.into());
-            }
-            if self.node.state().is_standby_cluster()
-                && operation.for_audit().is_some_and(|it| it.needs_primary())
-            {
-                return Err(OperationError::StandbyCluster(StandbyRefusal::NeedsPrimary).into());
-            }
+            self.admit(&mut entry, operation.for_audit(), P::LEVEL, P::NEEDS_MAJORITY).await?;
             self.node.with_view(|view| operation.check(view))?;
             Box::pin(operation.perform(self)).await
         };
@@ -162,13 +181,14 @@ pub(crate) fn start(
     operation: impl Perform<Done = Success, Error = OperationError>,
 ) -> ProgressReceiver {
     let (run, receiver) = Run::new(node, caller);
-    tokio::spawn(async move {
-        let (result, entry) = run.execute(operation).await;
-        let leader = run.node.with_view(|view| view.state.first_upstream().cloned());
-        let ending = Progress::Ended(Ending { result: result.clone(), leader });
-        // Neither waits for the other: the client may not read, and the majority may be lost.
-        let _ = tokio::join!(run.progress.send(ending), entry.end(&run.node, result));
-    });
+    // With the box, all operations share the code of one kind of task.
+    tokio::spawn(
+        async move {
+            let (result, entry) = run.execute(operation).await;
+            run.finish(result, entry).await;
+        }
+        .boxed(),
+    );
     receiver
 }
 
@@ -189,11 +209,14 @@ pub(crate) async fn run<P: Perform>(
     operation: P,
 ) -> Result<P::Done, P::Error> {
     let (run, _steps) = Run::new(node, caller);
-    let task = tokio::spawn(async move {
-        let (result, entry) = run.execute(operation).await;
-        let recorded = result.as_ref().map(ForAudit::for_audit).map_err(ForAudit::for_audit);
-        entry.end(&run.node, recorded).await;
-        result
-    });
+    let task = tokio::spawn(
+        async move {
+            let (result, entry) = run.execute(operation).await;
+            let recorded = result.as_ref().map(ForAudit::for_audit).map_err(ForAudit::for_audit);
+            entry.end(&run.node, recorded).await;
+            result
+        }
+        .boxed(),
+    );
     task.await.unwrap_or_else(|_| Err(OperationError::Interrupted.into()))
 }

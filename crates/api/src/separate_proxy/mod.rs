@@ -195,7 +195,7 @@ async fn reload_certificates(access: &Access) {
         sleep(CERTIFICATE_INTERVAL).await;
         // A certificate from a password has no files. Until other files fit together, the previous ones stay in use.
         if let Access::Tls(store) = access.clone()
-            && let Ok(Ok(true)) = tokio::task::spawn_blocking(move || store.reload()).await
+            && let Ok(Ok(true)) = howdah_postgres::spawn_blocking(move || store.reload()).await
         {
             tracing::info!("loaded new certificates");
         }

@@ -29,7 +29,7 @@ pub async fn preview(node: &NodeHandle, request: Request) -> Result<Preview> {
         .ok_or_else(|| BackupError(BackupConflict::NoArchive.to_string()))?;
     let (programs, major) =
         (config.postgresql.programs.clone(), state.postgres_major().unwrap_or_default());
-    let install = tokio::task::spawn_blocking(move || programs.find(major)).await?;
+    let install = howdah_postgres::spawn_blocking(move || programs.find(major)).await?;
     let install = &install.map_err(|why| BackupError(why.to_string()))?;
     let engine = &store::engine(node, install.major)?;
     // The leader has all WAL that is not archived yet.

@@ -39,7 +39,7 @@ impl Worker {
             }
             Ok((u64::from_ne_bytes(address) == segment.lsn.0).then_some(file))
         };
-        tokio::task::spawn_blocking(check).await?
+        howdah_postgres::spawn_blocking(check).await?
     }
 
     /// Stores the history of `timeline` and its ancestors. PostgreSQL takes the first missing number for the end of all

@@ -378,6 +378,13 @@ fn run_pki(global: &Global, command: &PkiCommand) -> Result<u8, Failure> {
 /// Runs a future on this thread. A client needs no other thread. The demo must start its members on the main thread,
 /// because the kernel tells them to stop when the thread that started them ends.
 fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    block_on_boxed(Box::pin(future))
+}
+
+/// With the box, the runtime is compiled once instead of once for each command.
+fn block_on_boxed<T>(
+    future: futures::future::LocalBoxFuture<'_, Result<T, Failure>>,
+) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -158,7 +158,7 @@ pub async fn rewind(
     }
     postgres.diagnosis.forget_damage();
     if let Some(kept) = kept {
-        let count = tokio::task::spawn_blocking(move || kept.put_back()).await??;
+        let count = crate::spawn_blocking(move || kept.put_back()).await??;
         tracing::debug!(count, "restored WAL that recovery may need");
     }
     rewind::finish_rewind(
@@ -178,9 +178,7 @@ pub async fn rewind(
 
 async fn keep_log(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let data_dir = postgres.data_dir();
-    match tokio::task::spawn_blocking(move || kept_log::keep(&data_dir, kept_log::KEPT_BYTES))
-        .await?
-    {
+    match crate::spawn_blocking(move || kept_log::keep(&data_dir, kept_log::KEPT_BYTES)).await? {
         Ok(kept) => {
             tracing::info!("PostgreSQL's log from before the rewind is in {}", kept.display())
         }
@@ -197,7 +195,7 @@ async fn keep_common_wal(
     control: &ControlData,
 ) -> Result<Option<KeptWal>, RequestError> {
     let (data_dir, size) = (data_dir.to_owned(), control.wal_segment_size);
-    let kept = tokio::task::spawn_blocking(move || kept_wal::keep(&data_dir, fork.lsn, size));
+    let kept = crate::spawn_blocking(move || kept_wal::keep(&data_dir, fork.lsn, size));
     Ok(match kept.await? {
         Ok(kept) => Some(kept),
         Err(why) => {

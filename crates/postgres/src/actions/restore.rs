@@ -24,8 +24,7 @@ async fn discard_if_failed(
 ) -> Result<(), RequestError> {
     if result.is_err() {
         let data_dir = postgres.data_dir();
-        tokio::task::spawn_blocking(move || restored::discard_unfinished(&data_dir, false))
-            .await??;
+        crate::spawn_blocking(move || restored::discard_unfinished(&data_dir, false)).await??;
     }
     result
 }

@@ -158,7 +158,7 @@ impl Destination {
         let linked = linked.filter(|dir| Place::of_staged_tablespace(dir, Stage::New).is_some());
         let dirs: Vec<PathBuf> = linked.chain(self.dirs()).collect();
         let remove = move || dirs.iter().try_for_each(|dir| crate::data::layout::remove_stage(dir));
-        Ok(tokio::task::spawn_blocking(remove).await??)
+        Ok(crate::spawn_blocking(remove).await??)
     }
 
     /// Marks the copy as unfinished, and removes an earlier one.
@@ -217,7 +217,7 @@ pub async fn base_backup(
     to: &Destination,
     source: &Source,
     args: &[String],
-    mut progress: impl FnMut(Progress),
+    mut progress: impl FnMut(Progress) + Send,
 ) -> Result<(), CloneError> {
     let mut tool = to
         .begin(Tool::new(install, "pg_basebackup"))

@@ -126,7 +126,7 @@ pub async fn recover(
     install: &Install,
     data_dir: &Path,
     how: Recovery<'_>,
-    mut on_line: impl FnMut(&str),
+    mut on_line: impl FnMut(&str) + Send,
 ) -> Result<(), RequestError> {
     let auto = data_dir.join("postgresql.auto.conf");
     let before = read_text(&auto)?;

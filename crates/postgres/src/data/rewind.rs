@@ -182,7 +182,7 @@ pub async fn run_rewind(
     control: &ControlData,
     source: &Source,
     database: &str,
-    mut progress: impl FnMut(&str),
+    mut progress: impl FnMut(&str) + Send,
 ) -> Result<(), RewindError> {
     Marker::Rewinding.set(data_dir)?;
     let original = rewind_timeline::correct(data_dir, control, install.major)?;

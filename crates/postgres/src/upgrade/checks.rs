@@ -48,7 +48,7 @@ pub async fn findings(
     needs: Needs,
 ) -> Result<Findings, RequestError> {
     let postgres = postgres.clone();
-    tokio::task::spawn_blocking(move || {
+    crate::spawn_blocking(move || {
         let mut findings = Findings::default();
         findings.measure(&postgres.data_dir())?;
         match postgres.context.programs.find(to) {

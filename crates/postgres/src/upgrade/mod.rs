@@ -55,7 +55,7 @@ impl Work {
         work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
     ) -> Result<T, RequestError> {
         let lock = self.stages.clone().lock_owned().await;
-        tokio::task::spawn_blocking(move || {
+        crate::spawn_blocking(move || {
             let _lock = lock;
             work()
         })

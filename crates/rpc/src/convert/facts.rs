@@ -74,10 +74,11 @@ impl Received {
     /// The facts that are fields of the struct `Facts`.
     pub fn fields<Facts: DeserializeOwned + Default>(&self) -> Facts {
         Facts::deserialize(&self.0).unwrap_or_else(|_| {
-            let is_readable =
-                |fact: &(String, Value)| Facts::deserialize(Map::from_iter([fact.clone()])).is_ok();
+            let is_readable = |fact: &(String, Value)| {
+                Facts::deserialize(&Map::from_iter([fact.clone()])).is_ok()
+            };
             let readable: Map<_, _> = self.0.clone().into_iter().filter(is_readable).collect();
-            Facts::deserialize(readable).unwrap_or_default()
+            Facts::deserialize(&readable).unwrap_or_default()
         })
     }
 }

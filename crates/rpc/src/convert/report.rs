@@ -110,7 +110,7 @@ impl From<ClusterStatus> for ClusterReport {
             feature_level: status.feature_level,
             ignores_site_tag: status.ignores_site_tag,
             steps_in_progress: status.steps_in_progress,
-            sequence: serde_json::from_str(&status.procedure_json).ok(),
+            sequence: serde_json::from_slice(status.procedure_json.as_bytes()).ok(),
             synchrony: synchrony.map(Reported::Text),
             paused: status.paused,
             pause_wanted: status.pause_wanted,

@@ -56,7 +56,7 @@ impl Diagnosis {
             (self.context.data_dir(), diagnosis.before_start.clone(), diagnosis.was_ready)
         };
         let read = move || since.later_messages(&data_dir).cause_of_end(was_ready);
-        tokio::task::spawn_blocking(read).await.ok()?
+        crate::spawn_blocking(read).await.ok()?
     }
 
     /// The evidence that the data is damaged. No server may be running.

@@ -187,7 +187,7 @@ impl Configuration {
             left_out.extend(judge.missing_preloaded(&all, &data_dir));
             (Some(parameters), left_out)
         };
-        let judged = tokio::task::spawn_blocking(judge).await?;
+        let judged = crate::spawn_blocking(judge).await?;
         let refused = &mut *lock(&self.refused);
         (refused.judged, refused.parameters) = judged;
         Ok(())

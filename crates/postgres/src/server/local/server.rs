@@ -134,7 +134,7 @@ impl Server {
     pub async fn kill_server_in_data_dir(&self) -> Result<usize, RequestError> {
         let data_dir = self.context.data_dir();
         let kill = move || howdah_guard::orphans::kill_postgres_of(&data_dir);
-        Ok(tokio::task::spawn_blocking(kill).await??)
+        Ok(crate::spawn_blocking(kill).await??)
     }
 
     /// Whether the guard does not answer a simple request.
@@ -188,7 +188,7 @@ impl Server {
         match self.guard(Request::Processes, GUARD_LIMIT).await? {
             Reply::Processes(list) => {
                 // Reading a title can wait for the process.
-                let titles = tokio::task::spawn_blocking(move || {
+                let titles = crate::spawn_blocking(move || {
                     let titled = |process: ProcessInfo| Proc {
                         pid: process.pid,
                         ppid: process.ppid,
@@ -255,7 +255,7 @@ impl Server {
     pub async fn server_runs(&self) -> Result<bool, RequestError> {
         let data_dir = self.context.data_dir();
         let find = move || howdah_guard::orphans::is_running(&data_dir);
-        Ok(tokio::task::spawn_blocking(find).await??)
+        Ok(crate::spawn_blocking(find).await??)
     }
 }
 

@@ -80,8 +80,7 @@ impl Libraries {
         let file = tokio::fs::metadata(postgres.install().postgres()).await.ok()?;
         let (file, dir) = ((file.ino(), file.ctime()), postgres.install().bin_dir.clone());
         if self.program.is_none_or(|(known, _)| known != file) {
-            let install =
-                tokio::task::spawn_blocking(move || Install::at(&dir)).await.ok()?.ok()?;
+            let install = crate::spawn_blocking(move || Install::at(&dir)).await.ok()?.ok()?;
             let version = install.version.split_whitespace().find_map(postgres_version_number);
             self.program = Some((file, version));
         }

@@ -34,7 +34,7 @@ pub(super) async fn check(postgres: &LocalPostgres) {
         crate::data::modes::repair(&data);
         (VolumeProblems::find(&data, &raft), missing_tablespace(&data, major))
     };
-    if let Ok((found, missing)) = tokio::task::spawn_blocking(find).await {
+    if let Ok((found, missing)) = crate::spawn_blocking(find).await {
         if let Ok(location) = missing {
             let problem = location.map(|it| Problem::MissingTablespace(it.display().to_string()));
             postgres.context.problems.set(Detector::MissingTablespace, problem);
@@ -62,7 +62,7 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
     for (volume, dir) in dirs {
         let path = dir.display().to_string();
         // Errors have checks of their own.
-        let mut write = tokio::task::spawn_blocking(move || touch(&dir));
+        let mut write = crate::spawn_blocking(move || touch(&dir));
         if tokio::time::timeout(WRITE_LIMIT, &mut write).await.is_err() {
             let problem = Problem::Volume { volume, path, state: VolumeState::Stalled };
             postgres.context.problems.set(Detector::Stalled, Some(problem));
