@@ -543,19 +543,15 @@ async fn finished(mut stream: tonic::Streaming<Progress>) -> Result<()> {
 impl Drop for Cluster {
     fn drop(&mut self) {
         let failed = !self.passed.load(Ordering::SeqCst);
+        if failed {
+            self.members.iter().for_each(crate::post_mortem::print_sessions);
+        }
         for member in self.members.iter_mut().chain(&mut self.witness) {
             member.kill_processes();
         }
         if failed {
             eprintln!("the test failed; its files are in {}", self.test_env.dir.display());
-            for member in &self.members {
-                // Print only a few lines: the error message of the test follows and must not be cut off.
-                let log = member.whole_log();
-                let lines: Vec<&str> =
-                    log.lines().filter(|line| !line.contains(" DEBUG ")).collect();
-                let tail = lines.len().saturating_sub(15);
-                eprintln!("---- {} ----\n{}", member.name, lines[tail..].join("\n"));
-            }
+            self.members.iter().chain(&self.witness).for_each(crate::post_mortem::print_log);
         } else if std::env::var_os("HOWDAH_TEST_KEEP").is_none() {
             let _ = std::fs::remove_dir_all(&self.test_env.dir);
         }

@@ -25,6 +25,7 @@ pub mod pgbench;
 pub mod pgbouncer;
 pub mod plain_server;
 pub mod pools;
+mod post_mortem;
 pub mod power;
 pub mod process;
 pub mod proxy_clients;
