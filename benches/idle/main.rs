@@ -27,18 +27,19 @@ type Figure = fn(&Node) -> f64;
 const MEMORY: f64 = 0.253;
 /// The middle of its range, 0.62 to 0.94: etcd's CPU time depends on the machine more than Howdah's.
 const CPU_TIME: f64 = 0.78;
-const DISK_WRITES: f64 = 9.1;
 
-/// Memory hardly varies between runs. The disk writes of etcd and Patroni do, but the recorded ratio is at the upper end.
-const LIMITS: [(&str, Figure, Limit); 3] = [
+/// Memory hardly varies between runs. The CPU time must stay below that of etcd and Patroni.
+const LIMITS: [(&str, Figure, Limit); 2] = [
     ("memory", |node| node.sum(|it| it.pss_mib), limit!(MEMORY, 1.2)),
     (
         "CPU time",
         |node| node.sum(|it| it.cpu_percent) + node.postgres.cpu_percent,
-        limit!(CPU_TIME, 1.3),
+        limit!(CPU_TIME, 1.25),
     ),
-    ("disk writes", |node| node.sum(|it| it.written_kb_per_second), limit!(DISK_WRITES, 1.5)),
 ];
+/// A renewal writes two pages a second on any machine, and a third would exceed this limit. The writes of etcd and Patroni
+/// vary too much for a ratio.
+const MAX_WRITTEN_KB_PER_SECOND: f64 = 12.0;
 const MAX_LINES_PER_MINUTE: f64 = 1.0;
 
 /// The results of one member.
@@ -90,7 +91,9 @@ fn main() -> Result<ExitCode> {
     print("etcd and Patroni", &theirs);
     let lines = ours.iter().filter_map(|node| node.log_lines_per_minute).fold(0.0, f64::max);
     println!("log lines: {lines:.1} a minute; at most {MAX_LINES_PER_MINUTE}");
-    let mut is_met = lines <= MAX_LINES_PER_MINUTE;
+    let written = mean(&ours, |node| node.sum(|it| it.written_kb_per_second));
+    println!("disk writes: {written:.1} kB/s; at most {MAX_WRITTEN_KB_PER_SECOND}");
+    let mut is_met = lines <= MAX_LINES_PER_MINUTE && written <= MAX_WRITTEN_KB_PER_SECOND;
     for (name, figure, limit) in LIMITS {
         let (own, other) = (mean(&ours, figure), mean(&theirs, figure));
         is_met &= limit.check(&format!("{name}, {own:.2} beside {other:.2}"), own / other);

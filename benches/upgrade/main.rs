@@ -11,7 +11,7 @@ use howdah_tests::cluster::printed;
 use howdah_tests::{Cluster, Options, versions};
 
 const MAX_PAUSE_SECONDS: f64 = 8.0;
-/// What 500 GB may add to the pause.
+/// What the data may add to the pause, whether its files are sparse or not.
 const MAX_SECONDS_FOR_DATA: f64 = 1.0;
 /// Of the agent's highest memory use with data, compared with that without.
 const MAX_MEMORY_RATIO: f64 = 1.2;
@@ -133,12 +133,9 @@ async fn measure(case: Case) -> Result<Figures> {
         _ => <[Duration; 2]>::from(by_hand(&cluster, leader, case.versions)?)
             .map(|it| it.as_secs_f64()),
     };
-    let upgraded = versions::upgrade(
-        &cluster,
-        case.versions.1,
-        &["--keep-old", "none", "--max-pause", "5min"],
-    )
-    .await?;
+    // The upgrade must not wait for the writes of the copies by hand.
+    printed(&mut std::process::Command::new("sync"))?;
+    let upgraded = versions::upgrade(&cluster, case.versions.1, &["--max-pause", "5min"]).await?;
     let memory = highest_memory_mb(cluster.members[leader].agent()?)?;
     cluster.check_logs()?;
     Ok([
@@ -183,10 +180,10 @@ async fn main() -> Result<ExitCode> {
         median(Case { name: "100 tables, sparse 500 GB", data: Data::Sparse(500), ..usual }, runs)
             .await?;
     let filled =
-        median(Case { name: "100 tables, 2 GB", data: Data::Pgbench(135), ..usual }, 1).await?;
+        median(Case { name: "100 tables, 2 GB", data: Data::Pgbench(135), ..usual }, runs).await?;
     median(Case { name: "2,000 tables", tables: 2000, ..usual }, 1).await?;
     let holds = small[0].max(older[0]) < MAX_PAUSE_SECONDS
-        && huge[0] - small[0] < MAX_SECONDS_FOR_DATA
+        && huge[0].max(filled[0]) - small[0] < MAX_SECONDS_FOR_DATA
         && huge[4].max(filled[4]) / small[4] < MAX_MEMORY_RATIO;
     Ok(if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

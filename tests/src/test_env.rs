@@ -213,10 +213,12 @@ pub fn judges_speed() -> bool {
     std::env::var_os("HOWDAH_TEST_SPEED").is_some()
 }
 
-/// Prints how long something took. To exceed `limit` is an error only if the test [judges speed](judges_speed).
+/// Prints how long something took, and fails if that exceeds `limit`. Beside other tests, the limit is wide enough for a
+/// busy machine, and still detects a wait for a long timeout; see [`judges_speed`].
 pub fn check_speed(what: &str, took: Duration, limit: Duration) -> Result<()> {
     eprintln!("{what}: {took:.2?}");
-    if took > limit && judges_speed() {
+    let limit = if judges_speed() { limit } else { limit * 4 + Duration::from_secs(15) };
+    if took > limit {
         bail!("{what}: {took:.2?} exceeds the limit of {limit:?}");
     }
     Ok(())

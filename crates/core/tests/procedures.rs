@@ -37,11 +37,18 @@ fn each_procedure_ends_as_done_or_undone_after_any_interruption() {
 fn check_undone(subject: Subject, interruption: Interruption, undone: usize, moves: usize) {
     let permitted = match (subject, interruption) {
         // The election waits for the end of the lease if a second machine fails.
-        (Subject::Withdrawal, Interruption::MachineCrashes(_)) => 0..=moves,
+        (Subject::Withdrawal, Interruption::MachineCrashes(_)) => moves..=moves,
         (Subject::Withdrawal, _) => 0..=0,
-        (_, Interruption::Cancelled(_)) => 1..=moves,
-        // A plain restart leaves out a member that is unreachable.
-        (Subject::Sequence(Kind::Restart | Kind::ScheduledRestart), _) => 0..=moves,
+        // A restore can be cancelled only before it replaces the data.
+        (Subject::Restore, Interruption::Cancelled(_)) => 2..=2,
+        (Subject::Sequence(_), Interruption::Cancelled(_)) => moves..=moves,
+        // A plain restart leaves out a member that is unreachable when its step should begin. A step that has begun waits
+        // for the member. These sequences have three and five steps.
+        (Subject::Sequence(Kind::Restart), Interruption::MachineCrashes(_)) => 3..=3,
+        (Subject::Sequence(Kind::ScheduledRestart), Interruption::MachineCrashes(_)) => 5..=5,
+        // The leader has the last step of a plain restart, and the first of a scheduled one.
+        (Subject::Sequence(Kind::Restart), Interruption::LeaderCrashes) => 1..=moves - 2,
+        (Subject::Sequence(Kind::ScheduledRestart), Interruption::LeaderCrashes) => 1..=1,
         // Each of the two switchovers can fail.
         (Subject::Sequence(Kind::RollingRestart), _) => 0..=2,
         (Subject::Restore | Subject::Sequence(_), _) => 0..=0,
