@@ -4,7 +4,7 @@ SHELL := /bin/bash
 export CARGO_TERM_COLOR ?= auto
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
-.PHONY: help demo tour build release image images dist docs check test test-deploy compat lint supply perf compare idle jepsen takeover long
+.PHONY: help demo tour build-demo build release image images dist docs check test test-deploy compat lint supply perf compare idle jepsen takeover long
 
 # Like a cluster from `howdah init`. `howdah demo` itself keeps the default on which existing scripts rely.
 DEMO_ARGS = $(if $(findstring --synchronous-mode,$(ARGS)),,--synchronous-mode quorum) $(ARGS)
@@ -12,11 +12,15 @@ DEMO_ARGS = $(if $(findstring --synchronous-mode,$(ARGS)),,--synchronous-mode qu
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.* ## /\1\t/p' Makefile | expand -t 13
 
-demo: build ## start a local cluster of three PostgreSQL servers; Ctrl-C stops it
+demo: build-demo ## start a local cluster of three PostgreSQL servers; Ctrl-C stops it
 	./target/debug/howdah demo $(DEMO_ARGS)
 
-tour: build ## run the demo with five faults, and measure the outages
+tour: build-demo ## run the demo with five faults, and measure the outages
 	./target/debug/howdah demo --tour $(DEMO_ARGS)
+
+build-demo:
+	@tools/needs build postgres
+	@tools/build demo
 
 build: ## build target/debug/howdah
 	@tools/needs build postgres
