@@ -5,6 +5,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from howdah_compat.compare import compare
+from howdah_compat.feature_fixtures import FEATURE_FIXTURES, use_fixture
 from howdah_compat.fixtures import (
     DATA_PARTS,
     FIXTURES,
@@ -123,13 +125,20 @@ def check(version: Path, binary: Path, report: Report) -> None:
     fixtures = [(version / "fixtures" / name, read_expected(version, name)) for name in FIXTURES]
     for fixture, expected in fixtures:
         log(f"{fixture.name}: start with the log only")
-        with restored_store(fixture):
+        with restored_store(fixture, "backups" in expected["seen"]):
             check_log(fixture, expected, binary, report)
     for fixture, expected in fixtures:
         postgres_bin = find_postgres(postgres_major(expected))
         log(f"{fixture.name}: start with all data")
-        with restored_store(fixture):
+        with restored_store(fixture, "backups" in expected["seen"]):
             check_cluster(fixture, expected, binary, postgres_bin, report, log)
+    for name in FEATURE_FIXTURES:
+        if (fixture := version / "fixtures" / name).exists():
+            log(f"{name}: start with all data")
+            expected = read_expected(version, name)
+            compare(
+                expected["commands"], use_fixture(fixture, expected, binary, report, log), report
+            )
 
 
 def main() -> int:

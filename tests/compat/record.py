@@ -5,6 +5,7 @@ README.md lists the steps.
 
 import argparse
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -21,6 +22,12 @@ RUNS = 2
 
 def git(*arguments: str) -> bytes:
     return subprocess.check_output(["git", *arguments], cwd=REPOSITORY)
+
+
+def compact(contract: object) -> str:
+    """Returns JSON without indentation, with one line for each innermost object."""
+    text = json.dumps(contract, indent=0, separators=(",", ":"))
+    return re.sub(r"\{[^{}]{0,400}\}", lambda found: found[0].replace("\n", ""), text)
 
 
 def main() -> int:
@@ -41,7 +48,7 @@ def main() -> int:
         with scratch_directory() as checkout:
             subprocess.run(["tar", "-xC", checkout], input=git("archive", commit), check=True)
             contract = record_interface(Program(binary), checkout, commit, RUNS, log)
-        path.write_text(json.dumps(contract, indent=1) + "\n")
+        path.write_text(compact(contract) + "\n")
     version.write_checksums()
     log(f"wrote {version.directory}")
     return 0

@@ -46,13 +46,16 @@ parts! {
     interface_operations,
     stored_data_654b183,
     stored_data_6b2bed83,
- stored_data_4ad74821,
+    stored_data_4ad74821,
+    stored_data_45ae98b6,
     program_654b183,
     program_6b2bed83,
- program_4ad74821,
+    program_4ad74821,
+    program_45ae98b6,
     upgrade_654b183,
- upgrade_6b2bed83,
- upgrade_4ad74821,
+    upgrade_6b2bed83,
+    upgrade_4ad74821,
+    upgrade_45ae98b6,
 }
 
 #[test]

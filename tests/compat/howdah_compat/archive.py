@@ -4,7 +4,8 @@ import re
 import subprocess
 from pathlib import Path
 
-from howdah_compat.fixtures import STORED_CONFIGURATION
+from howdah_compat.fixtures import SHARED_ARCHIVE, SHARED_PARTS, STORED_CONFIGURATION, extract
+from howdah_compat.process import scratch_directory
 from howdah_compat.report import Log
 
 # The files of each archive, as patterns for their path below the directory of the cluster.
@@ -12,8 +13,8 @@ CONTENTS = {
     "configuration": rf"\w+/({re.escape(STORED_CONFIGURATION)}|rest\.password)",
     "certificates": r"pki/.*|admin/.*|\w+/tls/.*",
     "raft": r"\w+/raft/(?!lock$|control$).*",
-    "state": r"n\d/data\.(?!sock).*",
-    "data": r"n\d/data/(?!log/.|postmaster\.pid$).*",
+    "state": r"n\d/data\.(?!sock|howdah-old-version).*",
+    "data": r"n\d/data(\.howdah-old-version)?/(?!log/.|postmaster\.pid$).*",
 }
 WAL_FILE = re.compile(r"[0-9A-F]{24}")
 
@@ -36,9 +37,26 @@ def write_archives(root: Path, fixture: Path, log: Log) -> None:
         write_archive(root, names, fixture / f"{part}.tar.zst", log, "--no-recursion")
 
 
+def merge_archives(fixtures: Path, log: Log) -> None:
+    """Replaces the large archives of all fixtures by one."""
+    archives = [path for part in SHARED_PARTS for path in fixtures.glob(f"*/{part}.tar.zst")]
+    with scratch_directory() as root:
+        for archive in archives:
+            directory = root / archive.parent.name / archive.name.removesuffix(".tar.zst")
+            directory.mkdir(parents=True)
+            extract(archive, directory)
+        # Files with the same name are next to each other, so that they compress well.
+        paths = sorted(root.rglob("*"), key=lambda path: (path.is_dir(), path.name, path))
+        names = [str(path.relative_to(root)) for path in paths]
+        write_archive(root, names, fixtures / SHARED_ARCHIVE, log, "--no-recursion")
+    for archive in archives:
+        archive.unlink()
+
+
 def write_archive(root: Path, names: list[str], archive: Path, log: Log, *options: str) -> None:
     owner = ["--owner=0", "--group=0", "--numeric-owner"]
-    compress = "--use-compress-program=zstd -q -17 --long=27"
+    is_merged_later = archive.name.removesuffix(".tar.zst") in SHARED_PARTS
+    compress = f"--use-compress-program=zstd -q -{1 if is_merged_later else 19} --long=27"
     subprocess.run(
         ["tar", "-C", root, *options, *owner, compress, "-cf", archive, "-T", "-"],
         input="\n".join(names),

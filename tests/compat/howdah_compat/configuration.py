@@ -35,6 +35,15 @@ AZURE = {
     "backup.azure_credentials.storage_key_file": FILE,
 }
 WEBHOOK = {"notifications.url": "https://127.0.0.1:9000"}
+SOURCE = {
+    "bootstrap.dcs.standby_cluster.host": "127.0.0.2",
+    "postgresql.authentication.replication.username": "migrate",
+    "postgresql.authentication.replication.password": "word",
+}
+SOURCE_KEYS = (
+    *("host", "port", "primary_slot_name", "create_replica_methods"),
+    *("restore_command", "archive_cleanup_command", "recovery_min_apply_delay"),
+)
 # Keys that are valid only together with other keys.
 REQUIRED_WITH: dict[str, Mapping[str, Any]] = {
     "restapi.authentication.username": {"restapi.authentication.password": "word"},
@@ -73,6 +82,9 @@ REQUIRED_WITH: dict[str, Mapping[str, Any]] = {
     "backup.bootstrap.accept_gap": {"backup.bootstrap.time": "latest"},
     "notifications.authorization_file": WEBHOOK,
     "notifications.ca": WEBHOOK,
+    "notifications.format": WEBHOOK,
+    "notifications.level": WEBHOOK,
+    **{f"bootstrap.dcs.standby_cluster.{key}": SOURCE for key in SOURCE_KEYS},
     "tls.extra_hosts": {"insecure": False, "raft.password_file": FILE},
     "vip.address": {"vip.interface": "lo"},
     "vip.interface": {"vip.address": "10.0.0.100/24"},

@@ -113,8 +113,7 @@ class Contract(Observations):
     chart: NotRequired[Chart]
 
 
-# Findings that 0.3.0 and earlier versions wrongly call errors: nothing is failing, or the member
-# was fenced on purpose. Each must now be a warning; the exit code of `howdah doctor` is the same.
+# The one exception in README.md: errors of 0.3.0 and earlier that are warnings since 0.4.0.
 NOW_WARNINGS = (
     "doctor [key not exported]: error 1 about the leader",
     "doctor [restored]: error 1 about the leader",
@@ -126,7 +125,7 @@ def read_contract(path: Path) -> Contract:
     contract = cast(Contract, json.loads(path.read_text()))
     if contract["format"] != FORMAT:
         raise ValueError(f"{path}: unsupported format {contract['format']}, expected {FORMAT}")
-    if "operations" in contract:
+    if contract["recorded"]["version"] in ("0.2.0", "0.3.0"):
         values = contract["operations"]["values"]
         for name in NOW_WARNINGS:
             if name in values:

@@ -25,7 +25,9 @@ STORED_CONFIGURATION = "howdah.yml.stored"
 ROOT, USER, PGBACKREST = "@ROOT@", "@USER@", "@PGBACKREST@"
 # The log names the destination of the backups, and another one would begin a new archive.
 STORE = Path("/var/tmp/howdah-compat-store")
-STORE_ARCHIVE = "store.tar.zst"
+# Since version 0.4.0, one archive beside the fixtures has these parts of all, as FIXTURE/PART.
+# They consist mostly of the same catalogs.
+SHARED_ARCHIVE, SHARED_PARTS = "shared.tar.zst", ("data", "store")
 # The Raft directory that a lost member had before `howdah recover`.
 LOST_ARCHIVE = "lost.tar.zst"
 
@@ -35,14 +37,22 @@ def restored_members(fixture: Path, *parts: str) -> Iterator[Path]:
     """Extracts parts of a fixture into a new directory."""
     with scratch_directory() as root:
         for part in parts:
-            extract(fixture / f"{part}.tar.zst", root)
+            extract_part(fixture, part, root)
         write_configuration(root)
         yield root
 
 
-def extract(archive: Path, directory: Path) -> None:
+def extract_part(fixture: Path, part: str, directory: Path) -> None:
+    if (own := fixture / f"{part}.tar.zst").exists():
+        extract(own, directory)
+    else:
+        selection = ("--strip-components=2", f"{fixture.name}/{part}")
+        extract(fixture.parent / SHARED_ARCHIVE, directory, *selection)
+
+
+def extract(archive: Path, directory: Path, *selection: str) -> None:
     options = ["--use-compress-program=zstd --long=27", "--no-same-owner", "-xpf"]
-    subprocess.run(["tar", "-C", directory, *options, archive], check=True)
+    subprocess.run(["tar", "-C", directory, *options, archive, *selection], check=True)
 
 
 @contextmanager
@@ -59,13 +69,13 @@ def empty_store() -> Iterator[None]:
 
 
 @contextmanager
-def restored_store(fixture: Path) -> Iterator[None]:
+def restored_store(fixture: Path, has_backups: bool) -> Iterator[None]:
     """Extracts the backups of a fixture, if it has any."""
-    if not (fixture / STORE_ARCHIVE).exists():
+    if not has_backups:
         yield
         return
     with empty_store():
-        extract(fixture / STORE_ARCHIVE, STORE)
+        extract_part(fixture, "store", STORE)
         give_to_postgres(STORE)
         yield
 
@@ -97,7 +107,8 @@ def find_pgbackrest() -> str:
 
 def find_postgres(major: int) -> Path:
     """Returns the directory of the server programs of a PostgreSQL version."""
-    for path in (Path(f"/usr/lib/postgresql/{major}/bin"), Path(f"/usr/pgsql-{major}/bin")):
+    for prefix in ("/usr/lib/postgresql/", "/usr/pgsql-", "/var/tmp/howdah-postgresql/"):
+        path = Path(f"{prefix}{major}/bin")
         if (path / "postgres").exists():
             return path
     raise NotInstalledError(f"PostgreSQL {major} is not installed; the recorded data requires it")

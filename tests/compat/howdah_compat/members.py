@@ -1,6 +1,6 @@
 """Runs a cluster with three servers, and perhaps further members, whose files are in one directory.
 
-The members use the ports 27101 to 27157 on 127.0.0.1, because a restored cluster must have the
+The members use the ports 27101 to 27167 on 127.0.0.1, because a restored cluster must have the
 addresses in its log.
 """
 
@@ -22,7 +22,9 @@ from howdah_compat.process import WAIT_LIMIT, ClusterError, Program, Result, pol
 NAMES = ("n1", "n2", "n3")
 # Members that join later: a witness, and a server that is removed again.
 WITNESS, FOURTH = "w", "n4"
-FIRST_PORTS = {"n1": 27101, "n2": 27111, "n3": 27121, WITNESS: 27141, FOURTH: 27151}
+# The PostgreSQL without Howdah that a standby cluster follows.
+SOURCE = "n0"
+FIRST_PORTS = {"n1": 27101, "n2": 27111, "n3": 27121, WITNESS: 27141, FOURTH: 27151, SOURCE: 27161}
 PORTS = ("control", "rest", "postgres", "read_write", "read_only", "any", "agent_check")
 ADDRESSES = {
     name: {port: f"127.0.0.1:{first + offset}" for offset, port in enumerate(PORTS)}

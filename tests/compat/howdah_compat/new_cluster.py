@@ -75,8 +75,11 @@ RENEWING_MEMBER = "n3"
 VALID_DAYS = "3650"
 
 
-def backup_section(destination: Path) -> str:
-    """The retention period is so long that recorded backups do not expire."""
+def backup_section(destination: Path, is_recorded: bool = False) -> str:
+    """The retention period is so long that recorded backups do not expire.
+
+    A recorded store is neither encrypted nor compressed, so that it shares its bytes with the data.
+    """
     return f"""\
 backup:
   destination_path: {destination}
@@ -86,7 +89,7 @@ backup:
   full_schedule: "0 2 * * 0"
   retention_policy: {VALID_DAYS}d
   archive_timeout: 1h
-  encryption: AES256
+  {"compression: none" if is_recorded else "encryption: AES256"}
   use_for_copies: never
 """
 
@@ -147,16 +150,26 @@ def add_witness(members: Members) -> None:
     add_member(members, WITNESS, "off")
 
 
+def edit_configuration(root: Path, name: str, old: str, new: str) -> None:
+    path = root / name / STORED_CONFIGURATION
+    path.write_text(path.read_text().replace(old, new))
+    write_configuration(root, name)
+
+
 def create_tables(members: Members) -> None:
+    create_empty_tables(members, members.wait_until_healthy())
+    insert_rows(1, 2000)
+
+
+def create_empty_tables(members: Members, primary: str) -> None:
     run_as_superuser(
         members,
-        members.wait_until_healthy(),
+        primary,
         f"create role app login password '{APPLICATION_PASSWORD}';"
         "create table ledger (id int primary key, amount int, word text);"
         "create table written (id int primary key);"
         "grant all on ledger, written to app;",
     )
-    insert_rows(1, 2000)
 
 
 def insert_rows(first: int, last: int) -> None:

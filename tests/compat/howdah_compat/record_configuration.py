@@ -50,6 +50,11 @@ TYPE_SAMPLES: dict[str, list[Any]] = {
     "duration, or off": ["1s", "off"],
     "cron expression, or never": ["0 2 * * 0", "never"],
     "number with d, w or m (31 days)": ["7d", "4w", "2m"],
+    "list of addresses or networks": [["127.0.0.1", "10.0.0.0/8"]],
+    "list of hosts": ["127.0.0.2,127.0.0.3", ["127.0.0.2"]],
+    "port, or a list with one for each host": [5433],
+    "as in postgresql.conf": ["/bin/true"],
+    "list of names": [["basebackup"]],
 }
 # Sample values for the keys whose type does not determine them.
 KEY_SAMPLES: dict[str, list[Any]] = {
@@ -75,6 +80,8 @@ KEY_SAMPLES: dict[str, list[Any]] = {
     "postgresql.authentication.replication.sslnegotiation": ["postgres"],
     "postgresql.authentication.replication.gssencmode": ["disable"],
     "postgresql.authentication.replication.channel_binding": ["prefer"],
+    "bootstrap.dcs.standby_cluster.primary_slot_name": ["migration"],
+    "bootstrap.dcs.standby_cluster.recovery_min_apply_delay": ["1h"],
     "bootstrap.method": ["initdb"],
     "bootstrap.dcs.slots.barman": [{"type": "physical"}],
 }

@@ -1,6 +1,7 @@
 """Creates clusters with a howdah binary and records their stored data as fixtures.
 
-Both clusters were recovered from the loss of their majority, at which Howdah writes a snapshot.
+The clusters "async" and "quorum" were recovered from the loss of their majority, at which Howdah
+writes a snapshot. `feature_fixtures` lists the others.
 
 The fixture "async" has a failover with a lost transaction, a fenced member, a witness and a removed
 member. Its settings, slots, schedules, outages and backups are partly in the snapshot, and partly
@@ -18,8 +19,9 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from howdah_compat.archive import write_archive, write_archives
-from howdah_compat.fixtures import LOST_ARCHIVE, STORE, STORE_ARCHIVE, empty_store
+from howdah_compat.archive import merge_archives, write_archive, write_archives
+from howdah_compat.feature_fixtures import FEATURE_FIXTURES, use_fixture
+from howdah_compat.fixtures import LOST_ARCHIVE, SHARED_ARCHIVE, STORE, empty_store
 from howdah_compat.members import ADDRESSES, FOURTH, NAMES, WITNESS, Members, with_descendants
 from howdah_compat.new_cluster import (
     RENEWING_MEMBER,
@@ -33,7 +35,7 @@ from howdah_compat.new_cluster import (
 )
 from howdah_compat.process import ClusterError, Program, poll, scratch_directory
 from howdah_compat.recent_file import require_only_in_recent
-from howdah_compat.report import Log
+from howdah_compat.report import Log, Report
 from howdah_compat.sql_client import read_ledger, run_as_application, run_as_superuser
 from howdah_compat.stored_membership import read_membership
 from howdah_compat.stored_operations import FAR_FUTURE, read_operations, read_slots, wait_for_backup
@@ -47,7 +49,7 @@ def record_data(binary: Path, directory: Path, log: Log) -> None:
     """Writes the directories `fixtures` and `expected`. Skips the fixtures that exist."""
     (directory / "expected").mkdir(exist_ok=True)
     for name, mode, create, more in (
-        ("async", "off", create_async, backup_section(STORE)),
+        ("async", "off", create_async, backup_section(STORE, is_recorded=True)),
         ("quorum", "quorum", create_quorum, ""),
     ):
         fixture = directory / "fixtures" / name
@@ -69,7 +71,28 @@ def record_data(binary: Path, directory: Path, log: Log) -> None:
             (directory / f"expected/{name}.json").write_text(text)
             write_archives(root, fixture, log)
             if more:
-                write_archive(STORE, ["."], fixture / STORE_ARCHIVE, log)
+                write_archive(STORE, ["."], fixture / "store.tar.zst", log)
+    for name in FEATURE_FIXTURES:
+        if not (directory / f"expected/{name}.json").exists():
+            record_feature(binary, directory, name, log)
+    if not (directory / "fixtures" / SHARED_ARCHIVE).exists():
+        merge_archives(directory / "fixtures", log)
+
+
+def record_feature(binary: Path, directory: Path, name: str, log: Log) -> None:
+    log(f"fixture {name}")
+    fixture, (create, _), report = directory / "fixtures" / name, FEATURE_FIXTURES[name], Report()
+    with scratch_directory() as root:
+        create_configuration(root, Program(binary), "quorum")
+        with Members(root, binary) as members:
+            seen = create(members)
+        fixture.mkdir(parents=True, exist_ok=True)
+        write_archives(root, fixture, log)
+    expected: Expected = {"seen": seen, "tokens": {}, "fenced": None, "root": str(root)}
+    expected["commands"] = use_fixture(fixture, expected, binary, report, log)
+    if report.failures:
+        raise ClusterError(f"the version does not show what it has stored: {report.failures}")
+    (directory / f"expected/{name}.json").write_text(json.dumps(expected, indent=1) + "\n")
 
 
 def create_async(members: Members, log: Log) -> Expected:
@@ -94,7 +117,6 @@ def create_async(members: Members, log: Log) -> Expected:
     members.run("edit-config", "-p", "statement_timeout=1h", "-s", "ttl=11", "--yes")
     members.run("restart", "n1", "--pg-version", "99.0", "--scheduled", FAR_FUTURE, "--yes")
     wait_for_backup(members)
-    members.run("backup", "key")
 
     log("  a recovery, which writes all this into a snapshot")
     recover_with_all(members)
@@ -141,7 +163,7 @@ def create_async(members: Members, log: Log) -> Expected:
 
 
 def change_members_and_leader(members: Members) -> None:
-    add_member(members, FOURTH, "off", backup_section(STORE))
+    add_member(members, FOURTH, "off", backup_section(STORE, is_recorded=True))
     remove_fourth(members)
     add_witness(members)
     wait_for_backup(members)

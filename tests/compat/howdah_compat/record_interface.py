@@ -70,12 +70,14 @@ OPTION_SAMPLES = {
     "<NAME=VALUE>": "work_mem=8MB",
     "<NAME=HOST>": "w=10.0.0.9",
     "<LINES>": "100",
+    "<DURATION>": "30s",
     "<ADDRESS>": "*:5000",
 }
 ARGUMENT_SAMPLES = {
     "<NAME=HOST>...": ["n1=10.0.0.1", "n2=10.0.0.2"],
     "<NAME[=HOST]>": ["n4=10.0.0.4"],
     "<KIND>": ["switchover"],
+    "<STEP>": ["wait"],
     "<HOLDER>": ["member"],
     "<ROLE>": ["member"],
     "<OPERATION>": ["restart"],
@@ -146,6 +148,7 @@ def merge_runs(observed: list[Observations], log: Log) -> Observations:
         if "standby" in role:
             # When a standby has its copies of the slots depends on the timing.
             metrics.pop("howdah_slot_active", None)
+            metrics.pop("howdah_slot_delay_seconds", None)
             metrics.pop("howdah_slot_retained_bytes", None)
     return {
         "documents": merge_documents([one["documents"] for one in observed]),

@@ -16,13 +16,18 @@ def run_as_superuser(members: Members, name: str, sql: str) -> str:
     port = ADDRESSES[name]["postgres"].split(":")[1]
     command = ["psql", "-AtXq", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-d", "postgres"]
     command += ["-h", str(members.root / name / "data.sock"), "-p", port, "-c", sql]
+    return run_as_postgres(*command)
+
+
+def run_as_postgres(*command: str) -> str:
+    """Runs a program as the user of PostgreSQL. Returns the output."""
     if os.geteuid() == 0:
-        command = ["runuser", "-u", postgres_user(), "--", *command]
+        command = ("runuser", "-u", postgres_user(), "--", *command)
     done = subprocess.run(
         command, check=False, cwd="/", stdin=subprocess.DEVNULL, capture_output=True, text=True
     )
     if done.returncode != 0:
-        raise ClusterError(f"{sql}: {done.stderr}")
+        raise ClusterError(f"{' '.join(command)}: {done.stderr}")
     return done.stdout.strip()
 
 

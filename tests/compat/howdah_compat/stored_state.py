@@ -5,6 +5,7 @@ import json
 from pathlib import Path
 from typing import Any, NotRequired, TypedDict
 
+from howdah_compat.contract import Observations
 from howdah_compat.members import ADDRESSES, NAMES, Members
 from howdah_compat.process import poll
 from howdah_compat.report import Report
@@ -43,6 +44,8 @@ class Expected(TypedDict):
     # A member that was removed, and one whose store from before a recovery is in the fixture.
     removed: NotRequired[str]
     lost: NotRequired[str]
+    # The results of the commands that the recorded version ran on the restored fixture.
+    commands: NotRequired[Observations]
 
 
 def read_state(members: Members) -> dict[str, Any]:
