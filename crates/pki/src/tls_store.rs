@@ -195,7 +195,12 @@ impl TlsStore {
         &self,
         accept: impl FnOnce(&Loaded) -> Result<(), String>,
     ) -> Result<bool, TlsStoreError> {
-        let (fresh, current) = (load(&self.paths)?, self.current());
+        let (texts, current) = (read(&self.paths)?, self.current());
+        // Members call this every few seconds, and loading a key takes milliseconds.
+        if texts.0 == current.texts.0 {
+            return Ok(false);
+        }
+        let fresh = parse(&self.paths, texts)?;
         // The key must match the certificate, so it need not be compared as well.
         if fresh.texts.0[..2] == current.texts.0[..2] {
             return Ok(false);
@@ -253,8 +258,19 @@ pub(crate) const H2: &[u8] = b"h2";
 const HTTP: &[u8] = b"http/1.1";
 
 fn load(paths: &Paths) -> Result<Loaded, TlsStoreError> {
+    parse(paths, read(paths)?)
+}
+
+fn read(paths: &Paths) -> Result<Texts, TlsStoreError> {
     let ca_text = files::read(&paths.ca)?;
     let (cert_text, key_text) = key_pair::read(paths)?;
+    Ok(Texts([ca_text, cert_text, key_text]))
+}
+
+fn parse(
+    paths: &Paths,
+    Texts([ca_text, cert_text, key_text]): Texts,
+) -> Result<Loaded, TlsStoreError> {
     let mut roots = RootCertStore::empty();
     let mut ca: Option<CertificateInfo> = None;
     for der in certificates(&paths.ca, &ca_text)? {
