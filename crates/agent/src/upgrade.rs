@@ -10,7 +10,7 @@ use howdah_core::report::{ClusterView, Detector};
 use howdah_core::upgrade::Attempt;
 use howdah_core::{ClusterState, Problem};
 use howdah_node::{Proposer, clock};
-use howdah_postgres::actions::end_sessions;
+use howdah_postgres::actions::{checkpoint, end_sessions};
 use howdah_postgres::local::RequestError;
 use howdah_postgres::upgrade;
 use tokio::io::AsyncWriteExt as _;
@@ -166,7 +166,7 @@ async fn shorten_shutdown(context: &Context) {
     };
     loop {
         context.node.until(is_due).await;
-        if let Err(why) = upgrade::restartpoint(&context.postgres).await {
+        if let Err(why) = checkpoint::restartpoint(&context.postgres).await {
             tracing::debug!(%why, "cannot perform a restartpoint");
         }
         sleep(RESTARTPOINT_INTERVAL).await;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use howdah_core::member::host::Answer;
 
 use super::sync_standbys::current_setting;
-use crate::server::local::{Activity, LocalPostgres, RequestError};
+use crate::server::local::{Activity, LocalPostgres, RequestError, Work};
 
-const LIMIT: Duration = Duration::from_secs(3600);
-const OBSERVATION_INTERVAL: Duration = Duration::from_millis(250);
+/// The highest `statement_timeout`, about 25 days.
+const UNLIMITED: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// Returns the status afterwards. The checkpointer reads the configuration before it begins, so this can also prove that
 /// commits check for synchronous standbys.
@@ -20,9 +20,9 @@ pub async fn complete(postgres: &LocalPostgres) -> Result<Answer, RequestError> 
         && !current_setting(&session).await?.is_empty();
     let checkpoint = async {
         if is_proof {
-            session.checkpoint(LIMIT).await
+            session.checkpoint(UNLIMITED).await
         } else {
-            session.checkpoint_if_allowed(LIMIT).await
+            session.checkpoint_if_allowed(UNLIMITED).await
         }
     };
     tokio::select! {
@@ -38,10 +38,17 @@ pub async fn complete(postgres: &LocalPostgres) -> Result<Answer, RequestError> 
     Ok(Answer::Status(Box::new(postgres.probes.status_from(&probe))))
 }
 
-async fn until_stuck(postgres: &LocalPostgres) -> RequestError {
-    let (limit, mut activity) = (postgres.context.config.stop_timeout, Activity::new());
-    while activity.observe(&postgres.server).await || activity.idle() < limit {
-        tokio::time::sleep(OBSERVATION_INTERVAL).await;
+/// Makes a standby write what it has replayed, so that its shutdown is short.
+pub async fn restartpoint(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    let session = postgres.sessions.session(postgres.timings().checkpoint_login).await?;
+    tokio::select! {
+        completed = session.checkpoint_if_allowed(UNLIMITED) => Ok(completed?),
+        why = until_stuck(postgres) => Err(why),
     }
+}
+
+async fn until_stuck(postgres: &LocalPostgres) -> RequestError {
+    let limit = postgres.context.config.stop_timeout;
+    Activity::of(Work::Checkpoint).until_stalled(&postgres.server, limit).await;
     RequestError::Failed(format!("the checkpointer has made no progress for {} s", limit.as_secs()))
 }

@@ -8,17 +8,20 @@ use std::time::Duration;
 
 use howdah_core::member::host::Answer;
 use howdah_core::{Epoch, Problem, Timeline};
+use tokio::time::Instant;
 
 use super::block_clients;
 use crate::data::control::ControlData;
 use crate::failpoint;
-use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::local::{Activity, LocalPostgres, RequestError, Work};
 use crate::server::problems::Detector;
 use crate::server::session::{Probe, Session};
 
 /// Time limit for opening a session.
 const SESSION_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
+/// If the replayed position has not changed for this time, the startup process is examined, and then at this interval.
+const EXAMINATION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs `pre_promote`, ends all client sessions, and finds the end of the WAL on disk.
 pub async fn block_clients(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
@@ -70,14 +73,15 @@ pub async fn promote(
     Ok(Answer::Status(Box::new(status)))
 }
 
-/// Waits for the end of the promotion. If the replay makes no progress, this is reported as a
-/// problem after `ttl`, and the promotion fails after 3 × `ttl`.
+/// Waits for the end of the promotion. After the last record, PostgreSQL still resets the unlogged tables and removes recycled
+/// WAL, which can take minutes. A lack of progress is reported after `ttl`, and the promotion fails after 3 × `ttl`.
 async fn until_promoted(
     postgres: &LocalPostgres,
     session: &Session,
 ) -> Result<Probe, RequestError> {
     let limit = postgres.timings().promotion_failed;
-    let (mut replayed, mut since) = (String::new(), tokio::time::Instant::now());
+    let (mut replayed, mut examined) = (String::new(), Instant::now());
+    let mut activity = Activity::of(Work::Promotion);
     loop {
         let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()::text \
                    ELSE 'promoted' END";
@@ -86,17 +90,24 @@ async fn until_promoted(
             return Ok(session.probe().await?);
         }
         if now != replayed {
-            (replayed, since) = (now, tokio::time::Instant::now());
+            (replayed, examined) = (now, Instant::now());
+            activity.note_progress();
+        } else if examined.elapsed() >= EXAMINATION_INTERVAL {
+            // While it waits for another process, it wakes up regularly, which is no progress.
+            let has_stalled = match session.startup_wait().await? {
+                None => activity.has_stalled(&postgres.server, limit).await,
+                Some(_) => activity.idle() >= limit,
+            };
+            if has_stalled {
+                let text = format!("PostgreSQL has made no progress at {replayed} for {limit:?}");
+                return Err(RequestError::Failed(text));
+            }
+            examined = Instant::now();
         }
-        if since.elapsed() >= postgres.timings().promotion_stuck {
-            let problem =
-                Problem::PromotionStuck { replayed: replayed.clone(), limit_s: limit.as_secs() };
-            postgres.context.problems.set(Detector::Promotion, Some(problem));
-        }
-        if since.elapsed() >= limit {
-            let text = format!("the replay has been stuck at {replayed} for {limit:?}");
-            return Err(RequestError::Failed(text));
-        }
+        let problem = (activity.idle() >= postgres.timings().promotion_stuck).then(|| {
+            Problem::PromotionStuck { replayed: replayed.clone(), limit_s: limit.as_secs() }
+        });
+        postgres.context.problems.set(Detector::Promotion, problem);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

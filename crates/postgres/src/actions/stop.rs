@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::end_sessions::Ending;
 use crate::conf::settings::parse_application_name;
 use crate::data::control::ControlData;
-use crate::server::local::{Activity, LocalPostgres, Processes, RequestError};
+use crate::server::local::{Activity, LocalPostgres, Processes, RequestError, Work};
 use crate::server::procs::Kind;
 use crate::server::session::Session;
 
@@ -70,7 +70,9 @@ pub async fn stop(
     }
     postgres.server.signal(pid, libc::SIGINT, None).await?;
     postgres.writes.note_shutdown();
-    let (mut activity, mut ending, mut sent) = (Activity::new(), Ending::new(), Vec::new());
+    let work =
+        if postgres.state().switchover.is_some() { Work::Switchover } else { Work::Shutdown };
+    let (mut activity, mut ending, mut sent) = (Activity::of(work), Ending::new(), Vec::new());
     let mut due = Instant::now() + GRACE;
     // If the guard does not answer, the server may still be running.
     while !postgres.server.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {
@@ -86,8 +88,7 @@ pub async fn stop(
                 tracing::info!("PostgreSQL is shut down; not waiting for its archiver");
                 return postgres.server.kill().await.map(|()| None);
             }
-            let is_idle =
-                !activity.observe(&postgres.server).await && activity.idle() >= idle_limit;
+            let is_idle = activity.has_stalled(&postgres.server, idle_limit).await;
             let stuck = processes
                 .and_then(|all| stuck_session(&all, &mut ending, &mut sent, sessions_limit));
             if let Some(why) =

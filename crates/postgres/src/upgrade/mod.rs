@@ -33,7 +33,7 @@ pub use checks::{Findings, findings};
 pub use kept::{find_old, swap, swap_back, tidy};
 pub use leader::{analyze, convert, prepare, stop};
 pub use rehearsal::{Rehearsal, rehearse, with_empty_cluster};
-pub use stage::{add_files, last_checkpoint, link, restartpoint};
+pub use stage::{add_files, last_checkpoint, link};
 pub use survey::{Needs, Survey, survey};
 
 /// What a member's steps share.

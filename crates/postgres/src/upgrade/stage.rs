@@ -56,12 +56,6 @@ pub async fn last_checkpoint(postgres: &LocalPostgres) -> Result<Option<Position
     Ok(control.state.is_clean().then(|| control.scan_start()))
 }
 
-/// Makes a standby write what it has replayed, so that its shutdown is short.
-pub async fn restartpoint(postgres: &LocalPostgres) -> Result<(), RequestError> {
-    let session = postgres.sessions.session(postgres.timings().checkpoint_login).await?;
-    Ok(session.checkpoint_if_allowed(postgres.context.config.stop_timeout).await?)
-}
-
 /// Unpacks the bundle of the attempt `id` and, unless this member is the keeper, adds links to its files.
 pub async fn link(postgres: &LocalPostgres, id: u64) -> Result<(), RequestError> {
     let (state, me) = (postgres.state(), &postgres.context.config.name);

@@ -1,4 +1,6 @@
-//! Finds out whether a server that does not answer makes progress: with its recovery, its shutdown, or a flood of clients.
+//! Finds out whether a server makes progress: with its recovery, its promotion, a checkpoint, its shutdown, or a flood of clients.
+//!
+//! This work grows with the data, so no fixed time limit fits it. Each wait for it uses [`Activity::has_stalled`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,11 +13,38 @@ use super::Server;
 use crate::server::procs::Kind;
 
 const INTERVAL: Duration = Duration::from_millis(250);
+const WAL_PAGE_BYTES: u64 = 8192;
+
+/// What the server is expected to do. This determines the processes whose activity counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Work {
+    Recovery,
+    /// A restartpoint can run beside it for minutes, and must not hide a startup process that hangs.
+    Promotion,
+    Checkpoint,
+    Shutdown,
+    /// A shutdown after which the candidate must have all WAL. No other shutdown is prolonged for a slow standby.
+    Switchover,
+}
+
+impl Work {
+    fn is_done_by(self, kind: Kind) -> bool {
+        match kind {
+            Kind::Startup => self != Self::Checkpoint,
+            Kind::Checkpointer => self != Self::Promotion,
+            Kind::WalSender => self == Self::Switchover,
+            _ => false,
+        }
+    }
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Sample {
     /// CPU time and context switches. The sum changes whenever the process runs.
     runs: u64,
+    /// How often it has begun to wait, for example for a disk.
+    waits: u64,
+    read_bytes: u64,
     /// It waits for an event or a timer, and not for a CPU or a disk.
     sleeps: bool,
     /// The WAL segment that the startup process replays, without its timeline.
@@ -25,27 +54,51 @@ struct Sample {
 }
 
 impl Sample {
-    fn read(pid: i32, title: &str) -> Option<Self> {
-        let (fields, status) =
-            (stat(pid)?, std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?);
-        let switches = status.lines().filter_map(|line| Some(line.split_once("ctxt_switches:")?.1));
-        let counters = fields.get(11..13)?.iter().map(String::as_str).chain(switches);
-        let name = title.split_whitespace().next_back().filter(|name| name.len() == 24);
+    fn read(pid: i32, title: &str, kind: Kind) -> Option<Self> {
+        let read = |file| std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
+        let (fields, counters) = (stat(pid)?, read("status")? + &read("io").unwrap_or_default());
+        let counter = |name: &str| -> u64 {
+            let value = counters.lines().find_map(|line| line.strip_prefix(name));
+            value.and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+        };
+        let ticks: u64 =
+            fields.get(11..13)?.iter().filter_map(|text| text.parse::<u64>().ok()).sum();
+        let waits = counter("voluntary_ctxt_switches:");
         Some(Self {
-            runs: counters.filter_map(|text| text.trim().parse::<u64>().ok()).sum(),
+            runs: ticks + waits + counter("nonvoluntary_ctxt_switches:"),
+            waits,
+            read_bytes: counter("rchar:"),
             sleeps: fields.first().is_some_and(|state| state == "S"),
-            segment: name.and_then(|name| u64::from_str_radix(name.get(8..)?, 16).ok()),
+            segment: if kind == Kind::Startup { current_segment(pid, title) } else { None },
             has_run: false,
         })
     }
 
-    /// A startup process that only waits for WAL runs, too, but it sleeps most of the time. An idle checkpointer runs
-    /// rarely.
-    fn shows_progress(&self, before: &Self, kind: Kind) -> bool {
-        let is_busy =
-            !self.sleeps && !before.sleeps || kind == Kind::Checkpointer && before.has_run;
-        self.has_run && is_busy || before.segment.is_some() && self.segment > before.segment
+    fn shows_progress(&self, before: &Self, kind: Kind, work: Work) -> bool {
+        let is_busy = self.has_run && !self.sleeps && !before.sleeps;
+        match kind {
+            // It syncs or removes one file after the other. A process that hangs, or is in an endless loop, begins no new wait.
+            _ if work == Work::Promotion => self.waits > before.waits,
+            // It also runs to send keepalive messages, but reads no WAL for them.
+            Kind::WalSender => self.read_bytes >= before.read_bytes + WAL_PAGE_BYTES,
+            // An idle one runs rarely.
+            Kind::Checkpointer => is_busy || self.has_run && before.has_run,
+            // A startup process that only waits for WAL runs, too, but it sleeps most of the time.
+            _ => is_busy || before.segment.is_some() && self.segment > before.segment,
+        }
     }
+}
+
+/// The title of a startup process names its segment, unless `update_process_title` is off.
+fn current_segment(pid: i32, title: &str) -> Option<u64> {
+    let number = |name: &str| {
+        u64::from_str_radix(name.get(8..).filter(|digits| digits.len() == 16)?, 16).ok()
+    };
+    title.split_whitespace().next_back().and_then(number).or_else(|| {
+        let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
+        let files = descriptors.filter_map(|entry| entry.path().read_link().ok());
+        files.filter_map(|file| number(file.file_name()?.to_str()?)).max()
+    })
 }
 
 /// The fields of `/proc/PID/stat` from the state on. The name before it is in parentheses, and can contain spaces.
@@ -83,14 +136,15 @@ pub(super) async fn is_overloaded(postmaster: i32, limit: Duration) -> bool {
 }
 
 pub(crate) struct Activity {
+    work: Work,
     samples: BTreeMap<i32, Sample>,
     sampled: Instant,
     progressed: Instant,
 }
 
 impl Activity {
-    pub fn new() -> Self {
-        Self { samples: BTreeMap::new(), sampled: Instant::now(), progressed: Instant::now() }
+    pub fn of(work: Work) -> Self {
+        Self { work, samples: BTreeMap::new(), sampled: Instant::now(), progressed: Instant::now() }
     }
 
     /// Observes the server if this is due, and returns whether it has made progress since the last observation.
@@ -102,21 +156,38 @@ impl Activity {
         let Ok(processes) = server.processes().await else { return false };
         let (before, mut progress) = (std::mem::take(&mut self.samples), false);
         let children = processes.children();
-        for (process, kind) in
-            children.all().filter(|(_, kind)| matches!(kind, Kind::Startup | Kind::Checkpointer))
-        {
-            let Some(mut sample) = Sample::read(process.pid, &process.title) else { continue };
+        for (process, kind) in children.all().filter(|(_, kind)| self.work.is_done_by(*kind)) {
+            let Some(mut sample) = Sample::read(process.pid, &process.title, kind) else {
+                continue;
+            };
             if let Some(before) = before.get(&process.pid) {
                 sample.has_run = sample.runs != before.runs;
-                progress |= sample.shows_progress(before, kind);
+                progress |= sample.shows_progress(before, kind, self.work);
                 sample.segment = sample.segment.max(before.segment);
             }
             self.samples.insert(process.pid, sample);
         }
         if progress {
-            self.progressed = Instant::now();
+            self.note_progress();
         }
         progress
+    }
+
+    /// Observes the server, and returns whether it has made no progress for `limit`.
+    pub async fn has_stalled(&mut self, server: &Server, limit: Duration) -> bool {
+        !self.observe(server).await && self.idle() >= limit
+    }
+
+    /// Returns when the server has made no progress for `limit`.
+    pub async fn until_stalled(mut self, server: &Server, limit: Duration) {
+        while !self.has_stalled(server, limit).await {
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// Records progress that the caller has seen by other means.
+    pub fn note_progress(&mut self) {
+        self.progressed = Instant::now();
     }
 
     /// The time since the last progress.
@@ -131,7 +202,8 @@ mod tests {
 
     #[test]
     fn work_is_progress_but_waiting_and_hanging_are_not() {
-        let sample = |has_run, sleeps, segment| Sample { runs: 0, has_run, sleeps, segment };
+        let sample =
+            |has_run, sleeps, segment| Sample { has_run, sleeps, segment, ..Sample::default() };
         for (what, kind, before, now, expected) in [
             ("replays", Kind::Startup, sample(true, false, None), sample(true, false, None), true),
             (
@@ -164,15 +236,38 @@ mod tests {
                 false,
             ),
         ] {
-            assert_eq!(now.shows_progress(&before, kind), expected, "{what}");
+            assert_eq!(now.shows_progress(&before, kind, Work::Recovery), expected, "{what}");
         }
+    }
+
+    #[test]
+    fn a_promotion_must_complete_waits_and_a_wal_sender_must_read() {
+        let spins = Sample { has_run: true, read_bytes: 128, ..Sample::default() };
+        let syncs = Sample { waits: 1, sleeps: true, ..spins.clone() };
+        let reads = Sample { read_bytes: WAL_PAGE_BYTES, ..syncs.clone() };
+        assert!(syncs.shows_progress(&Sample::default(), Kind::Startup, Work::Promotion));
+        assert!(!spins.shows_progress(&Sample::default(), Kind::Startup, Work::Promotion));
+        assert!(reads.shows_progress(&Sample::default(), Kind::WalSender, Work::Switchover));
+        assert!(!syncs.shows_progress(&Sample::default(), Kind::WalSender, Work::Switchover));
+    }
+
+    #[test]
+    fn without_a_title_the_open_file_shows_the_segment() {
+        let dir = tempfile::tempdir().unwrap();
+        let _open = std::fs::File::create(dir.path().join("0000000200000007000000A1")).unwrap();
+        let pid = std::process::id().try_into().unwrap();
+        assert_eq!(current_segment(pid, "postgres: startup"), Some(0x7_0000_00A1));
     }
 
     #[test]
     fn sample_has_the_segment_and_the_counters() {
         let pid = std::process::id().try_into().unwrap();
-        let sample =
-            Sample::read(pid, "postgres: startup recovering 0000000200000001000000A0").unwrap();
+        let sample = Sample::read(
+            pid,
+            "postgres: startup recovering 0000000200000001000000A0",
+            Kind::Startup,
+        )
+        .unwrap();
         assert_eq!(sample.segment, Some(0x1_0000_00A0));
         assert!(sample.runs > 0);
     }

@@ -53,7 +53,7 @@ use howdah_core::{ClusterState, Timings};
 use howdah_guard::client::GuardClient;
 
 use crate::install::Install;
-pub(crate) use activity::{Activity, state as process_state};
+pub(crate) use activity::{Activity, Work, state as process_state};
 pub use check_results::CheckResults;
 pub use config::{Cluster, LocalConfig, Role};
 pub use context::Context;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::probe::NoStatus;
 use super::server::DISK_LIMIT;
-use super::{Activity, LocalPostgres, RequestError};
+use super::{Activity, LocalPostgres, RequestError, Work};
 use crate::conf::hba::HbaMode;
 use crate::conf::settings::{Dynamic, Upstream};
 use crate::conf::{args, limits, prepare};
@@ -113,7 +113,8 @@ impl LocalPostgres {
         pid: i32,
         mut is_ready: impl FnMut(&ServerStatus) -> bool,
     ) -> Result<(), RequestError> {
-        let (started_at, mut activity, mut refused_since) = (Instant::now(), Activity::new(), None);
+        let (started_at, mut activity, mut refused_since) =
+            (Instant::now(), Activity::of(Work::Recovery), None);
         // New WAL can contain the repair of a role.
         let has_upstream = self.configuration.last_written().0.upstream != Upstream::Isolated;
         let login_limit = if has_upstream {
@@ -149,7 +150,7 @@ impl LocalPostgres {
                 }
                 _ => {}
             }
-            if !activity.observe(&self.server).await && activity.idle() >= IDLE_LIMIT {
+            if activity.has_stalled(&self.server, IDLE_LIMIT).await {
                 let text =
                     format!("PostgreSQL is not ready, and has made no progress for {IDLE_LIMIT:?}");
                 return Err(RequestError::Unknown(text));

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::activity::is_overloaded;
 use super::probe::NoStatus;
-use super::{Activity, Probes};
+use super::{Activity, Probes, Work};
 use crate::server::session::{DATABASES, Session, SessionError};
 
 /// The pause between probes while a decision, here or on another member, waits for the results, and
@@ -59,7 +59,7 @@ impl Probes {
     /// long while the results do not change.
     pub async fn watch(self: Arc<Self>, report: impl Fn(Event)) {
         let (mut last, mut kept, mut failures) = (None, None, 0);
-        let (mut activity, mut running) = (Activity::new(), None);
+        let (mut activity, mut running) = (Activity::of(Work::Recovery), None);
         loop {
             let (every, limit) =
                 (self.context.timings().probe_every, self.context.timings().probe_timeout);

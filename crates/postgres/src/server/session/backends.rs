@@ -1,4 +1,4 @@
-//! Finds the client sessions that keep the server from going on.
+//! Finds what keeps the server from going on.
 
 use std::net::IpAddr;
 
@@ -40,7 +40,15 @@ const IDLE_BLOCKERS: &str = "SELECT pid, usename, datname, application_name FROM
 WHERE backend_type = 'client backend' AND state LIKE 'idle%' AND query_start < now() - interval '2 s'
   AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity WHERE wait_event_type = 'Lock')";
 
+const STARTUP_WAIT: &str = "SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' AND wait_event_type <> 'IO'";
+
 impl Session {
+    /// The event for which the startup process waits; `None` while it computes or waits for a disk.
+    pub async fn startup_wait(&self) -> Result<Option<String>, SessionError> {
+        let row = self.rows(STARTUP_WAIT).await?.concat().pop();
+        row.map(|row| Ok(row.text(0, "a wait event")?.to_owned())).transpose()
+    }
+
     /// The sessions for which the replay of a standby is waiting.
     pub async fn replay_blockers(&self) -> Result<Vec<ClientSession>, SessionError> {
         let mut rows = self.rows(&self.repeated(&[REPLAY_BLOCKERS]).await?).await?.concat();
