@@ -119,6 +119,8 @@ pub enum Request {
         epoch: Epoch,
     },
     DropVip,
+    /// PostgreSQL makes progress. If a shutdown was requested, its time limit begins again.
+    ExtendShutdown,
     /// The agent has stopped everything as requested, and is about to exit.
     Shutdown,
 }

@@ -106,6 +106,10 @@ impl Guard {
                 self.release_vip();
                 Reply::Done
             }
+            Request::ExtendShutdown => {
+                self.extend_shutdown();
+                Reply::Done
+            }
             Request::Shutdown => {
                 self.agent_will_exit();
                 Reply::Done

@@ -68,6 +68,13 @@ impl Guard {
         self.send_event(Event::Terminate { fast });
     }
 
+    /// The last checkpoint can take any time, and a kill would only move its work to the next start.
+    pub(super) fn extend_shutdown(&mut self) {
+        if let Shutdown::Requested { until } = &mut self.shutdown {
+            *until = boot_now() + self.options.stop_grace;
+        }
+    }
+
     /// Called when the agent reports that everything has stopped and that it is about to exit. The
     /// guard then ends instead of restarting the agent.
     pub(super) fn agent_will_exit(&mut self) {

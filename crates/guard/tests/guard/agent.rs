@@ -36,7 +36,7 @@ pub fn run_guard() -> ExitCode {
         } else {
             CgroupMode::Off
         },
-        stop_grace: Duration::from_secs(30),
+        stop_grace: Duration::from_secs(if options_text.contains("short-grace") { 5 } else { 30 }),
         agent_timeout: Duration::from_secs(if options_text.contains("short-timeout") {
             2
         } else {

@@ -38,6 +38,7 @@ const TESTS: &[Test] = tests! {
         primary_keeps_its_deadline_when_the_lease_is_lost,
         only_postgres_processes_can_be_signaled;
     shutdown: sigterm_stops_everything_cleanly,
+        shutdown_lasts_while_the_agent_reports_progress,
         postgres_ends_when_the_guard_is_killed,
         agent_kills_postgres_when_the_guard_is_killed,
         backends_end_when_the_postmaster_is_killed,

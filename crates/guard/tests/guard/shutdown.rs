@@ -1,7 +1,7 @@
 //! How guard, agent and PostgreSQL end, with and without errors.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use howdah_guard::wire::{Event, KillPath, Reply, Request};
 use nix::sys::signal::Signal;
@@ -29,6 +29,20 @@ pub fn sigterm_stops_everything_cleanly() {
     assert!(member.events().contains(&Event::Terminate { fast: false }));
     let log = postgres_log(&member);
     assert!(log.contains("database system is shut down"), "{log}");
+}
+
+pub fn shutdown_lasts_while_the_agent_reports_progress() {
+    let mut member = Member::new("short-grace");
+    let postmaster = member.start_busy();
+    signal(postmaster, Signal::SIGSTOP);
+    signal(member.guard_pid(), Signal::SIGTERM);
+    let began = Instant::now();
+    until("the end of the first time limit", || {
+        assert_eq!(member.ask(Request::ExtendShutdown), Reply::Done);
+        (began.elapsed() > Duration::from_secs(6)).then_some(())
+    });
+    assert!(is_alive(postmaster));
+    assert_eq!(member.guard_ends(), Some(1));
 }
 
 pub fn inherited_child_process_is_not_killed() {

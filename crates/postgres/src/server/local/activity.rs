@@ -169,6 +169,9 @@ impl Activity {
         }
         if progress {
             self.note_progress();
+            if self.work != Work::Recovery {
+                server.extend_shutdown().await;
+            }
         }
         progress
     }

@@ -137,6 +137,11 @@ impl Server {
         Ok(crate::spawn_blocking(kill).await??)
     }
 
+    /// Keeps the guard from killing a server that is busy with its shutdown. A guard before version 0.5.0 refuses this.
+    pub(super) async fn extend_shutdown(&self) {
+        let _ = self.guard(Request::ExtendShutdown, GUARD_LIMIT).await;
+    }
+
     /// Whether the guard does not answer a simple request.
     pub async fn guard_hangs(&self) -> bool {
         self.guard(Request::Status, HANGING_GUARD).await.is_err()
