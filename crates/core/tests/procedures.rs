@@ -1,12 +1,13 @@
 //! Each kind of procedure survives an interruption at each of its actions and proposals.
 
 use howdah_core::command::{BeginSequence, BeginStep, EndStep};
-use howdah_core::procedure::{Kind, Sequence, Start, Step, Task};
+use howdah_core::procedure::{CurrentStep, Kind, Runner, Sequence, Start, Step, Task};
 use howdah_core::sync::choose::Mode;
 use howdah_core::{
     ClusterState, Command, Member, OperationError, Outcome, Rejection, Settings, WallTime,
 };
 use howdah_testkit::sim::interruptions::{Interruption, Subject, Trial};
+use howdah_testkit::situations::Situation;
 
 #[test]
 fn each_procedure_ends_as_done_or_undone_after_any_interruption() {
@@ -30,6 +31,21 @@ fn each_procedure_ends_as_done_or_undone_after_any_interruption() {
             println!("{subject:?}, {interruption:?}: {} moves, undone at {undone:?}", usual.moves);
             check_undone(subject, interruption, undone.len(), usual.moves);
         }
+    }
+}
+
+#[test]
+fn a_step_times_out_only_when_its_member_has_stopped_working() {
+    let mut cluster = Situation::healthy();
+    let steps = vec![Step::new(&"n3".into(), Task::CatchUp)];
+    cluster.state.sequence = Some(Sequence::after(None, Kind::RollingRestart, steps));
+    let mut runner = Runner::new(CurrentStep::of(&cluster.state).unwrap(), cluster.now);
+    for (is_working, seconds, ends) in [(true, 600, false), (false, 100, false), (false, 100, true)]
+    {
+        cluster.status("n3", |status| status.facts.is_working = is_working);
+        cluster.pass(seconds * 1000);
+        cluster.statuses.values_mut().for_each(|received| received.at = cluster.now);
+        assert_eq!(runner.next(&cluster.view()).is_some(), ends);
     }
 }
 

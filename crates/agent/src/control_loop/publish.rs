@@ -109,6 +109,7 @@ impl ControlLoop {
             },
             support_ms: self.member.support_ms(),
             is_suspended: self.member.is_suspended(),
+            is_working: self.member.is_working(),
             source_host: details
                 .upstream
                 .as_ref()

@@ -126,7 +126,7 @@ async fn wait_for_return(run: &Run, former: &Term) -> Result<(), OperationError>
     let member = former.leader.clone();
     run.step(Step::DrillAwaitsReturn(member.clone()));
     let look = |view: &ClusterView<'_>| match view.member_report(&member) {
-        Some(it) if it.gets_wal() => Seen::Result(()),
+        Some(it) if it.gets_wal() => Seen::Result(Ok(())),
         Some(it)
             if matches!(it.state, MemberState::Copying | MemberState::Rewinding)
                 && it.problems.is_empty() =>
@@ -135,11 +135,7 @@ async fn wait_for_return(run: &Run, former: &Term) -> Result<(), OperationError>
         }
         _ => Seen::Nothing,
     };
-    let returned = run.node.follow(REJOIN_LIMIT, look).await;
-    returned.ok_or(OperationError::TimedOut {
-        waiting_for: WaitingFor::Restart { member },
-        seconds: REJOIN_LIMIT.as_secs(),
-    })
+    run.follow(WaitingFor::Restart { member: member.clone() }, REJOIN_LIMIT, look).await
 }
 
 impl Perform for RunDrill {

@@ -59,6 +59,12 @@ impl Perform for RestartRequest {
             let result = status.and_then(|now| now.restart_result(started_at, failures));
             result.map_or(Seen::Nothing, Seen::Result)
         };
-        run.follow(WaitingFor::Restart { member: member.clone() }, limit, look).await
+        let waiting_for = WaitingFor::Restart { member: member.clone() };
+        if self.timeout_ms == 0 {
+            return run.follow(waiting_for, limit, look).await;
+        }
+        // The operator's limit also applies to a restart that makes progress.
+        let timed_out = OperationError::TimedOut { waiting_for, seconds: limit.as_secs() };
+        run.node.follow(limit, look).await.unwrap_or(Err(timed_out))
     }
 }

@@ -101,26 +101,32 @@ impl Run {
         self.progress.is_closed()
     }
 
-    /// Waits until `look` finds the result. Fails if it finds no progress for `limit`.
-    pub async fn follow(
+    /// Waits until `look` finds the result. Fails if, for `limit`, it finds no progress and no member works on the result.
+    pub async fn follow<T>(
         &self,
         waiting_for: WaitingFor,
         limit: Duration,
-        look: impl FnMut(&ClusterView<'_>) -> Seen<Outcome>,
-    ) -> Outcome {
-        let timed_out = OperationError::TimedOut { waiting_for, seconds: limit.as_secs() };
-        self.node.follow(limit, look).await.unwrap_or(Err(timed_out))
+        mut look: impl FnMut(&ClusterView<'_>) -> Seen<Result<T, OperationError>>,
+    ) -> Result<T, OperationError> {
+        let look = |view: &ClusterView<'_>| match look(view) {
+            Seen::Nothing if view.works_on(&waiting_for) => Seen::Progress,
+            seen => seen,
+        };
+        let result = self.node.follow(limit, look).await;
+        result.unwrap_or(Err(OperationError::TimedOut { waiting_for, seconds: limit.as_secs() }))
     }
 
-    /// Waits until the cluster has reached a state, at most for `limit`.
+    /// Like [`Self::follow`], until the cluster has reached a state.
     pub async fn wait_until(
         &self,
         waiting_for: WaitingFor,
         limit: Duration,
         mut is_reached: impl FnMut(&ClusterView<'_>) -> bool,
     ) -> Result<(), OperationError> {
-        let timed_out = OperationError::TimedOut { waiting_for, seconds: limit.as_secs() };
-        self.node.wait_until(limit, |view| is_reached(view).then_some(())).await.ok_or(timed_out)
+        let look = |view: &ClusterView<'_>| {
+            if is_reached(view) { Seen::Result(Ok(())) } else { Seen::Nothing }
+        };
+        self.follow(waiting_for, limit, look).await
     }
 
     fn new(node: &Arc<NodeHandle>, caller: &Caller) -> (Self, ProgressReceiver) {

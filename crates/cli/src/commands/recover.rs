@@ -202,7 +202,7 @@ async fn wait_for_leader(
     plan: &RecoverResponse,
     ttl_ms: u64,
 ) -> Result<Reached, Failure> {
-    let (deadline, mut last) =
+    let (mut deadline, mut last) =
         (Instant::now() + LIMIT + Duration::from_millis(ttl_ms), String::new());
     while Instant::now() < deadline {
         sleep(PAUSE).await;
@@ -210,6 +210,9 @@ async fn wait_for_leader(
         let status = &reached.status;
         if has_recovered(status, plan) {
             return Ok(reached);
+        }
+        if status.works_on_leadership() {
+            deadline = deadline.max(Instant::now() + LIMIT);
         }
         let is_new_group = status.epoch.0 > plan.epoch && status.voters.has_quorum;
         let why = status.not_writable.as_ref().filter(|_| is_new_group).map(ToString::to_string);

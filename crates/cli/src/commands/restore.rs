@@ -88,11 +88,13 @@ fn action(args: &RestoreArgs) -> Action {
 }
 
 async fn until_writable(global: &Global) -> Result<(), Failure> {
-    let (endpoints, deadline) = (client::endpoints(global)?, Instant::now() + OPEN_LIMIT);
+    let (endpoints, mut deadline) = (client::endpoints(global)?, Instant::now() + OPEN_LIMIT);
     loop {
         let status = client::reach(&endpoints).await?.status;
         let Some(why) = status.not_serving() else { return Ok(()) };
-        if Instant::now() >= deadline {
+        if status.works_on_leadership() {
+            deadline = Instant::now() + OPEN_LIMIT;
+        } else if Instant::now() >= deadline {
             return Err(Failure::Refused(format!(
                 "the cluster accepts no writes yet: {why}; see `howdah list`"
             )));

@@ -34,6 +34,8 @@ struct Server {
     source: WalSource,
     /// It has replayed WAL from the archive, which is its only source.
     has_restored: bool,
+    /// When its replay last advanced.
+    replayed_at: Option<BootInstant>,
     admits_clients: bool,
     /// The commit quorum that is proven to be in force for all commits after the WAL position.
     proven_quorum: Option<(CommitQuorum, Lsn)>,

@@ -178,6 +178,19 @@ impl Member {
             && !self.state.fenced.contains(&self.config.me)
     }
 
+    /// See `MemberFacts::is_working`. The host ends a job or a checkpoint that makes no progress, so one that runs counts.
+    /// Repeated attempts do not, because they may never succeed.
+    pub fn is_working(&self) -> bool {
+        let written = self.state.leader.as_ref().map(|record| record.wal_lsn).unwrap_or_default();
+        let is_delayed =
+            self.state.members.get(&self.config.me).is_some_and(|member| member.tags.is_delayed());
+        let has_job = self.job().is_some_and(|job| !job.is_short());
+        has_job && self.last_failure().is_none_or(|failure| failure.job.is_short())
+            || self.postgres.works_on_checkpoint()
+            || !is_delayed
+                && self.postgres.catches_up(written, self.now - self.config.timings.target_catch_up)
+    }
+
     /// Why commits are waiting, and for how long.
     pub fn waiting_commits(&self) -> Option<(WaitingCommits, Duration)> {
         self.postgres.waiting_commits(self.now)

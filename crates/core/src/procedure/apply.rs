@@ -15,7 +15,7 @@ use crate::provision::Objects;
 use crate::report::{ClusterView, Readiness, Removal};
 use crate::{Audit, ClusterState, MemberName, WallTime};
 
-/// How long a stage waits for the cluster. For removals, this applies to each member.
+/// How long a stage waits for a cluster that makes no progress. For removals, this applies to each member.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// How long the members that are reachable get to put new settings in force.
 const IN_FORCE_LIMIT: Duration = Duration::from_secs(10);
@@ -173,11 +173,16 @@ impl Procedure for Applying {
     type Action = Provision;
     type Answer = Result<(), OperationError>;
 
+    fn is_progressing(&self, view: &ClusterView<'_>) -> bool {
+        matches!(self.stage, Stage::Objects | Stage::Removal)
+            && view.works_on(&WaitingFor::NewLeader)
+    }
+
     fn next(&self, view: &ClusterView<'_>, memory: &Memory<Self>) -> Option<Next<Self>> {
         if view.raft.leader_name.as_ref() != Some(&view.me.0) || !view.voters().has_quorum {
             return None;
         }
-        let waited = view.now.since(memory.since);
+        let waited = view.now.since(memory.progressed);
         match &self.stage {
             Stage::Join => self.join(view, waited),
             Stage::Settings if view.awaits_settings() && waited < IN_FORCE_LIMIT => None,

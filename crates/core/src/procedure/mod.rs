@@ -41,6 +41,11 @@ pub trait Procedure: Clone + Debug + PartialEq {
         timings.operator_proposal
     }
 
+    /// Whether the cluster makes progress with what this position waits for. Its time limit then begins again.
+    fn is_progressing(&self, _view: &ClusterView<'_>) -> bool {
+        false
+    }
+
     /// What this member must do now; `None` if it must wait.
     fn next(&self, view: &ClusterView<'_>, memory: &Memory<Self>) -> Option<Next<Self>>;
 }
@@ -63,6 +68,8 @@ impl<P: Procedure> Next<P> {
 pub struct Memory<P: Procedure> {
     /// When this agent first saw the position.
     since: BootInstant,
+    /// The same, or when it last saw progress at this position.
+    progressed: BootInstant,
     /// The answer to the last action.
     answer: Option<P::Answer>,
 }
@@ -78,11 +85,14 @@ pub struct Runner<P: Procedure> {
 
 impl<P: Procedure> Runner<P> {
     pub fn new(position: P, now: BootInstant) -> Self {
-        Self { position, memory: Memory { since: now, answer: None }, last: None }
+        Self { position, memory: Memory { since: now, progressed: now, answer: None }, last: None }
     }
 
     /// What the caller must do now. It must then call [`Self::record`] before it asks again.
-    pub fn next(&self, view: &ClusterView<'_>) -> Option<Next<P>> {
+    pub fn next(&mut self, view: &ClusterView<'_>) -> Option<Next<P>> {
+        if self.position.is_progressing(view) {
+            self.memory.progressed = view.now;
+        }
         let next = self.position.next(view, &self.memory)?;
         let is_recent = |ended| view.now.since(ended) < P::PAUSE;
         let was_just_done =

@@ -152,8 +152,8 @@ impl CurrentStep {
         let agent = turn.view.own.facts.agent.as_ref()?.started_at;
         match turn.examine() {
             Verdict::End(result) => Some(self.end(result)),
-            Verdict::Blocked(why) if turn.waited > limit => Some(self.end(Err(why))),
-            _ if turn.waited > limit => {
+            Verdict::Blocked(why) if turn.idle > limit => Some(self.end(Err(why))),
+            _ if turn.idle > limit => {
                 let refusal = turn.answer.cloned().and_then(Result::err);
                 Some(self.end(Err(refusal.unwrap_or_else(|| self.timed_out(limit)))))
             }
@@ -183,7 +183,7 @@ impl CurrentStep {
         if is_absent && !self.kind.stops_at(&absence) {
             return Some(if self.step.task.is_restart() { Err(absence) } else { Ok(None) });
         }
-        (turn.waited > limit.saturating_add(grace))
+        (turn.idle > limit.saturating_add(grace))
             .then(|| Err(if is_absent { absence } else { self.timed_out(limit) }))
     }
 }
@@ -192,13 +192,30 @@ impl Procedure for CurrentStep {
     type Action = TaskAction;
     type Answer = Result<(), OperationError>;
 
+    fn is_progressing(&self, view: &ClusterView<'_>) -> bool {
+        let Step { member, task, start, .. } = &self.step;
+        let returns = |step: &Step| {
+            let status = view.recent_status(&step.member);
+            status.is_some_and(|status| status.facts.is_working && !status.admits_clients)
+        };
+        let mut steps = view.state.sequence.iter().flat_map(|sequence| &sequence.steps);
+        match (task, start) {
+            // The operator has chosen these limits.
+            (_, None) if self.kind == Kind::ScheduledRestart => false,
+            (Task::RestartPostgres { timeout_ms: 1.., .. }, Some(_)) => false,
+            (_, None) if self.kind == Kind::RollingRestart && steps.any(returns) => true,
+            _ => view.is_working(member) || view.works_on(&task.waiting_for(member)),
+        }
+    }
+
     fn next(&self, view: &ClusterView<'_>, memory: &Memory<Self>) -> Option<Next<Self>> {
         // Without a majority, this member would not know if the sequence had been cancelled.
         if !view.own.is_known() || !view.voters().has_quorum {
             return None;
         }
         let (waited, answer) = (view.now.since(memory.since), memory.answer.as_ref());
-        let turn = Turn { view, kind: self.kind, step: &self.step, waited, answer };
+        let idle = view.now.since(memory.progressed);
+        let turn = Turn { view, kind: self.kind, step: &self.step, waited, idle, answer };
         if turn.actor() == Some(view.me) {
             self.carry_out(&turn, turn.limit())
         } else {

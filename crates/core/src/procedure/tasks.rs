@@ -11,7 +11,7 @@ use crate::report::{ClusterView, MemberState, Readiness, first_unmet, uncopied_s
 use crate::schedule::MAX_DELAY_MS;
 use crate::{Epoch, Lsn, MemberName, WallTime};
 
-/// How long a step waits for the cluster, for example for a standby to catch up.
+/// How long a step waits for a cluster that makes no progress.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// A server that has not answered a probe after this time is stuck in its start.
 const FIRST_PROBE: Duration = Duration::from_secs(10);
@@ -126,6 +126,8 @@ pub(super) struct Turn<'a> {
     pub step: &'a Step,
     /// The time since this agent first saw the step, or its start.
     pub waited: Duration,
+    /// The part of this time since the last progress.
+    pub idle: Duration,
     /// Whether the member has accepted this agent's action.
     pub answer: Option<&'a Result<(), OperationError>>,
 }
@@ -140,7 +142,7 @@ impl Turn<'_> {
         }
     }
 
-    /// The time limit before the start of the step, or after it.
+    /// The limit for [`Self::idle`] before the start of the step, or after it.
     pub fn limit(&self) -> Duration {
         let start_limit = self.view.state.settings.start_limit(false);
         match (&self.step.task, self.step.start.is_some()) {

@@ -47,6 +47,9 @@ pub struct MemberFacts {
     /// Its guard has suspended PostgreSQL.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_suspended: bool,
+    /// It makes progress with work that grows with the data, such as a start, a promotion, a copy or the replay of a backlog.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_working: bool,
     /// On a standby leader: the host from which it streams.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_host: Option<String>,

@@ -28,6 +28,7 @@ mod status;
 mod summary;
 mod takeover;
 mod view;
+mod work;
 
 pub use authorities::Authorities;
 pub use clients::{

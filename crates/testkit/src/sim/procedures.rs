@@ -66,7 +66,7 @@ impl Sim {
     fn advance<P: Simulated>(&mut self, name: &MemberName, running: &mut Running<P>) -> Option<()> {
         let now = self.now;
         let Some((next, _)) = running.busy.take_if(|(_, ends)| *ends <= now) else {
-            let idle = running.busy.is_none().then_some(&running.runner)?;
+            let idle = running.busy.is_none().then_some(&mut running.runner)?;
             let next = self.with_view(name, |view| idle.next(view))??;
             self.interrupt(name, Moment::Before);
             self.agent(name)?;
@@ -105,8 +105,10 @@ impl Sim {
         let (state, agent) = (self.applied_by(me)?, self.machines[me].agent.as_ref()?);
         let received = agent.peers.iter().map(|(name, report)| {
             let (member, node_id, state) = (name.clone(), report.node_id, MemberState::Running);
-            let status =
+            let mut status =
                 MemberStatus { member, node_id, state, ..MemberStatus::of(report.status.clone()) };
+            let agent = self.machines.get(name).and_then(|machine| machine.agent.as_ref());
+            status.facts.is_working = agent.is_some_and(|agent| agent.member.is_working());
             (name.clone(), ReceivedStatus { status: Arc::new(status), at: report.received_at })
         });
         let peers = &received.collect::<BTreeMap<_, _>>();
@@ -140,6 +142,7 @@ impl Sim {
             replay_lsn: seen.map(|server| server.replayed),
             ..own
         };
+        status.facts.is_working = agent.member.is_working();
         status.facts.agent =
             Some(AgentFacts { version: String::new(), started_at: WallTime(agent.started_at.0) });
         Some(status)

@@ -8,6 +8,11 @@ use crate::reason::Diagnostic;
 use crate::view::Job;
 
 impl Postgres {
+    /// Whether a checkpoint is running, and the previous one has not failed.
+    pub fn works_on_checkpoint(&self) -> bool {
+        self.server.checkpoints.running.is_some() && self.server.checkpoints.failed_at.is_none()
+    }
+
     pub fn checkpoints(&mut self) -> &mut Checkpoints {
         &mut self.server.checkpoints
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::super::host::{Probe, ProbeResult, ServerStatus};
 use super::Postgres;
 use crate::cascade::WalSource;
+use crate::eligibility::backlog_steps;
 use crate::ids::{BootInstant, Lsn, MemberName, Position};
 use crate::problem::WaitingCommits;
 use crate::sync::CommitQuorum;
@@ -56,6 +57,11 @@ impl Postgres {
             before.streaming != status.streaming || status.in_recovery && advances
         }) {
             self.since = now;
+        }
+        if status.in_recovery
+            && before.as_ref().is_some_and(|before| before.replayed < status.replayed)
+        {
+            self.server.replayed_at = Some(now);
         }
         let was_complete = before.as_ref().is_none_or(|it| !it.lacks_tablespace);
         self.inspect |= status.lacks_tablespace && was_complete;
@@ -114,6 +120,14 @@ impl Postgres {
         if have_ended {
             status.replay = Replay::Continues;
         }
+    }
+
+    /// Whether the standby is far behind `end` or its own WAL, and its replay has advanced after `since`.
+    pub fn catches_up(&self, end: Lsn, since: BootInstant) -> bool {
+        let is_behind = |status: &ServerStatus| {
+            backlog_steps(end.max(status.received).bytes_since(status.replayed), false) > 0
+        };
+        self.server.replayed_at > Some(since) && self.status().is_some_and(is_behind)
     }
 
     /// Why commits are waiting, and for how long.
