@@ -27,8 +27,7 @@ async fn dry_run_names_the_slot(cluster: &Cluster) -> Result<()> {
 }
 
 #[tokio::test]
-async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is_refused()
--> Result<()> {
+async fn shutdown_waits_for_no_archiver_and_no_receiver() -> Result<()> {
     let mut cluster = Cluster::new("slow", Options::default())?;
     let (archive, hangs) = (cluster.test_env.dir.clone(), cluster.test_env.dir.join("hangs"));
     for member in &mut cluster.members {
@@ -39,8 +38,6 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is
             archive.display()
         );
     }
-    let disks =
-        Disks::prepare(&mut cluster)?.context("the library howdah-test-shim is not built")?;
     cluster.configure()?;
     cluster.start_all().await?;
     let old = cluster.leader().await?;
@@ -77,18 +74,6 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is
 
     dry_run_names_the_slot(&cluster).await?;
 
-    // Each checkpoint takes longer than a second.
-    let checkpointer = process(primary, "checkpointer")?;
-    disks.set_delay(old, Duration::from_millis(200))?;
-    let text = cluster
-        .switchover(&cluster.members[new].name)
-        .await
-        .err()
-        .context("the switchover succeeded")?;
-    disks.set_delay(old, Duration::ZERO)?;
-    ensure!(text.to_string().contains("a checkpoint and its replay"), "{text}");
-    ensure!(process(primary, "checkpointer")? == checkpointer, "PostgreSQL was stopped");
-
     let last = primary.psql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
     cluster.make_leader(new).await?;
     wait_for_ack_after(&writer, Instant::now()).await?;
@@ -101,6 +86,49 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver_and_a_slow_switchover_is
     })
     .await?;
     cluster.wait_for_problem(old, "logical slot consumer").await?;
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn switchover_succeeds_with_slow_checkpoints_and_a_long_promotion() -> Result<()> {
+    const SYNC_MS: u64 = 50;
+    let options = Options::default();
+    // A promotion syncs the file of each unlogged table. The limits for it and for the command are 3 and 6 × ttl.
+    let unlogged = options.ttl * 7 * 1000 / SYNC_MS;
+    let mut cluster = Cluster::new("heavy", options)?;
+    let disks =
+        Disks::prepare(&mut cluster)?.context("the library howdah-test-shim is not built")?;
+    cluster.configure()?;
+    cluster.start_all().await?;
+    let (old, epoch) = (cluster.leader().await?, cluster.status().await?.epoch);
+    let (primary, new) = (&cluster.members[old], (old + 1) % 3);
+    let for_each = |count: u64, sql: &str| {
+        format!("FOR i IN 1..{count} LOOP EXECUTE format('{sql}', i); COMMIT; END LOOP;")
+    };
+    let tables = for_each(unlogged, "CREATE UNLOGGED TABLE stage%s ()")
+        + &for_each(40, "CREATE TABLE busy%s ()");
+    primary.psql(&format!("DO $$ BEGIN {tables} END $$"))?;
+    primary.psql("GRANT ALL ON ALL TABLES IN SCHEMA public TO tester; CHECKPOINT")?;
+    let writes = "DO $$ BEGIN LOOP FOR i IN 1..40 LOOP EXECUTE format('INSERT INTO busy%s SELECT', i); END LOOP; \
+                  COMMIT; PERFORM pg_sleep(0.1); END LOOP; END $$";
+    let _load = KillOnDrop(primary.client_command("postgres", writes).spawn()?);
+    for index in [old, new] {
+        disks.set_delay(index, Duration::from_millis(SYNC_MS))?;
+    }
+    wait_for("the dry run predicts the pause", || async {
+        primary.psql("CHECKPOINT")?;
+        let text = cluster.howdah(&["switchover", "--dry-run"])?;
+        ensure!(text.contains("expected pause"), "{text}");
+        Ok(())
+    })
+    .await?;
+
+    cluster.switchover(&cluster.members[new].name).await?;
+    for index in [old, new] {
+        disks.set_delay(index, Duration::ZERO)?;
+    }
+    ensure!(cluster.settle().await? == new, "another member leads");
+    ensure!(cluster.status().await?.epoch == epoch + 1, "a promotion was repeated");
     cluster.check_logs()
 }
 

@@ -95,6 +95,10 @@ impl ControlLoop {
             logical_slots: details.logical_slots.clone(),
             copied_slots: details.copied_slots.clone(),
             unlogged: postgres.checks.unlogged_tables().filter(|_| is_primary),
+            checkpoint_sync_ms: postgres
+                .checks
+                .with_statistics(|statistics| statistics.last_sync_ms)
+                .filter(|_| is_primary),
             delays: None,
             clients: postgres
                 .checks

@@ -92,11 +92,11 @@ pub(super) fn require_sites(status: &ClusterReport, site: &str) -> Result<(), Fa
     ))
 }
 
-/// The slots and tables that are lost according to this dry run.
+/// What a change of leader costs according to this dry run, such as slots and tables that are lost.
 pub(super) fn losses(dry_run: &Progress) -> Vec<&str> {
-    use Precondition::{LogicalSlots, PhysicalSlots, SlotCopies, UnloggedTables};
+    use Precondition::{LogicalSlots, Pause, PhysicalSlots, SlotCopies, UnloggedTables};
     let subjects =
-        [LogicalSlots, SlotCopies, PhysicalSlots, UnloggedTables].map(|it| it.to_string());
+        [LogicalSlots, SlotCopies, PhysicalSlots, UnloggedTables, Pause].map(|it| it.to_string());
     let checks = dry_run.checks.iter().filter(|check| subjects.contains(&check.name));
     checks.map(|check| check.detail.as_str()).collect()
 }

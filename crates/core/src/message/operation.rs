@@ -413,6 +413,7 @@ impl Display for Precondition {
             Self::WayBack => "the way back",
             Self::Discarded => "what is discarded",
             Self::CatchUp => "the candidate catches up while clients still write",
+            Self::Pause => "expected pause",
             Self::PossibleLoss => "possible loss of data",
             Self::LogicalSlots => "logical slots",
             Self::SlotCopies => "copies of logical slots",
@@ -472,6 +473,11 @@ impl Display for Found {
             Self::Members(members) => f.write_str(&list(members)),
             Self::State(state) => f.write_str(state),
             Self::Ineligible(reason) => reason.fmt(f),
+            Self::SlowCheckpoint { sync_ms } => write!(
+                f,
+                "writes can stop for about {}, which the last checkpoint needed to flush its files",
+                super::precise_duration(*sync_ms)
+            ),
             Self::Backlog { bytes, is_blocked } => {
                 let queries = if *is_blocked {
                     "; the queries that hold back its replay are ended"

@@ -2,9 +2,8 @@
 
 use std::fmt::{Display, Formatter, Result};
 
-use super::{duration, precise_duration};
+use super::duration;
 use crate::decide::Unprepared;
-use crate::ids::millis;
 
 impl Display for Unprepared {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -14,12 +13,6 @@ impl Display for Unprepared {
                 f,
                 "{candidate} is behind, and has replayed no WAL for {}; `howdah doctor` shows why",
                 duration(*time)
-            ),
-            Self::TooSlow { candidate, took } => write!(
-                f,
-                "a checkpoint and its replay on {candidate} take {}, and writes would stop for about as long; try again \
-                 when less is written, or accept this with `howdah failover`",
-                precise_duration(millis(*took))
             ),
         }
     }

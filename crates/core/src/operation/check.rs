@@ -46,6 +46,8 @@ pub enum Precondition {
     Discarded,
     /// Not a condition: states what the candidate of a switchover replays first.
     CatchUp,
+    /// Not a condition: predicts the pause of a switchover, if checkpoints are slow.
+    Pause,
     /// Not a condition: states what a failover may lose.
     PossibleLoss,
     /// Not a condition: names the logical slots that stay on the old leader.
@@ -75,6 +77,9 @@ pub enum Found {
         bytes: u64,
         /// A query holds back the replay.
         is_blocked: bool,
+    },
+    SlowCheckpoint {
+        sync_ms: u64,
     },
     Loss(PossibleLoss),
     LeftBehind(LeftBehind),

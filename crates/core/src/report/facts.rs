@@ -32,6 +32,9 @@ pub struct MemberFacts {
     /// Only on a primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unlogged: Option<UnloggedTables>,
+    /// On a primary: how long its last checkpoint needed to flush the files to disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checkpoint_sync_ms: Option<u64>,
     /// On a primary, the standbys that are behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delays: Option<BTreeMap<MemberName, Delay>>,

@@ -7,6 +7,9 @@ use crate::journal::DrillKind;
 use crate::operation::{Check, Found, OperationError, PossibleLoss, Precondition, Unhealthy};
 use crate::protection::Protection;
 
+/// A checkpoint that flushes its files faster than this adds little to the usual pause of a switchover.
+const SLOW_SYNC_MS: u64 = 1000;
+
 pub(super) fn check(
     precondition: Precondition,
     found: Found,
@@ -72,6 +75,7 @@ impl ClusterView<'_> {
                 checks.extend(self.check_if_unmet(Requirement::IsAtActiveSite, name));
                 checks.extend(self.switchover_candidate(name));
                 checks.extend(self.catch_up(name));
+                checks.extend(self.pause());
                 checks.extend(self.check_if_unmet(Requirement::HasExtensions, name));
             }
             None => {
@@ -235,6 +239,13 @@ impl ClusterView<'_> {
         let bytes = self.last_lag(candidate)?.replay_bytes;
         let found = Found::Backlog { bytes, is_blocked };
         (backlog_steps(bytes, is_blocked) > 0).then(|| check(Precondition::CatchUp, found, None))
+    }
+
+    /// The checkpoints before the shutdown leave few pages to write, but each file that clients use must be flushed again.
+    fn pause(&self) -> Option<Check> {
+        let sync_ms = self.recent_status(self.leader()?)?.facts.checkpoint_sync_ms?;
+        (sync_ms >= SLOW_SYNC_MS)
+            .then(|| check(Precondition::Pause, Found::SlowCheckpoint { sync_ms }, None))
     }
 
     fn failover_candidate(&self, candidate: &MemberName, allow_data_loss: bool) -> Vec<Check> {

@@ -31,6 +31,8 @@ pub struct Statistics {
     /// In bytes. The WAL and the replicated log are listed only if they have their own volumes.
     pub volumes: Vec<(Volume, Usage)>,
     pub unarchived: Unarchived,
+    /// See `MemberFacts::checkpoint_sync_ms`.
+    pub last_sync_ms: Option<u64>,
 }
 
 /// The files that wait for `archive_command`. With Howdah's archive, that waits until the leader has archived them.
@@ -79,6 +81,19 @@ pub struct SlotStatistics {
     pub retained_bytes: Option<u64>,
     /// The age of the oldest WAL that its consumer has not confirmed.
     pub delay: Option<Duration>,
+}
+
+impl ServerStatistics {
+    /// The mean time for which the checkpoints since `before` have flushed files. PostgreSQL can count a checkpoint when it
+    /// begins, but adds its time when it ends.
+    fn sync_ms_since(&self, before: Option<&Self>) -> Option<u64> {
+        let count = |server: &Self| server.timed_checkpoints + server.requested_checkpoints;
+        let checkpoints = count(self).checked_sub(before.map_or(0, count))?;
+        let sync_ms = self
+            .checkpoint_sync_ms
+            .checked_sub(before.map_or(0, |server| server.checkpoint_sync_ms))?;
+        (sync_ms > 0).then(|| sync_ms / checkpoints.max(1))
+    }
 }
 
 impl Statistics {
@@ -134,6 +149,9 @@ pub(crate) async fn watch(postgres: &LocalPostgres) {
             let pause = if read.is_some() { INTERVAL } else { RETRY_PAUSE };
             postgres.checks.statistics.send_modify(|it| {
                 it.read_at = read.as_ref().map(|(_, at)| *at).or(it.read_at);
+                let sync_ms =
+                    read.as_ref().and_then(|(server, _)| server.sync_ms_since(it.server.as_ref()));
+                it.last_sync_ms = sync_ms.or(it.last_sync_ms);
                 it.server = read.map(|(server, _)| server);
             });
             tokio::time::sleep(pause).await;

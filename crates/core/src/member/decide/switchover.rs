@@ -19,17 +19,12 @@ use crate::view::{Job, RunningPg, Stopping, View};
 
 /// After a round of this length, another one would gain nothing.
 const SHORT_ROUND: Duration = Duration::from_millis(200);
-/// The switchover is refused if the rounds remain longer than this.
-const LONGEST_ROUND: Duration = Duration::from_secs(1);
-/// It is not refused before this number of rounds.
-const MIN_ROUNDS: usize = 3;
 
 /// Why the writes are not stopped for a switchover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unprepared {
     CheckpointFailed(Diagnostic),
     ReplayStopped { candidate: MemberName, time: Duration },
-    TooSlow { candidate: MemberName, took: Duration },
 }
 
 enum Next {
@@ -116,21 +111,16 @@ fn must_stop(view: &View<'_>) -> bool {
 fn next(view: &View<'_>, to: &MemberName) -> Next {
     let checkpoints = &view.local.checkpoints;
     let rounds = &checkpoints.rounds;
-    let (Some(first), Some(last), None) = (rounds.first(), rounds.last(), checkpoints.running)
-    else {
+    let (Some(last), None) = (rounds.last(), checkpoints.running) else {
         return if checkpoints.running.is_some() { Next::Wait(None) } else { Next::Checkpoint };
     };
     let Some(took) = last.took else { return await_replay(view, last, to) };
     let previous = rounds.iter().rev().nth(1).and_then(|round| round.took);
     let is_shorter = previous.is_none_or(|previous| took <= previous / 4 * 3);
-    let has_tried =
-        rounds.len() >= MIN_ROUNDS && view.now.since(first.began) >= view.timings.switchover;
-    if must_stop(view) || took <= SHORT_ROUND || took <= LONGEST_ROUND && !is_shorter {
-        Next::HandOver
-    } else if is_shorter || !has_tried {
+    if is_shorter && took > SHORT_ROUND && !must_stop(view) {
         Next::Checkpoint
     } else {
-        Next::Refuse(Unprepared::TooSlow { candidate: to.clone(), took })
+        Next::HandOver
     }
 }
 
