@@ -6,14 +6,15 @@ use std::time::Duration;
 use howdah_core::Lsn;
 use howdah_core::backup::BackupCommand;
 use howdah_core::report::ClusterView;
-use howdah_node::NodeHandle;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use howdah_node::{NodeHandle, Seen};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{QUERY_LIMIT, TICK, Worker, propose};
 use crate::Result;
 
 /// The part of `archive_timeout` that is left for storing the segment.
 const PUSH_TIME: Duration = Duration::from_secs(5);
+/// A flush fails if no segment is archived for this time.
 const FLUSH_LIMIT: Duration = Duration::from_secs(30);
 
 /// Lets the leader archive all commits up to now. Returns whether it has done so.
@@ -21,14 +22,21 @@ pub async fn flush(node: &NodeHandle) -> bool {
     let flushed = async {
         propose(node, BackupCommand::AskFlush).await.ok()?;
         let asked = node.state().backups.archive.as_ref()?.flushes_asked;
-        node.until(|view| {
-            let is_done = view.state.backups.archive.as_ref()?.flushes_done >= asked;
-            (is_done || view.leader().is_none()).then_some(is_done)
-        })
-        .await
-        .then_some(())
+        let (end, mut next) = (node.with_view(|view| view.leader_lsn()), None);
+        let look = |view: &ClusterView<'_>| match &view.state.backups.archive {
+            Some(archive) if archive.flushes_done >= asked => Seen::Result(true),
+            _ if view.leader().is_none() => Seen::Result(false),
+            Some(archive)
+                if Some(archive.next.lsn) <= end
+                    && next.replace(archive.next) != Some(archive.next) =>
+            {
+                Seen::Progress
+            }
+            _ => Seen::Nothing,
+        };
+        node.follow(FLUSH_LIMIT, look).await
     };
-    timeout(FLUSH_LIMIT, flushed).await.is_ok_and(|it| it.is_some())
+    flushed.await == Some(true)
 }
 
 impl Worker {

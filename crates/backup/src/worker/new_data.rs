@@ -21,8 +21,6 @@ use crate::{BackupError, Contents, Engine, Result, wal};
 
 /// If data from a backup has not helped, the next attempts within this time copy the leader.
 const COPY_PAUSE: Duration = Duration::from_secs(3600);
-/// If the store is slower, the rewind begins without its WAL, and a copy may follow.
-const FETCH_LIMIT: Duration = Duration::from_secs(60);
 /// Below this size, a copy from the leader is faster.
 const MIN_BYTES: u64 = 1 << 30;
 
@@ -136,7 +134,8 @@ pub async fn rewind(
             )
             .await
         };
-        if let Ok(Err(why)) = tokio::time::timeout(FETCH_LIMIT, Box::pin(fetch)).await {
+        // The engine ends the transfer of a segment that makes no progress.
+        if let Err(why) = Box::pin(fetch).await {
             tracing::warn!(%why, "cannot fetch the WAL for the rewind from the archive");
         }
     }
