@@ -41,6 +41,9 @@ async fn the_next_leader_archives_what_a_failed_one_has_left() -> Result<()> {
     let hold = Hold::new(&cluster, "archive-push")?;
     insert_in_segments(&cluster, 1..=4).await?;
     checkpoints(&cluster).await?;
+    // This needs an answer from each archiver: on the leader now, and on the standbys during the failover.
+    sql(&cluster, "CREATE DATABASE dropped").await?;
+    sql(&cluster, "DROP DATABASE dropped").await?;
     let old = cluster.leader().await?;
     cluster.members[old].kill_processes();
     let new = cluster.other_leader(old).await?;

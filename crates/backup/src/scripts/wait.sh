@@ -11,6 +11,8 @@ name=${2%.partial}
 timeline=$((0x${name%????????????????}))
 segment=$((0x${name#????????}))
 
+# PostgreSQL's archiver answers no other process while this script runs, and DROP DATABASE, for example, needs an answer.
+attempts=100
 until [ -r "$1" ] && read -r next_timeline next_segment < "$1" &&
   [ "$timeline" -le $((0x$next_timeline)) ] && [ "$segment" -lt $((0x$next_segment)) ]; do
   [ -r postmaster.pid ] || exit 1
@@ -21,5 +23,11 @@ until [ -r "$1" ] && read -r next_timeline next_segment < "$1" &&
       exit 127
     fi
   done < postmaster.pid
+  attempts=$((attempts - 1))
+  if [ "$attempts" = 0 ]; then
+    echo "$2 is not archived yet, and is kept; see howdah doctor" >&2
+    # The archiver ends, and PostgreSQL starts another one.
+    exit 127
+  fi
   sleep 0.1
 done

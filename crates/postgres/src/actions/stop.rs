@@ -130,10 +130,7 @@ fn stuck_session(
 async fn has_written_and_sent_all_wal(postgres: &LocalPostgres) -> bool {
     let Ok(processes) = postgres.server.processes().await else { return false };
     let children = processes.children();
-    let archives = children
-        .all()
-        .any(|(process, kind)| kind == Kind::Auxiliary && process.title.contains("archiver"));
-    archives
+    children.archiver().is_some()
         && children.walsenders().is_empty()
         && ControlData::read(postgres.install(), &postgres.data_dir())
             .await

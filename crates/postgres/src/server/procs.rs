@@ -134,6 +134,13 @@ impl<'a> Children<'a> {
         self.list.iter().copied()
     }
 
+    pub fn archiver(&self) -> Option<i32> {
+        let mut auxiliary = self.all().filter(|(_, kind)| *kind == Kind::Auxiliary);
+        auxiliary
+            .find(|(process, _)| process.title.split(' ').any(|word| word == "archiver"))
+            .map(|(process, _)| process.pid)
+    }
+
     /// Process ids of all children of this kind.
     pub fn pids(&self, kind: Kind) -> Vec<i32> {
         self.list.iter().filter(|(_, k)| *k == kind).map(|(p, _)| p.pid).collect()

@@ -12,6 +12,7 @@
 
 mod access;
 mod activity;
+mod archiver;
 mod catch_up;
 mod check_results;
 mod config;

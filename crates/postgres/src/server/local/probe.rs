@@ -143,6 +143,12 @@ impl Probes {
             self.report_slots(self.slots.maintain_slots(session, &probe).await);
         }
         let is_blocked = self.is_replay_blocked(session, &probe).await?;
+        if probe.in_recovery
+            && self.is_leader_changing()
+            && let Err(why) = self.server.free_replay_from_archiver(session).await
+        {
+            tracing::debug!(%why, "cannot end archive_command");
+        }
         let mut seen = self.status_from(&probe);
         if is_blocked {
             seen.replay = Replay::Blocked;
@@ -159,6 +165,12 @@ impl Probes {
             seen.replay = Replay::NeedsRestart;
         }
         Ok(seen)
+    }
+
+    /// No member archives WAL until a leader admits clients.
+    fn is_leader_changing(&self) -> bool {
+        let state = self.context.state();
+        state.followable().is_none() || state.barrier_pending()
     }
 
     /// Finds out whether a query holds back the replay, if that has not advanced since the last probe. Such a query is reported

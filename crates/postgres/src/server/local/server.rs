@@ -25,7 +25,7 @@ const HANGING_GUARD: Duration = Duration::from_secs(1);
 
 /// The only part that talks to the guard. It opens no session.
 pub struct Server {
-    context: Arc<Context>,
+    pub(super) context: Arc<Context>,
     guard: GuardClient,
     /// A server that the guard has not started was left running, because it may belong to a cluster that is being taken
     /// over.

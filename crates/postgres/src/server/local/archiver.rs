@@ -1,0 +1,32 @@
+//! Keeps `archive_command` from holding up a change of leader.
+//!
+//! To replay `DROP DATABASE`, the startup process needs an answer from all other processes. The archiver gives none while its
+//! command runs, and Howdah's command waits for a leader, which in turn can wait for this replay.
+
+use howdah_guard::children_of;
+use nix::libc;
+
+use super::{RequestError, Server};
+use crate::server::session::Session;
+
+impl Server {
+    /// Ends Howdah's `archive_command` if the replay may be waiting for it. PostgreSQL keeps the file, and starts another archiver.
+    pub(crate) async fn free_replay_from_archiver(
+        &self,
+        session: &Session,
+    ) -> Result<(), RequestError> {
+        if !self.context.cluster.has_own_archive()
+            || session.startup_wait().await?.as_deref() != Some("ProcSignalBarrier")
+        {
+            return Ok(());
+        }
+        let archiver = self.processes().await?.children().archiver();
+        for command in archiver.into_iter().flat_map(children_of) {
+            tracing::info!(
+                "ending archive_command, because the replay waits for PostgreSQL's archiver"
+            );
+            self.signal(command, libc::SIGTERM, None).await?;
+        }
+        Ok(())
+    }
+}
