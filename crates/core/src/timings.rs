@@ -170,6 +170,8 @@ pub struct Timings {
     pub standbys_reconnect: Duration,
     /// How long the leader waits without any standby before replication becomes asynchronous.
     pub standbys_absent: Duration,
+    /// A standby that lacks WAL, and confirms none for this time, counts as disconnected.
+    pub standby_silence: Duration,
     /// The leader releases the lease if standbys are ready, but none has connected for this time.
     pub standbys_cannot_connect: Duration,
     /// When commits have waited for this time, a member whose rewind gets no connection copies the data instead.
@@ -305,6 +307,7 @@ impl Timings {
             non_electable_delay: ttl,
             standbys_reconnect: ttl,
             standbys_absent: ttl * 2 / 5,
+            standby_silence: ttl.max(ms(5000)),
             standbys_cannot_connect: ttl,
             full_leader: ttl * 3,
             probe_every: ttl / 10,

@@ -177,6 +177,25 @@ fn members_are_admitted_by_certificate_or_by_ip_address() {
 }
 
 #[test]
+fn the_users_timeouts_do_not_apply_to_members() {
+    let names = ["wal_sender_timeout", "wal_receiver_timeout", "wal_receiver_status_interval"];
+    let parameters = names.map(|name| (name.to_owned(), "0".to_owned())).into();
+    let standby =
+        render_conf(&PgSettings { parameters, standby_silence_s: 30, ..settings() }, &follow())
+            .unwrap();
+    assert_eq!(
+        standby.main,
+        render_conf(&settings(), &follow()).unwrap().main.replace("5s", "30s")
+    );
+    assert!(
+        names
+            .iter()
+            .all(|name| standby.main.contains(name)
+                && standby.text.contains(&format!("{name} = '0'")))
+    );
+}
+
+#[test]
 fn short_timeouts_apply_only_to_members() {
     let primary = render_conf(&settings(), &Dynamic::isolated()).unwrap().text;
     assert!(!primary.contains("wal_sender_timeout") && !primary.contains("wal_receiver_timeout"));

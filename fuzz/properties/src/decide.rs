@@ -286,6 +286,7 @@ fn server(draw: &mut Draw<'_>, situation: &Situation) -> PgView {
                 proven_at: draw.flag().then(|| position(draw).lsn),
                 alone_since: draw.flag().then(|| instant(draw)),
                 changed: instant(draw),
+                ..SyncView::default()
             },
         }),
     }

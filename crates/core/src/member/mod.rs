@@ -20,6 +20,7 @@ pub mod lease;
 mod origin;
 mod postgres;
 pub mod reason;
+mod silence;
 pub mod source;
 mod start;
 mod status;
@@ -280,6 +281,7 @@ impl Member {
             !state.are_at_same_site(name, &self.config.me) && safety_rules().site_commits
         };
         self.postgres.elsewhere = state.members.keys().filter(is_elsewhere).cloned().collect();
+        self.postgres.silence_limit = self.config.timings.standby_silence;
         if self.own_record(&self.state).is_none() {
             self.registered_at = self.now;
         }

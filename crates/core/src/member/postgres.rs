@@ -9,6 +9,7 @@ use super::checkpoints::Checkpoints;
 use super::copies::Copies;
 use super::host::{Adopted, ServerStatus, Upstream};
 use super::identity::Identity;
+use super::silence::Silence;
 use crate::cascade::WalSource;
 use crate::decide::UPSTREAM_PATIENCE;
 use crate::event::ReleaseReason;
@@ -47,6 +48,8 @@ struct Server {
     waits_since: Option<BootInstant>,
     restart_due: Option<BootInstant>,
     checkpoints: Checkpoints,
+    silence: Silence,
+    has_silent_standby: bool,
     /// A query has held back the replay, and did not end when it was terminated.
     has_stuck_query: bool,
 }
@@ -56,6 +59,8 @@ struct Server {
 pub(super) struct Postgres {
     /// The members at other sites. Commits never wait for them, so they do not count as standbys.
     pub elsewhere: std::collections::BTreeSet<MemberName>,
+    /// See `Timings::standby_silence`.
+    pub silence_limit: Duration,
     server: Server,
     /// The last server whose end was reported since a start was requested.
     reported: Option<i32>,
@@ -101,6 +106,7 @@ impl Postgres {
         Self {
             server: server.unwrap_or_default(),
             elsewhere: std::collections::BTreeSet::new(),
+            silence_limit: Duration::MAX,
             reported: None,
             stopped: None,
             since: now,
@@ -435,6 +441,7 @@ impl Postgres {
                 commits: status.commit_quorum.clone(),
                 proven_at: server.proven_quorum.as_ref().map(|(_, since)| *since),
                 alone_since: server.alone_since,
+                has_silent_standby: server.has_silent_standby,
                 changed: server.quorum_changed,
             },
         })

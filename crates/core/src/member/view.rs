@@ -280,6 +280,8 @@ pub struct SyncView {
     pub proven_at: Option<Lsn>,
     /// When the last standby disconnected; `None` while one is connected.
     pub alone_since: Option<BootInstant>,
+    /// A standby is connected, but does not count, because it confirms no WAL.
+    pub has_silent_standby: bool,
     /// When this process changed the quorum last. It can name standbys that are about to connect.
     pub changed: BootInstant,
 }

@@ -245,7 +245,8 @@ fn pass_barrier(
 fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     let strict = view.state.settings.synchronous_mode_strict;
     let since = pg.sync.alone_since.map_or(view.now, |since| since.max(view.local.pg_since));
-    if pg.standbys.is_empty() && holder::may_fail_over_at_once(view) {
+    if pg.standbys.is_empty() && !pg.sync.has_silent_standby && holder::may_fail_over_at_once(view)
+    {
         let delay = view.state.settings.failover_delay.duration();
         let end = since + view.timings.standbys_cannot_connect.max(delay);
         if view.now >= end {

@@ -95,6 +95,14 @@ impl Postgres {
     pub(super) fn set_status(&mut self, mut status: ServerStatus, now: BootInstant) {
         status.standbys.retain(|standby, _| !self.elsewhere.contains(&standby.member));
         let server = &mut self.server;
+        let connected = status.standbys.len();
+        server.silence.remove_silent(
+            &mut status.standbys,
+            status.received,
+            now,
+            self.silence_limit,
+        );
+        server.has_silent_standby = status.standbys.len() < connected;
         let alone = status.standbys.is_empty();
         server.alone_since = alone.then(|| server.alone_since.unwrap_or(now));
         let waits = missing_standbys(&status).is_some();

@@ -28,7 +28,7 @@ const DEFAULTS: [(&str, &str); 11] = [
 
 /// Members answer each other every second, so a connection that is silent for this time has failed. The limit does not
 /// apply to logical replication or to backups, whose programs can be silent for much longer.
-const MEMBER_TIMEOUT: &str = "5s";
+const MEMBER_TIMEOUT_S: u64 = 5;
 /// The default of `max_slot_wal_keep_size`. On a small volume, it is a quarter of the volume.
 const SLOT_WAL_MB: u64 = 8192;
 /// The default of `wal_keep_size`, as in Patroni. On a small volume, it is a sixteenth of the volume. A rewind needs the
@@ -103,8 +103,11 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
         }
     }
     // Not in `howdah.conf`: a promise would then have to write and sync a second file.
-    if matches!(now.upstream, Upstream::Follow(_)) && !user.contains_key("wal_receiver_timeout") {
-        line(&mut main, "wal_receiver_timeout", MEMBER_TIMEOUT)?;
+    if matches!(now.upstream, Upstream::Follow(_)) {
+        // The user's values remain in force on the primary, where subscriptions use them.
+        line(&mut main, "wal_receiver_timeout", &member_timeout(settings, "wal_receiver_timeout"))?;
+        // With 0, the standby would confirm commits only when the leader asks.
+        line(&mut main, "wal_receiver_status_interval", "1s")?;
     }
     // The standby would otherwise write a segment of zeros before the first WAL of the new timeline.
     if matches!(now.upstream, Upstream::Follow(_))
@@ -119,6 +122,13 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
         forced.push("synchronized_standby_slots");
     }
     Ok(Rendered { text, main, warnings, forced })
+}
+
+/// The value of a time-out for connections between members. A user who has set it may have slow disks, on which a WAL receiver
+/// is silent for longer. It then grows with `ttl`, so that a failure is still noticed.
+fn member_timeout(settings: &PgSettings, name: &str) -> String {
+    let is_set = settings.parameters.keys().any(|key| key.eq_ignore_ascii_case(name));
+    format!("{}s", MEMBER_TIMEOUT_S.max(if is_set { settings.standby_silence_s } else { 0 }))
 }
 
 fn defaults(settings: &PgSettings) -> Vec<(&'static str, String)> {
@@ -150,8 +160,9 @@ pub enum SetBy {
 /// The values in the files of a standby, except those that name its source.
 pub fn planned(settings: &PgSettings) -> Result<BTreeMap<String, (String, SetBy)>, SettingsError> {
     let user = normalized(&settings.parameters)?;
-    let defaults =
-        defaults(settings).into_iter().chain([("wal_receiver_timeout", MEMBER_TIMEOUT.to_owned())]);
+    let defaults = defaults(settings)
+        .into_iter()
+        .chain([("wal_receiver_timeout", format!("{MEMBER_TIMEOUT_S}s"))]);
     let forced = forced(settings, &Dynamic::isolated(), &user)?.into_iter();
     let mut all: BTreeMap<_, _> =
         defaults.map(|(name, it)| (name.to_owned(), (it, SetBy::Default))).collect();
@@ -233,7 +244,7 @@ fn forced(
         Upstream::Archive => (String::new(), String::new(), restore),
         Upstream::Source(source) => (source.conninfo.clone(), source.slot.clone(), restore),
         Upstream::Follow(follow) => {
-            (conninfo(follow, settings, user)?, follow.slot.clone().unwrap_or_default(), restore)
+            (conninfo(follow, settings)?, follow.slot.clone().unwrap_or_default(), restore)
         }
     };
     forced.push(("primary_conninfo", conninfo));
@@ -252,11 +263,7 @@ fn forced(
 }
 
 /// Connection string of the WAL receiver. The timeouts detect an upstream server that disappears.
-fn conninfo(
-    follow: &Follow,
-    settings: &PgSettings,
-    user: &BTreeMap<String, String>,
-) -> Result<String, SettingsError> {
+fn conninfo(follow: &Follow, settings: &PgSettings) -> Result<String, SettingsError> {
     let mut parts = vec![
         ("port", follow.port.to_string()),
         ("user", follow.user.clone()),
@@ -273,9 +280,10 @@ fn conninfo(
         })?;
         parts.insert(2, ("passfile", path.to_owned()));
     }
-    if !user.contains_key("wal_sender_timeout") {
-        parts.push(("options", format!("-c wal_sender_timeout={MEMBER_TIMEOUT}")));
-    }
+    parts.push((
+        "options",
+        format!("-c wal_sender_timeout={}", member_timeout(settings, "wal_sender_timeout")),
+    ));
     if versions::has_slot_sync(settings.major) {
         // Only `sync_replication_slots` uses it.
         parts.push(("dbname", "postgres".to_owned()));

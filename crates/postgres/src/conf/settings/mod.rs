@@ -106,6 +106,8 @@ pub struct PgSettings {
     pub awaited_slots: Option<String>,
     /// A new leader admits clients only when a standby has flushed its timeline.
     pub is_awaited: bool,
+    /// `Timings::standby_silence`, in seconds.
+    pub standby_silence_s: u64,
     /// The database that the agent uses while its own ones are closed.
     pub spare_database: Option<String>,
     pub is_standby_cluster: bool,

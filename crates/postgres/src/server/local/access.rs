@@ -90,6 +90,7 @@ impl Configuration {
                 && tls::is_required(&pg.connection_options),
             awaited_slots: None,
             is_awaited: false,
+            standby_silence_s: self.context.timings().standby_silence.as_secs(),
             spare_database: self.sessions.spare_database(),
             is_standby_cluster: state.is_standby_cluster(),
         }
