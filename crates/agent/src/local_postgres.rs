@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use howdah_backup::worker;
 use howdah_config::{self as config, Config};
-use howdah_core::{ClusterState, Lsn, MemberName};
+use howdah_core::{ClusterState, Lsn, MemberName, Problem};
 use howdah_node::NodeHandle;
 use howdah_postgres::local::{Cluster, LocalConfig, Role};
 use howdah_postgres::passfile::Secret;
@@ -81,6 +81,15 @@ impl Cluster for KnownCluster {
 
     fn copied_slots(&self, member: &MemberName) -> Option<BTreeSet<String>> {
         self.0.statuses.peer(member).filter(|it| it.is_primary())?.facts.copied_slots.clone()
+    }
+
+    fn has_run_out_of_slots(&self, member: &MemberName) -> bool {
+        self.0.statuses.peer(member).is_some_and(|status| {
+            status
+                .problems
+                .iter()
+                .any(|problem| matches!(problem.known(), Some(Problem::SlotsMissing(_))))
+        })
     }
 
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn> {

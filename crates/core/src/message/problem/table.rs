@@ -503,10 +503,10 @@ problems! {
     }
 
     "Replication slots" {
-        /// Standbys cannot stream from this member, now or when it becomes the leader. [Replication slots](slots.md)
-        /// describes which slots exist.
+        /// While this member leads, a standby without a slot streams, but can need a copy after an interruption.
+        /// [Replication slots](slots.md) describes which slots exist.
         SlotsMissing = "slots_missing", ErrorOnLeader, Problem::SlotsMissing(cause) => {
-            "cannot create the replication slots that other members need to stream ({cause})",
+            "cannot create the replication slots that retain WAL for other members ({cause})",
             "raise max_replication_slots, or drop unused slots"
         }
         SlotRetainsWal = "slot_retains_wal", ErrorOnLeader, Problem::SlotRetainsWal { slot: name, retained_mb: size } => {

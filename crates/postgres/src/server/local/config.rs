@@ -80,6 +80,8 @@ pub trait Cluster: Send + Sync {
     fn streamed_to(&self, member: &MemberName) -> Option<Lsn>;
     /// The positions of the slots of another member, a primary or a standby leader; `None` if unknown.
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>>;
+    /// Whether another member reports that it has no place for further slots.
+    fn has_run_out_of_slots(&self, member: &MemberName) -> bool;
     /// The slots of another member, a primary, that standbys can copy; `None` if unknown.
     fn copied_slots(&self, member: &MemberName) -> Option<BTreeSet<String>>;
     /// Proposes the command in the background.

@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use howdah_core::report::ProblemStore;
-use howdah_core::{ClusterState, Timings};
+use howdah_core::{ClusterState, MemberName, Timings};
 use nix::unistd::{User, geteuid};
 use tokio::sync::{Notify, watch};
 
 use super::{Cluster, LocalConfig, Programs, RequestError, lock};
 use crate::install::Install;
+use crate::server::slots::slot_name;
 
 pub struct Context {
     /// The configuration at the start of this agent.
@@ -89,6 +90,13 @@ impl Context {
     /// Whether the other members stream from this server: it is a primary, or the standby leader.
     pub(crate) fn is_first_upstream(&self, in_recovery: bool) -> bool {
         !in_recovery || self.state().standby_leader() == Some(&self.config.name)
+    }
+
+    /// Whether the other member may have been unable to create the slot of this one.
+    pub(crate) fn lacks_slot_on(&self, other: &MemberName) -> bool {
+        let slot = slot_name(&self.config.name);
+        self.cluster.has_run_out_of_slots(other)
+            && self.cluster.slot_positions(other).is_none_or(|slots| !slots.contains_key(&slot))
     }
 
     /// Notes the result of a script. `script` is the last part of its key.

@@ -22,6 +22,8 @@ pub(super) struct Derived {
     pub awaited_slots: Option<String>,
     /// See `PgSettings::is_awaited`.
     pub is_awaited: bool,
+    /// The leader has no place for this member's slot. Commits may wait for this member, so it streams without one.
+    pub lacks_slot: bool,
 }
 
 /// Only the synchronization can drop a standby's copy of a slot, so it continues after the last one was removed.
@@ -103,6 +105,9 @@ impl Configuration {
             parameters: self.derived_parameters(&configured),
             awaited_slots: self.awaited_slots(&configured, sync_names),
             is_awaited: follows && state.barrier_pending(),
+            lacks_slot: state
+                .first_upstream()
+                .is_some_and(|leader| self.context.lacks_slot_on(leader)),
         }
     }
 

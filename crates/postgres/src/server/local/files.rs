@@ -156,8 +156,8 @@ impl Configuration {
         match &mut role_settings.upstream {
             Upstream::Follow(follow) => {
                 follow.tls.clone_from(&settings.tls);
-                follow.slot =
-                    self.context.state().settings.has_slots().then(|| slot_name(&config.name));
+                let has_slot = self.context.state().settings.has_slots() && !derived.lacks_slot;
+                follow.slot = has_slot.then(|| slot_name(&config.name));
                 role_settings.restore_command = self.restore_command_in_use();
             }
             Upstream::Archive => role_settings.restore_command = self.restore_command(),
