@@ -206,6 +206,8 @@ pub struct Timings {
     // Switchovers
     /// The time limit of a switchover. `handover_timeout` in the configuration replaces it.
     pub switchover: Duration,
+    /// How long a switchover waits for a candidate that is nearly ready. Clients write in the meantime.
+    pub candidate_ready: Duration,
     /// How long the leader waits until all proxies hold new connections.
     pub proxies_hold: Duration,
     /// The leader's PostgreSQL is killed if its shutdown makes no progress for this time.
@@ -323,6 +325,7 @@ impl Timings {
             promotion_stuck: ttl,
             promotion_failed: ttl * 3,
             switchover: ttl * 2,
+            candidate_ready: ttl,
             proxies_hold: ttl * 2 / 5,
             shutdown_progress: ttl * 2,
             target_catch_up: ttl,

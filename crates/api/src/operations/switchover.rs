@@ -44,6 +44,12 @@ impl Perform for SwitchoverRequest {
         if self.candidate.is_empty() && leader_change::leads_already(run, &self.site) {
             return Ok(Success::SiteLeadsAlready(self.site));
         }
+        let (wanted, limit) = (named(&self.candidate), run.node.timings().candidate_ready);
+        run.node
+            .wait_until(limit, |view| {
+                (!self.site.is_empty() || !view.awaits_candidate(wanted.as_ref())).then_some(())
+            })
+            .await;
         let (checks, candidate) = checks(&run.node, &self);
         first_unmet(&checks).map_or(Ok(()), Err)?;
         let to = candidate.ok_or(OperationError::NoCandidate)?;

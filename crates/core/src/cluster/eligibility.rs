@@ -11,6 +11,7 @@ use crate::level::{V0_4_0, levels};
 use crate::record::Ballot;
 use crate::state::ClusterState;
 use crate::sync::Standby;
+use crate::sync::choose::Mode;
 use crate::view::PeerView;
 
 /// Why a member may not lead.
@@ -203,6 +204,33 @@ pub fn why_ineligible(
 ) -> Option<Ineligible> {
     let requirements = evidence.requirements().iter();
     requirements.copied().find_map(|one| one.unmet(state, member, evidence))
+}
+
+/// Whether a member with this status can be expected to stream soon, if it does not yet: it has valid data, nothing has failed,
+/// and no operator keeps it down.
+pub fn will_stream(state: &ClusterState, member: &MemberName, status: &PeerView) -> bool {
+    let tags = state.members.get(member).map(|record| &record.tags);
+    status.facts.candidacy.is_some()
+        && tags.is_some_and(|tags| !tags.nostream() && !tags.is_delayed())
+        && !state.fenced.contains(member)
+        && (status.running || !state.paused())
+}
+
+/// Whether the member cannot be the candidate of a switchover now, but probably in a moment, as after its restart.
+pub fn is_nearly_ready(state: &ClusterState, member: &MemberName, status: &PeerView) -> bool {
+    let evidence = Evidence::Switchover { status: Some(status), epoch: state.epoch() };
+    let will_pass = match why_ineligible(state, member, &evidence) {
+        Some(Ineligible::NotReady | Ineligible::NotStreaming | Ineligible::BarrierPending) => true,
+        Some(Ineligible::NotSynchronous) => {
+            state.settings.synchronous_mode == Mode::Quorum
+                && state.members.get(member).is_some_and(|record| !record.tags.nosync)
+        }
+        _ => false,
+    };
+    will_pass
+        && status.in_recovery
+        && state.is_at_leaders_site(member)
+        && will_stream(state, member, status)
 }
 
 /// PostgreSQL replays this much WAL in a fraction of a second.

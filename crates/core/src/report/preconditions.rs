@@ -2,7 +2,9 @@
 
 use super::{ClusterView, LeftBehind, MemberReport};
 use crate::MemberName;
-use crate::eligibility::{Evidence, Ineligible, Requirement, backlog_steps, preferred_candidate};
+use crate::eligibility::{
+    Evidence, Ineligible, Requirement, backlog_steps, is_nearly_ready, preferred_candidate,
+};
 use crate::journal::DrillKind;
 use crate::operation::{Check, Found, OperationError, PossibleLoss, Precondition, Unhealthy};
 use crate::protection::Protection;
@@ -85,6 +87,21 @@ impl ClusterView<'_> {
         }
         checks.extend(self.losses(candidate));
         (checks, candidate.cloned())
+    }
+
+    /// Whether a switchover to the named member, or to any, is not possible now, but probably in a moment.
+    pub fn awaits_candidate(&self, named: Option<&MemberName>) -> bool {
+        let is_awaited = |name: &MemberName| {
+            self.recent_peer(name).is_some_and(|status| is_nearly_ready(self.state, name, &status))
+        };
+        self.leader().is_some()
+            && match named {
+                Some(name) => is_awaited(name),
+                None => {
+                    self.switchover_checks(None, None).1.is_none()
+                        && self.state.members.keys().any(is_awaited)
+                }
+            }
     }
 
     /// The best target of a switchover among the members that meet the condition.

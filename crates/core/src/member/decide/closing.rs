@@ -158,6 +158,11 @@ fn without_ballot<'a>(view: &View<'a>, open: &'a Election) -> impl Iterator<Item
     view.state.members.keys().filter(|name| !open.ballots.contains_key(*name))
 }
 
+/// Whether the member has announced its end.
+fn has_left(view: &View<'_>, name: &MemberName) -> bool {
+    view.peers.get(name).is_some_and(|peer| peer.stopping)
+}
+
 /// The members that have reported recently and may have data are awaited for one window, except the former leader.
 /// Unless the ballots are conclusive, an agent that has started recently waits for all members, for up to `ttl`, because
 /// it may not have received their status yet.
@@ -169,6 +174,7 @@ fn awaited_briefly<'a>(
     let waits_for_all = is_new && !is_conclusive(view, open);
     let may_vote = |name: &MemberName| match view.recent_peer(name) {
         _ if *name == view.me => matches!(view.local.data, DataView::Cluster(_)),
+        _ if has_left(view, name) => false,
         Some(peer) => matches!(peer.data, Some(PeerData::Cluster(_)) | None),
         None => waits_for_all,
     };

@@ -1,8 +1,9 @@
 //! Shutdown: switch over if a candidate is ready, stop PostgreSQL, release the lease, end the agent.
 
-use super::switchover;
+use super::{switchover, sync};
 use crate::action::{Action, Decision};
 use crate::command::{Command, Release};
+use crate::eligibility::is_nearly_ready;
 use crate::event::ReleaseReason;
 use crate::ids::WallTime;
 use crate::reason::Reason;
@@ -78,6 +79,25 @@ fn switch_over(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decisi
         Some(to) => {
             switchover::begin(view, record, pg, to.clone(), Reason::StopsWithSwitchover(to))
         }
-        None => Decision::act(Action::Stop, Reason::StopsPostgres),
+        None => await_candidate(view, record, pg)
+            .filter(|_| failed.is_none())
+            .unwrap_or_else(|| Decision::act(Action::Stop, Reason::StopsPostgres)),
     }
+}
+
+/// If one machine is restarted after the other, the standbys may not stream yet. The leader then serves a little longer.
+fn await_candidate(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Option<Decision> {
+    let until = view.agent.stopping_since + view.timings.candidate_ready;
+    let is_awaited = |name| {
+        view.recent_peer(name).is_some_and(|status| is_nearly_ready(view.state, name, status))
+    };
+    let serves = pg.admits_clients && view.authorised(record);
+    if !serves || view.now >= until || !view.state.members.keys().any(is_awaited) {
+        return None;
+    }
+    Some(
+        sync::adjust(view, record, pg)
+            .unwrap_or_else(|| Decision::wait(Reason::AwaitsStandbys))
+            .until(until),
+    )
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::cascade::{self, WalSource};
+use crate::eligibility::will_stream;
 use crate::ids::{BootInstant, MemberName};
 use crate::view::{Job, RunningPg, View};
 
@@ -50,20 +51,25 @@ fn copy_sources<'a>(view: &View<'a>) -> impl Iterator<Item = &'a MemberName> {
         .map(|(name, _)| name)
 }
 
-/// The member that is awaited before the source of a copy is chosen, and until when: one whose status has not arrived yet, or a
-/// relay that is getting its own data.
+/// The member that is awaited before the source of a copy is chosen, and until when: one whose status has not arrived yet, one that is
+/// about to stream, or a relay that is getting its own data.
 pub(super) fn awaited_for_copy<'a>(view: &View<'a>) -> Option<(&'a MemberName, BootInstant)> {
     let until = view.agent.registered_at.max(view.agent.started) + view.timings.first_status;
-    let silent =
-        copy_sources(view).find(|name| !view.peers.contains_key(name)).filter(|_| view.now < until);
+    let lacks_source = may_copy_standby(view) && standby_to_copy(view).is_none();
+    let is_expected = |name: &&MemberName| match view.peers.get(*name) {
+        Some(status) => {
+            lacks_source
+                && status.is_recent(&view.timings)
+                && status.in_recovery
+                && will_stream(view.state, name, status)
+        }
+        None => true,
+    };
+    let expected = copy_sources(view).find(is_expected).filter(|_| view.now < until);
     let gets_data =
         |name: &&MemberName| view.recent_peer(name).is_some_and(|it| it.facts.gets_data);
-    let relay = || {
-        cascade::relays(view.state, &view.me)
-            .find(gets_data)
-            .filter(|_| may_copy_standby(view) && standby_to_copy(view).is_none())
-    };
-    silent.map(|name| (name, until)).or_else(|| Some((relay()?, view.now + view.timings.window)))
+    let relay = || cascade::relays(view.state, &view.me).find(gets_data).filter(|_| lacks_source);
+    expected.map(|name| (name, until)).or_else(|| Some((relay()?, view.now + view.timings.window)))
 }
 
 /// A standby is not used after a copy has failed or has not helped, nor for an operator who distrusts the data.
