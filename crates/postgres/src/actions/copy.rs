@@ -1,20 +1,21 @@
 //! Replaces a member's data with a copy of another member's. The present data is unchanged until the copy is complete.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use howdah_core::member::host::Answer;
+use howdah_core::message::size;
 use howdah_core::reason::Diagnostic;
 use howdah_core::{Epoch, MemberName};
 use nix::sys::statvfs::statvfs;
+use tokio::sync::watch;
 
 use super::rebuild::{link_wal_dir, require_tablespaces, rewind_source, save_diverged_before_copy};
 use super::until_epoch_ends;
-use crate::data::clone::{self, Destination, Source};
+use crate::data::clone::{self, Destination, Progress, Source};
 use crate::data::control::ControlData;
 use crate::data::datadir::Marker;
-use crate::data::{rewind, swap};
+use crate::data::{layout, rewind, swap};
 use crate::install;
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::slots::{self, slot_name};
@@ -73,11 +74,11 @@ pub(crate) async fn transfer(
     to: &Destination,
     system: Option<u64>,
 ) -> Result<Answer, RequestError> {
-    let has_begun = AtomicBool::new(false);
+    let reported = watch::Sender::new(None);
     let mut args = postgres.context.config.basebackup.clone();
     args.extend(slot.map(|slot| format!("--slot={slot}")));
     let copying = clone::base_backup(postgres.install(), to, from, &args, |progress| {
-        has_begun.store(true, Ordering::Relaxed);
+        reported.send_replace(Some(progress));
         let percent = progress.bytes.saturating_mul(100) / progress.total.max(1);
         postgres.data.set_progress(u32::try_from(percent.min(100)).unwrap_or(100), progress.bytes);
     });
@@ -92,16 +93,33 @@ pub(crate) async fn transfer(
             Err(why) => why.into(),
         },
         why = until_epoch_ends(postgres, epoch) => why,
+        Some(why) = lack_of_room(to, reported.subscribe()) => why,
         why = until_nearly_full(to.dirs().collect()) => why,
     };
     if let Err(why) = to.clear().await {
         tracing::debug!(%why, "cannot remove the failed copy; the next one does so");
     }
-    if has_begun.into_inner() {
+    if reported.borrow().is_some() {
         Ok(Answer::CopyBroke(Diagnostic(why.to_string())))
     } else {
         Err(why)
     }
+}
+
+/// Compares the free space with the size that the source announces at the beginning of a copy.
+async fn lack_of_room(
+    to: &Destination,
+    mut reported: watch::Receiver<Option<Progress>>,
+) -> Option<RequestError> {
+    let Progress { bytes, total } = (*reported.wait_for(Option::is_some).await.ok()?)?;
+    let room = layout::room_in(to.dirs())?.saturating_add(bytes);
+    (room < total).then(|| {
+        RequestError::Failed(format!(
+            "the copy needs {} of space beside the present data, but only {} are free; enlarge the volume, and run `howdah reinit`",
+            size(total),
+            size(room)
+        ))
+    })
 }
 
 #[derive(Default)]

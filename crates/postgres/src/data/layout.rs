@@ -3,17 +3,21 @@
 //! The data directory and `pg_wal` can be symbolic links or mount points, and tablespaces have directories of their
 //! own. Each of these is a [`Place`]. New data is written to the volume of its place, so that renames can put it in use.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, statfs};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, TMPFS_MAGIC, statfs};
 use nix::unistd::{AccessFlags, access};
 
 use crate::data::SideFile;
 use crate::data::mounts::is_mount_point;
 use crate::files::{self, FileError, IoContext as _};
 
+/// With musl, nix has no name for it.
+const XFS: FsType = FsType(0x5846_5342);
 /// Base backups and pg_rewind do not copy names with this prefix.
 const NOT_COPIED: &str = "pgsql_tmp";
 /// Contains the stages of a place that cannot be renamed.
@@ -168,10 +172,25 @@ impl Layout {
 pub fn supports_syncfs(data_dir: &Path) -> bool {
     let Ok(tablespaces) = tablespace_links(data_dir) else { return false };
     let tablespaces = tablespaces.into_iter().map(|(link, _)| link);
-    // The second one is XFS, for which nix has no name with musl.
-    let known = [EXT4_SUPER_MAGIC, FsType(0x5846_5342), BTRFS_SUPER_MAGIC];
+    let known = [EXT4_SUPER_MAGIC, XFS, BTRFS_SUPER_MAGIC];
     let mut dirs = tablespaces.chain([data_dir.to_owned(), data_dir.join("pg_wal")]);
     dirs.all(|dir| statfs(&dir).is_ok_and(|it| known.contains(&it.filesystem_type())))
+}
+
+/// The free bytes on the volumes of these directories, which need not exist yet. `None` if a file system may hold more than it
+/// reports, for example because it compresses the data.
+pub fn room_in(dirs: impl IntoIterator<Item = PathBuf>) -> Option<u64> {
+    let volume = |dir: PathBuf| {
+        let dir = dir.ancestors().find(|dir| dir.exists())?;
+        let stat = statfs(dir).ok().filter(|stat| {
+            [EXT4_SUPER_MAGIC, XFS, TMPFS_MAGIC].contains(&stat.filesystem_type())
+        })?;
+        Some((
+            dir.metadata().ok()?.dev(),
+            stat.blocks_available().saturating_mul(stat.block_size().try_into().ok()?),
+        ))
+    };
+    Some(dirs.into_iter().map(volume).collect::<Option<BTreeMap<_, _>>>()?.values().sum())
 }
 
 /// Whether `path` is a mount point, and not a link to one.

@@ -243,6 +243,11 @@ problems! {
             "{path} has mode {mode:04o}, but PostgreSQL requires 0700 or 0750",
             "run `chmod 700 {path}`"
         }
+        /// A [copy](postgresql.md#when-data-is-replaced) or a restore is written beside the present data.
+        NoRoomForCopy = "no_room_for_copy", Advice, Problem::NoRoomForCopy => {
+            "the databases are larger than the free space, so this member could not be rebuilt or restored",
+            "enlarge the volume to twice the size of the data"
+        }
         /// A copy or a restore has [kept the old data](protocol.md#rejoining).
         OldDataKept = "old_data_kept", Warning, Problem::OldDataKept(path) => {
             "the previous data directory may contain transactions that the cluster does not have",

@@ -92,6 +92,7 @@ pub enum Problem {
         limit: std::time::Duration,
     },
     OldDataKept(String),
+    NoRoomForCopy,
     /// This member still has the data from before a major upgrade.
     OldVersionKept {
         major: u32,
@@ -385,6 +386,7 @@ pub enum Detector {
     NotArchived,
     Permissions,
     OldData,
+    RoomForCopy,
     OldVersion,
     /// Whether the member has no Raft group, or the cluster has two.
     Group,

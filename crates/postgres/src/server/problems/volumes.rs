@@ -14,7 +14,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::sys::time::TimeSpec;
 
 use super::Detector;
-use crate::data::layout::{missing_tablespace, tablespace_links};
+use crate::data::layout::{missing_tablespace, room_in, tablespace_links};
 use crate::data::mounts::{self, Storage};
 use crate::data::swap::any_kept_data;
 use crate::server::local::LocalPostgres;
@@ -45,6 +45,14 @@ pub(super) async fn check(postgres: &LocalPostgres) {
         postgres.context.problems.set(Detector::RaftVolume, found.raft);
         postgres.context.problems.set(Detector::Permissions, found.permissions);
         postgres.context.problems.set(Detector::OldData, found.old_data);
+        let data_bytes: u64 = postgres.checks.with_statistics(|statistics| {
+            statistics.databases.iter().map(|(_, bytes)| bytes).sum()
+        });
+        let lacks_room = found.room_bytes.is_some_and(|room| room < data_bytes);
+        postgres
+            .context
+            .problems
+            .set(Detector::RoomForCopy, lacks_room.then_some(Problem::NoRoomForCopy));
         postgres.checks.statistics.send_modify(|it| it.volumes = found.usage);
     }
 }
@@ -96,6 +104,8 @@ struct VolumeProblems {
     permissions: Option<Problem>,
     old_data: Option<Problem>,
     usage: Vec<(Volume, Usage)>,
+    /// The space that a copy of the data could use.
+    room_bytes: Option<u64>,
 }
 
 impl VolumeProblems {
@@ -125,6 +135,7 @@ impl VolumeProblems {
             raft,
             tablespace: tablespaces.iter().find_map(|dir| tablespace_volume(dir)),
             usage: own.chain(fullest.map(|it| (Volume::Tablespace, it))).collect(),
+            room_bytes: room_in(tablespaces.into_iter().chain([existing.to_owned()])),
             permissions: permissions(data_dir),
             old_data: kept.map(|kept| Problem::OldDataKept(kept.display().to_string())),
         }
