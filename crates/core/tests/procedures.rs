@@ -1,6 +1,7 @@
 //! Each kind of procedure survives an interruption at each of its actions and proposals.
 
 use howdah_core::command::{BeginSequence, BeginStep, EndStep};
+use howdah_core::operation::CopyProgress;
 use howdah_core::procedure::{CurrentStep, Kind, Runner, Sequence, Start, Step, Task};
 use howdah_core::sync::choose::Mode;
 use howdah_core::{
@@ -105,4 +106,17 @@ fn a_sequence_does_not_continue_after_it_has_rested_for_an_hour() {
         state.apply(3, EndStep { id: 1, seen: Some((0, true)), result: Ok(None), at }.into());
         assert_eq!(state.sequence.unwrap().stopped_at(), stopped_at, "{began}, {ended}");
     }
+}
+
+#[test]
+fn a_switchover_names_the_copy_that_it_would_discard() {
+    let mut cluster = Situation::healthy();
+    cluster.status("n3", |status| status.progress = Some(CopyProgress { percent: 29, bytes: 1 }));
+    let (checks, _) = cluster.view().switchover_checks(None, None);
+    assert!(checks.iter().all(|check| check.unmet.is_none()));
+    assert!(
+        checks
+            .iter()
+            .any(|check| check.found.to_string().starts_with("the copy to n3, now at 29 %"))
+    );
 }

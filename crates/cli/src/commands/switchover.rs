@@ -94,9 +94,11 @@ pub(super) fn require_sites(status: &ClusterReport, site: &str) -> Result<(), Fa
 
 /// What a change of leader costs according to this dry run, such as slots and tables that are lost.
 pub(super) fn losses(dry_run: &Progress) -> Vec<&str> {
-    use Precondition::{LogicalSlots, Pause, PhysicalSlots, SlotCopies, UnloggedTables};
-    let subjects =
-        [LogicalSlots, SlotCopies, PhysicalSlots, UnloggedTables, Pause].map(|it| it.to_string());
+    use Precondition::{
+        LogicalSlots, Pause, PhysicalSlots, RunningWork, SlotCopies, UnloggedTables,
+    };
+    let subjects = [LogicalSlots, SlotCopies, PhysicalSlots, UnloggedTables, Pause, RunningWork]
+        .map(|it| it.to_string());
     let checks = dry_run.checks.iter().filter(|check| subjects.contains(&check.name));
     checks.map(|check| check.detail.as_str()).collect()
 }

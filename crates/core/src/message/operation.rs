@@ -414,6 +414,7 @@ impl Display for Precondition {
             Self::Discarded => "what is discarded",
             Self::CatchUp => "the candidate catches up while clients still write",
             Self::Pause => "expected pause",
+            Self::RunningWork => "work in progress",
             Self::PossibleLoss => "possible loss of data",
             Self::LogicalSlots => "logical slots",
             Self::SlotCopies => "copies of logical slots",
@@ -478,6 +479,15 @@ impl Display for Found {
                 "writes can stop for about {}, which the last checkpoint needed to flush its files",
                 super::precise_duration(*sync_ms)
             ),
+            Self::Rebuild { member, is_rewind: false, percent } => write!(
+                f,
+                "the copy to {member}, now at {percent} %, begins again unless it comes from a backup"
+            ),
+            Self::Rebuild { member, is_rewind: true, .. } => write!(
+                f,
+                "the rewind of {member} is interrupted, and it may then have to copy all data"
+            ),
+            Self::Backup { runner } => write!(f, "the backup that {runner} is taking fails"),
             Self::Backlog { bytes, is_blocked } => {
                 let queries = if *is_blocked {
                     "; the queries that hold back its replay are ended"

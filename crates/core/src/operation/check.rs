@@ -48,6 +48,8 @@ pub enum Precondition {
     CatchUp,
     /// Not a condition: predicts the pause of a switchover, if checkpoints are slow.
     Pause,
+    /// Not a condition: names a copy, a rewind or a backup that a change of leader ends.
+    RunningWork,
     /// Not a condition: states what a failover may lose.
     PossibleLoss,
     /// Not a condition: names the logical slots that stay on the old leader.
@@ -80,6 +82,14 @@ pub enum Found {
     },
     SlowCheckpoint {
         sync_ms: u64,
+    },
+    Rebuild {
+        member: MemberName,
+        is_rewind: bool,
+        percent: u32,
+    },
+    Backup {
+        runner: MemberName,
     },
     Loss(PossibleLoss),
     LeftBehind(LeftBehind),

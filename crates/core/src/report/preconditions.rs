@@ -316,7 +316,11 @@ impl ClusterView<'_> {
             };
             check(subject, Found::LeftBehind(lost), None)
         };
-        self.left_behind(candidates).into_iter().map(as_check).collect()
+        self.left_behind(candidates)
+            .into_iter()
+            .map(as_check)
+            .chain(self.discarded_work())
+            .collect()
     }
 
     fn possible_loss(&self, candidates: &[MemberName], allow_data_loss: bool) -> PossibleLoss {

@@ -1,8 +1,10 @@
-//! Whether the cluster works on what a command or a procedure waits for. Their time limits apply only while it does not.
+//! The long work that members do. The time limit of a command or a procedure applies only while no member works on its result.
 
+use super::preconditions::check;
 use super::{ClusterReport, ClusterView, MemberState};
 use crate::MemberName;
-use crate::operation::WaitingFor;
+use crate::backup::Task;
+use crate::operation::{Check, Found, Precondition, WaitingFor};
 
 impl ClusterView<'_> {
     pub fn works_on(&self, awaited: &WaitingFor) -> bool {
@@ -22,6 +24,24 @@ impl ClusterView<'_> {
             | WaitingFor::Voters
             | WaitingFor::Promotion => self.works_on_leadership(),
         }
+    }
+
+    /// The long work that a change of leader would end.
+    pub(super) fn discarded_work(&self) -> Vec<Check> {
+        let rebuilds = self.state.members.keys().filter_map(|member| {
+            let status = self.recent_status(member)?;
+            let (percent, is_rewind) =
+                (status.progress.as_ref()?.percent, status.state == MemberState::Rewinding);
+            Some(Found::Rebuild { member: member.clone(), is_rewind, percent })
+        });
+        let backup = self
+            .state
+            .backups
+            .running
+            .as_ref()
+            .filter(|run| matches!(run.task, Task::Backup { .. }));
+        let backup = backup.map(|run| Found::Backup { runner: run.runner.clone() });
+        rebuilds.chain(backup).map(|found| check(Precondition::RunningWork, found, None)).collect()
     }
 
     pub(crate) fn is_working(&self, member: &MemberName) -> bool {
