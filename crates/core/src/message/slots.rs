@@ -2,6 +2,9 @@ use std::fmt::{Display, Formatter, Result};
 
 use crate::report::{LeftBehind, UnloggedTables};
 
+/// Without a lease, PostgreSQL starts in recovery (rule S6), which resets unlogged tables.
+const ALSO_EMPTIED: &str = "; a stop of the leader's service has the same effect";
+
 impl Display for LeftBehind {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
@@ -28,10 +31,13 @@ impl Display for LeftBehind {
                 )
             }
             Self::Unlogged(UnloggedTables { count: 1, example }) => {
-                write!(f, "the unlogged table {example} is empty on the new leader")
+                write!(f, "the unlogged table {example} is empty on the new leader{ALSO_EMPTIED}")
             }
             Self::Unlogged(UnloggedTables { count, example }) => {
-                write!(f, "{count} unlogged tables, such as {example}, are empty on the new leader")
+                write!(
+                    f,
+                    "{count} unlogged tables, such as {example}, are empty on the new leader{ALSO_EMPTIED}"
+                )
             }
         }
     }
