@@ -76,7 +76,13 @@ pub(crate) async fn transfer(
 ) -> Result<Answer, RequestError> {
     let reported = watch::Sender::new(None);
     let mut args = postgres.context.config.basebackup.clone();
-    args.extend(slot.map(|slot| format!("--slot={slot}")));
+    let lacks_slot = postgres
+        .state()
+        .first_upstream()
+        .is_some_and(|leader| postgres.context.lacks_slot_on(leader));
+    args.extend(
+        slot.map(|slot| if lacks_slot { "--no-slot".to_owned() } else { format!("--slot={slot}") }),
+    );
     let copying = clone::base_backup(postgres.install(), to, from, &args, |progress| {
         reported.send_replace(Some(progress));
         let percent = progress.bytes.saturating_mul(100) / progress.total.max(1);
