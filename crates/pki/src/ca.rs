@@ -78,7 +78,7 @@ impl CertificateAuthority {
             return Err(CaError::AlreadyExists { path: path.clone() });
         }
         files::make_dir(dir)?;
-        Self::write(KeyPair::generate()?, scope, lifetime, (&cert_file, &key_file))
+        Self::write(new_key()?, scope, lifetime, (&cert_file, &key_file))
     }
 
     /// Creates the certificate of a CA with this key, and replaces both files.
@@ -173,7 +173,7 @@ impl CertificateAuthority {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let cert = params.signed_by(&key, &self.issuer)?;
         Ok(Issued { cert: cert.pem(), key: key.serialize_pem() })
     }
@@ -263,6 +263,11 @@ fn belongs_to_key(cert: &CertificateDer<'_>, key: &KeyPair) -> bool {
         .is_ok_and(|(_, cert)| cert.public_key().raw == key.subject_public_key_info())
 }
 
+/// rcgen's default is P-384, which makes each TLS handshake slower.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 #[cfg(test)]
 mod tests {
     use rustls::pki_types::pem::PemObject;
@@ -286,6 +291,9 @@ mod tests {
             lifetime: LIFETIME,
         };
         let issued = ca.issue(&request).unwrap();
+        for key in [ca.issuer.key(), &KeyPair::from_pem(&issued.key).unwrap()] {
+            assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        }
         let info = CertificateInfo::parse(
             &CertificateDer::from_pem_slice(issued.cert.as_bytes()).unwrap(),
         );
