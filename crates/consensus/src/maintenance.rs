@@ -225,7 +225,8 @@ pub(crate) async fn give_up_single_vote(core: &NodeCore) {
     }
 }
 
-/// If this node is the leader, asks the voter with the most complete log to take over. Waits at most one second.
+/// If this node is the leader, asks the voter with the most complete log to take over. Among equals, it asks the one that has
+/// responded last, because another may have just stopped. Waits at most one second.
 pub(crate) async fn transfer_leadership(core: &NodeCore) {
     let metrics = core.metrics();
     let me = core.context.me;
@@ -233,13 +234,14 @@ pub(crate) async fn transfer_leadership(core: &NodeCore) {
         return;
     }
     let Some(replication) = &metrics.replication else { return };
+    let responded_at = |id| Some(*(*metrics.heartbeat.as_ref()?.get(&id)?)?);
     let best = metrics
         .membership_config
         .voter_ids()
         .filter(|id| *id != me && !core.is_removed(*id))
-        .filter_map(|id| Some((replication.get(&id).copied().flatten()?, id)))
+        .filter_map(|id| Some((replication.get(&id).copied().flatten()?, responded_at(id), id)))
         .max();
-    if let Some((_, target)) = best {
+    if let Some((.., target)) = best {
         transfer_leadership_to(core, target).await;
     }
 }
@@ -251,7 +253,8 @@ pub(crate) async fn transfer_leadership_to(core: &NodeCore, target: u64) {
     }
     let mut watched = core.raft.metrics();
     let transferred = async {
-        while watched.borrow_watched().current_leader == Some(me) {
+        // This node ceases to lead before it has sent its vote, which the target may need.
+        while watched.borrow_watched().current_leader.is_none_or(|leader| leader == me) {
             if watched.changed().await.is_err() {
                 return;
             }

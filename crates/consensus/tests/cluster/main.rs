@@ -114,6 +114,23 @@ fn leadership_can_be_transferred_and_a_closed_store_can_be_opened_again() {
 }
 
 #[test]
+fn a_leader_that_stops_hands_over_to_the_only_other_running_voter() {
+    let root = tempfile::tempdir().unwrap();
+    let mut members = members(root.path(), 24675, 3);
+    start_all(&mut members);
+    wait_for_group(&members, 3);
+    let first = leader(&members);
+    let mut others = [(first + 1) % 3, (first + 2) % 3];
+    others.sort_by_key(|index| members[*index].status().node_id);
+    members[others[1]].kill();
+    wait_for("one silent voter", || (members[first].status().reached == 2).then_some(()));
+    let running = members[first].running.as_ref().unwrap();
+    running.runtime.block_on(running.node.transfer_leadership());
+    members[first].kill();
+    wait_for("the new leader", || members[others[0]].status().is_leader.then_some(()));
+}
+
+#[test]
 fn a_killed_leader_is_replaced_and_followers_forward_commands() {
     let root = tempfile::tempdir().unwrap();
     let mut members = members(root.path(), 24620, 3);
