@@ -14,6 +14,7 @@ mod context;
 mod control_loop;
 mod directories;
 mod distance;
+mod fetch;
 #[doc(hidden)]
 pub mod fuzzing;
 mod hand_over;

@@ -11,10 +11,10 @@ use howdah_core::upgrade::Attempt;
 use howdah_core::{ClusterState, Problem};
 use howdah_node::{Proposer, clock};
 use howdah_postgres::actions::{checkpoint, end_sessions};
+use howdah_postgres::files::IoContext as _;
 use howdah_postgres::local::RequestError;
 use howdah_postgres::upgrade;
-use tokio::io::AsyncWriteExt as _;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::hand_over;
@@ -102,25 +102,10 @@ async fn fetch_bundle(context: &Context, id: u64) -> Result<(), RequestError> {
         return Ok(());
     };
     let path = upgrade::place_for_bundle(&context.postgres, id).await?;
-    let cannot_write = |why| failed(format!("cannot write {}: {why}", path.display()));
-    let cannot_fetch =
-        |why: &str| failed(format!("cannot get the result of pg_upgrade from {leader}: {why}"));
-    let (mut file, mut remote) = (
-        tokio::fs::File::create(&path).await.map_err(cannot_write)?,
-        node.remote(leader).map_err(failed)?,
-    );
-    let opened = timeout(FETCH_LIMIT, remote.fetch_upgrade(id))
-        .await
-        .map_err(|_| cannot_fetch("no answer"))?;
-    let mut parts = opened.map_err(|why| cannot_fetch(why.message()))?;
-    loop {
-        let next =
-            timeout(FETCH_LIMIT, parts.message()).await.map_err(|_| cannot_fetch("no answer"))?;
-        match next.map_err(|why| cannot_fetch(why.message()))? {
-            Some(part) => file.write_all(&part.bytes).await.map_err(cannot_write)?,
-            None => return file.flush().await.map_err(cannot_write),
-        }
-    }
+    let mut file = tokio::fs::File::create(&path).await.context("write", &path)?;
+    let mut remote = node.remote(leader).map_err(failed)?;
+    let what = format!("the result of pg_upgrade from {leader}");
+    crate::fetch::receive(remote.fetch_upgrade(id), (&mut file, &path), FETCH_LIMIT, &what).await
 }
 
 /// Runs until the agent ends.

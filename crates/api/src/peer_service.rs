@@ -4,16 +4,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::{MemberName, WallTime, level};
+use howdah_core::{MemberName, Timeline, WallTime, level};
 use howdah_node::{LocalCommand, NodeHandle, clock};
+use howdah_postgres::actions::fetch_wal::{self, Piece};
 use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::Caller;
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer::peer_server::Peer;
 use howdah_rpc::peer::{
     self, BlockingQueriesResponse, CheckUpgradeRequest, CheckUpgradeResponse, EndSessionRequest,
-    FetchUpgradeRequest, FilePart, ProvisionRequest, ReinitRequest, ReinitResponse, ReloadRequest,
-    ReloadResponse, RestartRequest, RestartResponse, TaskResponse, WatchRequest,
+    FetchUpgradeRequest, FetchWalRequest, FilePart, ProvisionRequest, ReinitRequest,
+    ReinitResponse, ReloadRequest, ReloadResponse, RestartRequest, RestartResponse, TaskResponse,
+    WatchRequest,
 };
 use howdah_rpc::status_stream::StatusSender;
 use tokio::io::AsyncReadExt as _;
@@ -29,6 +31,14 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(2);
 const PART_BYTES: usize = 256 << 10;
 
 type Answer<T> = Result<Response<T>, Status>;
+type FileParts = Pin<Box<dyn Stream<Item = Result<FilePart, Status>> + Send>>;
+
+fn parts_of(file: tokio::io::Take<tokio::fs::File>) -> FileParts {
+    Box::pin(futures::stream::try_unfold(file, |mut file| async move {
+        let mut bytes = Vec::with_capacity(PART_BYTES);
+        Ok((file.read_buf(&mut bytes).await? > 0).then_some((FilePart { bytes }, file)))
+    }))
+}
 
 #[derive(Clone)]
 pub(crate) struct PeerService(pub Arc<NodeHandle>, pub Option<Arc<LocalPostgres>>);
@@ -157,7 +167,7 @@ impl Peer for PeerService {
         ))
     }
 
-    type FetchUpgradeStream = Pin<Box<dyn Stream<Item = Result<FilePart, Status>> + Send>>;
+    type FetchUpgradeStream = FileParts;
 
     async fn fetch_upgrade(
         &self,
@@ -167,14 +177,24 @@ impl Peer for PeerService {
         self.check_target(&scope, &member)?;
         let path = howdah_postgres::upgrade::bundle_file(self.0.data_dir(), id)
             .map_err(|why| Status::not_found(why.to_string()))?;
-        let parts = futures::stream::try_unfold(
-            tokio::fs::File::open(path).await?,
-            |mut file| async move {
-                let mut bytes = Vec::with_capacity(PART_BYTES);
-                Ok((file.read_buf(&mut bytes).await? > 0).then_some((FilePart { bytes }, file)))
-            },
-        );
-        Ok(Response::new(Box::pin(parts)))
+        Ok(Response::new(parts_of(tokio::fs::File::open(path).await?.take(u64::MAX))))
+    }
+
+    type FetchWalStream = FileParts;
+
+    async fn fetch_wal(&self, request: Request<FetchWalRequest>) -> Answer<FileParts> {
+        let FetchWalRequest { scope, member, data_id, timeline, start_lsn, end_lsn } =
+            request.into_inner();
+        self.check_target(&scope, &member)?;
+        let postgres = self.1.as_ref().filter(|_| self.0.statuses.own().data_id.0 == data_id);
+        let postgres =
+            postgres.ok_or_else(|| Status::failed_precondition("its data was replaced"))?;
+        let piece = Piece {
+            timeline: Timeline(timeline),
+            range: (end_lsn > 0).then_some(start_lsn..end_lsn),
+        };
+        let opened = fetch_wal::open(postgres, &piece).await;
+        Ok(Response::new(parts_of(opened.map_err(|why| Status::not_found(why.to_string()))?)))
     }
 
     async fn reload(&self, request: Request<ReloadRequest>) -> Answer<ReloadResponse> {

@@ -19,6 +19,7 @@ pub mod procedure;
 pub mod provision;
 pub mod report;
 pub mod safety_rules;
+pub mod stall;
 pub mod text;
 pub mod timings;
 

@@ -175,6 +175,12 @@ rules! {
     source_is_stopped,
     /// A standby cluster is promoted only if its WAL ends with the source's shutdown checkpoint (P2).
     source_stopped_cleanly,
+    /// In an election, a candidate fetches the WAL that only a member which cannot lead has.
+    fetches_wal,
+    /// Commits do not continue to wait for a standby that confirms no WAL.
+    silent_standbys,
+    /// The time limit for PostgreSQL's work begins again whenever it makes progress.
+    waits_for_progress,
 }
 
 /// The rules in force: all of them.

@@ -164,6 +164,10 @@ pub struct Timings {
     pub new_agent: Duration,
     /// A member whose PostgreSQL failed during its last lease cannot win an election earlier than this.
     pub non_electable_delay: Duration,
+    /// How long an election that could close waits for a candidate to fetch WAL.
+    pub optional_fetch: Duration,
+    /// A fetch fails if the donor sends nothing for this time.
+    pub donor_silence: Duration,
 
     // Synchronous replication
     /// How long the leader keeps its quorum while the standbys connect one after the other.
@@ -307,6 +311,8 @@ impl Timings {
             long_window: ttl,
             new_agent: ttl * 2,
             non_electable_delay: ttl,
+            optional_fetch: ttl * 2,
+            donor_silence: (ttl * 2).max(ms(10_000)),
             standbys_reconnect: ttl,
             standbys_absent: ttl * 2 / 5,
             standby_silence: ttl.max(ms(5000)),

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use howdah_core::Settings;
 use howdah_core::sync::choose::Mode;
-use howdah_testkit::sim::Sim;
 use howdah_testkit::sim::standby_cluster::of_standby_cluster;
+use howdah_testkit::sim::{Exception, Sim};
 
 const SEEDS: &str = "0-300";
 /// Each of these jobs must run for at least one seed. Otherwise, the simulation tests too little.
@@ -53,6 +53,8 @@ struct Totals {
     /// Acknowledged commits that must not be lost, because replication was synchronous.
     acknowledged: usize,
     sync_changes: usize,
+    /// The runs that needed an operator.
+    exceptions: BTreeMap<Exception, usize>,
     /// The longest recovery after the faults, in simulated time, and its seed.
     slowest: (Duration, u64),
 }
@@ -72,7 +74,18 @@ fn run_all(settings: &Settings, prepare: fn(Sim) -> Sim) -> Totals {
 
 /// As if a firewall blocked UDP, so that each failover waits for the lease.
 fn run_without_beats(settings: &Settings, prepare: impl Fn(Sim) -> Sim) -> Totals {
-    run_seeds(|seed| prepare(Sim::with(seed, settings.clone())))
+    let totals = run_seeds(|seed| prepare(Sim::with(seed, settings.clone())));
+    check_exceptions(&totals, 10);
+    totals
+}
+
+/// Limits the share of the runs that need an operator. A few seeds can exceed it by chance.
+fn check_exceptions(Totals { exceptions, .. }: &Totals, percent: usize) {
+    let (needed, runs) = (exceptions.values().sum::<usize>(), seeds().count());
+    assert!(
+        needed <= 5 + runs * percent / 100,
+        "{needed} of {runs} runs needed an operator: {exceptions:?}"
+    );
 }
 
 #[allow(clippy::disallowed_methods, reason = "the speed is for display only")]
@@ -84,6 +97,9 @@ fn run_seeds(sim: impl Fn(u64) -> Sim) -> Totals {
             Ok(report) => {
                 totals.slowest = totals.slowest.max((report.recovered_after, seed));
                 totals.acknowledged += report.durable;
+                if let Some(exception) = report.exception {
+                    *totals.exceptions.entry(exception).or_insert(0) += 1;
+                }
                 totals.sync_changes += report.sync_changes;
                 for (job, count) in report.jobs {
                     *totals.jobs.entry(job).or_insert(0) += count;
@@ -374,4 +390,33 @@ fn a_standby_cluster_follows_its_source_and_is_promoted() {
         .with_support()
     });
     assert!(seeds().count() < 100 || situations.contains_key("it is promoted during the faults"));
+}
+
+fn writes_resume(prepare: fn(Sim) -> Sim) {
+    let modes = [
+        (Mode::Off, false),
+        (Mode::On, false),
+        (Mode::On, true),
+        (Mode::Quorum, false),
+        (Mode::Quorum, true),
+    ];
+    let totals = run_seeds(|seed| {
+        let (mode, is_strict) = modes[seed as usize % modes.len()];
+        prepare(Sim::with(seed, in_mode(mode, is_strict))).with_support().with_lasting_faults()
+    });
+    check_exceptions(&totals, 30);
+    assert!(
+        seeds().count() <= 100 || totals.jobs.contains_key("AddWal"),
+        "no member has fetched WAL"
+    );
+}
+
+#[test]
+fn writes_resume_despite_lasting_faults() {
+    writes_resume(identity);
+}
+
+#[test]
+fn writes_resume_with_two_sites() {
+    writes_resume(|sim| sim.with_sites(2));
 }

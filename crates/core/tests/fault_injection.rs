@@ -98,6 +98,15 @@ fn assert_seed_detects(name: &str, sim: impl Fn(u64) -> Sim) {
 }
 
 #[test]
+fn availability() {
+    for name in ["waits_for_progress", "silent_standbys", "fetches_wal"] {
+        assert_seed_detects(name, |seed| {
+            Sim::with(seed, settings(Mode::On, false)).with_lasting_faults()
+        });
+    }
+}
+
+#[test]
 fn restores() {
     for name in ["restore_decided", "restore_id"] {
         assert_seed_detects(name, |seed| {

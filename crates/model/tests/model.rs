@@ -15,9 +15,10 @@ use howdah_testkit::sim::explore::{Explorer, Scenario};
 const LIMIT: Duration = Duration::from_secs(1500);
 
 /// The scenarios, the longest first.
-const SCENARIOS: [(Scenario, Mode); 6] = [
+const SCENARIOS: [(Scenario, Mode); 7] = [
     (Scenario::MachineCrash, Mode::On),
     (Scenario::Isolation, Mode::Quorum),
+    (Scenario::FetchWal, Mode::Quorum),
     (Scenario::PostgresCrash, Mode::Quorum),
     (Scenario::StandbyCrash, Mode::Quorum),
     (Scenario::Switchover, Mode::Quorum),

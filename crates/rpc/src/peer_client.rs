@@ -1,20 +1,22 @@
 //! Calls another member's `howdah.peer.v1` with the types of `howdah_core`.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use howdah_core::operation::{OperationError, ReloadError, Reloaded};
 use howdah_core::provision::Objects;
 use howdah_core::reason::Diagnostic;
-use howdah_core::{MemberName, WallTime};
+use howdah_core::{DataId, MemberName, Timeline, WallTime};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::convert::decode_refusal;
 use crate::peer::peer_client::PeerClient;
 use crate::peer::{
-    CheckUpgradeRequest, CheckUpgradeResponse, EndSessionRequest, FetchUpgradeRequest, FilePart,
-    ProvisionRequest, ReinitRequest, ReloadRequest, RestartRequest, WatchRequest,
+    CheckUpgradeRequest, CheckUpgradeResponse, EndSessionRequest, FetchUpgradeRequest,
+    FetchWalRequest, FilePart, ProvisionRequest, ReinitRequest, ReloadRequest, RestartRequest,
+    WatchRequest,
 };
 use crate::status_stream::StatusStream;
 
@@ -135,6 +137,26 @@ impl RemoteMember {
         let request =
             FetchUpgradeRequest { scope: self.scope.clone(), member: self.name.0.clone(), id };
         Ok(self.client.fetch_upgrade(request).await?.into_inner())
+    }
+
+    /// The WAL in `range`, which lies within one segment. Without a range, the history file of the timeline.
+    pub async fn fetch_wal(
+        &mut self,
+        data_id: DataId,
+        timeline: Timeline,
+        range: Option<Range<u64>>,
+    ) -> Result<tonic::Streaming<FilePart>, Status> {
+        let Range { start: start_lsn, end: end_lsn } = range.unwrap_or_default();
+        let (scope, member) = (self.scope.clone(), self.name.0.clone());
+        let request = FetchWalRequest {
+            scope,
+            member,
+            data_id: data_id.0,
+            timeline: timeline.0,
+            start_lsn,
+            end_lsn,
+        };
+        Ok(self.client.fetch_wal(request).await?.into_inner())
     }
 
     /// A member that does not respond may have reloaded its configuration nevertheless.

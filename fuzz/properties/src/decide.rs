@@ -170,6 +170,7 @@ fn history(draw: &mut Draw<'_>) -> Vec<HistoryEntry> {
 
 fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
     LocalView {
+        fetch: Default::default(),
         upgrade: Default::default(),
         source: Default::default(),
         data: data(draw, situation),

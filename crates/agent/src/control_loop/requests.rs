@@ -11,16 +11,15 @@ use howdah_core::member::host::{Answer, Event, Request, TaskId};
 use howdah_core::reason::Diagnostic;
 use howdah_node::{Proposer, clock};
 use howdah_postgres::actions::{
-    admit_clients, checkpoint, compare_wal, copy, end_sessions, follow, promise, promote, rebuild,
-    start, stop, sync_standbys,
+    admit_clients, checkpoint, compare_wal, copy, end_sessions, fetch_wal, follow, promise,
+    promote, rebuild, start, stop, sync_standbys,
 };
 use howdah_postgres::local::RequestError;
 use howdah_postgres::{failpoint, history};
 
 use super::ControlLoop;
 use crate::context::Context;
-use crate::hand_over;
-use crate::upgrade;
+use crate::{fetch, hand_over, upgrade};
 
 impl ControlLoop {
     pub(super) fn begin(&mut self, id: TaskId, request: Request) {
@@ -43,6 +42,9 @@ async fn carry_out(context: &Context, request: Request) -> Result<Answer, Reques
     failpoint::of_request(&request, "begun");
     let began = clock::boot();
     let result = run(context, request.clone()).await;
+    if matches!(request, Request::PreparePrimary { .. } | Request::RemoveOldData) {
+        fetch::discard_wal(context).await;
+    }
     match &result {
         Ok(_) => failpoint::of_request(&request, "done"),
         Err(why) => log_failure(&request, why),
@@ -91,6 +93,8 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::ReadHistory(timeline) => {
             return Ok(Answer::History(history::read_history(&postgres.data_dir(), timeline)?));
         }
+        Request::FetchWal(wanted) => Box::pin(fetch::wal(context, &wanted)).await?,
+        Request::AddWal(wanted) => Box::pin(fetch_wal::add(postgres, &wanted)).await?,
         Request::FindMissingWal => return find_missing_wal(context).await,
         Request::Start(start) => return start::start(postgres, start).await,
         Request::Reload => postgres.server.reload().await?,

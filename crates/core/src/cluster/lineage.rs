@@ -210,6 +210,11 @@ impl Timelines {
         }
     }
 
+    /// The last position of the data that belongs to the chain. Of two such positions, the higher one has more WAL.
+    pub fn last_on_chain(&self, position: Position, history: &[HistoryEntry]) -> Option<Position> {
+        Self::shared_end(&self.chain(), position, history)
+    }
+
     /// The position after which the data's WAL is not part of the cluster's history, if there is such WAL. Unlike
     /// [`Self::diverges_at`], this includes a timeline that a promotion by hand has begun at the end of the chain.
     pub fn foreign_from(&self, position: Position, history: &[HistoryEntry]) -> Option<Position> {

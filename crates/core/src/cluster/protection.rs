@@ -48,7 +48,7 @@ impl ClusterState {
 
     /// The WAL that one of the last leaders is known to have had: that with which it won, and the start of its timeline.
     /// A member with this name and less WAL has other data, for example on a machine that had been replaced.
-    pub(crate) fn held_by_last_leader(&self, leader: &MemberName) -> Option<LogPosition> {
+    pub fn held_by_last_leader(&self, leader: &MemberName) -> Option<LogPosition> {
         let held = |change: &Change| {
             let won_with = change
                 .verdicts

@@ -7,6 +7,7 @@
 
 use crate::cascade::WalSource;
 use crate::command::Command;
+use crate::election::fetch::Fetch;
 use crate::eligibility::Ineligible;
 use crate::ids::{BootInstant, Epoch, Incarnation, MemberName, Position, Timeline};
 use crate::reason::Reason;
@@ -33,6 +34,10 @@ pub enum Action {
         /// See `Ballot::non_electable`.
         non_electable: bool,
     },
+    /// Get WAL from the donor, while jobs can run.
+    FetchWal(Fetch),
+    /// Stop PostgreSQL, and add the fetched WAL to its own.
+    AddWal(Fetch),
     /// Kill all processes of the local PostgreSQL.
     Kill,
     /// Stop the local PostgreSQL with a fast shutdown.
@@ -158,6 +163,10 @@ impl std::fmt::Display for Action {
                 }
                 if *non_electable { f.write_str(" non-electable") } else { Ok(()) }
             }
+            Action::FetchWal(Fetch { donor, to, .. }) => {
+                write!(f, "fetch WAL from={donor} up to {to}")
+            }
+            Action::AddWal(Fetch { to, .. }) => write!(f, "add WAL up to {to}"),
             Action::Kill => f.write_str("kill"),
             Action::Stop => f.write_str("stop"),
             Action::StopToRestart => f.write_str("stop to restart"),

@@ -63,6 +63,11 @@ impl Member {
                 self.source.examining = Some(Circumstances { promotion, was_detached });
                 self.begin(Purpose::Examination, [Step::Ask(Request::ExamineSource(*accepts))]);
             }
+            Action::FetchWal(_) if self.runs(Purpose::Fetch) => {}
+            Action::FetchWal(fetch) => {
+                self.fetch.received = None;
+                self.begin(Purpose::Fetch, [Step::Ask(Request::FetchWal(fetch.clone()))]);
+            }
             Action::End => self.effects.push(Effect::End(End::Orderly)),
             other => self.begin_job(other),
         }
@@ -94,6 +99,7 @@ impl Member {
         self.abort_job();
         if replaces_data(job) {
             self.forget_source();
+            self.fetch.received = None;
         }
         match action {
             Action::Promote { epoch, .. } => {

@@ -271,6 +271,7 @@ impl Member {
                 let following = upstream.map(|upstream| (upstream.leader, upstream.epoch));
                 return self.postgres.started(pid, primary_epoch, following, now);
             }
+            (Request::FetchWal(fetch), _) => self.fetch.received = Some(fetch),
             (Request::Follow(upstream), _) => self.postgres.followed(upstream, now),
             (Request::Promote { epoch, .. }, Answer::Status(status)) => {
                 self.postgres.promoted(epoch, *status, now);
@@ -415,6 +416,9 @@ impl Member {
     /// Ends a task, whether or not all its steps were taken.
     fn complete(&mut self, id: TaskId, result: Result<(), Diagnostic>) {
         let Some(task) = self.tasks.remove(&id) else { return };
+        if let (Purpose::Fetch | Purpose::Job(Job::AddWal), Err(why)) = (task.purpose, &result) {
+            self.fetch.note_failure(why.clone(), self.now);
+        }
         match task.purpose {
             Purpose::Job(job) => self.job_ended(job, result),
             Purpose::Proposal(kind) => {
@@ -447,6 +451,7 @@ impl Member {
             | Purpose::Checkpoint(_)
             | Purpose::Unblock
             | Purpose::Deadline
+            | Purpose::Fetch
             | Purpose::Preparation
             | Purpose::Record
             | Purpose::Floor

@@ -67,6 +67,14 @@ impl Member {
         Some(())
     }
 
+    /// Whether the cluster's leaders have written all WAL of this member.
+    pub(super) fn has_wal_of_cluster(&self, local: &LocalView) -> bool {
+        matches!(local.data, DataView::Cluster(_) | DataView::Unknown)
+            && local.has_known_origin
+            && self.data_of_other_system().is_none()
+            && local.promoted_by_hand.is_none()
+    }
+
     /// See `PeerFacts::candidacy`. Fences and tags are omitted, because the receiver may know newer ones.
     pub(super) fn candidacy(&self, local: &LocalView) -> Option<Epoch> {
         let has_given_up = local.gives_up.as_ref().is_some_and(|(it, _)| *it == self.state.epoch());
@@ -76,11 +84,7 @@ impl Member {
             || local.failed.as_ref().is_some_and(|it| matches!(it.job, Job::Start | Job::Promise))
             || local.pg == PgView::Hung
             || matches!(&local.pg, PgView::Running(pg) if pg.stalled);
-        let has_valid_data = matches!(local.data, DataView::Cluster(_) | DataView::Unknown)
-            && local.has_known_origin
-            && self.data_of_other_system().is_none()
-            && local.promoted_by_hand.is_none()
-            && !self.has_diverged();
+        let has_valid_data = self.has_wal_of_cluster(local) && !self.has_diverged();
         let known = self.state.election.as_ref().map_or(self.state.epoch(), |open| open.epoch);
         (has_valid_data && !has_given_up && !cannot_vote).then_some(known)
     }

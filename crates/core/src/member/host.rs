@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::identity::Identity;
 use crate::cascade::WalSource;
 use crate::command::Command;
+use crate::election::fetch::Fetch;
 use crate::ids::{
     BootInstant, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Timeline,
 };
@@ -236,6 +237,10 @@ pub enum Request {
     },
     /// Find the end of the WAL on disk: `Answer::End`.
     FindEnd,
+    /// Get WAL from the donor's agent, check it, and keep it where the server does not read it.
+    FetchWal(Fetch),
+    /// Add this WAL to that of the stopped server, and flush it to disk.
+    AddWal(Fetch),
     /// Read the history file of a timeline: `Answer::History`.
     ReadHistory(Timeline),
     /// Find out whether recovery needs WAL that is not on disk: `Answer::MissingWal`.

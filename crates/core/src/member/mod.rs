@@ -13,6 +13,7 @@ pub mod checkpoints;
 mod copies;
 pub mod decide;
 mod evidence;
+pub mod fetch;
 pub mod host;
 mod identity;
 mod inspection;
@@ -114,6 +115,7 @@ pub struct Member {
     floor_recorded: BootInstant,
     evidence: Evidence,
     upgrade: UpgradeWork,
+    fetch: fetch::FetchView,
     source: source::SourceView,
     decision: Decision,
     effects: Vec<Effect>,
@@ -145,6 +147,7 @@ impl Member {
             floor_recorded: now,
             evidence: Evidence::default(),
             upgrade: UpgradeWork::default(),
+            fetch: fetch::FetchView::default(),
             source: source::SourceView::default(),
             decision: Decision::wait(Reason::Probing),
             effects: Vec::new(),
@@ -184,6 +187,7 @@ impl Member {
         }
         self.observe_rounds();
         self.decision = decide(&self.view(&state));
+        self.fetch.note_decision(&self.decision.reason, now);
         if let Reason::GivesUpLease { epoch, reason } = &self.decision.reason {
             self.postgres.gives_up = Some((*epoch, reason.clone()));
         }
@@ -277,6 +281,7 @@ impl Member {
             self.postgres.copies.forget();
         }
         self.observe_upgrade(&state);
+        self.observe_election(&state);
         let is_elsewhere = |name: &&MemberName| {
             !state.are_at_same_site(name, &self.config.me) && safety_rules().site_commits
         };
@@ -469,7 +474,7 @@ impl Member {
     }
 }
 
-/// Whether the job replaces data. Until it has ended, the contents of the data directory are not known.
+/// Whether the job replaces data or WAL. Until it has ended, the contents of the data directory are not known.
 fn replaces_data(job: Job) -> bool {
-    matches!(job, Job::Clone | Job::Rewind | Job::Initdb | Job::Swap)
+    matches!(job, Job::Clone | Job::Rewind | Job::Initdb | Job::Swap | Job::AddWal)
 }

@@ -324,6 +324,7 @@ impl Postgres {
             | Job::Convert
             | Job::Link
             | Job::AddFiles
+            | Job::AddWal
             | Job::FindOld => self.failed = None,
         }
     }
@@ -389,6 +390,7 @@ impl Postgres {
             promoted_by_hand: None,
             has_known_origin: false,
             upgrade: super::UpgradeWork::default(),
+            fetch: super::fetch::FetchView::default(),
             source: super::source::SourceView::default(),
             inspected_in: self.inspected_in,
             pg: self.pg(now, probe_timeout),

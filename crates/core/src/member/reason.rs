@@ -149,6 +149,11 @@ pub enum Reason {
     ClosesElection(MemberName),
     ElectionAwaits(MemberName),
     ElectionBlocked(Rejection),
+    /// The election waits until a candidate, which can be this member, has fetched WAL.
+    AwaitsWal {
+        fetch: Box<crate::election::fetch::Fetch>,
+        need: super::fetch::Need,
+    },
     Paused,
     /// The next renewal ends maintenance mode: an operator has ended it, or an operator's command needs a deadline.
     LeavesPause,

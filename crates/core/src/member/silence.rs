@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::ids::{BootInstant, Lsn};
+use crate::safety_rules::safety_rules;
 use crate::sync::Standby;
 
 /// For each standby that lacks WAL: the position that it has confirmed, and since when it has lacked WAL at this position.
@@ -23,6 +24,7 @@ impl Silence {
         self.0.retain(|standby, (confirmed, _)| standbys.get(standby) == Some(&*confirmed));
         standbys.retain(|standby, confirmed| {
             *confirmed >= end
+                || !safety_rules().silent_standbys
                 || now.since(self.0.entry(standby.clone()).or_insert((*confirmed, now)).1) < limit
         });
     }

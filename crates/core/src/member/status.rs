@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::host::{Request, ServerStatus};
+use super::task::Purpose;
 use super::{Identity, Member};
 use crate::action::{Action, Decision};
 use crate::decide::newest_ancestors;
@@ -60,6 +61,7 @@ impl Member {
             has_known_origin,
             upgrade,
             source: self.source.clone(),
+            fetch: self.fetch.clone(),
             has_caught_up: self.evidence.has_caught_up,
             ..view
         }
@@ -144,6 +146,8 @@ impl Member {
             facts: PeerFacts {
                 inspected_in: local.inspected_in.filter(|_| is_new),
                 candidacy: self.candidacy(&local),
+                offers_wal: self.has_wal_of_cluster(&local),
+                failed_fetches: self.fetch.failed.as_ref().map(|failed| failed.count),
                 restart: match local.activity() {
                     Some(Job::Stop | Job::Restart | Job::Start) => Some(Restart::Begun),
                     _ => local.restart_due.map(|_| Restart::Due),
@@ -187,6 +191,7 @@ impl Member {
         let has_job = self.job().is_some_and(|job| !job.is_short());
         has_job && self.last_failure().is_none_or(|failure| failure.job.is_short())
             || self.postgres.works_on_checkpoint()
+            || self.runs(Purpose::Fetch) && self.fetch.failed.is_none()
             || !is_delayed
                 && self.postgres.catches_up(written, self.now - self.config.timings.target_catch_up)
     }

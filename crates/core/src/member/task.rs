@@ -37,6 +37,8 @@ pub(super) enum Purpose {
     Checkpoint(i32),
     /// Ending the queries that hold back the replay.
     Unblock,
+    /// Getting WAL from another member during an election.
+    Fetch,
     /// Preparing a major upgrade.
     Preparation,
     /// Examining the source of a standby cluster.
@@ -155,6 +157,9 @@ pub(super) fn job(
         Action::Kill => (Job::Kill, vec![Ask(Request::Kill)]),
         Action::Stop => (Job::Stop, stop.into()),
         Action::StopToRestart => (Job::Restart, stop.into()),
+        Action::AddWal(fetch) => {
+            (Job::AddWal, [&stop[..], &[Ask(Request::AddWal(fetch))]].concat())
+        }
         Action::StartIsolated => (Job::Start, vec![Ask(Request::FindMissingWal), start(None)]),
         Action::StartInPlace { epoch } => (Job::StartInPlace, vec![primary, start(Some(epoch))]),
         Action::Initdb { .. } => {
@@ -210,6 +215,7 @@ pub(super) fn job(
         | Action::RecordTimeline { .. }
         | Action::Checkpoint
         | Action::UnblockReplay
+        | Action::FetchWal(_)
         | Action::ExamineSource(_)
         | Action::PrepareUpgrade { .. }
         | Action::End => return None,

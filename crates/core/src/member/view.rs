@@ -145,6 +145,7 @@ pub struct LocalView {
     pub sync_settled: Option<u64>,
     /// The guard does not answer, so PostgreSQL cannot be started.
     pub guard_hangs: bool,
+    pub fetch: super::fetch::FetchView,
     pub upgrade: crate::member::UpgradeWork,
     pub source: crate::source::SourceView,
 }
@@ -319,6 +320,8 @@ pub enum Job {
     AddFiles,
     Swap,
     FindOld,
+    /// Stop it, and add WAL that was fetched from another member.
+    AddWal,
 }
 
 levels!(enum Job {
@@ -327,6 +330,7 @@ levels!(enum Job {
         AdmitClients, Prepare, SwitchOver, Sync,
     ],
     V0_4_0: [Convert, Link, AddFiles, Swap, FindOld],
+    V0_5_0: [AddWal],
 });
 
 impl Job {
@@ -349,6 +353,7 @@ impl Job {
             | Self::Link
             | Self::AddFiles
             | Self::Swap
+            | Self::AddWal
             | Self::FindOld => false,
         }
     }
@@ -376,6 +381,7 @@ impl std::fmt::Display for Job {
             Job::Link => "building the data of the new version",
             Job::AddFiles => "copying its own files for the new version",
             Job::Swap => "changing to the data of the cluster's version",
+            Job::AddWal => "adding the WAL of another member",
             Job::FindOld => "checking the data of the old version",
         })
     }
@@ -438,6 +444,12 @@ pub struct PeerFacts {
     /// of an open election.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub candidacy: Option<Epoch>,
+    /// A candidate may fetch its WAL before it has voted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub offers_wal: bool,
+    /// How often it has failed to fetch WAL in the open election.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_fetches: Option<u32>,
     /// See `Ballot::lacks_slot`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_slot: bool,

@@ -509,12 +509,15 @@ impl Display for PossibleLoss {
             Self::AcknowledgedCommits => f.write_str(
                 "acknowledged commits, because the election may close without the synchronous standbys",
             ),
-            Self::Known { candidate, bytes, promoted } => {
+            Self::Known { candidate, bytes, promoted, donor } => {
                 write!(
                     f,
                     "{bytes} bytes of WAL that {candidate} lacks, and WAL written after the last lease renewal, \
                      including acknowledged commits"
                 )?;
+                if let Some((donor, bytes)) = donor {
+                    write!(f, "; {candidate} first tries to fetch {bytes} of these bytes from {donor}")?;
+                }
                 if promoted.is_empty() {
                     return Ok(());
                 }

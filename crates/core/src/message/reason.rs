@@ -84,6 +84,7 @@ impl Display for Reason {
             | Self::StartsToVote
             | Self::ClosesElection(_)
             | Self::ElectionAwaits(_)
+            | Self::AwaitsWal { .. }
             | Self::ElectionBlocked(_) => election(self, f),
             Self::AwaitsLeader(_)
             | Self::AwaitsPromotion(_)
@@ -231,8 +232,20 @@ fn election(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::ElectionAwaits(member) => {
             write!(f, "an election is open: waiting for the ballot of {member}")
         }
+        Reason::AwaitsWal { fetch, .. } => write!(f, "an election is open: {fetch}"),
         Reason::ElectionBlocked(why) => write!(f, "the election cannot be closed: {why}"),
         _ => Ok(()),
+    }
+}
+
+impl std::fmt::Display for crate::election::fetch::Fetch {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let Self { candidate, from, donor, to, .. } = self;
+        write!(
+            f,
+            "{candidate} fetches {} of WAL from {donor}",
+            super::size(to.lsn.bytes_since(from.lsn))
+        )
     }
 }
 

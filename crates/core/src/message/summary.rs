@@ -328,6 +328,18 @@ impl Writer<'_> {
         if !voted.is_empty() && !missing.is_empty() {
             details.push(format!("{} voted; {} not.", have(&voted), have(&missing)));
         }
+        for name in state.members.keys() {
+            match self.view.recent_status(name).and_then(|status| status.reason.known()) {
+                Some(Reason::AwaitsWal { fetch, .. }) => {
+                    return parts(headline, details, format!("{fetch}, and then takes over."), "");
+                }
+                Some(Reason::Retrying { job: crate::view::Job::AddWal, cause }) => {
+                    details
+                        .push(format!("{name} cannot fetch the WAL that it lacks: {}.", cause.0));
+                }
+                _ => {}
+            }
+        }
         match crate::election::count(state, open).winner {
             Ok(_) if matches!(self.report.reason.known(), Some(Reason::AwaitsPartner(_))) => {
                 let outlook = format!("{} is {}.", self.report.answered_by, self.report.reason);

@@ -106,7 +106,13 @@ pub enum PossibleLoss {
     AllMissingWal,
     /// The operator allows a loss, and `candidate` has the most WAL of the reachable candidates. It lacks this much of
     /// the WAL that is known to exist. The members in `promoted` are on another timeline, which was begun outside Howdah.
-    Known { candidate: MemberName, bytes: u64, promoted: Vec<MemberName> },
+    /// The `donor` has this many of the missing bytes.
+    Known {
+        candidate: MemberName,
+        bytes: u64,
+        promoted: Vec<MemberName>,
+        donor: Option<(MemberName, u64)>,
+    },
     /// No standby is synchronous, so the election waits for the leader's ballot.
     NothingWithLeader,
     /// Asynchronous replication.

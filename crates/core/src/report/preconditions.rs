@@ -361,8 +361,21 @@ impl ClusterView<'_> {
                 && timeline_of(name) != timeline_of(candidate)
         };
         let promoted = state.members.keys().filter(is_promoted).cloned().collect();
+        let is_donor = |name: &&MemberName| {
+            state.feature_level >= crate::level::V0_5_0
+                && self.recent_peer(name).is_some_and(|peer| peer.facts.offers_wal)
+        };
+        let fetched = state
+            .members
+            .keys()
+            .filter(is_donor)
+            .filter_map(|name| Some((shared(name)?, name)))
+            .max();
+        let donor = fetched
+            .filter(|(end, _)| *end > reached)
+            .map(|(end, name)| (name.clone(), end.lsn.bytes_since(reached.lsn)));
         let (candidate, bytes) = (candidate.clone(), written.bytes_since(reached.lsn));
-        Some(PossibleLoss::Known { candidate, bytes, promoted })
+        Some(PossibleLoss::Known { candidate, bytes, promoted, donor })
     }
 }
 

@@ -246,7 +246,7 @@ impl MemberState {
             (Some(Job::Initdb), _) => Self::Initializing,
             (Some(Job::Clone), _) => Self::Copying,
             (Some(Job::Rewind), _) => Self::Rewinding,
-            (Some(Job::Stop | Job::Kill), _) => Self::Stopping,
+            (Some(Job::Stop | Job::Kill | Job::AddWal), _) => Self::Stopping,
             (Some(Job::StartInPlace | Job::Restart), _) => Self::Restarting,
             (Some(Job::Start), _) | (_, PgView::Starting) => Self::Starting,
             (_, PgView::Running(pg)) if pg.in_recovery && is_streaming => Self::Streaming,

@@ -10,6 +10,7 @@ pub mod checkpoint;
 pub mod compare_wal;
 pub mod copy;
 pub mod end_sessions;
+pub mod fetch_wal;
 pub mod follow;
 pub mod promise;
 pub mod promote;

@@ -46,6 +46,10 @@ impl Chance {
         }
     }
 
+    pub fn index_of<T>(&mut self, items: &[T]) -> usize {
+        usize::try_from(self.between(0, items.len() as u64 - 1)).unwrap_or(0)
+    }
+
     /// Whether an event happens: with random numbers, in one of `n` calls on average; otherwise, always.
     pub fn once_in(&mut self, n: u64) -> bool {
         self.source != Source::Random || self.next().is_multiple_of(n)

@@ -51,6 +51,14 @@ impl Sim {
         self.durable.ended.values_mut().for_each(|are_durable| *are_durable = false);
     }
 
+    /// An operator has accepted the loss of what this WAL lacks. The other commits must still survive.
+    pub(super) fn keep_only_commits_of(&mut self, wal: &Wal) {
+        self.forget_commits_beyond(wal);
+        let kept = std::mem::take(&mut self.durable.last);
+        self.forget_commits();
+        self.durable.last = kept;
+    }
+
     /// The first commit that must never be lost, and that this WAL lacks.
     pub(super) fn first_commit_missing_in(&self, wal: &Wal) -> Option<(Timeline, Lsn)> {
         let mut commits = self.durable.last.iter().map(|(timeline, lsn)| (*timeline, *lsn));

@@ -8,6 +8,7 @@ use howdah_core::{BootInstant, ClusterState, Epoch, Lsn, MemberName, OpenReason,
 
 use super::Sim;
 use super::recovery::is_first_of_recovery;
+use crate::wal::Wal;
 
 /// After this time, the other members must have noticed that a member is reachable.
 const KNOWN_AFTER: Duration = Duration::from_secs(3);
@@ -22,6 +23,16 @@ pub(super) struct Evidence {
     able_since: BTreeMap<MemberName, BootInstant>,
     /// An election, and the members that were reachable and eligible whenever one proposed to close it.
     witnesses: Option<(Epoch, BTreeSet<MemberName>)>,
+}
+
+impl Evidence {
+    /// A timeline of which `other` has acknowledged commits that `wal` lacks.
+    pub fn timeline_lost_with(&self, wal: &Wal, other: &Wal) -> Option<Timeline> {
+        let lost = self.acknowledged.iter().find(|(timeline, last)| {
+            other.end_on(**timeline).is_some_and(|end| !wal.holds(**timeline, end.min(**last)))
+        });
+        lost.map(|(timeline, _)| *timeline)
+    }
 }
 
 impl Sim {
@@ -79,9 +90,10 @@ impl Sim {
             self.evidence.acknowledged.clear();
             return Some(());
         }
+        self.check_fetched(before, &winner);
         if open.allow_data_loss {
             self.outsiders.writer = wal.writer;
-            self.forget_commits();
+            self.keep_only_commits_of(&wal);
             return Some(());
         }
         if wal.writer != self.outsiders.writer && !self.chance.is_script() {
@@ -104,10 +116,7 @@ impl Sim {
         let loss = witnesses.iter().filter(is_eligible).find_map(|name| {
             let other = &self.machines[name].disk.wal;
             before.timelines.diverges_at(other.end, &other.history).is_none().then_some(())?;
-            let mut commits = self.evidence.acknowledged.iter();
-            let (timeline, _) = commits.find(|(timeline, last)| {
-                other.end_on(**timeline).is_some_and(|end| !wal.holds(**timeline, end.min(**last)))
-            })?;
+            let timeline = self.evidence.timeline_lost_with(&wal, other)?;
             Some(format!(
                 "{winner} wins without acknowledged commits of timeline {timeline} that {name} has"
             ))

@@ -36,10 +36,13 @@ pub enum Scenario {
     StandbyCrash,
     /// A switchover from a site with three members to one with two, and the move of the voters.
     SiteSwitchover,
+    /// The leader is lost, and only a standby with the tag `nofailover` has its last commits.
+    FetchWal,
 }
 
 impl Scenario {
-    pub const ALL: [Scenario; 6] = [
+    pub const ALL: [Scenario; 7] = [
+        Scenario::FetchWal,
         Scenario::SiteSwitchover,
         Scenario::Switchover,
         Scenario::MachineCrash,
@@ -63,6 +66,14 @@ impl Scenario {
                     Command::from(RequestSwitchover { epoch, from: leader, to: standby, at })
                 });
                 return Ok(seconds(2));
+            }
+            Scenario::FetchWal => {
+                let donor =
+                    sim.names.iter().rfind(|name| **name != leader).cloned().unwrap_or_default();
+                sim.inject(&standby, Fault::Lag, STEP * 4);
+                sim.run_for(STEP * 2)?;
+                sim.tag(&donor, |tags| tags.nofailover = true);
+                (Fault::MachineCrash, 8, 4, 3)
             }
             Scenario::MachineCrash => (Fault::MachineCrash, 6, 4, 4),
             Scenario::PostgresCrash => (Fault::PostgresCrash, 0, 0, 3),

@@ -51,9 +51,7 @@ pub(crate) enum Fault {
 
 impl Sim {
     pub(super) fn any_member(&mut self) -> MemberName {
-        let index = self.chance.between(0, self.machines.len() as u64 - 1);
-        let index = usize::try_from(index).unwrap_or(0);
-        self.machines.keys().nth(index).cloned().unwrap_or_default()
+        self.names[self.chance.index_of(&self.names)].clone()
     }
 
     /// Injects a fault every 1.5 seconds on average.
@@ -68,6 +66,7 @@ impl Sim {
         self.disturb_sites();
         self.disturb_source();
         self.let_outsiders_act();
+        self.begin_lasting_faults();
         if self.datagrams.is_some() && self.chance.once_in(150) {
             let fault = match self.chance.between(0, 4) {
                 0 | 1 => Fault::BlockedUdp,

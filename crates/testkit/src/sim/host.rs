@@ -45,6 +45,8 @@ pub(super) struct Disk {
     pub next_timeline: Option<Timeline>,
     /// A copy of another member's data, which does not replace the present data yet.
     pub copy: Option<Wal>,
+    /// WAL that was fetched in an election, and is not added yet.
+    pub fetched: Option<Wal>,
     /// The data that this member has built for a new major version, and the data of the old one that it keeps.
     pub upgraded: Option<super::upgrade_steps::Staged>,
     pub previous: Option<(u64, Wal)>,
@@ -171,6 +173,7 @@ pub(super) struct Running {
     pub request: Request,
     pub began: BootInstant,
     pub due: BootInstant,
+    pub timer: howdah_core::stall::StallTimer,
     /// The agent has received an answer, or no longer waits for one.
     pub answered: bool,
 }

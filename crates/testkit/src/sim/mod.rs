@@ -5,8 +5,10 @@
 //! still take effect, partially or later. The disk, the guard and the applied log survive a crash of the agent; its
 //! memory does not.
 //!
-//! `check`, `durability` and `evidence` contain what must be true after each step.
+//! `check`, `durability` and `evidence` contain what must be true after each step, and `availability` when the cluster
+//! may need an operator.
 
+mod availability;
 mod careless;
 mod chance;
 mod check;
@@ -14,9 +16,11 @@ mod durability;
 mod evidence;
 pub mod explore;
 pub(crate) mod faults;
+mod fetch;
 mod group;
 mod host;
 pub mod interruptions;
+mod lasting;
 mod log;
 mod membership;
 mod outsiders;
@@ -51,6 +55,7 @@ use howdah_core::{
     Timeline, Timings, WallTime,
 };
 
+pub use availability::Exception;
 use chance::{Chance, Source};
 use host::{Agent, Machine, Server, reading};
 use log::Proposal;
@@ -83,6 +88,8 @@ pub struct Report {
     pub situations: BTreeMap<&'static str, usize>,
     /// Time from the last fault to the recovery.
     pub recovered_after: Duration,
+    /// The exception under which the cluster needed an operator.
+    pub exception: Option<Exception>,
 }
 
 #[derive(Clone)]
@@ -118,6 +125,8 @@ pub struct Sim {
     begins_sequences: bool,
     interruptions: interruptions::Interruptions,
     evidence: evidence::Evidence,
+    lasting: lasting::Lasting,
+    donors: fetch::Donors,
     outsiders: outsiders::Outsiders,
     /// `None` unless the membership changes. All machines vote then.
     group: Option<group::Group>,
@@ -160,6 +169,8 @@ impl Sim {
             begins_sequences: false,
             interruptions: interruptions::Interruptions::default(),
             evidence: evidence::Evidence::default(),
+            lasting: lasting::Lasting::default(),
+            donors: fetch::Donors::default(),
             outsiders: outsiders::Outsiders::for_seed(seed),
             group: None,
             recovery: recovery::Recovery::None,
@@ -194,29 +205,44 @@ impl Sim {
         let begin = self.now;
         let faults =
             (begin + Duration::from_secs(20), begin + Duration::from_secs(20) + FAULTS_LAST);
-        let mut healthy_since: Option<BootInstant> = None;
-        while self.now < faults.1 + RECOVERY_LIMIT + STABLE_FOR {
-            self.faults_active = self.now >= faults.0 && self.now < faults.1;
-            if self.now >= faults.1 {
-                self.end_operator_requests();
+        while self.now < faults.1 {
+            self.faults_active = self.now >= faults.0;
+            self.checked_step()?;
+        }
+        self.faults_active = false;
+        self.await_writes()?;
+        if self.report.exception.is_none() && self.lose_leader() {
+            self.await_writes()?;
+        }
+        self.repair();
+        self.await_health(faults.1)
+    }
+
+    fn checked_step(&mut self) -> Result<(), String> {
+        self.step();
+        self.failure.as_ref().map_or(Ok(()), |failure| Err(self.error_report(failure)))
+    }
+
+    /// Runs until all members are healthy. An operator helps only if an exception applies.
+    fn await_health(mut self, faults_ended: BootInstant) -> Result<Report, String> {
+        let (mut healthy_since, limit) = (None, self.now + RECOVERY_LIMIT + STABLE_FOR);
+        while self.now < limit {
+            self.end_operator_requests();
+            self.complete_migration();
+            if self.report.exception.is_some() {
                 self.help_blocked_election();
                 self.name_complete_site();
                 self.give_up_damaged_survivors();
-                self.complete_migration();
             }
-            self.step();
-            if let Some(failure) = &self.failure {
-                return Err(self.error_report(failure));
-            }
-            let is_healthy_now = self.now >= faults.1
-                && self.is_healthy()
+            self.checked_step()?;
+            let is_healthy_now = self.is_healthy()
                 && self.state.running_sequence().is_none()
                 && !self.state.upgrades.is_running();
             healthy_since =
                 if is_healthy_now { Some(healthy_since.unwrap_or(self.now)) } else { None };
             if let Some(since) = healthy_since.filter(|since| self.now.since(*since) >= STABLE_FOR)
             {
-                self.report.recovered_after = since.since(faults.1);
+                self.report.recovered_after = since.since(faults_ended);
                 return Ok(self.report);
             }
         }
@@ -235,7 +261,11 @@ impl Sim {
         for (name, machine) in &self.machines {
             report += &format!("{name}: {:?}\n{name}: {:?}\n", machine.disk, machine.server);
         }
-        report + &format!("{:?}", self.state.leader)
+        report
+            + &format!(
+                "{:?}\n{:?}\n{:?}\n{:?}",
+                self.state.leader, self.state.sync, self.state.election, self.lasting
+            )
     }
 
     fn record(&mut self, line: String) {
@@ -298,6 +328,7 @@ impl Sim {
         }
         self.exchange_status();
         self.observe_candidates();
+        self.observe_donors();
         self.forget_states();
         self.check();
     }
@@ -425,7 +456,7 @@ impl Sim {
     fn stream(&mut self, name: &MemberName, streams: bool, new: Option<crate::wal::Wal>) {
         let (now, late) = (self.now, self.goes_wrong(4));
         let Some(machine) = self.machines.get_mut(name) else { return };
-        let lag = late || now < machine.lags_until;
+        let lag = late || now < machine.lags_until || self.lasting.is_silent(name);
         let Some(server) = machine.server.as_mut() else { return };
         server.streaming = streams
             && server.files.upstream.as_ref().is_some_and(|one| one.source != WalSource::Archive);

@@ -47,7 +47,8 @@ fn requirements(request: &Request) -> (u64, u64, bool) {
         Request::SetCommitQuorum { .. } => (1, 4, true),
         Request::PrepareRewind { .. } => (5, 30, true),
         Request::Initdb | Request::Rewind { .. } => (5, 30, false),
-        Request::ExamineSource(_) => (1, 6, false),
+        Request::FetchWal(_) => (2, 20, false),
+        Request::AddWal(_) | Request::ExamineSource(_) => (1, 6, false),
         Request::Copy { .. } => (20, 100, false),
         Request::Upgrade { step, .. } => super::upgrade_steps::requirements(*step),
     }
@@ -100,7 +101,7 @@ impl Sim {
     fn begin_request(&mut self, name: &MemberName, task: TaskId, request: Request) {
         let now = self.now;
         let (least, most, _) = requirements(&request);
-        let mut due = now + self.steps(least, most);
+        let mut due = now + self.steps(least, most) + self.lasting.delay_of(&request);
         let Some(machine) = self.machines.get_mut(name) else { return };
         // The files change at once, but the server reads them only when the request is carried out.
         match &request {
@@ -119,7 +120,8 @@ impl Sim {
             _ => {}
         }
         let Some(agent) = &mut machine.agent else { return };
-        let running = Running { task, request, began: now, due, answered: false };
+        let running =
+            Running { task, request, began: now, due, timer: Default::default(), answered: false };
         agent.requests.push(running);
     }
 
@@ -137,6 +139,12 @@ impl Sim {
                 running.answered = true;
                 let result = self.without_guard(name, &running.request);
                 self.reply(name, running.task, result);
+            }
+            if self.gives_up(&mut running) {
+                running.answered = true;
+                self.reply(name, running.task, Err(refused("PostgreSQL has made no progress")));
+                self.crash_server(name);
+                continue;
             }
             // A promotion waits for the replay.
             let has_report = self.server(name).is_some_and(|it| it.report.is_some());
@@ -196,7 +204,9 @@ impl Sim {
     }
 
     fn carry_out(&mut self, name: &MemberName, running: &Running) -> Result {
-        if self.script.fails(name, &running.request) {
+        if self.script.fails(name, &running.request)
+            || self.lasting.prevents(name, &running.request)
+        {
             return Err(refused("simulated"));
         }
         let fails = self.goes_wrong(15);
@@ -255,6 +265,8 @@ impl Sim {
                 machine.end_server(now, delay);
             }
             Request::Rewind { source, fork } => return self.rewind(name, source, *fork),
+            Request::FetchWal(fetch) => return self.fetch_wal(fetch),
+            Request::AddWal(_) => return self.add_wal(name),
             Request::ExamineSource(_) => return self.examine_source(name),
             Request::Copy { source, .. } => return self.copy(name, source),
             Request::UseCopy { keep_old } => return self.use_copy(name, *keep_old),
@@ -342,6 +354,7 @@ impl Sim {
                     server.promotes_at = Some((late, *timeline));
                 }
             }
+            Request::AddWal(_) if bits.is_multiple_of(2) => _ = self.add_wal(name),
             Request::SetCommitQuorum { commits, .. } => {
                 let Some(server) = self.server(name) else { return };
                 server.commits = commits.clone();

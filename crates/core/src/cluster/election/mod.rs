@@ -3,6 +3,7 @@
 //! The winner is eligible and has reached the required position, and no eligible member has more WAL
 //! (docs/protocol.md, "Elections", and rule S7).
 
+pub mod fetch;
 mod required;
 
 use std::cmp::Reverse;

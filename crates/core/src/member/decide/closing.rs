@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::fetch;
 use crate::action::{Action, Decision};
 use crate::command::{CloseElection, Command, Rejection};
 use crate::election::{Count, count};
@@ -34,13 +35,16 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
         return Decision::wait(Reason::AwaitsPartner(partner.clone())).until(again);
     }
     let count = count(view.state, open);
+    if let Some(awaited) = awaited_for_its_wal(view, open, &count) {
+        return awaits(awaited);
+    }
+    if let Some(decision) = fetch::decide(view, open, &count) {
+        return decision;
+    }
     let winner = match &count.winner {
         Ok(winner) => winner.clone(),
         Err(why) => return Decision::wait(why_open(view, open, why)),
     };
-    if let Some(awaited) = awaited_for_its_wal(view, open, &count) {
-        return awaits(awaited);
-    }
     // A member whose PostgreSQL failed while it last held the lease, or whose libraries differ, wins only if no
     // other member can win within `ttl`. This time grows while promotions keep failing, because each runs `pre_promote`.
     let opened = view.lease.election_seen;
@@ -139,7 +143,7 @@ fn lacks_data(view: &View<'_>, name: &MemberName) -> bool {
 
 /// Whether ballots that can close the election prove that no acknowledged commit is lost (rule S7). Those of a machine
 /// that may have been restored from a snapshot do not.
-fn is_conclusive(view: &View<'_>, open: &Election) -> bool {
+pub(super) fn is_conclusive(view: &View<'_>, open: &Election) -> bool {
     let may_be_outdated =
         open.ballots.values().any(|ballot| ballot.restarted) && safety_rules().best_data;
     let is_protected = match view.state.protection() {

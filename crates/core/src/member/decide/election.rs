@@ -10,7 +10,7 @@ use crate::eligibility::Ineligible;
 use crate::event::ReleaseReason;
 use crate::ids::{BootInstant, WallTime};
 use crate::reason::Reason;
-use crate::record::{Election, LeaseState, OpenReason};
+use crate::record::{Ballot, Election, LeaseState, OpenReason};
 use crate::safety_rules::safety_rules;
 use crate::view::{DataView, Job, PgView, View};
 
@@ -151,7 +151,8 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
     // After a successful start, a ballot that states that PostgreSQL cannot be started is replaced.
     let ineligible = cannot_start.then_some(Ineligible::CannotStart);
     let ineligible = ineligible.or(view.local.promoted_by_hand.map(Ineligible::UnknownTimeline));
-    if own_ballot.is_some_and(|ballot| ballot.ineligible.is_some() == ineligible.is_some()) {
+    let current = own_ballot.filter(|ballot| !has_fetched_since(view, ballot));
+    if current.is_some_and(|ballot| ballot.ineligible.is_some() == ineligible.is_some()) {
         return None;
     }
     if former && view.now < delayed_until && !all_voted(view, open) {
@@ -159,6 +160,12 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
     }
     let vote = Action::Vote { epoch: open.epoch, ineligible, non_electable };
     Some(Decision::act(vote, Reason::Votes(open.epoch)))
+}
+
+/// After the promise, only a fetch adds WAL. Its donor may be gone by now, or an earlier agent may have made it.
+fn has_fetched_since(view: &View<'_>, ballot: &Ballot) -> bool {
+    view.local.promoted_by_hand.is_none()
+        && matches!(&view.local.pg, PgView::Running(pg) if !pg.has_upstream && pg.replayed > ballot.position.lsn)
 }
 
 /// Whether all other members have voted. The former leader then need not wait any longer.

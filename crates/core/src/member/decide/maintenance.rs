@@ -83,12 +83,14 @@ fn is_harmless(action: &Action) -> bool {
         | Action::Checkpoint
         | Action::UnblockReplay
         | Action::ExamineSource(_)
+        | Action::FetchWal(_)
         | Action::PreparePrimary { .. }
         | Action::SetSynchronousStandbys { .. }
         | Action::AdmitClients { .. } => true,
         Action::Kill
         | Action::Stop
         | Action::StopToRestart
+        | Action::AddWal(_)
         | Action::StartIsolated
         | Action::StartInPlace { .. }
         | Action::Initdb { .. }

@@ -11,6 +11,7 @@ mod checkpoint;
 mod closing;
 mod cut_off;
 mod election;
+mod fetch;
 mod follower;
 mod holder;
 mod interrupt;

@@ -72,7 +72,8 @@ impl Postgres {
         if status.streaming || restores || !status.in_recovery {
             // Earlier failures of starting or following are irrelevant now.
             self.copies.forget();
-            let of_start = |job| matches!(job, Job::Start | Job::StartInPlace | Job::Follow);
+            let of_start =
+                |job| matches!(job, Job::Start | Job::StartInPlace | Job::Follow | Job::AddWal);
             self.failed = self.failed.take().filter(|failed| !of_start(failed.job));
         }
         let begins = status.streaming && !streamed || restores && !self.server.has_restored;

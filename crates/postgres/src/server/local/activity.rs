@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use howdah_core::stall::StallTimer;
 use howdah_guard::children_of;
 use nix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
@@ -139,12 +140,14 @@ pub(crate) struct Activity {
     work: Work,
     samples: BTreeMap<i32, Sample>,
     sampled: Instant,
-    progressed: Instant,
+    began: Instant,
+    timer: StallTimer,
 }
 
 impl Activity {
     pub fn of(work: Work) -> Self {
-        Self { work, samples: BTreeMap::new(), sampled: Instant::now(), progressed: Instant::now() }
+        let began = Instant::now();
+        Self { work, samples: BTreeMap::new(), sampled: began, began, timer: StallTimer::default() }
     }
 
     /// Observes the server if this is due, and returns whether it has made progress since the last observation.
@@ -190,12 +193,12 @@ impl Activity {
 
     /// Records progress that the caller has seen by other means.
     pub fn note_progress(&mut self) {
-        self.progressed = Instant::now();
+        self.timer.note_progress(self.began.elapsed());
     }
 
     /// The time since the last progress.
     pub fn idle(&self) -> Duration {
-        self.progressed.elapsed()
+        self.timer.idle(self.began.elapsed())
     }
 }
 

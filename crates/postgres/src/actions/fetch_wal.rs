@@ -1,0 +1,265 @@
+//! The files of a fetch of WAL in an election, on the donor and on the candidate.
+//!
+//! The candidate builds the segments in a directory of their own. It keeps its own bytes up to the end of its WAL, so a damaged
+//! donor cannot shorten that. The segments are moved into `pg_wal` only while the server is stopped: a running one could still
+//! have a replaced file open, and be promoted at its end.
+
+use std::io::SeekFrom;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use howdah_core::election::fetch::Fetch;
+use howdah_core::{HistoryEntry, Lsn, Position, Timeline};
+use tokio::fs::File;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncSeekExt as _, BufReader, Take};
+
+use crate::data::control::ControlData;
+use crate::files::{self, FileError, IoContext as _};
+use crate::server::local::{LocalPostgres, RequestError};
+use crate::wal::history;
+use crate::wal::walscan::{WalScan, segment_name};
+
+const DIRECTORY: &str = "howdah_fetched";
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// What the donor sends for one file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Piece {
+    pub timeline: Timeline,
+    /// Positions within one segment; `None` for the history file.
+    pub range: Option<Range<u64>>,
+}
+
+fn wal_dir(postgres: &LocalPostgres) -> PathBuf {
+    postgres.data_dir().join("pg_wal")
+}
+
+/// On the donor: the bytes of a piece.
+pub async fn open(postgres: &LocalPostgres, piece: &Piece) -> Result<Take<File>, RequestError> {
+    let wal_dir = wal_dir(postgres);
+    let Some(Range { start, end }) = piece.range else {
+        let path = wal_dir.join(history::file_name(piece.timeline));
+        return Ok(File::open(&path).await.context("open", &path)?.take(u64::MAX));
+    };
+    let size = postgres.data.segment_size().await;
+    let size = size.ok_or_else(|| RequestError::Failed("cannot read its control file".into()))?;
+    let path_on = |timeline| wal_dir.join(segment_name(timeline, start / size, size));
+    // A promotion can rename the last segment, and copies its beginning to the next timeline.
+    let exact = path_on(piece.timeline);
+    let chain = postgres.state().timelines.chain();
+    let later = chain
+        .iter()
+        .filter(|(timeline, _)| *timeline > piece.timeline)
+        .map(|(timeline, _)| path_on(*timeline));
+    let found = [exact.clone(), exact.with_extension("partial")]
+        .into_iter()
+        .chain(later)
+        .find(|path| path.exists());
+    let path = found.unwrap_or(exact);
+    let mut file = File::open(&path).await.context("open", &path)?;
+    file.seek(SeekFrom::Start(start % size)).await.context("read", &path)?;
+    Ok(file.take(end.saturating_sub(start)))
+}
+
+/// The files that a WAL receiver would write between two positions, in the same order. `ancestors` are those of `to`.
+fn pieces(
+    ancestors: &[HistoryEntry],
+    from: Position,
+    to: Position,
+    segment_size: u64,
+) -> Vec<Piece> {
+    let last = HistoryEntry { timeline: to.timeline, end: to.lsn };
+    let (mut pieces, mut start) = (Vec::new(), from.lsn.0);
+    for entry in ancestors.iter().chain([&last]).filter(|entry| entry.timeline >= from.timeline) {
+        let timeline = entry.timeline;
+        if timeline > from.timeline {
+            pieces.push(Piece { timeline, range: None });
+        }
+        while start < entry.end.0 {
+            let end = entry.end.0.min((start / segment_size + 1) * segment_size);
+            pieces.push(Piece { timeline, range: Some(start..end) });
+            start = end;
+        }
+    }
+    pieces
+}
+
+/// On the candidate: the WAL that is being fetched.
+#[derive(Clone, Debug)]
+pub struct Incoming {
+    data_dir: PathBuf,
+    control: ControlData,
+    ancestors: Vec<HistoryEntry>,
+    from: Position,
+    to: Position,
+}
+
+impl Incoming {
+    pub async fn of(postgres: &LocalPostgres, fetch: &Fetch) -> Result<Self, RequestError> {
+        let (data_dir, Fetch { from, to, .. }) = (postgres.data_dir(), fetch.clone());
+        let control = ControlData::read(postgres.install(), &data_dir).await?;
+        let chain = postgres
+            .state()
+            .timelines
+            .chain()
+            .into_iter()
+            .filter(|(timeline, _)| *timeline < to.timeline);
+        let ancestors = chain
+            .filter_map(|(timeline, end)| Some(HistoryEntry { timeline, end: end? }))
+            .collect();
+        Ok(Self { data_dir, control, ancestors, from, to })
+    }
+
+    pub fn pieces(&self) -> Vec<Piece> {
+        pieces(&self.ancestors, self.from, self.to, self.control.wal_segment_size)
+    }
+
+    fn wal_dir(&self) -> PathBuf {
+        self.data_dir.join("pg_wal")
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.wal_dir().join(DIRECTORY)
+    }
+
+    fn name(&self, piece: &Piece) -> String {
+        let size = self.control.wal_segment_size;
+        match &piece.range {
+            Some(range) => segment_name(piece.timeline, range.start / size, size),
+            None => history::file_name(piece.timeline),
+        }
+    }
+
+    pub fn path(&self, piece: &Piece) -> PathBuf {
+        self.dir().join(self.name(piece))
+    }
+
+    /// Creates the file for a piece, with the WAL that precedes the piece in its segment.
+    pub async fn begin(&self, piece: &Piece) -> Result<File, FileError> {
+        let (path, preceding) = (self.path(piece), self.preceding_file(piece));
+        std::fs::create_dir_all(self.dir()).context("create", &self.dir())?;
+        files::overwrite(&path, &[], 0o600)?;
+        let mut file = File::options().write(true).open(&path).await.context("open", &path)?;
+        let offset =
+            piece.range.as_ref().map_or(0, |range| range.start % self.control.wal_segment_size);
+        if offset > 0 {
+            let source = File::open(&preceding).await.context("open", &preceding)?;
+            append(&mut file, source.take(offset), &path).await?;
+        }
+        Ok(file)
+    }
+
+    /// The newest file with the beginning of the piece's segment: that of an earlier piece, or else the server's own.
+    fn preceding_file(&self, piece: &Piece) -> PathBuf {
+        let timelines =
+            self.ancestors.iter().map(|entry| entry.timeline).chain([self.to.timeline]).rev();
+        let name = |timeline| self.name(&Piece { timeline, ..piece.clone() });
+        let fetched = timelines.clone().map(|timeline| self.dir().join(name(timeline)));
+        let own = timelines.filter(|timeline| *timeline <= self.from.timeline);
+        let mut paths = fetched.chain(own.map(|timeline| self.wal_dir().join(name(timeline))));
+        paths.find(|path| path.exists()).unwrap_or_else(|| self.wal_dir().join(self.name(piece)))
+    }
+
+    /// Fills the rest of a segment with zeros, and flushes the file.
+    pub async fn complete(&self, piece: &Piece, mut file: File) -> Result<(), FileError> {
+        let size = self.control.wal_segment_size;
+        let rest =
+            piece.range.as_ref().map_or(0, |range| range.end.next_multiple_of(size) - range.end);
+        append(&mut file, tokio::io::repeat(0).take(rest), &self.path(piece)).await?;
+        file.sync_all().await.context("fsync", &self.path(piece))
+    }
+
+    /// Reads all new records. If one is not valid, the server need not be stopped.
+    pub async fn verify(self) -> Result<(), RequestError> {
+        crate::spawn_blocking(move || {
+            let scan =
+                WalScan::of(&self.data_dir, &self.control, &self.ancestors, self.to.timeline);
+            match (WalScan { wal_dir: self.dir(), ..scan }).disk_end(self.from) {
+                Ok(end) => self.check_end(end.position.lsn),
+                Err(crate::wal::walscan::WalScanError::BadStart { .. }) => {
+                    self.check_end(self.from.lsn)
+                }
+                Err(other) => Err(other.into()),
+            }
+        })
+        .await?
+    }
+
+    fn check_end(&self, end: Lsn) -> Result<(), RequestError> {
+        if end >= self.to.lsn {
+            return Ok(());
+        }
+        Err(RequestError::Failed(format!(
+            "the fetched WAL is valid only up to {end}, and not up to {}",
+            self.to.lsn
+        )))
+    }
+
+    /// After a crash, `pg_wal` has a beginning of the files, as if a WAL receiver had been interrupted.
+    fn move_files(&self) -> Result<(), RequestError> {
+        let mut parent = self.from.timeline;
+        for piece in self.pieces() {
+            let target = self.wal_dir().join(self.name(&piece));
+            if piece.range.is_none() && !files::exists(&target)? {
+                history::put_comment_history(&self.data_dir, parent, piece.timeline)?;
+            }
+            std::fs::rename(self.path(&piece), &target).context("rename to", &target)?;
+            files::sync_parent(&target)?;
+            parent = piece.timeline;
+        }
+        Ok(())
+    }
+}
+
+async fn append(
+    file: &mut File,
+    source: impl AsyncRead + Unpin,
+    path: &Path,
+) -> Result<(), FileError> {
+    let mut source = BufReader::with_capacity(BUFFER_BYTES, source);
+    tokio::io::copy_buf(&mut source, file).await.map(drop).context("write", path)
+}
+
+/// Adds the fetched WAL to that of the stopped server.
+pub async fn add(postgres: &LocalPostgres, fetch: &Fetch) -> Result<(), RequestError> {
+    let incoming = Incoming::of(postgres, fetch).await?;
+    let find_end = || postgres.data.disk_end_after(&incoming.control, Some(fetch.from.lsn));
+    // The zeros at the end must not replace WAL that an interrupted attempt has added.
+    if find_end().await?.0.lsn < fetch.to.lsn {
+        let files = incoming.clone();
+        crate::spawn_blocking(move || files.move_files()).await??;
+    }
+    discard(postgres).await?;
+    incoming.check_end(find_end().await?.0.lsn)
+}
+
+/// Removes the WAL that was fetched, but not added.
+pub async fn discard(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    let dir = wal_dir(postgres).join(DIRECTORY);
+    Ok(crate::spawn_blocking(move || files::remove_tree(&dir)).await??)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_timeline_gets_its_history_and_its_part_of_each_segment() {
+        let ancestors = [(1, 50), (2, 230), (5, 260)]
+            .map(|(timeline, end)| HistoryEntry { timeline: Timeline(timeline), end: Lsn(end) });
+        let at = |timeline, lsn| Position { timeline: Timeline(timeline), lsn: Lsn(lsn) };
+        let expected = [
+            (2, Some(170..200)),
+            (2, Some(200..230)),
+            (5, None),
+            (5, Some(230..260)),
+            (6, None),
+            (6, Some(260..300)),
+            (6, Some(300..400)),
+        ]
+        .map(|(timeline, range)| Piece { timeline: Timeline(timeline), range });
+        assert_eq!(pieces(&ancestors, at(2, 170), at(6, 400), 100), expected);
+        assert_eq!(pieces(&ancestors, at(2, 230), at(6, 400), 100), expected[2..]);
+        assert_eq!(pieces(&ancestors, at(6, 300), at(6, 400), 100), expected[6..]);
+    }
+}
