@@ -44,6 +44,9 @@ enum Command {
         /// Add two members at a second site, with a round trip of 100 ms
         #[arg(long, conflicts_with_all = ["witness", "members"])]
         second_site: bool,
+        /// Use 2,000 tables, a slow fsync, and a client that also creates and drops databases
+        #[arg(long)]
+        heavy: bool,
         /// System under test: a Howdah cluster, a cluster of Patroni and etcd (see tools/needs
         /// patroni), or, as a control in which no anomaly may be found, one PostgreSQL server
         #[arg(long, default_value = "howdah", env = "AGAINST", value_parser = ["howdah", "patroni", "postgres"])]
@@ -98,6 +101,7 @@ fn main() -> ExitCode {
             members,
             witness,
             second_site,
+            heavy,
             against,
             through,
             without,
@@ -116,6 +120,7 @@ fn main() -> ExitCode {
                 members,
                 witness,
                 second_site,
+                heavy,
                 against,
                 through,
                 without,

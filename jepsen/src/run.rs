@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::net::Net;
 use howdah_tests::seeded_rng::SeededRng;
 use howdah_tests::test_env::PATIENCE;
-use howdah_tests::{Cluster, Disks, Haproxy, Machine, Options, wait_up_to};
+use howdah_tests::{Cluster, Disks, Haproxy, Machine, Options, heavy, wait_up_to};
 use serde::{Deserialize, Serialize};
 
 use crate::check::outages::{FaultPeriod, longest_outage};
@@ -51,6 +51,9 @@ pub struct Plan {
     /// The cluster has two further members at another site.
     #[serde(default)]
     pub second_site: bool,
+    /// See [`heavy`].
+    #[serde(default)]
+    pub heavy: bool,
     /// The system under test: howdah, patroni or postgres.
     #[serde(default = "howdah")]
     pub against: String,
@@ -85,6 +88,7 @@ impl Plan {
         command.args(["--through", &self.through, "--minutes", &minutes.to_string()]);
         command.args(self.without.iter().flat_map(|what| ["--without", what]));
         command.args(self.witness.then_some("--witness"));
+        command.args(self.heavy.then_some("--heavy"));
         Ok(command)
     }
 }
@@ -187,7 +191,7 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
         sites::prepare(&mut cluster, net.as_ref())?;
     }
     let machines = Machine::prepare(&mut cluster, VOLUME_MB)?;
-    let disks = Disks::prepare(&mut cluster)?;
+    let mut disks = Disks::prepare(&mut cluster)?;
     let available = [net.is_some(), !machines.is_empty(), disks.is_some()];
     let (kinds, mut skipped) = kinds(available, &plan);
     for one in &skipped {
@@ -197,6 +201,8 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     backups::start(&mut cluster).await?;
     let leader = cluster.leader().await?;
     cluster.members[leader].psql(&tables())?;
+    let load =
+        if plan.heavy { Some(heavy::make_heavy(&cluster, disks.as_mut()).await?) } else { None };
     let subscriber = if has_consumer { Some(consumer::start(&cluster).await?) } else { None };
     let (clients, _balancer) = start_clients(&plan, &cluster, net.as_ref(), dir, &mut skipped)?;
     let mut environment = Environment {
@@ -212,6 +218,9 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     let mut verdicts = results.verdicts;
     let versions = versions(&cluster)?;
     if results.recovered {
+        if let Some(load) = load {
+            println!("{} rounds of the heavy load", load.wait_for_round().await?);
+        }
         if let Some(subscriber) = subscriber {
             verdicts.push((
                 "logical consumer".to_owned(),

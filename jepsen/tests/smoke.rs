@@ -26,6 +26,7 @@ async fn eight_faults_cause_no_anomaly() -> Result<()> {
         members: 3,
         witness: false,
         second_site: false,
+        heavy: false,
         against: "howdah".into(),
         through: "direct".into(),
         without: Vec::new(),

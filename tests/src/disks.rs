@@ -18,6 +18,8 @@ const LIBRARY: &str = "libhowdah_test_shim.so";
 pub struct Disks {
     /// For each member, the file that sets the behavior of its disk.
     files: Vec<PathBuf>,
+    /// The delay of each `fsync` between the faults.
+    usual_delay: Duration,
 }
 
 impl Disks {
@@ -35,7 +37,7 @@ impl Disks {
             member.env.insert("TEST_SYNC_FILE".to_owned(), file.display().to_string());
             files.push(file);
         }
-        Ok(Some(Self { files }))
+        Ok(Some(Self { files, usual_delay: Duration::ZERO }))
     }
 
     /// Delays each `fsync` during `length`, always by the same random time between 50 ms and 1.5 s.
@@ -43,12 +45,18 @@ impl Disks {
         let delay = rng.between(Duration::from_millis(50), Duration::from_millis(1500));
         self.set_delay(index, delay)?;
         tokio::time::sleep(length).await;
-        self.set_behavior(index, "normal")
+        self.set_delay(index, self.usual_delay)
     }
 
     /// Delays each `fsync` from now on.
     pub fn set_delay(&self, index: usize, delay: Duration) -> Result<()> {
         self.set_behavior(index, &format!("slow {}", delay.as_millis()))
+    }
+
+    /// Delays each `fsync` of all members, also after other faults have ended.
+    pub fn set_usual_delay(&mut self, delay: Duration) -> Result<()> {
+        self.usual_delay = delay;
+        (0..self.files.len()).try_for_each(|index| self.set_delay(index, delay))
     }
 
     /// Lets each `fsync` fail during `length`. A member ends if its Raft store fails; it is then started again.
@@ -70,7 +78,7 @@ impl Disks {
     ) -> Result<()> {
         self.set_behavior(index, behavior)?;
         manager::keep_running(cluster, index, length).await?;
-        self.set_behavior(index, "normal")?;
+        self.set_delay(index, self.usual_delay)?;
         manager::wait_until_stable(cluster, index).await
     }
 

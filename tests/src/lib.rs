@@ -15,6 +15,7 @@ pub mod disks;
 pub mod failpoint;
 pub mod fault;
 pub mod haproxy;
+pub mod heavy;
 pub mod keys;
 pub mod manager;
 pub mod member;
