@@ -101,6 +101,11 @@ impl Cluster for KnownCluster {
         (status.streaming_epoch == Some(self.state().epoch())).then_some(status.position.lsn)
     }
 
+    fn copied_to(&self, member: &MemberName) -> Option<Lsn> {
+        let (epoch, end) = self.0.statuses.peer(member)?.facts.copied_to?;
+        (epoch == self.state().epoch()).then_some(end)
+    }
+
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>> {
         let status = self.0.statuses.peer(member)?;
         let is_standby_leader = status.running && self.state().standby_leader() == Some(member);

@@ -113,6 +113,7 @@ impl ControlLoop {
             },
             support_ms: self.member.support_ms(),
             is_suspended: self.member.is_suspended(),
+            copied_to: *postgres.data.copied_to.borrow(),
             is_working: self.member.is_working(),
             source_host: details
                 .upstream

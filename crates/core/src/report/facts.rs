@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Clients, Delay, UnloggedTables};
-use crate::{MemberName, WallTime};
+use crate::{Epoch, Lsn, MemberName, WallTime};
 
 /// Every viewer can read these facts, so they must contain no secrets. A fact that the sender's version does not know has
 /// its default value. Facts on which decisions depend are in [`PeerFacts`](crate::view::PeerFacts).
@@ -53,6 +53,9 @@ pub struct MemberFacts {
     /// It makes progress with work that grows with the data, such as a start, a promotion, a copy or the replay of a backlog.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_working: bool,
+    /// A complete copy of the data has arrived in this epoch, with the WAL up to this position, and does not stream yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copied_to: Option<(Epoch, Lsn)>,
     /// On a standby leader: the host from which it streams.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_host: Option<String>,

@@ -48,7 +48,7 @@ pub async fn copy(
     let to = Destination::new(&postgres.data_dir(), postgres.install().major, leader.tablespaces)?;
     let from = postgres.roles.source(source, &postgres.context.config.replication.username)?;
     // A copy advances its slot. If it fails, the present data needs the WAL that this member's slot retains, so
-    // pg_basebackup gets a temporary one.
+    // pg_basebackup gets a temporary one, and the leader advances this member's slot when the copy has arrived.
     let spares_slot = leader.has_free_slot && install::data_major(&postgres.data_dir()).is_some();
     let (state, me) = (postgres.state(), &postgres.context.config.name);
     let is_leader = state.held().is_some_and(|record| record.holder == *source);
@@ -85,6 +85,7 @@ pub(crate) async fn transfer(
     );
     let copying = clone::base_backup(postgres.install(), to, from, &args, |progress| {
         reported.send_replace(Some(progress));
+        postgres.data.copied_to.send_replace(progress.wal_end.map(|end| (epoch, end)));
         let percent = progress.bytes.saturating_mul(100) / progress.total.max(1);
         postgres.data.set_progress(u32::try_from(percent.min(100)).unwrap_or(100), progress.bytes);
     });
@@ -102,6 +103,7 @@ pub(crate) async fn transfer(
         Some(why) = lack_of_room(to, reported.subscribe()) => why,
         why = until_nearly_full(to.dirs().collect()) => why,
     };
+    postgres.data.copied_to.send_replace(None);
     if let Err(why) = to.clear().await {
         tracing::debug!(%why, "cannot remove the failed copy; the next one does so");
     }
@@ -117,7 +119,7 @@ async fn lack_of_room(
     to: &Destination,
     mut reported: watch::Receiver<Option<Progress>>,
 ) -> Option<RequestError> {
-    let Progress { bytes, total } = (*reported.wait_for(Option::is_some).await.ok()?)?;
+    let Progress { bytes, total, .. } = (*reported.wait_for(Option::is_some).await.ok()?)?;
     let room = layout::room_in(to.dirs())?.saturating_add(bytes);
     (room < total).then(|| {
         RequestError::Failed(format!(
@@ -201,6 +203,7 @@ pub async fn use_copy(postgres: &LocalPostgres, keep_old: bool) -> Result<(), Re
 
 /// Removes the data that a copy has replaced, if any. Called whenever this member begins to stream.
 pub async fn remove_old_data(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    postgres.data.copied_to.send_replace(None);
     let data_dir = postgres.data_dir();
     let remove = move || {
         kept_wal::remove_links(&data_dir)?;

@@ -9,6 +9,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use howdah_core::Lsn;
 use howdah_pki::Paths;
 
 use crate::conf::settings::{SettingsError, conninfo_value, host_options, tls};
@@ -74,6 +75,8 @@ pub struct Progress {
     pub bytes: u64,
     /// As estimated by the source.
     pub total: u64,
+    /// Set when all files have arrived, and only their sync remains: the copy has the WAL up to here.
+    pub wal_end: Option<Lsn>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -226,13 +229,15 @@ pub async fn base_backup(
         .arg("--wal-method=stream")
         .arg("--checkpoint=fast")
         .arg("--no-password")
-        .arg("--progress");
+        .arg("--progress")
+        .arg("--verbose");
     tool = args.iter().fold(tool, Tool::arg);
     if let Some(passfile) = &source.passfile {
         tool = tool.env("PGPASSFILE", passfile);
     }
     let tokens = Tokens::put(&to.tablespaces, install.major)?;
     let limit = tokio::sync::watch::Sender::new(PREPARATION_IDLE_LIMIT);
+    let (mut last, mut wal_end) = (None, None);
     tool.with_idle_limit(limit.subscribe())
         .run(|line| match parse_progress(line) {
             Some(at) => {
@@ -242,8 +247,16 @@ pub async fn base_backup(
                     PREPARATION_IDLE_LIMIT
                 });
                 progress(at);
+                last = Some(at);
             }
-            None => tracing::debug!(line, "pg_basebackup"),
+            None => {
+                tracing::debug!(line, "pg_basebackup");
+                wal_end = wal_end.or_else(|| line.split_once("log end point: ")?.1.parse().ok());
+                // Until this line, the source can still report damaged pages.
+                if let Some(last) = last.filter(|_| line.contains("syncing data to disk")) {
+                    progress(Progress { wal_end, ..last });
+                }
+            }
         })
         .await?;
     tokens.check_not_copied()?;
@@ -294,7 +307,7 @@ pub(crate) fn parse_progress(line: &str) -> Option<Progress> {
     let (numbers, _) = line.trim_start().split_once(" kB (")?;
     let (done, total) = numbers.split_once('/')?;
     let bytes = |text: &str| text.trim().parse::<u64>().ok()?.checked_mul(1024);
-    Some(Progress { bytes: bytes(done)?, total: bytes(total)? })
+    Some(Progress { bytes: bytes(done)?, total: bytes(total)?, wal_end: None })
 }
 
 #[cfg(test)]
@@ -304,7 +317,7 @@ mod tests {
     #[test]
     fn parses_progress_of_pg_basebackup() {
         let at = parse_progress(" 2048/ 4096 kB (50%), 0/1 tablespace (/pg/main.new/base/1)");
-        assert_eq!(at, Some(Progress { bytes: 2 << 20, total: 4 << 20 }));
+        assert_eq!(at, Some(Progress { bytes: 2 << 20, total: 4 << 20, wal_end: None }));
         for line in ["waiting for checkpoint", "x/y kB (1%)", "1 kB (", ""] {
             assert_eq!(parse_progress(line), None, "{line:?}");
         }

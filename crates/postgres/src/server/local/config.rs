@@ -78,6 +78,8 @@ pub trait Cluster: Send + Sync {
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn>;
     /// The end of the WAL of another member, if it streams in the present epoch.
     fn streamed_to(&self, member: &MemberName) -> Option<Lsn>;
+    /// The end of the WAL in a complete copy that another member has received in the present epoch.
+    fn copied_to(&self, member: &MemberName) -> Option<Lsn>;
     /// The positions of the slots of another member, a primary or a standby leader; `None` if unknown.
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>>;
     /// Whether another member reports that it has no place for further slots.

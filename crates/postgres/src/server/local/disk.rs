@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::member::Identity;
-use howdah_core::{HistoryEntry, Lsn, Position, Timeline, WallTime};
+use howdah_core::{Epoch, HistoryEntry, Lsn, Position, Timeline, WallTime};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Context, Progress, RequestError, lock};
@@ -98,7 +99,9 @@ pub struct DataDirectory {
     /// How far the current copy or rewind has got, and when it reported this.
     progress: Mutex<(Progress, Instant)>,
     /// The fork point of the last rewind, if pg_rewind has changed nothing.
-    pub(crate) idle_rewind: tokio::sync::watch::Sender<Option<Position>>,
+    pub(crate) idle_rewind: watch::Sender<Option<Position>>,
+    /// See `MemberFacts::copied_to`.
+    pub copied_to: watch::Sender<Option<(Epoch, Lsn)>>,
 }
 
 impl DataDirectory {
@@ -106,8 +109,16 @@ impl DataDirectory {
         let identity_at_start =
             identity_at_start(&context.config.data_dir, &context.config.raft_dir)?;
         let progress = Mutex::new((Progress::default(), Instant::now()));
-        let (segment_size, oldest_wal, idle_rewind) = Default::default();
-        Ok(Self { context, identity_at_start, segment_size, oldest_wal, progress, idle_rewind })
+        let (segment_size, oldest_wal, idle_rewind, copied_to) = Default::default();
+        Ok(Self {
+            context,
+            identity_at_start,
+            segment_size,
+            oldest_wal,
+            progress,
+            idle_rewind,
+            copied_to,
+        })
     }
 
     /// Called when a server has started, because the data may have been replaced.

@@ -113,7 +113,7 @@ impl Slots {
     ) -> Result<(), SessionError> {
         let (state, me) = (self.context.state(), &self.context.config.name);
         if !probe.in_recovery {
-            return slots::change(session, &self.follow_cascading_members(probe)).await;
+            return slots::change(session, &self.follow_unconnected_members(probe)).await;
         }
         let Some(mut positions) = self.leaders_slots(probe) else { return Ok(()) };
         // For `known_segment_size`.
@@ -133,15 +133,16 @@ impl Slots {
     }
 
     /// The primary keeps the slot of a member that streams from a standby, because it may have to return.
-    fn follow_cascading_members(&self, probe: &Probe) -> Vec<SlotChange> {
-        let state = self.context.state();
-        let cascading =
-            state.members.keys().filter(|it| !cascade::upstreams(&state, it).is_empty());
-        let mut positions: BTreeMap<String, Lsn> = cascading
-            .filter_map(|name| {
-                Some((slots::slot_name(name), self.context.cluster.streamed_to(name)?))
-            })
-            .collect();
+    /// A member with a new copy no longer needs the WAL for its old data, which could cost it the slot.
+    fn follow_unconnected_members(&self, probe: &Probe) -> Vec<SlotChange> {
+        let (state, cluster) = (self.context.state(), &self.context.cluster);
+        let position = |name| {
+            let cascades = !cascade::upstreams(&state, name).is_empty();
+            let end = cluster.streamed_to(name).filter(|_| cascades).or(cluster.copied_to(name))?;
+            Some((slots::slot_name(name), end))
+        };
+        let mut positions: BTreeMap<String, Lsn> =
+            state.members.keys().filter_map(position).collect();
         let mut present = probe.slots.clone();
         present.retain(|slot| positions.contains_key(&slot.name));
         positions.retain(|name, _| present.iter().any(|slot| slot.name == *name));
