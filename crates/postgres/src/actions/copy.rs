@@ -23,6 +23,8 @@ use crate::wal::kept_wal;
 
 /// A copy leaves this many bytes free, because the replicated log may be on the same volume.
 const MIN_FREE: u64 = 16 << 20;
+/// After a copy that was too large, its source is spared further attempts for this time, unless there is more room.
+const SIZE_VALID: Duration = Duration::from_secs(60);
 const QUERY_LIMIT: Duration = Duration::from_secs(5);
 
 /// Copies the source's data beside the present data.
@@ -74,6 +76,11 @@ pub(crate) async fn transfer(
     to: &Destination,
     system: Option<u64>,
 ) -> Result<Answer, RequestError> {
+    let announced =
+        postgres.data.announced_size.borrow().filter(|(_, at)| at.elapsed() < SIZE_VALID);
+    if let Some(why) = announced.and_then(|(total, _)| lack_of_room(to, 0, total)) {
+        return Ok(Answer::CopyBroke(Diagnostic(why.to_string())));
+    }
     let reported = watch::Sender::new(None);
     let mut args = postgres.context.config.basebackup.clone();
     let lacks_slot = postgres
@@ -100,7 +107,7 @@ pub(crate) async fn transfer(
             Err(why) => why.into(),
         },
         why = until_epoch_ends(postgres, epoch) => why,
-        Some(why) = lack_of_room(to, reported.subscribe()) => why,
+        Some(why) = until_room_lacks(postgres, to, reported.subscribe()) => why,
         why = until_nearly_full(to.dirs().collect()) => why,
     };
     postgres.data.copied_to.send_replace(None);
@@ -115,12 +122,19 @@ pub(crate) async fn transfer(
 }
 
 /// Compares the free space with the size that the source announces at the beginning of a copy.
-async fn lack_of_room(
+async fn until_room_lacks(
+    postgres: &LocalPostgres,
     to: &Destination,
     mut reported: watch::Receiver<Option<Progress>>,
 ) -> Option<RequestError> {
     let Progress { bytes, total, .. } = (*reported.wait_for(Option::is_some).await.ok()?)?;
-    let room = layout::room_in(to.dirs())?.saturating_add(bytes);
+    let why = lack_of_room(to, bytes, total)?;
+    postgres.data.announced_size.send_replace(Some((total, tokio::time::Instant::now())));
+    Some(why)
+}
+
+fn lack_of_room(to: &Destination, copied: u64, total: u64) -> Option<RequestError> {
+    let room = layout::room_in(to.dirs())?.saturating_add(copied);
     (room < total).then(|| {
         RequestError::Failed(format!(
             "the copy needs {} of space beside the present data, but only {} are free; enlarge the volume, and run `howdah reinit`",

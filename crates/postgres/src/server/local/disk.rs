@@ -100,6 +100,8 @@ pub struct DataDirectory {
     progress: Mutex<(Progress, Instant)>,
     /// The fork point of the last rewind, if pg_rewind has changed nothing.
     pub(crate) idle_rewind: watch::Sender<Option<Position>>,
+    /// The size in bytes of the last copy that was too large, and when its source has announced it.
+    pub(crate) announced_size: watch::Sender<Option<(u64, Instant)>>,
     /// See `MemberFacts::copied_to`.
     pub copied_to: watch::Sender<Option<(Epoch, Lsn)>>,
 }
@@ -109,7 +111,7 @@ impl DataDirectory {
         let identity_at_start =
             identity_at_start(&context.config.data_dir, &context.config.raft_dir)?;
         let progress = Mutex::new((Progress::default(), Instant::now()));
-        let (segment_size, oldest_wal, idle_rewind, copied_to) = Default::default();
+        let (segment_size, oldest_wal, idle_rewind, copied_to, announced_size) = Default::default();
         Ok(Self {
             context,
             identity_at_start,
@@ -118,6 +120,7 @@ impl DataDirectory {
             progress,
             idle_rewind,
             copied_to,
+            announced_size,
         })
     }
 
