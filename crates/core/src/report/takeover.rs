@@ -69,11 +69,16 @@ impl ClusterView<'_> {
         // The lag is limited only with asynchronous replication. Otherwise, the ballots decide.
         let lease = self.state.held().filter(|_| self.state.protection() == Protection::None);
         let (status, written) = (self.recent_peer(name), lease.map(|record| record.wal_lsn));
+        let oldest_wal = self.last_status_of_leader().and_then(|leader| leader.oldest_wal);
+        let is_stranded = self.recent_status(name).is_some_and(|standby| {
+            standby.streaming_epoch.is_none() && Some(standby.position.lsn) < oldest_wal
+        });
         why_ineligible(
             self.state,
             name,
             &Evidence::Replacement { status: status.as_ref(), written },
         )
+        .or(is_stranded.then_some(Ineligible::NotStreaming))
     }
 
     /// Why no election could be closed, whichever member is the candidate.
