@@ -231,6 +231,9 @@ async fn save_diverged(
         %fork, %end, commits = saved.commits,
         "saved the WAL that only this member had; `howdah history --lost` lists its transactions"
     );
+    if let Err(why) = crate::spawn_blocking(move || saved_wal::prune(&save.data_dir)).await? {
+        tracing::warn!(%why, "cannot remove WAL that earlier rewinds have saved");
+    }
     Ok(saved.is_complete())
 }
 

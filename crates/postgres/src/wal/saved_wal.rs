@@ -23,6 +23,7 @@ use transactions::list_transactions;
 pub use transactions::transaction_of;
 
 const MANIFEST: &str = "manifest.json";
+const KEPT_WITHOUT_TRANSACTIONS: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transaction {
@@ -139,7 +140,7 @@ fn copy(save: &Save) -> Result<Manifest, FileError> {
         let is_diverged = segment_of(name, save.segment_size).is_some_and(|(timeline, number)| {
             timeline >= save.fork.timeline && wanted_numbers.contains(&number)
         });
-        if is_diverged || history::timeline_of(name).is_some() {
+        if is_diverged || history::timeline_of(name) >= Some(save.fork.timeline) {
             wanted.insert(name.to_owned());
         }
     }
@@ -187,6 +188,25 @@ pub fn dest_dir(
     }
 }
 
+/// Removes the saved WAL in which no transaction has ended, except the newest. Most rewinds save such WAL.
+pub fn prune(data_dir: &Path) -> Result<(), FileError> {
+    let mut all = all_manifests(data_dir)?;
+    all.retain(|(_, saved)| {
+        saved.is_complete() && saved.commits == 0 && saved.transactions.is_empty()
+    });
+    all.iter()
+        .rev()
+        .skip(KEPT_WITHOUT_TRANSACTIONS)
+        .try_for_each(|(dir, _)| files::remove_tree(dir))
+}
+
+/// The size of all saved WAL in bytes.
+pub fn total_size(data_dir: &Path) -> u64 {
+    let entries = |dir: PathBuf| crate::data::layout::entries(&dir).unwrap_or_default();
+    let files = entries(SideFile::LostWal.path(data_dir)).into_iter().flat_map(entries);
+    files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+}
+
 /// Directories and manifests of all saved WAL of this data directory, oldest fork point first.
 /// Those without a manifest are left out.
 pub fn all_manifests(data_dir: &Path) -> Result<Vec<(PathBuf, Manifest)>, FileError> {
@@ -211,6 +231,25 @@ mod tests {
     use howdah_core::Lsn;
 
     use super::*;
+
+    #[test]
+    fn only_old_wal_that_is_known_to_have_no_transactions_is_pruned() {
+        let dir = tempfile::tempdir().unwrap();
+        let data_dir = dir.path().join("data");
+        for number in 1..=7 {
+            let fork = Position { timeline: Timeline(number), ..Position::default() };
+            let unread = (number == 2).then(String::new);
+            let manifest =
+                Manifest { fork, commits: (number == 1).into(), unread, ..Manifest::default() };
+            let saved = dest_dir(&data_dir, Epoch(number.into()), fork, fork).unwrap();
+            fs::create_dir_all(&saved).unwrap();
+            fs::write(saved.join(MANIFEST), serde_json::to_vec(&manifest).unwrap()).unwrap();
+        }
+        prune(&data_dir).unwrap();
+        let left =
+            all_manifests(&data_dir).unwrap().into_iter().map(|(_, saved)| saved.fork.timeline.0);
+        assert_eq!(Vec::from_iter(left), [1, 2, 5, 6, 7]);
+    }
 
     #[test]
     fn saved_wal_without_a_manifest_is_left_out() {

@@ -248,6 +248,11 @@ problems! {
             "the databases are larger than the free space, so this member could not be rebuilt or restored",
             "enlarge the volume to twice the size of the data"
         }
+        /// Rewinds and copies [save the WAL](protocol.md#rejoining) that they remove. Howdah deletes it only if it has no transactions.
+        LostWalKept = "lost_wal_kept", Advice, Problem::LostWalKept(path) => {
+            "WAL that is not part of the cluster's history takes more than 256 MB",
+            "check its transactions with `howdah history --lost`, then delete {path}"
+        }
         /// A copy or a restore has [kept the old data](protocol.md#rejoining).
         OldDataKept = "old_data_kept", Warning, Problem::OldDataKept(path) => {
             "the previous data directory may contain transactions that the cluster does not have",

@@ -93,6 +93,7 @@ pub enum Problem {
     },
     OldDataKept(String),
     NoRoomForCopy,
+    LostWalKept(String),
     /// This member still has the data from before a major upgrade.
     OldVersionKept {
         major: u32,
@@ -387,6 +388,7 @@ pub enum Detector {
     Permissions,
     OldData,
     RoomForCopy,
+    LostWal,
     OldVersion,
     /// Whether the member has no Raft group, or the cluster has two.
     Group,

@@ -14,10 +14,12 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::sys::time::TimeSpec;
 
 use super::Detector;
+use crate::data::SideFile;
 use crate::data::layout::{missing_tablespace, room_in, tablespace_links};
 use crate::data::mounts::{self, Storage};
 use crate::data::swap::any_kept_data;
 use crate::server::local::LocalPostgres;
+use crate::wal::saved_wal;
 
 /// A volume counts as stalled if a small write takes longer than this.
 const WRITE_LIMIT: Duration = Duration::from_secs(3);
@@ -26,6 +28,7 @@ const WRITE_LIMIT: Duration = Duration::from_secs(3);
 const MIN_FREE: u64 = 64 << 20;
 /// Minimum free space on a large volume, in percent. 1 GiB is always sufficient.
 const MIN_FREE_PERCENT: u64 = 5;
+const MUCH_LOST_WAL_BYTES: u64 = 256 << 20;
 
 pub(super) async fn check(postgres: &LocalPostgres) {
     let (data, raft) = (postgres.data_dir(), postgres.context.config.raft_dir.clone());
@@ -45,6 +48,7 @@ pub(super) async fn check(postgres: &LocalPostgres) {
         postgres.context.problems.set(Detector::RaftVolume, found.raft);
         postgres.context.problems.set(Detector::Permissions, found.permissions);
         postgres.context.problems.set(Detector::OldData, found.old_data);
+        postgres.context.problems.set(Detector::LostWal, found.lost_wal);
         let data_bytes: u64 = postgres.checks.with_statistics(|statistics| {
             statistics.databases.iter().map(|(_, bytes)| bytes).sum()
         });
@@ -103,6 +107,7 @@ struct VolumeProblems {
     tablespace: Option<Problem>,
     permissions: Option<Problem>,
     old_data: Option<Problem>,
+    lost_wal: Option<Problem>,
     usage: Vec<(Volume, Usage)>,
     /// The space that a copy of the data could use.
     room_bytes: Option<u64>,
@@ -137,6 +142,9 @@ impl VolumeProblems {
             usage: own.chain(fullest.map(|it| (Volume::Tablespace, it))).collect(),
             room_bytes: room_in(tablespaces.into_iter().chain([existing.to_owned()])),
             permissions: permissions(data_dir),
+            lost_wal: (saved_wal::total_size(data_dir) > MUCH_LOST_WAL_BYTES).then(|| {
+                Problem::LostWalKept(SideFile::LostWal.path(data_dir).display().to_string())
+            }),
             old_data: kept.map(|kept| Problem::OldDataKept(kept.display().to_string())),
         }
     }
