@@ -102,6 +102,8 @@ pub struct DataDirectory {
     pub(crate) idle_rewind: watch::Sender<Option<Position>>,
     /// The size in bytes of the last copy that was too large, and when its source has announced it.
     pub(crate) announced_size: watch::Sender<Option<(u64, Instant)>>,
+    /// The last inspection has read all WAL up to this position.
+    pub(super) inspected_to: watch::Sender<Option<Lsn>>,
     /// See `MemberFacts::copied_to`.
     pub copied_to: watch::Sender<Option<(Epoch, Lsn)>>,
 }
@@ -111,7 +113,8 @@ impl DataDirectory {
         let identity_at_start =
             identity_at_start(&context.config.data_dir, &context.config.raft_dir)?;
         let progress = Mutex::new((Progress::default(), Instant::now()));
-        let (segment_size, oldest_wal, idle_rewind, copied_to, announced_size) = Default::default();
+        let (segment_size, oldest_wal, idle_rewind, copied_to, announced_size, inspected_to) =
+            Default::default();
         Ok(Self {
             context,
             identity_at_start,
@@ -120,6 +123,7 @@ impl DataDirectory {
             progress,
             idle_rewind,
             copied_to,
+            inspected_to,
             announced_size,
         })
     }
@@ -174,12 +178,14 @@ impl DataDirectory {
     }
 
     /// The end of the valid WAL on disk, and the ancestors of its timeline. The search follows the
-    /// newest timeline whose history file is in pg_wal.
+    /// newest timeline whose history file is in pg_wal. It skips what the last inspection has read: the data is inspected after
+    /// each replacement, and before stopped data is used.
     pub async fn disk_end(
         &self,
         control: &ControlData,
     ) -> Result<(Position, Vec<HistoryEntry>), RequestError> {
-        self.disk_end_after(control, None).await
+        let inspected = *self.inspected_to.borrow();
+        self.disk_end_after(control, inspected).await
     }
 
     /// Like [`Self::disk_end`], but skips the WAL that the server has `replayed` or written. The duration of an election

@@ -68,6 +68,7 @@ impl LocalPostgres {
     /// being written, are retried. An error that remains may need an operator: for example, a
     /// volume is not mounted, or a directory has the wrong owner.
     pub async fn inspect(&self, running: bool) -> Result<DataView, RequestError> {
+        self.data.inspected_to.send_replace(None);
         for _ in 0..INSPECT_RETRIES {
             match self.try_inspect(running).await {
                 Ok(view) => return Ok(view),
@@ -172,6 +173,9 @@ impl LocalPostgres {
                 }
             }
         };
+        self.data
+            .inspected_to
+            .send_replace(disk_end.filter(|_| flushed.is_none()).map(|end| end.lsn));
         let shutdown_end =
             disk_end.filter(|_| control.state == ClusterControlState::ShutDown).map(|end| end.lsn);
         let (data_dir, major) = (self.data_dir(), self.context.install().major);
