@@ -1,6 +1,6 @@
 //! Each kind of procedure survives an interruption at each of its actions and proposals.
 
-use howdah_core::command::{BeginSequence, BeginStep, EndStep};
+use howdah_core::command::{BeginSequence, BeginStep, EndStep, ExtendSequence};
 use howdah_core::operation::CopyProgress;
 use howdah_core::procedure::{CurrentStep, Kind, Runner, Sequence, Start, Step, Task};
 use howdah_core::sync::choose::Mode;
@@ -105,6 +105,18 @@ fn a_sequence_does_not_continue_after_it_has_rested_for_an_hour() {
         let at = WallTime(ended * 60_000);
         state.apply(3, EndStep { id: 1, seen: Some((0, true)), result: Ok(None), at }.into());
         assert_eq!(state.sequence.unwrap().stopped_at(), stopped_at, "{began}, {ended}");
+    }
+}
+
+#[test]
+fn progress_extends_a_sequence_unless_it_has_expired() {
+    for (minute, stopped_at) in [(50, None), (61, Some(1))] {
+        let mut state = restarting();
+        state.apply(2, begin_at(0));
+        state.apply(3, ExtendSequence { id: 1, at: WallTime(minute * 60_000) }.into());
+        let at = WallTime(100 * 60_000);
+        state.apply(4, EndStep { id: 1, seen: Some((0, true)), result: Ok(None), at }.into());
+        assert_eq!(state.sequence.unwrap().stopped_at(), stopped_at);
     }
 }
 

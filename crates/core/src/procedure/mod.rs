@@ -26,6 +26,8 @@ pub use withdrawal::{AskGuard, Withdrawal};
 use crate::report::ClusterView;
 use crate::{BootInstant, Command, Timings};
 
+const EXTENSION_INTERVAL: Duration = Duration::from_secs(600);
+
 /// A procedure at the position that the log has recorded. When the position changes, a new [`Runner`] takes over.
 pub trait Procedure: Clone + Debug + PartialEq {
     /// What the procedure asks the agent to do.
@@ -44,6 +46,11 @@ pub trait Procedure: Clone + Debug + PartialEq {
     /// Whether the cluster makes progress with what this position waits for. Its time limit then begins again.
     fn is_progressing(&self, _view: &ClusterView<'_>) -> bool {
         false
+    }
+
+    /// The command that keeps the procedure from expiring while it makes progress at this position.
+    fn extension(&self, _view: &ClusterView<'_>) -> Option<Command> {
+        None
     }
 
     /// What this member must do now; `None` if it must wait.
@@ -81,17 +88,28 @@ pub struct Runner<P: Procedure> {
     memory: Memory<P>,
     /// What was done last, and when it ended.
     last: Option<(Next<P>, BootInstant)>,
+    /// When this agent first saw the position, or last proposed its extension.
+    extended: BootInstant,
 }
 
 impl<P: Procedure> Runner<P> {
     pub fn new(position: P, now: BootInstant) -> Self {
-        Self { position, memory: Memory { since: now, progressed: now, answer: None }, last: None }
+        Self {
+            position,
+            memory: Memory { since: now, progressed: now, answer: None },
+            last: None,
+            extended: now,
+        }
     }
 
     /// What the caller must do now. It must then call [`Self::record`] before it asks again.
     pub fn next(&mut self, view: &ClusterView<'_>) -> Option<Next<P>> {
         if self.position.is_progressing(view) {
             self.memory.progressed = view.now;
+            if view.now.since(self.extended) >= EXTENSION_INTERVAL {
+                self.extended = view.now;
+                return self.position.extension(view).map(Next::propose);
+            }
         }
         let next = self.position.next(view, &self.memory)?;
         let is_recent = |ended| view.now.since(ended) < P::PAUSE;

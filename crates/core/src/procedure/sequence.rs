@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tasks::{Kind, Task, TaskAction, Turn, Verdict};
 use super::{Memory, Next, Procedure};
-use crate::command::{BeginStep, EndStep};
+use crate::command::{BeginStep, Command, EndStep, ExtendSequence};
 use crate::level::levels;
 use crate::operation::{self, OperationError, Success};
 use crate::report::ClusterView;
@@ -206,6 +206,11 @@ impl Procedure for CurrentStep {
             (_, None) if self.kind == Kind::RollingRestart && steps.any(returns) => true,
             _ => view.is_working(member) || view.works_on(&task.waiting_for(member)),
         }
+    }
+
+    fn extension(&self, view: &ClusterView<'_>) -> Option<Command> {
+        let extension = ExtendSequence { id: self.id, at: WallTime::default() };
+        (view.state.feature_level >= crate::level::V0_5_0).then(|| extension.into())
     }
 
     fn next(&self, view: &ClusterView<'_>, memory: &Memory<Self>) -> Option<Next<Self>> {

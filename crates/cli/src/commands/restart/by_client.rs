@@ -16,7 +16,7 @@ use crate::commands::act::follow;
 use crate::commands::{procedure, switchover};
 use crate::failure::{DONE, Failure, REFUSED};
 
-/// Time for a member to catch up, before the next one is restarted.
+/// Time for a member to catch up, before the next one is restarted. It begins again while a member makes progress.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// `first` is the status from which the steps were planned.
@@ -110,7 +110,7 @@ impl Client<'_> {
         let is_back = |member: &MemberReport| {
             member.is_ready || !was_ready && member.state != MemberState::Unreachable
         };
-        wait_until(&format!("{name} is not ready"), async || {
+        self.wait_until(&format!("{name} is not ready"), async || {
             Ok(self.status().await.is_ok_and(|status| status.any_member(name).is_some_and(is_back)))
         })
         .await
@@ -118,7 +118,7 @@ impl Client<'_> {
 
     /// Waits until the member streams and has replayed the WAL up to `lsn`. Returns at once if it is the leader.
     async fn wait_until_streaming(&self, name: &str, lsn: Option<Lsn>) -> Result<u8, Failure> {
-        wait_until(&format!("{name} is not streaming, or lags behind,"), async || {
+        self.wait_until(&format!("{name} is not streaming, or lags behind,"), async || {
             let status = self.status().await?;
             let has_caught_up =
                 |member: &MemberReport| member.gets_wal() && member.replay_lsn >= lsn;
@@ -135,7 +135,7 @@ impl Client<'_> {
             (dry_run.done || candidate.is_empty())
                 && !dry_run.checks.into_iter().any(|check| lacks_copy(check.name))
         };
-        wait_until(otherwise, async || {
+        self.wait_until(otherwise, async || {
             let candidate = candidate.to_owned();
             let request = SwitchoverRequest { candidate, dry_run: true, ..Default::default() };
             let stream = client::reach(self.endpoints).await?.client.switchover(request).await?;
@@ -143,22 +143,29 @@ impl Client<'_> {
         })
         .await
     }
-}
 
-/// Returns `DONE`, or fails with the text `otherwise`.
-async fn wait_until(
-    otherwise: &str,
-    reached: impl AsyncFn() -> Result<bool, Failure>,
-) -> Result<u8, Failure> {
-    let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
-    while !reached().await? {
-        if tokio::time::Instant::now() >= deadline {
-            return Err(Failure::Refused(format!(
-                "{otherwise} after {} s; the remaining steps were left out; see `howdah list`",
-                CATCH_UP_TIMEOUT.as_secs()
-            )));
+    /// Returns `DONE`, or fails with the text `otherwise`.
+    async fn wait_until(
+        &self,
+        otherwise: &str,
+        reached: impl AsyncFn() -> Result<bool, Failure>,
+    ) -> Result<u8, Failure> {
+        let mut deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
+        while !reached().await? {
+            let works = |member: &MemberReport| {
+                member.facts.is_working && member.state != MemberState::Unreachable
+            };
+            if self.status().await.is_ok_and(|status| status.members.iter().any(works)) {
+                deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
+            }
+            if tokio::time::Instant::now() >= deadline {
+                return Err(Failure::Refused(format!(
+                    "{otherwise} after {} s; the remaining steps were left out; see `howdah list`",
+                    CATCH_UP_TIMEOUT.as_secs()
+                )));
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        Ok(DONE)
     }
-    Ok(DONE)
 }

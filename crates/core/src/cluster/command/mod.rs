@@ -107,6 +107,7 @@ commands! {
     BeginSequence(BeginSequence),
     BeginStep(BeginStep),
     EndStep(EndStep),
+    ExtendSequence(ExtendSequence),
     RecordNotification(RecordNotification),
     BeginApply(BeginApply),
     AdvanceApply(AdvanceApply),

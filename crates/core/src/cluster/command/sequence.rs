@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Apply, BeginAudit, Command, DuringRestore, EndAudit, Rejection, RequestSwitchover};
 use crate::cluster::apply::Entry;
 use crate::ids::{Epoch, WallTime};
-use crate::level::{V0_4_0, Versioned};
+use crate::level::{V0_4_0, V0_5_0, Versioned};
 use crate::procedure::{Sequence, Start, Step, StepResult};
 use crate::state::ClusterState;
 use crate::{Audit, AuditEnd, OperationError};
@@ -141,6 +141,36 @@ impl Apply for EndStep {
 
     fn brief(&self) -> String {
         format!("end-step {} done={}", self.id, self.result.is_ok())
+    }
+}
+
+/// A long step makes progress, so the sequence must not expire.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExtendSequence {
+    pub id: u64,
+    pub at: WallTime,
+}
+
+impl Apply for ExtendSequence {
+    const LEVEL: u32 = V0_5_0;
+    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        current_step(state, self.id, None)?;
+        if !has_expired(state, self.at) {
+            note_progress(state, self.at);
+        }
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, now: WallTime) {
+        self.at = now;
+    }
+
+    fn brief(&self) -> String {
+        format!("extend-sequence {}", self.id)
     }
 }
 
