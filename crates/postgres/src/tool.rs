@@ -4,7 +4,7 @@
 //! removed from the environment: a user's settings for psql must not make a copy use another
 //! server. Messages are in English, because they are parsed.
 
-mod stall;
+pub(crate) mod stall;
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};

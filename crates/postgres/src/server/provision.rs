@@ -17,7 +17,7 @@ use crate::server::roles::UNLOGGED;
 use crate::server::session::{Session, SessionError, get, identifier, literal};
 use crate::versions;
 
-/// Time limit for each statement. `CREATE DATABASE` copies the template.
+/// How long a statement may make no progress. `CREATE DATABASE` can wait for a checkpoint.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(120);
 /// Time limit for the standbys to receive the changes.
 const REPLICATION_LIMIT: Duration = Duration::from_secs(15);
@@ -62,7 +62,7 @@ pub async fn provision(
     if let Some(name) = reserved.iter().find(|name| wanted.roles.contains_key(**name)) {
         return Err(ProvisionError::Reserved((*name).to_owned()));
     }
-    let session = postgres.sessions.session(STATEMENT_LIMIT).await?;
+    let session = postgres.sessions.session(STATEMENT_LIMIT).await?.for_long_work().await?;
     session.execute(UNLOGGED).await?;
     let present = catalog::read(postgres, &session, wanted).await?;
     let (changes, work) = (wanted.changes_from(&present), Work { postgres, session, wanted });
@@ -167,7 +167,7 @@ impl Work<'_> {
             match change {
                 Change::CreateExtension { database, .. } => {
                     let session = self.postgres.sessions.session_in(database, STATEMENT_LIMIT);
-                    session.await?.execute(&sql).await
+                    session.await?.for_long_work().await?.execute(&sql).await
                 }
                 Change::Revoke { role, group } if versions::has_several_grantors(major) => {
                     let query = format!(

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 const MAX_INTERVAL: Duration = Duration::from_secs(3);
 
 /// For how long a program may show no sign of progress.
-pub(super) enum Limit {
+pub(crate) enum Limit {
     /// The process and its descendants read and write nothing.
     WithoutTransfer(Duration),
     /// The process itself only waits for an answer, or is suspended. This limit can change while it runs.
@@ -17,7 +17,7 @@ pub(super) enum Limit {
 }
 
 /// Returns the limit when it is exceeded.
-pub(super) async fn until_stalled(pid: Option<u32>, limit: Option<Limit>) -> Duration {
+pub(crate) async fn until_stalled(pid: Option<u32>, limit: Option<Limit>) -> Duration {
     let Some((pid, limit)) = pid.zip(limit) else { return std::future::pending().await };
     let (mut seen, mut since) = (None, Instant::now());
     loop {

@@ -91,7 +91,7 @@ pub(super) async fn linked_relations(
 ) -> Result<BTreeSet<PathBuf>, RequestError> {
     let mut paths = BTreeSet::new();
     for database in databases(&postgres.sessions.session(LIMIT).await?).await? {
-        let session = postgres.sessions.session_in(&database, LIMIT).await?;
+        let session = postgres.sessions.session_in(&database, LIMIT).await?.for_long_work().await?;
         // A relation can be dropped during the query.
         let sql = format!("SELECT coalesce(pg_relation_filepath(oid), '') {LINKED}");
         paths.extend(texts(&session, &sql).await?.into_iter().map(PathBuf::from));
@@ -108,7 +108,7 @@ pub async fn survey(postgres: &LocalPostgres, to: u32) -> Result<Survey, Request
     survey.needs.origins =
         session.row("SELECT count(*) FROM pg_replication_origin").await?.value(0, "origins")?;
     for database in databases(&session).await? {
-        let session = postgres.sessions.session_in(&database, LIMIT).await?;
+        let session = postgres.sessions.session_in(&database, LIMIT).await?.for_long_work().await?;
         survey.add_database(&session, &database, from).await?;
     }
     for dir in ["pg_xact", "pg_multixact"] {

@@ -23,6 +23,7 @@ use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Config, Connection, NoTls, Row, SimpleQueryMessage, Socket};
 
+use crate::tool::stall;
 use crate::versions;
 
 pub(crate) use backends::client_session;
@@ -181,6 +182,8 @@ impl SessionError {
 pub struct Session {
     client: Arc<Client>,
     timeout: Duration,
+    /// If set, `timeout` applies only to the time in which this backend does nothing.
+    watched_pid: Option<u32>,
     pub database: &'static str,
     pub is_superuser: bool,
     statements: Arc<prepared::Statements>,
@@ -309,6 +312,7 @@ impl Session {
         Self {
             client,
             timeout,
+            watched_pid: None,
             database: DATABASES[0],
             is_superuser: false,
             statements: Arc::default(),
@@ -321,6 +325,22 @@ impl Session {
         Self { timeout, ..self }
     }
 
+    /// For a local session whose statements grow with the data: they may take any time while the backend works.
+    pub(crate) async fn for_long_work(self) -> Result<Self, SessionError> {
+        let row = self
+            .row("SELECT pg_backend_pid(), set_config('statement_timeout', '0', false)")
+            .await?;
+        Ok(Self { watched_pid: Some(row.value(0, "a process id")?), ..self })
+    }
+
+    async fn until_timed_out(&self) {
+        if self.watched_pid.is_none() {
+            return tokio::time::sleep(self.timeout).await;
+        }
+        let (_, limit) = tokio::sync::watch::channel(self.timeout);
+        Box::pin(stall::until_stalled(self.watched_pid, Some(stall::Limit::Asleep(limit)))).await;
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.client.is_closed()
     }
@@ -329,9 +349,13 @@ impl Session {
         &self,
         work: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, SessionError> {
-        let done = tokio::time::timeout(self.timeout, Box::pin(work)).await;
+        let done = tokio::select! {
+            biased;
+            done = Box::pin(work) => done.map_err(SessionError::of),
+            () = self.until_timed_out() => Err(SessionError::TimedOut(self.timeout)),
+        };
         TRANSACTIONS.fetch_add(1, Ordering::Relaxed);
-        done.map_err(|_| SessionError::TimedOut(self.timeout))?.map_err(SessionError::of)
+        done
     }
 
     /// Runs a query. The server binds the parameters.
