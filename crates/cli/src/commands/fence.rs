@@ -26,6 +26,7 @@ pub(super) async fn run(global: &Global, args: &FenceArgs, fence: bool) -> Resul
     }
     show_cluster(global.output, &reached)?;
     let question = if reached.status.is_leader(&member) {
+        super::switchover::show_losses(global.output, &mut reached, "", "").await?;
         format!(
             "{member} is the leader. If a standby is ready, it takes over; otherwise the cluster has \
              no primary. Are you sure you want to fence {member}?"

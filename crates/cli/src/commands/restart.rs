@@ -82,8 +82,14 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
     };
     let leader_hands_over =
         |step: &Step| step.task == Task::HandOver && reached.status.is_leader(step.member.as_str());
+    let leader_restarts = |step: &Step| {
+        matches!(step.task, Task::RestartPostgres { .. })
+            && reached.status.is_leader(step.member.as_str())
+    };
     if sequence.steps.iter().any(leader_hands_over) {
         super::switchover::show_losses(global.output, &mut reached, "", "").await?;
+    } else if sequence.steps.iter().any(leader_restarts) && args.scheduled.is_none() {
+        super::switchover::show_discarded_work(global.output, &mut reached).await?;
     }
     confirm(&question, &Confirm::Yes, args.yes)?;
     if let Some(When(Some(at_ms))) = args.scheduled {

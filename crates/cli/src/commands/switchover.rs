@@ -110,8 +110,32 @@ pub(super) async fn show_losses(
     candidate: &str,
     site: &str,
 ) -> Result<(), Failure> {
+    let dry_run = for_notes(format, reached, candidate, site).await?;
+    output::print(&output::doctor::left_behind(&losses(&dry_run)))
+}
+
+/// A restart of the leader ends the same work as a switchover.
+pub(super) async fn show_discarded_work(
+    format: Format,
+    reached: &mut Reached,
+) -> Result<(), Failure> {
+    let checks = for_notes(format, reached, "", "").await?.checks;
+    let mut work =
+        checks.iter().filter(|check| check.name == Precondition::RunningWork.to_string());
+    work.try_for_each(|check| {
+        output::print(&format!("Note: when the leader restarts, {}.\n", check.detail))
+    })
+}
+
+/// The result of a dry run, or an empty one if no notes can be printed.
+async fn for_notes(
+    format: Format,
+    reached: &mut Reached,
+    candidate: &str,
+    site: &str,
+) -> Result<Progress, Failure> {
     if format != Format::Table {
-        return Ok(());
+        return Ok(Progress::default());
     }
     let request = SwitchoverRequest {
         candidate: candidate.to_owned(),
@@ -120,8 +144,10 @@ pub(super) async fn show_losses(
         ..Default::default()
     };
     // If this is refused, the command itself reports why.
-    let Ok(stream) = reached.client.switchover(request).await else { return Ok(()) };
-    output::print(&output::doctor::left_behind(&losses(&result(stream.into_inner()).await?)))
+    let Ok(stream) = reached.client.switchover(request).await else {
+        return Ok(Progress::default());
+    };
+    result(stream.into_inner()).await
 }
 
 /// A switchover as a step of another command. An empty name means any member.
