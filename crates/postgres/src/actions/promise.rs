@@ -78,6 +78,9 @@ async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestErro
             let session = postgres.sessions.session(PROOF_LIMIT).await?;
             (session, postgres.server.processes().await?)
         };
+        if postgres.context.config.restore_command.is_some() {
+            postgres.server.free_replay_from_store(&processes).await;
+        }
         let had_walreceiver = end_walreceivers(postgres, processes).await?;
         // One check is not sufficient: the postmaster may still start a WAL receiver that was
         // requested before the first reload took effect.

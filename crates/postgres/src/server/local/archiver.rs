@@ -1,4 +1,4 @@
-//! Keeps `archive_command` from holding up a change of leader.
+//! Keeps `archive_command` and `restore_command` from holding up a change of leader.
 //!
 //! To replay `DROP DATABASE`, the startup process needs an answer from all other processes. The archiver gives none while its
 //! command runs, and Howdah's command waits for a leader, which in turn can wait for this replay.
@@ -6,10 +6,28 @@
 use howdah_guard::children_of;
 use nix::libc;
 
-use super::{RequestError, Server};
+use super::{Processes, RequestError, Server};
 use crate::server::session::Session;
 
 impl Server {
+    /// Makes Howdah's `restore_command` fail, so that a store that hangs does not hold up a promotion. Only the programs that the
+    /// script runs are ended: if a signal ends the command itself, PostgreSQL shuts down.
+    pub(crate) async fn free_replay_from_store(&self, processes: &Processes) {
+        let is_script = |pid: &i32| {
+            std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
+                .is_ok_and(|line| line.contains("/fetch.sh"))
+        };
+        let commands = processes.children().startup().into_iter().flat_map(children_of);
+        let mut left: Vec<i32> = commands.filter(is_script).collect();
+        while let Some(pid) = left.pop() {
+            left.extend(children_of(pid));
+            if !is_script(&pid) {
+                // The process may already have ended.
+                let _ = self.signal(pid, libc::SIGKILL, None).await;
+            }
+        }
+    }
+
     /// Ends Howdah's `archive_command` if the replay may be waiting for it. PostgreSQL keeps the file, and starts another archiver.
     pub(crate) async fn free_replay_from_archiver(
         &self,
