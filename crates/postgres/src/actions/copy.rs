@@ -61,12 +61,34 @@ pub async fn copy(
     {
         tracing::debug!(%why, "cannot find out whether the leader has this member's slot");
     }
+    if lack_of_room(&to, 0, leader.estimated_bytes).is_some() && announced_size(postgres).is_none() {
+        Box::pin(measure(postgres, &from, &to, epoch)).await?;
+    }
     let whose = if is_leader { "the leader's" } else { "a standby's" };
     tracing::info!(%source, %epoch, "copying {whose} data");
     Ok(match transfer(postgres, (&from, slot, epoch), &to, system).await? {
         Answer::Copied { .. } => Answer::Copied { wal_saved },
         broken => broken,
     })
+}
+
+/// Begins a slow copy, only to learn its size. Unlike the sizes of the databases, it excludes unlogged and temporary tables.
+async fn measure(postgres: &LocalPostgres, from: &Source, to: &Destination, epoch: Epoch) -> Result<(), RequestError> {
+    let (reported, args) = (watch::Sender::new(None), ["--max-rate=1M", "--no-slot"].map(str::to_owned));
+    let report = |progress| _ = reported.send_replace(Some(progress));
+    // The real copy reports any error.
+    tokio::select! {
+        _ = clone::base_backup(postgres.install(), to, from, &args, report) => {}
+        _ = until_room_lacks(postgres, to, reported.subscribe()) => {}
+        _ = until_epoch_ends(postgres, epoch) => {}
+    }
+    Ok(to.clear().await?)
+}
+
+/// The size of a recent copy that was too large.
+fn announced_size(postgres: &LocalPostgres) -> Option<u64> {
+    let (bytes, at) = (*postgres.data.announced_size.borrow())?;
+    (at.elapsed() < SIZE_VALID).then_some(bytes)
 }
 
 /// Runs pg_basebackup with this slot, until the epoch ends. The copy must have the system identifier `system`.
@@ -76,9 +98,7 @@ pub(crate) async fn transfer(
     to: &Destination,
     system: Option<u64>,
 ) -> Result<Answer, RequestError> {
-    let announced =
-        postgres.data.announced_size.borrow().filter(|(_, at)| at.elapsed() < SIZE_VALID);
-    if let Some(why) = announced.and_then(|(total, _)| lack_of_room(to, 0, total)) {
+    if let Some(why) = announced_size(postgres).and_then(|total| lack_of_room(to, 0, total)) {
         return Ok(Answer::CopyBroke(Diagnostic(why.to_string())));
     }
     let reported = watch::Sender::new(None);
@@ -150,6 +170,8 @@ struct Leader {
     tablespaces: Vec<PathBuf>,
     missing_tablespace: Option<String>,
     has_free_slot: bool,
+    /// The size of its databases; 0 if it is unknown.
+    estimated_bytes: u64,
 }
 
 async fn ask_leader(postgres: &LocalPostgres, source: &MemberName) -> Result<Leader, RequestError> {
@@ -161,10 +183,12 @@ async fn ask_leader(postgres: &LocalPostgres, source: &MemberName) -> Result<Lea
     let free =
         "SELECT count(*) < current_setting('max_replication_slots')::int FROM pg_replication_slots";
     let missing_tablespace = rewind::missing_tablespace(&leader).await?;
+    let size = "SELECT sum(pg_database_size(oid)) FROM pg_database WHERE has_database_privilege(oid, 'CONNECT')";
     Ok(Leader {
         tablespaces,
         missing_tablespace,
         has_free_slot: leader.row(free).await?.flag(0, "free slots")?,
+        estimated_bytes: leader.row(size).await.and_then(|row| row.value(0, "a size")).unwrap_or(0),
     })
 }
 
