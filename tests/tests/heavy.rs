@@ -7,7 +7,8 @@ use howdah_tests::checks::{check_nothing_lost, start_writer, wait_for_ack_after}
 use howdah_tests::writer::longest_gap;
 use howdah_tests::{Cluster, Options, heavy};
 
-#[tokio::test]
+// The writer must continue while a command blocks this thread.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn operations_succeed_at_the_first_attempt() -> Result<()> {
     let (mut cluster, load) =
         Box::pin(heavy::start("heavy-operations", Options::default())).await?;
