@@ -255,8 +255,12 @@ fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) 
         let reason = if strict { Reason::BlocksWrites } else { Reason::AwaitsStandbys };
         return Decision::wait(reason).until(end);
     }
-    if strict && view.state.moves_to_other_site() {
-        // The site from which the cluster comes can take over again (rule T4).
+    if strict
+        && view.state.moves_to_other_site()
+        && view.state.site_of(&view.me) != view.state.active_site()
+    {
+        // The site from which the cluster comes can take over again (rule T4). A leader there keeps the lease, because its standbys
+        // may need it for a rewind.
         let end = since + view.timings.standbys_cannot_connect;
         if view.now >= end {
             return holder::give_up(view, record, ReleaseReason::StandbysCannotConnect);
