@@ -77,8 +77,11 @@ impl Fetch {
         let is_better_than = |winner: &Verdict| {
             let ballot = &open.ballots[&winner.member];
             let saves_commits = !are_conclusive && reach > winner.reach;
-            let is_fitter =
-                ballot.is_last_resort() && !own.is_last_resort() && reach >= winner.reach;
+            // If all candidates have failed once, they take turns.
+            let has_just_failed =
+                ballot.non_electable && open.former.as_ref() == Some(&winner.member);
+            let is_fitter = reach >= winner.reach
+                && (has_just_failed || ballot.is_last_resort() && !own.is_last_resort());
             is_of_cluster(state, ballot) && (saves_commits || is_fitter)
         };
         let winner = present.verdicts.iter().find(|verdict| verdict.chosen);
