@@ -392,7 +392,7 @@ fn a_standby_cluster_follows_its_source_and_is_promoted() {
     assert!(seeds().count() < 100 || situations.contains_key("it is promoted during the faults"));
 }
 
-fn writes_resume(prepare: fn(Sim) -> Sim) {
+fn with_lasting_faults(seed: u64, has_sites: bool) -> Sim {
     let modes = [
         (Mode::Off, false),
         (Mode::On, false),
@@ -400,10 +400,30 @@ fn writes_resume(prepare: fn(Sim) -> Sim) {
         (Mode::Quorum, false),
         (Mode::Quorum, true),
     ];
-    let totals = run_seeds(|seed| {
-        let (mode, is_strict) = modes[seed as usize % modes.len()];
-        prepare(Sim::with(seed, in_mode(mode, is_strict))).with_support().with_lasting_faults()
-    });
+    let (mode, is_strict) = modes[seed as usize % modes.len()];
+    let sim = Sim::with(seed, in_mode(mode, is_strict));
+    if has_sites { sim.with_sites(2) } else { sim }.with_support().with_lasting_faults()
+}
+
+#[test]
+fn rare_outages_end() {
+    for (seed, has_sites, what) in [
+        (
+            876,
+            false,
+            "a leader that admitted no client has begun before the timeline of the quorum",
+        ),
+        (630, true, "the only other candidate has failed once, too, and has less WAL"),
+        (1324, true, "after a move to another site has failed, the only standby needs a rewind"),
+    ] {
+        with_lasting_faults(seed, has_sites)
+            .run()
+            .unwrap_or_else(|trace| panic!("{what}: {trace}"));
+    }
+}
+
+fn writes_resume(has_sites: bool) {
+    let totals = run_seeds(|seed| with_lasting_faults(seed, has_sites));
     check_exceptions(&totals, 30);
     assert!(
         seeds().count() <= 100 || totals.jobs.contains_key("AddWal"),
@@ -413,10 +433,10 @@ fn writes_resume(prepare: fn(Sim) -> Sim) {
 
 #[test]
 fn writes_resume_despite_lasting_faults() {
-    writes_resume(identity);
+    writes_resume(false);
 }
 
 #[test]
 fn writes_resume_with_two_sites() {
-    writes_resume(|sim| sim.with_sites(2));
+    writes_resume(true);
 }

@@ -128,14 +128,13 @@ impl Timelines {
         }
     }
 
-    /// The lowest position at which a timeline of a later epoch leaves the WAL of `epoch`.
-    pub(crate) fn first_fork_after(&self, epoch: Epoch) -> Option<LogPosition> {
-        let later = self.recorded.values().filter(|record| record.epoch > epoch);
-        let forks = later.filter_map(|record| {
+    /// The positions at which the timelines of later epochs begin.
+    pub(crate) fn forks_after(&self, epoch: Epoch) -> impl Iterator<Item = LogPosition> {
+        let later = self.recorded.values().filter(move |record| record.epoch > epoch);
+        later.filter_map(|record| {
             let HistoryEntry { timeline, end } = record.parent?;
             self.reach(Position { timeline, lsn: end }, &[])
-        });
-        forks.filter(|fork| fork.epoch == epoch).min()
+        })
     }
 
     /// The first timeline that the holder of `epoch` has recorded. If its data was promoted by hand before, this is the

@@ -3,7 +3,7 @@
 use super::{Tally, named_with_loss};
 use crate::command::Rejection;
 use crate::ids::Position;
-use crate::level::V0_3_0;
+use crate::level::{V0_3_0, V0_5_0};
 use crate::lineage::LogPosition;
 use crate::protection::Protection;
 use crate::record::Verdict;
@@ -80,7 +80,10 @@ impl Tally<'_> {
             .filter_map(|verdict| verdict.reach)
             .max();
         // A later leader began with all acknowledged commits, and has acknowledged none.
-        let limit = self.state.timelines.first_fork_after(sync.epoch);
+        let forks = || self.state.timelines.forks_after(sync.epoch);
+        // If nothing was acknowledged in the epoch of the quorum, that leader can have begun on an earlier timeline.
+        let earlier = || forks().min().filter(|_| self.state.feature_level >= V0_5_0);
+        let limit = forks().filter(|fork| fork.epoch == sync.epoch).min().or_else(earlier);
         let limit = limit.filter(|_| self.gives_up_timelines());
         let required = highest.map(|highest| limit.map_or(highest, |limit| limit.min(highest)));
         let have = verdicts().filter(|verdict| is_voter(verdict)).count();
