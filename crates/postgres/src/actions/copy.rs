@@ -61,7 +61,8 @@ pub async fn copy(
     {
         tracing::debug!(%why, "cannot find out whether the leader has this member's slot");
     }
-    if lack_of_room(&to, 0, leader.estimated_bytes).is_some() && announced_size(postgres).is_none() {
+    if lack_of_room(&to, 0, leader.estimated_bytes).is_some() && announced_size(postgres).is_none()
+    {
         Box::pin(measure(postgres, &from, &to, epoch)).await?;
     }
     let whose = if is_leader { "the leader's" } else { "a standby's" };
@@ -73,8 +74,14 @@ pub async fn copy(
 }
 
 /// Begins a slow copy, only to learn its size. Unlike the sizes of the databases, it excludes unlogged and temporary tables.
-async fn measure(postgres: &LocalPostgres, from: &Source, to: &Destination, epoch: Epoch) -> Result<(), RequestError> {
-    let (reported, args) = (watch::Sender::new(None), ["--max-rate=1M", "--no-slot"].map(str::to_owned));
+async fn measure(
+    postgres: &LocalPostgres,
+    from: &Source,
+    to: &Destination,
+    epoch: Epoch,
+) -> Result<(), RequestError> {
+    let (reported, args) =
+        (watch::Sender::new(None), ["--max-rate=1M", "--no-slot"].map(str::to_owned));
     let report = |progress| _ = reported.send_replace(Some(progress));
     // The real copy reports any error.
     tokio::select! {
