@@ -22,16 +22,16 @@ fn settings(synchronous_mode: Mode, synchronous_mode_strict: bool) -> Settings {
 /// The first seed to try. Without some rules, only few seeds fail, and to try all seeds before them would take minutes.
 fn first_seed(name: &str) -> u64 {
     match name {
-        "nonce" => 2070,
-        "barrier" => 2390,
+        "nonce" => 2390,
+        "barrier" => 2640,
         "data_id" => 430,
-        "promise" => 360,
-        "running_server" => 1210,
+        "promise" => 400,
+        "running_server" => 1245,
         "guard_answer_required" => 380,
         "best_data" => 160,
         "restore_decided" => 140,
-        "restore_id" => 320,
-        "recovery_ballots" => 210,
+        "restore_id" => 880,
+        "recovery_ballots" => 1100,
         _ => 0,
     }
 }
