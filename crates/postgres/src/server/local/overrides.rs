@@ -5,12 +5,14 @@ use howdah_core::Problem;
 
 use super::{Configuration, RequestError};
 use crate::conf::prepare;
-use crate::conf::settings::{Dynamic, boolean, render_conf};
+use crate::conf::settings::{Dynamic, Upstream, boolean, render_conf};
 use crate::server::problems::Detector;
 use crate::server::session::Session;
 
 const SYNC_NAMES: &str = "synchronous_standby_names";
 const SYNC_COMMIT: &str = "synchronous_commit";
+/// Howdah controls these only while the server streams from another member.
+const OF_WAL_RECEIVER: [&str; 2] = ["wal_receiver_timeout", "wal_receiver_status_interval"];
 
 impl Configuration {
     /// With synchronous replication, `synchronous_commit` is on the server's command line, so that a change needs a
@@ -65,8 +67,12 @@ impl Configuration {
         let sql = "SELECT name FROM pg_settings WHERE name = ANY($1) AND context = 'sighup' \
                    AND source <> 'command line' AND coalesce(sourcefile, '') NOT LIKE '%howdah.conf' \
                    UNION SELECT name FROM pg_file_settings WHERE name = ANY($1) AND name = 'synchronous_commit' \
-                   AND applied AND sourcefile NOT LIKE '%howdah.conf'";
-        let rows = session.query(sql, &[&controlled]).await?;
+                   AND applied AND sourcefile NOT LIKE '%howdah.conf' \
+                   UNION SELECT name FROM pg_settings WHERE name = ANY($2) AND sourcefile LIKE '%/postgresql.auto.conf'";
+        let follows = matches!(self.last_written().0.upstream, Upstream::Follow(_)) && !is_primary;
+        let of_receiver = if follows { &OF_WAL_RECEIVER[..] } else { &[] };
+        let rows = session.query(sql, &[&controlled, &of_receiver]).await?;
+        controlled.extend(of_receiver);
         let names: Vec<String> = rows.iter().filter_map(|row| row.try_get(0).ok()).collect();
         if names.is_empty() {
             self.context.problems.set(Detector::ParametersOverridden, None);
