@@ -18,13 +18,15 @@ impl Server {
                 .is_ok_and(|line| line.contains("/fetch.sh"))
         };
         let commands = processes.children().startup().into_iter().flat_map(children_of);
-        let mut left: Vec<i32> = commands.filter(is_script).collect();
+        let (mut left, mut programs): (Vec<i32>, _) =
+            (commands.filter(is_script).collect(), Vec::new());
         while let Some(pid) = left.pop() {
             left.extend(children_of(pid));
-            if !is_script(&pid) {
-                // The process may already have ended.
-                let _ = self.signal(pid, libc::SIGKILL, None).await;
-            }
+            programs.extend(Some(pid).filter(|pid| !is_script(pid)));
+        }
+        // Children come first, because the guard signals only descendants of the server. A process may already have ended.
+        for pid in programs.into_iter().rev() {
+            let _ = self.signal(pid, libc::SIGKILL, None).await;
         }
     }
 
