@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use crate::command::{Candidates, Rejection};
 use crate::eligibility::{Evidence, Ineligible, why_ineligible};
 use crate::ids::{Lsn, MemberName, Position, Timeline};
-use crate::level::{V0_2_0, V0_3_0, V0_4_0};
+use crate::level::{V0_2_0, V0_3_0, V0_4_0, V0_5_0};
 use crate::lineage::LogPosition;
 use crate::protection::Protection;
 use crate::record::{Ballot, Election, OpenReason, Verdict};
@@ -57,21 +57,32 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
     let ballots = election.ballots.iter();
     tally.verdicts = ballots.map(|(member, ballot)| tally.judge(member, ballot)).collect();
     let mut result = tally.result_with_sites();
-    if matches!(result.1, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. })) {
+    // Members that have failed take turns, because the one with the most WAL may fail every time.
+    if lacks_candidate(&result)
+        && matches!(protection, Protection::Quorum(_))
+        && state.feature_level >= V0_5_0
+    {
+        tally.reconsider(|member, ballot| {
+            let is_next = ballot.non_electable && election.former.as_ref() != Some(member);
+            is_next.then(|| Ballot { non_electable: false, ..ballot.clone() })
+        });
+        result = tally.result_with_sites();
+    }
+    if lacks_candidate(&result) {
         tally.reconsider(|_, ballot| {
             ballot.non_electable.then(|| Ballot { non_electable: false, ..ballot.clone() })
         });
         result = tally.result_with_sites();
     }
     // Queries that fail are better than indexes that give wrong answers, so the collation is given up last.
-    if matches!(result.1, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. })) {
+    if lacks_candidate(&result) {
         tally.reconsider(|_, ballot| {
             let waived = Ballot { non_electable: false, lacks_extension: false, ..ballot.clone() };
             ballot.lacks_extension.then_some(waived)
         });
         result = tally.result_with_sites();
     }
-    if matches!(result.1, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. })) {
+    if lacks_candidate(&result) {
         tally.reconsider(|_, ballot| {
             ballot.other_collation.then(|| without_reservations(ballot.clone()))
         });
@@ -93,6 +104,10 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
 
 /// The required position, and the winner, or an error if the election cannot be closed.
 type Standing = (Option<LogPosition>, Result<MemberName, Rejection>);
+
+fn lacks_candidate((_, winner): &Standing) -> bool {
+    matches!(winner, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. }))
+}
 
 /// The ballots of an election while they are counted.
 #[derive(Clone)]
