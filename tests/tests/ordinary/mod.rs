@@ -3,6 +3,7 @@
 mod accounts;
 mod apply;
 mod patroni_file;
+mod playbook;
 mod random_settings;
 mod refused;
 mod restarts;
