@@ -333,7 +333,7 @@ impl Display for AsyncReason {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::ModeOff => f.write_str("synchronous_mode is off"),
-            Self::NoStandbyConnected => f.write_str("no standby is connected"),
+            Self::NoStandbyConnected => f.write_str("no standby confirms WAL"),
             Self::NoStandbyEligible => f.write_str("no connected standby can be synchronous"),
             Self::Unchanged | Self::NotApplicable => f.write_str("unchanged"),
             Self::Format1(text) => text.fmt(f),
