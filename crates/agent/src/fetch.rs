@@ -4,8 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_core::election::fetch::Fetch;
-use howdah_postgres::actions::fetch_wal::{self, Incoming};
-use howdah_postgres::files::IoContext as _;
+use howdah_core::member::host::Answer;
+use howdah_postgres::actions::fetch_wal::{self, Incoming, Piece};
+use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::local::RequestError;
 use howdah_rpc::peer::FilePart;
 use tokio::fs::File;
@@ -34,29 +35,43 @@ pub async fn receive(
     }
 }
 
-pub async fn wal(context: &Context, fetch: &Fetch) -> Result<(), RequestError> {
-    fetch_wal::discard(&context.postgres).await?;
-    let received = receive_wal(context, fetch).await;
-    if let Err(why) = &received {
-        tracing::warn!(%why, "cannot fetch the WAL that this member lacks");
-        // The volume may be full.
-        discard_wal(context).await;
+/// If only the beginning of the WAL arrives, that is used, and the next attempt continues there.
+pub async fn wal(context: &Context, fetch: &Fetch) -> Result<Answer, RequestError> {
+    if fetch.is_optional {
+        fetch_wal::check_restart(&context.postgres).await?;
     }
-    received
+    fetch_wal::discard(&context.postgres).await?;
+    let incoming = Incoming::of(&context.postgres, fetch).await?;
+    incoming.check_room()?;
+    let mut failure =
+        RequestError::Failed(format!("the WAL of {} is damaged at {}", fetch.donor, fetch.from));
+    for piece in incoming.pieces() {
+        if let Err(why) = receive_piece(context, fetch, &incoming, &piece).await {
+            files::remove_if_there(&incoming.path(&piece))?;
+            failure = why;
+            break;
+        }
+    }
+    let Some(end) = incoming.valid_end().await? else {
+        discard_wal(context).await;
+        return Err(failure);
+    };
+    Ok(Answer::Fetched(end))
 }
 
-async fn receive_wal(context: &Context, fetch: &Fetch) -> Result<(), RequestError> {
-    let incoming = Incoming::of(&context.postgres, fetch).await?;
+async fn receive_piece(
+    context: &Context,
+    fetch: &Fetch,
+    incoming: &Incoming,
+    piece: &Piece,
+) -> Result<(), RequestError> {
     let mut donor =
         context.node.remote(&fetch.donor).map_err(|why| RequestError::Failed(why.to_string()))?;
     let (what, limit) = (format!("WAL from {}", fetch.donor), context.node.timings().donor_silence);
-    for piece in incoming.pieces() {
-        let mut file = incoming.begin(&piece).await?;
-        let request = donor.fetch_wal(fetch.donor_data_id, piece.timeline, piece.range.clone());
-        receive(request, (&mut file, &incoming.path(&piece)), limit, &what).await?;
-        incoming.complete(&piece, file).await?;
-    }
-    incoming.verify().await
+    let mut file = incoming.begin(piece).await?;
+    let request = donor.fetch_wal(fetch.donor_data_id, piece.timeline, piece.range.clone());
+    receive(request, (&mut file, &incoming.path(piece)), limit, &what).await?;
+    Ok(incoming.complete(piece, file).await?)
 }
 
 /// Called when the member leads or streams, because an election can close while WAL is still arriving.

@@ -93,7 +93,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::ReadHistory(timeline) => {
             return Ok(Answer::History(history::read_history(&postgres.data_dir(), timeline)?));
         }
-        Request::FetchWal(wanted) => Box::pin(fetch::wal(context, &wanted)).await?,
+        Request::FetchWal(wanted) => return Box::pin(fetch::wal(context, &wanted)).await,
         Request::AddWal(wanted) => Box::pin(fetch_wal::add(postgres, &wanted)).await?,
         Request::FindMissingWal => return find_missing_wal(context).await,
         Request::Start(start) => return start::start(postgres, start).await,
@@ -176,6 +176,7 @@ fn log_failure(request: &Request, why: &RequestError) {
         Request::RemoveOldData => {
             tracing::warn!(%why, "cannot remove the data that a copy has replaced");
         }
+        Request::FetchWal(_) => tracing::warn!(%why, "cannot fetch the WAL that this member lacks"),
         Request::Checkpoint => tracing::warn!(%why, "the checkpoint has failed"),
         Request::Reload => {
             tracing::warn!(%why, "cannot make PostgreSQL read its configuration files");

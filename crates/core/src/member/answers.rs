@@ -7,6 +7,7 @@ use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
 use crate::command::{CastBallot, Command, RecordTimeline, TransferLease};
+use crate::election::fetch::Fetch;
 use crate::ids::{ClusterId, DataId, Epoch, WallTime};
 use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
@@ -271,7 +272,9 @@ impl Member {
                 let following = upstream.map(|upstream| (upstream.leader, upstream.epoch));
                 return self.postgres.started(pid, primary_epoch, following, now);
             }
-            (Request::FetchWal(fetch), _) => self.fetch.received = Some(fetch),
+            (Request::FetchWal(fetch), Answer::Fetched(to)) => {
+                self.fetch.received = Some(Fetch { to, ..fetch })
+            }
             (Request::Follow(upstream), _) => self.postgres.followed(upstream, now),
             (Request::Promote { epoch, .. }, Answer::Status(status)) => {
                 self.postgres.promoted(epoch, *status, now);

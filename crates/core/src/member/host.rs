@@ -237,7 +237,7 @@ pub enum Request {
     },
     /// Find the end of the WAL on disk: `Answer::End`.
     FindEnd,
-    /// Get WAL from the donor's agent, check it, and keep it where the server does not read it.
+    /// Get WAL from the donor's agent, check it, and keep it where the server does not read it: `Answer::Fetched`.
     FetchWal(Fetch),
     /// Add this WAL to that of the stopped server, and flush it to disk.
     AddWal(Fetch),
@@ -381,6 +381,8 @@ pub enum Answer {
         history: Vec<HistoryEntry>,
     },
     History(Vec<HistoryEntry>),
+    /// The end of the valid WAL that has arrived. It is lower than requested if the rest is missing or damaged.
+    Fetched(Position),
     /// The end of the WAL that recovery needs, if a part of it is missing.
     MissingWal(Option<Lsn>),
     /// `None` if the WAL to be compared no longer exists on one of the two members.

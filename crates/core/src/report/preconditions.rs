@@ -363,6 +363,9 @@ impl ClusterView<'_> {
         let promoted = state.members.keys().filter(is_promoted).cloned().collect();
         let is_donor = |name: &&MemberName| {
             state.feature_level >= crate::level::V0_5_0
+                && self
+                    .recent_peer(candidate)
+                    .is_some_and(|peer| peer.facts.failed_fetches.is_none())
                 && self.recent_peer(name).is_some_and(|peer| peer.facts.offers_wal)
         };
         let fetched = state

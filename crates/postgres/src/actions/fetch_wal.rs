@@ -14,10 +14,11 @@ use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncSeekExt as _, BufReader, Take};
 
 use crate::data::control::ControlData;
+use crate::data::layout;
 use crate::files::{self, FileError, IoContext as _};
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::wal::history;
-use crate::wal::walscan::{WalScan, segment_name};
+use crate::wal::walscan::{WalScan, WalScanError, segment_name};
 
 const DIRECTORY: &str = "howdah_fetched";
 const BUFFER_BYTES: usize = 1 << 20;
@@ -110,6 +111,18 @@ impl Incoming {
         Ok(Self { data_dir, control, ancestors, from, to })
     }
 
+    /// A full volume would also keep the server from starting again.
+    pub fn check_room(&self) -> Result<(), RequestError> {
+        let needed = self.to.lsn.bytes_since(self.from.lsn) + 2 * self.control.wal_segment_size;
+        let Some(room) = layout::room_in([self.wal_dir()]).filter(|room| *room < needed) else {
+            return Ok(());
+        };
+        let [needed, room] = [needed, room].map(howdah_core::message::size);
+        Err(RequestError::Failed(format!(
+            "the WAL needs {needed}, but only {room} are free; enlarge the volume"
+        )))
+    }
+
     pub fn pieces(&self) -> Vec<Piece> {
         pieces(&self.ancestors, self.from, self.to, self.control.wal_segment_size)
     }
@@ -169,30 +182,24 @@ impl Incoming {
         file.sync_all().await.context("fsync", &self.path(piece))
     }
 
-    /// Reads all new records. If one is not valid, the server need not be stopped.
-    pub async fn verify(self) -> Result<(), RequestError> {
+    /// Reads the new records, and returns the end of the last valid one.
+    pub async fn valid_end(self) -> Result<Option<Position>, RequestError> {
         crate::spawn_blocking(move || {
             let scan =
                 WalScan::of(&self.data_dir, &self.control, &self.ancestors, self.to.timeline);
             match (WalScan { wal_dir: self.dir(), ..scan }).disk_end(self.from) {
-                Ok(end) => self.check_end(end.position.lsn),
-                Err(crate::wal::walscan::WalScanError::BadStart { .. }) => {
-                    self.check_end(self.from.lsn)
-                }
+                // At a fork point, the scan can name the next timeline, of which no record has arrived.
+                Ok(end) => Ok(Some(self.written_on(end.position.lsn))),
+                Err(WalScanError::BadStart { .. }) => Ok(None),
                 Err(other) => Err(other.into()),
             }
         })
         .await?
     }
 
-    fn check_end(&self, end: Lsn) -> Result<(), RequestError> {
-        if end >= self.to.lsn {
-            return Ok(());
-        }
-        Err(RequestError::Failed(format!(
-            "the fetched WAL is valid only up to {end}, and not up to {}",
-            self.to.lsn
-        )))
+    fn written_on(&self, lsn: Lsn) -> Position {
+        let ancestor = self.ancestors.iter().find(|entry| lsn <= entry.end);
+        Position { timeline: ancestor.map_or(self.to.timeline, |entry| entry.timeline), lsn }
     }
 
     /// After a crash, `pg_wal` has a beginning of the files, as if a WAL receiver had been interrupted.
@@ -230,7 +237,25 @@ pub async fn add(postgres: &LocalPostgres, fetch: &Fetch) -> Result<(), RequestE
         crate::spawn_blocking(move || files.move_files()).await??;
     }
     discard(postgres).await?;
-    incoming.check_end(find_end().await?.0.lsn)
+    let (end, _) = find_end().await?;
+    if end.lsn < fetch.to.lsn {
+        return Err(RequestError::Failed(format!(
+            "the fetched WAL does not continue this member's at {end}"
+        )));
+    }
+    Ok(())
+}
+
+/// Howdah takes back its own parameters if a start fails, but not those that were set by hand.
+pub async fn check_restart(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    let sql = "SELECT coalesce(name, sourcefile) FROM pg_file_settings WHERE error IS NOT NULL AND sourcefile NOT LIKE '%howdah.conf' \
+               AND (name IS NULL OR name NOT IN (SELECT name FROM pg_settings WHERE source = 'command line'))";
+    let session = postgres.sessions.session(postgres.timings().probe_timeout).await?;
+    let Some(row) = session.rows(sql).await?.concat().pop() else { return Ok(()) };
+    let name = row.text(0, "a parameter")?;
+    Err(RequestError::Failed(format!(
+        "PostgreSQL might not start again, because {name} was changed by hand"
+    )))
 }
 
 /// Removes the WAL that was fetched, but not added.

@@ -34,11 +34,15 @@ impl Sim {
         if !wal.holds(fetch.to.timeline, fetch.to.lsn) || wal.system != own.disk.wal.system {
             return Err(refused("the donor lacks this WAL"));
         }
-        wal.rewind(fetch.to);
+        let mut end = fetch.to;
+        if end.timeline == fetch.from.timeline && self.goes_wrong(8) {
+            end.lsn.0 -= end.lsn.bytes_since(fetch.from.lsn) / 2;
+        }
+        wal.rewind(end);
         if let Some(machine) = self.machines.get_mut(&fetch.candidate) {
             machine.disk.fetched = Some(wal);
         }
-        Ok(Answer::Done)
+        Ok(Answer::Fetched(end))
     }
 
     pub(super) fn add_wal(&mut self, name: &MemberName) -> Result {

@@ -22,6 +22,8 @@ pub struct Fetch {
     /// The donor refuses if it has other data by now.
     pub donor_data_id: DataId,
     pub to: Position,
+    /// The election can close without it, so it must not endanger a server that runs.
+    pub is_optional: bool,
 }
 
 /// Whether more WAL could change the result. It never replaces a missing ballot.

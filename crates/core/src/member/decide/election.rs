@@ -116,7 +116,7 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
             // The ballot states that this member cannot lead. The member still tries to start PostgreSQL, because it
             // may be the only one left. Between two attempts, it can close the election, which another member may win.
             cannot_start = true;
-            if own_ballot.is_some() {
+            if own_ballot.is_some_and(|ballot| ballot.ineligible.is_some()) {
                 return match view.recent_failure(Job::Start) {
                     Some(_) => None,
                     None => Some(Decision::act(Action::StartIsolated, Reason::StartsToVote)),

@@ -137,6 +137,7 @@ fn choose(view: &View<'_>, open: &Election, count: &Count, offers: &[Offer<'_>])
             donor: offer.donor.clone(),
             donor_data_id: offer.data_id,
             to: offer.end,
+            is_optional: need(view, open, count) == Need::BetterResult,
         });
         let useful: Vec<Fetch> = fetches
             .filter(|fetch| fetch.improves(view.state, open, count, are_conclusive))
@@ -152,16 +153,16 @@ fn carry_out(view: &View<'_>, open: &Election, fetch: Fetch, need: Need) -> Deci
     if !matches!(local.pg, PgView::Running(_)) {
         return Decision::wait(reason);
     }
-    if matches!(&local.data, DataView::Cluster(data) if data.disk_end >= Some(fetch.to)) {
+    let received = local.fetch.received.as_ref().filter(|received| received.from == fetch.from);
+    let end = received.unwrap_or(&fetch).to;
+    if matches!(&local.data, DataView::Cluster(data) if data.disk_end >= Some(end)) {
         let non_electable = open.ballots[&view.me].non_electable;
         return Decision::act(
             Action::Vote { epoch: open.epoch, ineligible: None, non_electable },
             reason,
         );
     }
-    if let Some(received) =
-        local.fetch.received.as_ref().filter(|received| received.from == fetch.from)
-    {
+    if let Some(received) = received {
         return Decision::act(Action::AddWal(received.clone()), reason);
     }
     let retry =
