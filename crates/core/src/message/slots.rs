@@ -3,7 +3,7 @@ use std::fmt::{Display, Formatter, Result};
 use crate::report::{LeftBehind, UnloggedTables};
 
 /// Without a lease, PostgreSQL starts in recovery (rule S6), which resets unlogged tables.
-const ALSO_EMPTIED: &str = "; a stop of the leader's service has the same effect";
+const ALSO_EMPTIED: &str = "; a fence of the leader or a stop of its service has the same effect";
 
 impl Display for LeftBehind {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
