@@ -414,6 +414,7 @@ fn rare_outages_end() {
             "a leader that admitted no client has begun before the timeline of the quorum",
         ),
         (2573, false, "the only other candidate has failed once, too, and has diverged"),
+        (85, false, "the last status of the donor is from its inspection"),
         (630, true, "the only other candidate has failed once, too, and has less WAL"),
         (1324, true, "after a move to another site has failed, the only standby needs a rewind"),
     ] {

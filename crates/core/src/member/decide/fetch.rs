@@ -10,7 +10,7 @@ use crate::action::{Action, Decision};
 use crate::election::Count;
 use crate::election::fetch::{Fetch, candidates, may_help};
 use crate::eligibility::Ineligible;
-use crate::ids::{DataId, MemberName, Position};
+use crate::ids::{DataId, Lsn, MemberName, Position};
 use crate::level::V0_5_0;
 use crate::member::fetch::Need;
 use crate::reason::Reason;
@@ -26,7 +26,7 @@ struct Offer<'a> {
     donor: &'a MemberName,
     data_id: DataId,
     end: Position,
-    /// The server runs and has not voted, so `end` can be in the middle of a record.
+    /// Only the ballot will show the end of the WAL. A running server reports a position that can be within a record.
     is_provisional: bool,
 }
 
@@ -86,6 +86,11 @@ fn offers<'a>(view: &View<'a>, open: &Election, count: &Count) -> Vec<Offer<'a>>
     let offer = |donor: &'a MemberName| {
         let Some(ballot) = open.ballots.get(donor) else {
             let peer = view.recent_peer(donor).filter(|peer| peer.facts.offers_wal)?;
+            // While the former leader reads its data, it may have any amount of WAL.
+            if peer.data.is_none() && open.former.as_ref() == Some(donor) {
+                let end = Position { timeline: timelines.newest()?, lsn: Lsn(u64::MAX) };
+                return Some(Offer { donor, data_id: peer.data_id, end, is_provisional: true });
+            }
             let end = timelines.last_on_chain(peer.position, &[])?;
             return Some(Offer { donor, data_id: peer.data_id, end, is_provisional: peer.running });
         };
