@@ -143,7 +143,7 @@ impl ControlLoop {
             end: None,
             context,
         };
-        control_loop.process_events(&mut commands).await
+        Box::pin(control_loop.process_events(&mut commands)).await
     }
 
     async fn process_events(mut self, commands: &mut mpsc::Receiver<PendingCommand>) -> End {

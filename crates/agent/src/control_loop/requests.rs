@@ -86,10 +86,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::EndWalReceiver { epoch } => {
             return promise::end_walreceiver(postgres, epoch).await;
         }
-        Request::FindEnd => {
-            let (position, history) = postgres.current_end().await?;
-            return Ok(Answer::End { position, history });
-        }
+        Request::FindEnd => return find_end(context).await,
         Request::ReadHistory(timeline) => {
             return Ok(Answer::History(history::read_history(&postgres.data_dir(), timeline)?));
         }
@@ -133,6 +130,11 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::RemoveOldData => copy::remove_old_data(postgres).await?,
     }
     Ok(Answer::Done)
+}
+
+async fn find_end(context: &Context) -> Result<Answer, RequestError> {
+    let (position, history) = context.postgres.current_end().await?;
+    Ok(Answer::End { position, history })
 }
 
 async fn find_missing_wal(context: &Context) -> Result<Answer, RequestError> {

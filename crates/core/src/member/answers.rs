@@ -260,14 +260,6 @@ impl Member {
                 return self.compared(id, &source, fork, same);
             }
             (_, Answer::MissingWal(end)) => return self.choose_start(id, end),
-            (_, Answer::SourceIsFull(why)) => {
-                self.postgres.copies.leader_is_full = true;
-                return Err(why);
-            }
-            (_, Answer::CopyBroke(why)) => {
-                self.postgres.copies.useless.push(now);
-                return Err(why);
-            }
             (Request::Start(Start { primary_epoch, upstream, .. }), Answer::Started { pid }) => {
                 let following = upstream.map(|upstream| (upstream.leader, upstream.epoch));
                 return self.postgres.started(pid, primary_epoch, following, now);
@@ -290,9 +282,21 @@ impl Member {
             (Request::SetCommitQuorum { commits, .. }, Answer::CommitQuorum { since, status }) => {
                 self.postgres.quorum_proven(commits, since, *status, now);
             }
+            (_, Answer::SourceIsFull(why)) => return self.source_is_full(why),
+            (_, Answer::CopyBroke(why)) => return self.copy_broke(why),
             (_, answer) => self.remember(id, answer),
         }
         Ok(())
+    }
+
+    fn source_is_full(&mut self, why: Diagnostic) -> Result<(), Diagnostic> {
+        self.postgres.copies.leader_is_full = true;
+        Err(why)
+    }
+
+    fn copy_broke(&mut self, why: Diagnostic) -> Result<(), Diagnostic> {
+        self.postgres.copies.useless.push(self.now);
+        Err(why)
     }
 
     /// Keeps the result of a request, because later steps of the task need it.

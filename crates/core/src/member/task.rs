@@ -182,10 +182,8 @@ pub(super) fn job(
             let prepare = Request::PrepareRewind { source: source.clone(), epoch, fork };
             let check = Step::CheckOrigin { source: source.clone(), fork: Some(fork) };
             let new_data = Record(Change::NewData(new_id()));
-            (
-                Job::Rewind,
-                vec![check, Ask(prepare), new_data, Ask(Request::Rewind { source, fork })],
-            )
+            let rewind = Request::Rewind { source, fork };
+            (Job::Rewind, vec![check, Ask(prepare), new_data, Ask(rewind)])
         }
         Action::Clone { source, epoch } => {
             let copy = [

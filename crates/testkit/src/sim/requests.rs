@@ -255,11 +255,7 @@ impl Sim {
                 }
                 return Ok(self.server_status(name));
             }
-            Request::Initdb => {
-                machine.disk.system = Some(SYSTEM);
-                machine.disk.incomplete = false;
-                machine.disk.wal.end = Position { timeline: Timeline(1), lsn: Lsn(0x0300_0000) };
-            }
+            Request::Initdb => initdb(machine),
             Request::PrepareRewind { epoch, .. } => {
                 machine.rewinds_in = *epoch;
                 machine.end_server(now, delay);
@@ -372,6 +368,12 @@ impl Sim {
     pub(super) fn steps(&mut self, least: u64, most: u64) -> Duration {
         STEP * u32::try_from(self.chance.between(least, most)).unwrap_or(1)
     }
+}
+
+fn initdb(machine: &mut Machine) {
+    machine.disk.system = Some(SYSTEM);
+    machine.disk.incomplete = false;
+    machine.disk.wal.end = Position { timeline: Timeline(1), lsn: Lsn(0x0300_0000) };
 }
 
 fn cannot_shut_down(machine: &Machine) -> bool {
