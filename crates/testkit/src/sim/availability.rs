@@ -89,7 +89,18 @@ impl Sim {
                 .then_some(Exception::StrictWithoutStandby);
         }
         state.election.as_ref()?;
-        let is_damaged = |name| state.is_recovery_candidate(name) && self.reach_of(name).is_none();
+        // WAL on a timeline that the recovered log lacks cannot be fetched.
+        let is_stranded = |name: &MemberName| {
+            !self.lasting.can_lead(name)
+                && !state
+                    .timelines
+                    .recorded
+                    .contains_key(&self.machines[name].disk.wal.end.timeline)
+        };
+        let is_damaged = |name| {
+            state.is_recovery_candidate(name)
+                && (self.reach_of(name).is_none() || is_stranded(name))
+        };
         // Without an election quorum, commits may have been acknowledged on the timeline that diverged data lacks.
         let is_usable = |name: &&MemberName| {
             let wal = &self.machines[*name].disk.wal;
