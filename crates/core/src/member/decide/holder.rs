@@ -13,6 +13,7 @@ use crate::command::{Command, Release};
 use crate::eligibility::{Evidence, why_ineligible};
 use crate::event::ReleaseReason;
 use crate::ids::{Lsn, MemberName, WallTime};
+use crate::level::V0_5_0;
 use crate::reason::Reason;
 use crate::record::LeaderRecord;
 use crate::safety_rules::safety_rules;
@@ -20,6 +21,8 @@ use crate::view::{ClusterData, DataView, Job, PgView, RunningPg, View};
 
 /// If another member could lead, the lease is released after this number of failed restarts.
 const RESTARTS_WITH_CANDIDATE: u32 = 2;
+/// The same if that member must fetch WAL first, which can take longer than further attempts.
+const RESTARTS_BEFORE_FETCH: u32 = 6;
 /// The lease is released after this number of failed promises, or of failed starts before a promotion.
 const ATTEMPTS: u32 = 3;
 
@@ -153,7 +156,21 @@ fn why_not_restarted(
     // A limit of 0 means that another member takes over without an attempt to restart PostgreSQL.
     let restarts = if limit.is_zero() { 0 } else { RESTARTS_WITH_CANDIDATE };
     let reason = if failures > 0 { ReleaseReason::CannotRestart } else { ReleaseReason::Crashed };
-    (late || (failures >= restarts && may_be_replaced(view, record))).then_some(reason)
+    let has_successor = failures >= restarts && may_be_replaced(view, record)
+        || failures >= RESTARTS_BEFORE_FETCH && may_be_replaced_after_fetch(view);
+    (late || has_successor).then_some(reason)
+}
+
+/// Whether a standby that is too far behind could lead with this member's WAL.
+fn may_be_replaced_after_fetch(view: &View<'_>) -> bool {
+    let state = view.state;
+    let can_fetch = |name: &MemberName| {
+        state.site_may_lead(name)
+            && view
+                .recent_peer(name)
+                .is_some_and(|peer| peer.eligible && peer.facts.candidacy.is_some())
+    };
+    state.feature_level >= V0_5_0 && !state.pause_wanted && state.members.keys().any(can_fetch)
 }
 
 /// PostgreSQL is stopped before its promotion, or crashed during it.
