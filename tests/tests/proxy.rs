@@ -213,7 +213,13 @@ async fn cancelled_wait_for_standbys_is_not_reported_as_success(cluster: &Cluste
         })
         .await?;
         // Cancel through the proxy, as clients do.
-        cancel.cancel_query(tokio_postgres::NoTls).await?;
+        let proxy = &cluster.members[leader];
+        let mut socket =
+            tokio::net::TcpStream::connect((proxy.host.as_str(), proxy.write_port)).await?;
+        cancel.cancel_query_raw(&mut socket, tokio_postgres::NoTls).await?;
+        // PostgreSQL signals the backend twice. Like libpq, wait for the end of the request, or the second signal can cancel
+        // the next statement.
+        tokio::io::copy(&mut socket, &mut tokio::io::sink()).await?;
         anyhow::Ok(())
     };
     let (committed, cancelled) = tokio::join!(commit, cancelling);
