@@ -41,12 +41,20 @@ fn a_step_times_out_only_when_its_member_has_stopped_working() {
     let steps = vec![Step::new(&"n3".into(), Task::CatchUp)];
     cluster.state.sequence = Some(Sequence::after(None, Kind::RollingRestart, steps));
     let mut runner = Runner::new(CurrentStep::of(&cluster.state).unwrap(), cluster.now);
-    for (is_working, seconds, ends) in [(true, 600, false), (false, 100, false), (false, 100, true)]
-    {
+    for (is_working, seconds, expected) in [
+        (true, 500, None),
+        (true, 100, Some("ExtendSequence")),
+        (false, 100, None),
+        (false, 100, Some("EndStep")),
+    ] {
         cluster.status("n3", |status| status.facts.is_working = is_working);
         cluster.pass(seconds * 1000);
         cluster.statuses.values_mut().for_each(|received| received.at = cluster.now);
-        assert_eq!(runner.next(&cluster.view()).is_some(), ends);
+        let next = runner.next(&cluster.view()).map(|next| match next {
+            howdah_core::procedure::Next::Propose(command) => command.name(),
+            howdah_core::procedure::Next::Perform(_) => "an action",
+        });
+        assert_eq!(next, expected);
     }
 }
 
