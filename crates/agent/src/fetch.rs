@@ -5,31 +5,31 @@ use std::time::Duration;
 
 use howdah_core::election::fetch::Fetch;
 use howdah_core::member::host::Answer;
+use howdah_core::reason::Diagnostic;
 use howdah_postgres::actions::fetch_wal::{self, Incoming, Piece};
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::local::RequestError;
-use howdah_rpc::peer::FilePart;
+use howdah_rpc::peer_client::FileParts;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
-use tonic::{Status, Streaming};
 
 use crate::context::Context;
 
 /// Appends the response to a file. The sender may take `limit` for each part. An error says that `what` cannot be got.
 pub async fn receive(
-    request: impl Future<Output = Result<Streaming<FilePart>, Status>>,
+    request: impl Future<Output = Result<FileParts, Diagnostic>>,
     (file, path): (&mut File, &Path),
     limit: Duration,
     what: &str,
 ) -> Result<(), RequestError> {
     let failed = |why: &str| RequestError::Failed(format!("cannot get {what}: {why}"));
     let opened = timeout(limit, request).await.map_err(|_| failed("no answer"))?;
-    let mut parts = opened.map_err(|why| failed(why.message()))?;
+    let mut parts = opened.map_err(|why| failed(&why.0))?;
     loop {
-        let next = timeout(limit, parts.message()).await.map_err(|_| failed("no answer"))?;
-        match next.map_err(|why| failed(why.message()))? {
-            Some(part) => file.write_all(&part.bytes).await.context("write", path)?,
+        let next = timeout(limit, parts.next_part()).await.map_err(|_| failed("no answer"))?;
+        match next.map_err(|why| failed(&why.0))? {
+            Some(part) => file.write_all(&part).await.context("write", path)?,
             None => return Ok(file.flush().await.context("write", path)?),
         }
     }

@@ -133,10 +133,12 @@ impl RemoteMember {
         Ok(if error.is_empty() { Ok(answer) } else { Err(Diagnostic(error)) })
     }
 
-    pub async fn fetch_upgrade(&mut self, id: u64) -> Result<tonic::Streaming<FilePart>, Status> {
+    pub async fn fetch_upgrade(&mut self, id: u64) -> Result<FileParts, Diagnostic> {
         let request =
             FetchUpgradeRequest { scope: self.scope.clone(), member: self.name.0.clone(), id };
-        Ok(self.client.fetch_upgrade(request).await?.into_inner())
+        Ok(FileParts(
+            self.client.fetch_upgrade(request).await.map_err(|why| cause(&why))?.into_inner(),
+        ))
     }
 
     /// The WAL in `range`, which lies within one segment. Without a range, the history file of the timeline.
@@ -145,7 +147,7 @@ impl RemoteMember {
         data_id: DataId,
         timeline: Timeline,
         range: Option<Range<u64>>,
-    ) -> Result<tonic::Streaming<FilePart>, Status> {
+    ) -> Result<FileParts, Diagnostic> {
         let Range { start: start_lsn, end: end_lsn } = range.unwrap_or_default();
         let (scope, member) = (self.scope.clone(), self.name.0.clone());
         let request = FetchWalRequest {
@@ -156,7 +158,7 @@ impl RemoteMember {
             start_lsn,
             end_lsn,
         };
-        Ok(self.client.fetch_wal(request).await?.into_inner())
+        Ok(FileParts(self.client.fetch_wal(request).await.map_err(|why| cause(&why))?.into_inner()))
     }
 
     /// A member that does not respond may have reloaded its configuration nevertheless.
@@ -164,6 +166,20 @@ impl RemoteMember {
         let request = ReloadRequest { scope: self.scope.clone(), member: self.name.0.clone() };
         response(&self.name, limit, self.client.reload(request)).await?.into()
     }
+}
+
+/// A file that another member is sending.
+pub struct FileParts(tonic::Streaming<FilePart>);
+
+impl FileParts {
+    /// `None` at the end of the file.
+    pub async fn next_part(&mut self) -> Result<Option<Vec<u8>>, Diagnostic> {
+        Ok(self.0.message().await.map_err(|why| cause(&why))?.map(|part| part.bytes))
+    }
+}
+
+fn cause(status: &Status) -> Diagnostic {
+    Diagnostic(status.message().to_owned())
 }
 
 async fn response<T>(
