@@ -416,6 +416,7 @@ fn rare_outages_end() {
         (2573, false, "the only other candidate has failed once, too, and has diverged"),
         (85, false, "the last status of the donor is from its inspection"),
         (9535, false, "the leader cannot restart, and its standby is on an earlier timeline"),
+        (12699, false, "a member with foreign data has a place in the quorum"),
         (630, true, "the only other candidate has failed once, too, and has less WAL"),
         (1324, true, "after a move to another site has failed, the only standby needs a rewind"),
     ] {

@@ -74,7 +74,15 @@ impl Tally<'_> {
                 || self.has_followed_later_leader(sync, verdict)
         };
         let verdicts = || self.verdicts.iter();
+        // A member gets its place in the quorum before it streams, so its data can be foreign, at any position. If the other
+        // ballots are sufficient, the result is the same as if that member had not voted.
+        let is_known = |verdict: &&Verdict| !self.election.ballots[&verdict.member].unknown_origin;
+        let known = || verdicts().filter(is_known);
+        let ignores_unknown = self.state.feature_level >= V0_5_0
+            && (known().filter(|verdict| is_voter(verdict)).count() >= sync.elections.votes
+                || known().any(is_complete));
         let highest = verdicts()
+            .filter(|verdict| is_known(verdict) || !ignores_unknown)
             .filter(|verdict| is_voter(verdict) || is_complete(verdict))
             .filter(|one| one.ineligible.is_none() || safety_rules().required_position_first)
             .filter_map(|verdict| verdict.reach)
