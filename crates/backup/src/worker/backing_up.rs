@@ -1,5 +1,6 @@
 //! Takes a backup, and ends it when it can no longer succeed. The engine would wait for a day.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use howdah_core::Lsn;
@@ -10,7 +11,7 @@ use howdah_core::report::ClusterView;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::{TICK, Worker, store};
+use super::{QUERY_LIMIT, TICK, Worker, store};
 use crate::progress::Meter;
 use crate::{BackupError, BackupOrder, Engine, Remote, Result};
 
@@ -18,6 +19,7 @@ use crate::{BackupError, BackupOrder, Engine, Remote, Result};
 const SERVER_LIMIT: Duration = Duration::from_secs(10);
 /// A standby must replay the start of the backup. It may replay nothing for this long.
 const REPLAY_LIMIT: Duration = Duration::from_secs(60);
+const RESTARTPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// `gap` is the one that the archive had when the backup began.
 fn why_futile(view: &ClusterView<'_>, run: &Run, gap: Option<Lsn>) -> Option<String> {
@@ -43,6 +45,7 @@ impl Worker {
             result = self.copy_files(engine, full, meter) => result?,
             why = self.node.until(|view| why_futile(view, run, gap)) => return Err(BackupError(why)),
             why = self.until_replay_stalls(meter) => return Err(why),
+            never = self.request_restartpoints(meter) => match never {},
         };
         let unlisted = || BackupError("the store does not list the backup".to_owned());
         let newest = engine.backups().await?.pop().ok_or_else(unlisted)?;
@@ -95,6 +98,24 @@ impl Worker {
         };
         timeout(SERVER_LIMIT, listens).await.map_err(closed)?;
         Ok(Some(primary))
+    }
+
+    /// On a standby, pgBackRest waits for a restartpoint at the checkpoint of the backup, but requests only one. If the standby has
+    /// not replayed that checkpoint by then, the next restartpoint takes up to twice `checkpoint_timeout`.
+    async fn request_restartpoints(&self, meter: &Meter<'_>) -> Infallible {
+        loop {
+            sleep(RESTARTPOINT_INTERVAL).await;
+            if meter.has_begun() || !self.node.statuses.own().in_recovery {
+                return std::future::pending().await;
+            }
+            // Without a new checkpoint, the request does nothing. A long restartpoint continues after the time limit.
+            let request = async {
+                self.postgres.sessions.session(QUERY_LIMIT).await?.checkpoint(QUERY_LIMIT).await
+            };
+            if let Err(why) = Box::pin(request).await {
+                tracing::debug!(%why, "the restartpoint for the backup is not complete");
+            }
+        }
     }
 
     async fn until_replay_stalls(&self, meter: &Meter<'_>) -> BackupError {
