@@ -30,11 +30,12 @@ const OUTDATED_LOG: &[Nemesis] = &[Nemesis::LogOlder, Nemesis::SnapshotRestored]
 
 const REMOVALS: &[Nemesis] = &[Nemesis::Removed, Nemesis::RemovalInterrupted];
 
-const EXPECTED_ERRORS: [ExpectedError; 12] = [
+const EXPECTED_ERRORS: [ExpectedError; 13] = [
     // The leader did not renew its lease in time, for example because it was cut off.
     ExpectedError { text: "the lease has expired: the guard killed PostgreSQL", after: &[] },
     // openraft reports these errors when it is stopped, for example because the guard was killed.
     ExpectedError { text: "failed to send RaftMsg to RaftCore", after: &[] },
+    ExpectedError { text: "failed to receive from RaftCore: None", after: &[] },
     ExpectedError { text: "failed to send HeartbeatProgress", after: &[] },
     ExpectedError { text: "missing_response_error: error: raft stopped", after: &[] },
     ExpectedError { text: "with_raft_state: to-Raft tx send error", after: &[] },
