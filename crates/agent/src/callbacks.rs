@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::report::{MemberState, MemberStatus};
+use howdah_core::status::{MemberState, MemberStatus};
 use howdah_core::{Reason, WallTime};
 use howdah_node::NodeHandle;
 use howdah_postgres::hooks::Callback;
@@ -199,7 +199,7 @@ mod tests {
         ];
         let called = steps.into_iter().filter_map(|(state, reason, started_at)| {
             let (reason, running) =
-                (howdah_core::report::Reported::Known(reason), started_at.is_some());
+                (howdah_core::status::Reported::Known(reason), started_at.is_some());
             reported.update(
                 &MemberStatus {
                     state,

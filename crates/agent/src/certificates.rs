@@ -16,9 +16,9 @@ use std::time::{Duration, SystemTime};
 use howdah_api::metrics::Metrics;
 use howdah_config::Config;
 use howdah_core::Problem;
-use howdah_core::problem::Validity;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{Authorities, Detector};
+use howdah_core::status::problem::Validity;
+use howdah_core::status::{Authorities, Detector};
+use howdah_core::text::Diagnostic;
 use howdah_node::NodeHandle;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::tls_store::{Loaded, TlsStoreError};
@@ -225,7 +225,7 @@ fn reload_with_others(tls_store: &TlsStore, node: &NodeHandle) -> Result<bool, T
     let result = tls_store.reload_if(|fresh| {
         let refusing = node.with_view(|view| view.members_refusing(in_files.insert(authorities(fresh))));
         refusing.is_empty().then_some(()).ok_or_else(|| {
-            let members = howdah_core::message::list(&refusing);
+            let members = howdah_core::text::list(&refusing);
             format!("the files of {members} have other CAs, so this member would be cut off; all members must trust a CA before one uses it")
         })
     });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::Problem;
-use howdah_core::report::Detector;
+use howdah_core::status::Detector;
 use howdah_node::{NodeHandle, clock};
 
 const INTERVAL: Duration = Duration::from_secs(5);

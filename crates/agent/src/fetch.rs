@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use howdah_core::election::fetch::Fetch;
+use howdah_core::cluster::election::fetch::Fetch;
 use howdah_core::member::host::Answer;
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_postgres::actions::fetch_wal::{self, Incoming, Piece};
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::local::RequestError;

@@ -6,7 +6,7 @@
 //! transfer, the target leads, or the previous leader reclaims the lease.
 
 use howdah_core::member::host::Answer;
-use howdah_core::report::{ClusterView, MemberStatus};
+use howdah_core::status::{ClusterView, MemberStatus};
 use howdah_core::{Ballot, Epoch, MemberName, Position};
 use howdah_postgres::actions::{end_sessions, stop};
 use howdah_postgres::control::{ClusterControlState, ControlData};
@@ -27,7 +27,7 @@ pub async fn run(
     let pid = postgres.server.postmaster().await?;
     let session = postgres.sessions.any_session(timings.checkpoint_login).await?;
     let state = context.node.state();
-    let between = howdah_core::cascade::upstreams(&state, to);
+    let between = howdah_core::member::cascade::upstreams(&state, to);
     // At another site, each member may be the one that relays the WAL.
     let may_relay =
         |member: &MemberName| !state.is_at_leaders_site(to) && state.are_at_same_site(member, to);

@@ -68,11 +68,11 @@ impl Cluster for KnownCluster {
 
     fn record_kill(&self, why: String) {
         let incident =
-            howdah_core::incident::Incident::Killed(howdah_core::reason::Diagnostic(why));
+            howdah_core::cluster::incident::Incident::Killed(howdah_core::text::Diagnostic(why));
         self.0.record_incident(incident, howdah_node::clock::wall());
     }
 
-    fn record_slot(&self, command: howdah_core::command::RecordSlot) {
+    fn record_slot(&self, command: howdah_core::cluster::command::RecordSlot) {
         // The regular check repeats it, so it need not wait for a majority.
         if self.0.log.status().quorum {
             self.0.record(command);

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::command::{SetSecrets, UpsertMember, UpsertWitness};
-use howdah_core::record::{NODE, ZONE};
-use howdah_core::report::Detector;
-use howdah_core::sites::SITE;
+use howdah_core::cluster::command::{SetSecrets, UpsertMember, UpsertWitness};
+use howdah_core::cluster::sites::SITE;
+use howdah_core::cluster::tags::{NODE, ZONE};
+use howdah_core::status::Detector;
 use howdah_core::{ClusterId, ClusterState, Command, Member, MemberName, Problem, Rejection, Tags};
 use howdah_node::{NodeHandle, NotApplied, Proposer, clock, secrets};
 use howdah_postgres::local::LocalPostgres;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::MemberName;
-use howdah_core::report::ClusterView;
+use howdah_core::status::ClusterView;
 use howdah_node::clock;
 use howdah_postgres::actions::end_sessions::end_orphans;
 

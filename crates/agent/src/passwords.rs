@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::report::Detector;
+use howdah_core::status::Detector;
 use howdah_postgres::local::RequestError;
 
 use crate::context::Context;

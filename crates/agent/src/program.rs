@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::Problem;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{AgentFacts, Detector};
+use howdah_core::status::{AgentFacts, Detector};
+use howdah_core::text::Diagnostic;
 use howdah_node::{NodeHandle, clock};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! Changes roles and databases for `howdah apply`.
 
 use howdah_core::provision::Objects;
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_postgres::provision::provision;
 use howdah_rpc::peer_client::TaskResult;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::Problem;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::Detector;
+use howdah_core::status::Detector;
+use howdah_core::text::Diagnostic;
 use howdah_node::clock;
 use howdah_postgres::hba::{HBA_FILE, HbaMode};
 use howdah_proxy::Proxy;

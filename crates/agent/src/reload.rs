@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use howdah_config::Config;
-use howdah_core::operation::{ReloadError, Reloaded};
+use howdah_core::cluster::operation::{ReloadError, Reloaded};
 use tokio::sync::oneshot;
 
 use crate::context::Context;

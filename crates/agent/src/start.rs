@@ -8,7 +8,7 @@ use howdah_backup::worker::LocalBackups;
 use howdah_config::Config;
 use howdah_consensus::{Node, OpenError, Options};
 use howdah_core::Timings;
-use howdah_core::report::Detector;
+use howdah_core::status::Detector;
 use howdah_core::text::plain;
 use howdah_guard::client::GuardClient;
 use howdah_guard::wire::Event;
@@ -424,7 +424,7 @@ fn options(config: &Config, timings: Timings, access: &Access) -> Options {
 fn forward_guard_events(
     events: std::sync::mpsc::Receiver<Event>,
     inbox_sender: mpsc::UnboundedSender<LoopEvent>,
-    support: tokio::sync::watch::Sender<howdah_core::support::SupportReport>,
+    support: tokio::sync::watch::Sender<howdah_core::cluster::support::SupportReport>,
 ) {
     std::thread::spawn(move || {
         while let Ok(event) = events.recv() {

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::cluster::support::SupportReport;
 use howdah_core::procedure::{AskGuard, Withdrawal};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::Detector;
-use howdah_core::support::SupportReport;
+use howdah_core::status::Detector;
+use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, Incarnation, MemberName, NodeId, Problem};
 use howdah_guard::client::GuardClient;
 use howdah_guard::support::Pace;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::command::{AdvanceUpgrade, UpgradeChange};
+use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
+use howdah_core::cluster::upgrade::Attempt;
 use howdah_core::member::UpgradeStep;
 use howdah_core::member::host::Answer;
-use howdah_core::report::{ClusterView, Detector};
-use howdah_core::upgrade::Attempt;
+use howdah_core::status::{ClusterView, Detector};
 use howdah_core::{ClusterState, Problem};
 use howdah_node::{Proposer, clock};
 use howdah_postgres::actions::{checkpoint, end_sessions};

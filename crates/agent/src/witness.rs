@@ -6,8 +6,8 @@ use std::time::Duration;
 use howdah_api::metrics::Metrics;
 use howdah_config::Config;
 use howdah_core::Reason;
-use howdah_core::operation::{LocalRefusal, ReloadError, Reloaded};
-use howdah_core::report::{
+use howdah_core::cluster::operation::{LocalRefusal, ReloadError, Reloaded};
+use howdah_core::status::{
     ClusterView, MemberFacts, MemberState, MemberStatus, ReadinessHistory, Reported,
 };
 use howdah_guard::client::GuardClient;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use howdah_core::WallTime;
-use howdah_core::report::ClusterView;
+use howdah_core::status::ClusterView;
 
 use crate::metrics::Metrics;
 use crate::{rest, ui};

@@ -5,10 +5,11 @@ mod restarts;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::command::Unschedule;
-use howdah_core::operation::{Operation, OperationError, Success};
-use howdah_core::report::{ClusterView, Detector, ProblemStore as _, uncopied_slots};
-use howdah_core::schedule::{MAX_DELAY_MS, Plan, Scheduled};
+use howdah_core::cluster::command::Unschedule;
+use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::schedule::{MAX_DELAY_MS, Plan, Scheduled};
+use howdah_core::forecast::uncopied_slots;
+use howdah_core::status::{ClusterView, Detector, ProblemStore as _};
 use howdah_core::{MemberName, Problem, level};
 use howdah_node::{NodeHandle, Proposer, clock};
 use howdah_postgres::local::LocalPostgres;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use howdah_config::ProxyConfig;
-use howdah_core::report::{ClusterView, MemberStatus};
+use howdah_core::status::{ClusterView, MemberStatus};
 use howdah_core::{BootInstant, ChangeKind, ClusterState, Epoch, LeaderRecord, MemberName};
 use howdah_node::OwnLease;
 use howdah_proxy::route::{Backend, Leader, ReadExclusion, Topology};
@@ -204,8 +204,8 @@ mod tests {
     use std::collections::{BTreeMap, VecDeque};
     use std::sync::Arc;
 
-    use howdah_core::event::ChangeReason;
-    use howdah_core::report::{ProxyReport, RaftStatus, ReceivedStatus, Reported};
+    use howdah_core::cluster::event::ChangeReason;
+    use howdah_core::status::{ProxyReport, RaftStatus, ReceivedStatus, Reported};
     use howdah_core::{Change, LeaseState, Lsn, Member, Position, WallTime};
 
     use super::*;

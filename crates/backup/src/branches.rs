@@ -7,8 +7,8 @@
 //! A recovery that lacks archived WAL creates a second branch, too. Only the archive's copy of the history file of its
 //! first timeline has the comment.
 
-use howdah_core::backup::wal::WalPath;
-use howdah_core::recovery::TIMELINES_SKIPPED;
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::cluster::recovery::TIMELINES_SKIPPED;
 use howdah_core::{Timeline, WallTime};
 use howdah_postgres::history;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use howdah_core::backup::progress::Phase;
+use howdah_core::cluster::backup::progress::Phase;
 use howdah_postgres::session;
 use howdah_postgres::tool::{Tool, ToolError};
 use jiff::Timestamp;

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_core::Lsn;
-use howdah_core::backup::Target;
-use howdah_core::backup::catalog::Catalog;
+use howdah_core::cluster::backup::Target;
+use howdah_core::cluster::backup::catalog::Catalog;
 use howdah_postgres::control::ControlData;
 use howdah_postgres::files::IoContext as _;
 use howdah_postgres::layout::entries;

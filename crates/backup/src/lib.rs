@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use howdah_config::HostPort;
-use howdah_core::backup::catalog::{Backup, Catalog};
+use howdah_core::cluster::backup::catalog::{Backup, Catalog};
 use howdah_core::{Position, Timeline};
 use howdah_postgres::local::RequestError;
 

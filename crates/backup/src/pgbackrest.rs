@@ -10,7 +10,7 @@ use std::time::Duration;
 
 pub use config::Local;
 use howdah_core::Timeline;
-use howdah_core::backup::catalog::{Backup, Flaw};
+use howdah_core::cluster::backup::catalog::{Backup, Flaw};
 use howdah_postgres::tool::{Tool, ToolError};
 use howdah_postgres::{files, history, session};
 use messages::Messages;

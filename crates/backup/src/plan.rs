@@ -1,8 +1,8 @@
 //! Chooses the timeline and the backup for a restore.
 
-use howdah_core::backup::catalog::{Backup, Flaw, Reach};
-use howdah_core::backup::wal::WalPath;
-use howdah_core::backup::{RestorePlan, Target};
+use howdah_core::cluster::backup::catalog::{Backup, Flaw, Reach};
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::cluster::backup::{RestorePlan, Target};
 use howdah_core::{Lsn, WallTime};
 
 use crate::branches::Branch;

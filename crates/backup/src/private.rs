@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use howdah_config::Config;
-use howdah_core::settings::STANDBY_LIMITS;
+use howdah_core::cluster::settings::STANDBY_LIMITS;
 use howdah_core::{Lsn, Timeline};
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::install::Install;

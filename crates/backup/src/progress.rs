@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use howdah_core::backup::progress::{Phase, TaskProgress, remaining_s};
+use howdah_core::cluster::backup::progress::{Phase, TaskProgress, remaining_s};
 use parking_lot::Mutex;
 
 /// Each report changes the member's status.

@@ -9,10 +9,10 @@ mod settings;
 
 use std::path::Path;
 
-use howdah_core::backup::catalog::Backup;
-use howdah_core::backup::progress::Phase;
-use howdah_core::backup::wal::WalPath;
-use howdah_core::backup::{RestorePlan, Target};
+use howdah_core::cluster::backup::catalog::Backup;
+use howdah_core::cluster::backup::progress::Phase;
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::cluster::backup::{RestorePlan, Target};
 use howdah_core::{HistoryEntry, Lsn, Timeline};
 use howdah_postgres::actions::copy::until_nearly_full;
 use howdah_postgres::clone::Destination;

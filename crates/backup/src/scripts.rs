@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use howdah_core::Position;
-use howdah_core::backup::wal::WalPath;
+use howdah_core::cluster::backup::wal::WalPath;
 use howdah_postgres::files;
 
 use crate::{Result, create_dir, file_name, work_dir};

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use howdah_core::backup::wal::WalPath;
+use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::{Lsn, Position};
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::walscan::{Meaning, Record, WalScan};

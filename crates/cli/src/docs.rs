@@ -5,8 +5,12 @@ use std::fmt::Write as _;
 
 use clap::{Arg, Command, CommandFactory};
 use howdah_core::Epoch;
-use howdah_core::operation::{CopyProgress, Found, Precondition, Step, Success};
-use howdah_core::report::{ClusterReport, MemberReport, MemberState, Severity, Summary};
+use howdah_core::cluster::journal::Severity;
+use howdah_core::cluster::operation::Success;
+use howdah_core::forecast::{Found, Precondition};
+use howdah_core::progress::Step;
+use howdah_core::report::{ClusterReport, Summary};
+use howdah_core::status::{CopyProgress, MemberReport, MemberState};
 use howdah_rpc::control::{
     Backup, BackupTask, BackupsResponse, Check, Event, Progress, RestorePlan,
 };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 pub(crate) use calendar::read_cluster_wide;
 pub use calendar::{Calendar, Schedule};
-use howdah_core::backup::Target;
+use howdah_core::cluster::backup::Target;
 use howdah_core::{MemberName, Settings};
 use jiff::Timestamp;
 use store::word;

@@ -6,7 +6,7 @@ mod risks;
 use std::collections::BTreeMap;
 
 pub use edit::{Edit, Edited, edit, from_yaml, patch_for};
-use howdah_core::settings::PermanentSlot;
+use howdah_core::cluster::settings::PermanentSlot;
 use howdah_core::{ClusterState, Settings};
 use serde_json::{Value, json};
 

@@ -120,7 +120,7 @@ pub struct Config {
     pub postgresql: PostgresqlConfig,
     pub backup: Option<backup::BackupConfig>,
     pub webhook: Option<Webhook>,
-    pub drills: Vec<(howdah_core::journal::DrillKind, backup::Schedule)>,
+    pub drills: Vec<(howdah_core::cluster::journal::DrillKind, backup::Schedule)>,
     pub bootstrap: BootstrapConfig,
     pub tags: Tags,
     /// If root has started howdah, the agent and PostgreSQL run as this OS user.
@@ -414,7 +414,7 @@ impl Config {
 
     /// Whether the member asks Kubernetes for the zone of its node.
     pub fn finds_zone(&self) -> bool {
-        self.labels_pods && self.tags.all.contains_key(howdah_core::record::NODE)
+        self.labels_pods && self.tags.all.contains_key(howdah_core::cluster::tags::NODE)
     }
 
     /// The names of the roles that Howdah manages.

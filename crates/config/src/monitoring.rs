@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use howdah_core::journal::DrillKind;
+use howdah_core::cluster::journal::DrillKind;
 use howdah_core::report::Level;
 
 use crate::backup::Schedule;

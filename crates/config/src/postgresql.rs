@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use howdah_core::settings::STANDBY_LIMITS;
+use howdah_core::cluster::settings::STANDBY_LIMITS;
 use howdah_postgres::SideFile;
 use howdah_postgres::install::data_major;
 use howdah_postgres::settings::max_socket_dir;

@@ -11,7 +11,7 @@ use crate::{
     ConfigError, HostPort, LogConfig, ProxyConfig, Secret, Sources, Warning, hooks, log, password,
     proxy, rest, sections, shared, tls,
 };
-use howdah_core::sites::{DEFAULT_SITE, SITE};
+use howdah_core::cluster::sites::{DEFAULT_SITE, SITE};
 
 #[derive(Clone, Debug)]
 pub struct SeparateProxyConfig {

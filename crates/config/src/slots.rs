@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::settings::PermanentSlot;
+use howdah_core::cluster::settings::PermanentSlot;
 use howdah_postgres::slots::is_free_name;
 
 use crate::reader::Section;

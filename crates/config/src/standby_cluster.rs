@@ -1,6 +1,6 @@
 //! The section `bootstrap.dcs.standby_cluster`.
 
-use howdah_core::standby_cluster::{SourceHost, StandbyCluster};
+use howdah_core::cluster::standby_cluster::{SourceHost, StandbyCluster};
 use howdah_postgres::clone::Source;
 use howdah_postgres::{install, judge, settings, source};
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ pub(super) mod parameters;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use howdah_core::settings::PermanentSlot;
+use howdah_core::cluster::settings::PermanentSlot;
 use howdah_postgres::running::{Access, Running};
 use howdah_postgres::slots::is_free_name;
 use howdah_postgres::{judge, sockets};

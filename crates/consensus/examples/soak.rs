@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use howdah_consensus::{Node, Options, Timings};
-use howdah_core::command::Renew;
+use howdah_core::cluster::command::Renew;
 use howdah_core::{Command, Epoch, Incarnation, Lsn, MemberName, Nonce, Settings};
 
 const LIMIT_BYTES: u64 = 64 * 1024 * 1024;

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
-use howdah_core::membership::JoinRefusal;
+use howdah_core::cluster::membership::JoinRefusal;
 use howdah_core::{MemberName, NodeId};
 
 use crate::context::{Fatal, NodeContext};

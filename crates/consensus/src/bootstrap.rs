@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use howdah_core::MemberName;
-use howdah_core::membership::JoinRefusal;
-use howdah_core::succession::{Addresses, Standing, Succession, awaited_before_founding};
+use howdah_core::cluster::membership::JoinRefusal;
+use howdah_core::cluster::succession::{Addresses, Standing, Succession, awaited_before_founding};
 use howdah_rpc::raft::{HelloResponse, JoinRequest, JoinResponse};
 use openraft::error::{InitializeError, RaftError};
 use tokio::time::{Instant, sleep};

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use howdah_core::ClusterState;
-use howdah_core::membership::JoinRefusal;
-use howdah_core::succession::LastEntry;
+use howdah_core::cluster::membership::JoinRefusal;
+use howdah_core::cluster::succession::LastEntry;
 use howdah_rpc::channel::{BadAddress, between_members};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, HelloRequest, HelloResponse};

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-pub use howdah_core::report::RaftStatus;
+pub use howdah_core::status::RaftStatus;
 use howdah_core::{ClusterState, Command, MemberName, Settings, WallTime};
 use howdah_rpc::access::Access;
 use howdah_rpc::channel::BadAddress;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::succession::Addresses;
+use howdah_core::cluster::succession::Addresses;
 use howdah_core::{ClusterState, MemberName, NodeId};
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::report::{GroupNode, RaftStatus};
+use howdah_core::status::{GroupNode, RaftStatus};
 use howdah_core::{ClusterId, MemberName, NodeId};
 use howdah_rpc::raft::JoinRequest;
 use openraft::async_runtime::WatchReceiver;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use howdah_core::command::MembersTooOld;
+use howdah_core::cluster::command::MembersTooOld;
 use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::{Command, Outcome};
 use openraft::error::{ClientWriteError, RaftError};

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::membership::JoinRefusal;
+use howdah_core::cluster::membership::JoinRefusal;
 use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::{MemberName, NodeId};
 use howdah_rpc::access::Caller;

@@ -1,5 +1,10 @@
 //! Makes texts from clients and other programs safe to store and to show.
 
+use serde::Deserialize;
+use serde::Serialize;
+
+use crate::ids::MemberName;
+
 /// The longest text that the replicated state stores, in characters.
 const TEXT_MAX: usize = 500;
 
@@ -37,6 +42,30 @@ pub fn encoded(value: &str) -> String {
         }
     }
     text
+}
+
+/// The cause of a failure, usually in the words of the program or operating system that reported it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Diagnostic(pub String);
+
+/// `n1, n2`
+pub fn list<'a>(members: impl IntoIterator<Item = &'a MemberName>) -> String {
+    let names: Vec<&str> = members.into_iter().map(MemberName::as_str).collect();
+    names.join(", ")
+}
+
+/// Like [`list`], for sorted standbys. After a copy, a quorum can name a member with its old and its new data.
+pub fn standbys<'a>(members: impl IntoIterator<Item = &'a MemberName>) -> String {
+    let members: Vec<&MemberName> = members.into_iter().collect();
+    let shown = members.chunk_by(PartialEq::eq).filter_map(|same| {
+        let name = same.first()?;
+        Some(match same.len() {
+            1 => name.to_string(),
+            times => format!("{name} (counted {times} times, because its data was replaced)"),
+        })
+    });
+    shown.collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

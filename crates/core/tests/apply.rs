@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use howdah_core::command::{BeginApply, ChangeSettings, RemoveMember};
-use howdah_core::membership::MembershipRefusal;
-use howdah_core::operation::{Operation, OperationError, WaitingFor};
-use howdah_core::procedure::{Changes, Next, Runner, Stage};
+use howdah_core::cluster::applying::{Changes, Stage};
+use howdah_core::cluster::command::{BeginApply, ChangeSettings, RemoveMember};
+use howdah_core::cluster::membership::MembershipRefusal;
+use howdah_core::cluster::operation::{Operation, OperationError, WaitingFor};
+use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::procedure::{Next, Runner};
 use howdah_core::provision::{Objects, Role};
-use howdah_core::report::PendingChange;
-use howdah_core::sync::choose::Mode;
+use howdah_core::status::PendingChange;
 use howdah_core::{Audit, MemberName, Rejection, Settings};
 use howdah_testkit::situations::Situation;
 

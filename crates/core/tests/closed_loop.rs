@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use howdah_core::Settings;
-use howdah_core::sync::choose::Mode;
+use howdah_core::cluster::sync::choose::Mode;
 use howdah_testkit::sim::standby_cluster::of_standby_cluster;
 use howdah_testkit::sim::{Exception, Sim};
 

@@ -2,8 +2,8 @@
 //! `cargo nextest run -p howdah-core --features fault-injection fault_injection::`
 
 use howdah_core::Settings;
+use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::safety_rules::{ALL, SafetyRules, with_rules};
-use howdah_core::sync::choose::Mode;
 use howdah_testkit::golden::Golden;
 use howdah_testkit::sim::Sim;
 use howdah_testkit::sim::standby_cluster::of_standby_cluster;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use howdah_core::command::{Failover, RecordOutage, RecordPresence};
-use howdah_core::journal::{DrillKind, KEPT_AT_MOST, OutageCause, OutageLoss};
-use howdah_core::report::{
+use howdah_core::cluster::command::{Failover, RecordOutage, RecordPresence};
+use howdah_core::cluster::journal::{DrillKind, KEPT_AT_MOST, OutageCause, OutageLoss};
+use howdah_core::status::{
     AgentFacts, DelayWatch, LocalEvidence, MemberState, OutageWatch, Reported, WalClock,
 };
 use howdah_core::{MemberName, OperationError, Problem, Reason, Rejection, WallTime};
@@ -28,7 +28,7 @@ fn each_situation_has_its_summary() {
 
 #[test]
 fn a_candidate_needs_a_majority_and_the_ballots_of_the_synchronous_standbys() {
-    let candidates = |it: &Situation| howdah_core::message::list(&it.view().failover_candidates());
+    let candidates = |it: &Situation| howdah_core::text::list(&it.view().failover_candidates());
     let mut it = Situation::healthy();
     assert_eq!(candidates(&it), "n2, n3");
     it.state.members.entry("n3".into()).and_modify(|member| member.tags.nofailover = true);

@@ -1,12 +1,12 @@
 //! Properties of `apply`, elections and timelines. Random sequences of commands contain commands that suit the
 //! present state, and late or repeated copies of earlier ones.
 
-use howdah_core::command::{
+use howdah_core::cluster::command::{
     CastBallot, CloseElection, Failover, FinishBootstrap, FoundGroup, GrantBootstrap, OpenElection,
     Reclaim, RecordTimeline, Release, Renew, RequestSwitchover, SetFence, SetPause, TransferLease,
     UpsertMember,
 };
-use howdah_core::election::{self, count};
+use howdah_core::cluster::election::{self, count};
 use howdah_core::{
     Ballot, ClusterId, ClusterState, Command, DataId, Epoch, HistoryEntry, Incarnation,
     LeaderRecord, LeaseState, Lsn, Member, MemberName, NodeId, Nonce, OpenReason, Outcome,
@@ -189,7 +189,7 @@ impl World {
                 renewals: record.renewals,
                 holder: name(proposer),
                 wal_lsn: unusual.then_some(Lsn(bytes)),
-                reason: howdah_core::event::ReleaseReason::Stopping,
+                reason: howdah_core::cluster::event::ReleaseReason::Stopping,
                 at: AT,
             }),
             _ => Command::from(OpenElection {

@@ -4,12 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use howdah_core::command::{self, MembersTooOld, UpsertMember};
+use howdah_core::cluster::command::{self, MembersTooOld, UpsertMember};
+use howdah_core::cluster::{
+    applying, backup, eligibility, event, incident, job, journal, lineage, membership, operation,
+    record, schedule, sequence, sync, upgrade,
+};
 use howdah_core::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
 use howdah_core::{
     ClusterState, Command, EventDetail, FEATURE_LEVEL, Member, Outcome, Rejection, WallTime,
-    backup, eligibility, event, incident, journal, lineage, membership, operation, procedure,
-    reason, record, schedule, sync, upgrade, view,
 };
 
 /// The variants that each release has added, by their names in the source.
@@ -39,17 +41,17 @@ fn variant_levels() -> Vec<(&'static str, &'static [(&'static str, u32)])> {
         backup: Task Target Done BackupCommand Progress BackupConflict;
         event: ReleaseReason CancelReason AsyncReason;
         howdah_core: TokenRole PermanentSlot Profile;
-        incident: Incident CopyReason;
+        incident: Incident CopyReason CloneCause;
         record: LeaseState OpenReason;
         eligibility: Ineligible;
         lineage: HistoryConflict;
-        reason: CloneCause;
         schedule: Plan;
         choose: Mode;
-        view: Job;
+        job: Job;
         journal: OutageCause WriteRefusal DrillKind;
         membership: MembershipRefusal;
-        procedure: Kind Task Stage;
+        sequence: Kind Task;
+        applying: Stage;
         upgrade: UpgradeConflict;
     }
 }

@@ -1,7 +1,7 @@
 //! Disturbs a switchover between two sites at each moment, and lets the first site fail while the link is broken.
 
 use howdah_core::Settings;
-use howdah_core::sync::choose::Mode;
+use howdah_core::cluster::sync::choose::Mode;
 use howdah_testkit::sim::sites::{Disturbance, STEPS, SiteTrial};
 
 pub fn trial(synchronous_mode: Mode, synchronous_mode_strict: bool) -> SiteTrial {

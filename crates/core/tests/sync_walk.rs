@@ -13,7 +13,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use howdah_core::DataId;
-use howdah_core::sync::{CommitQuorum, Configured, ElectionQuorum, Recorded, Standby, Step, next};
+use howdah_core::cluster::sync::{
+    CommitQuorum, Configured, ElectionQuorum, Recorded, Standby, Step, next,
+};
 
 const STANDBYS: usize = 3;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use howdah_core::Settings;
-use howdah_core::sync::choose::Mode;
-use howdah_core::upgrade::WayBack;
+use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::upgrade::WayBack;
 use howdah_testkit::sim::upgrade_trials::{Disturbance, STEPS, UpgradeTrial, Victim};
 
 pub fn upgrade() -> UpgradeTrial {

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use howdah_core::Settings;
+use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::member::Random;
-use howdah_core::sync::choose::Mode;
 use howdah_model::explore::explore;
 use howdah_model::{Budget, Clocks};
 use howdah_testkit::sim::explore::{Explorer, Scenario};

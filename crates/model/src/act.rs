@@ -1,8 +1,11 @@
 //! The steps that are possible in a state.
 
-use howdah_core::command::OpenElection;
-use howdah_core::view::{AgentView, ClusterData, DataView, LocalView, PgView, RunningPg, View};
-use howdah_core::{Action, BootInstant, Command, LeaseState, OpenReason, Position, decide};
+use howdah_core::cluster::command::OpenElection;
+use howdah_core::member::decide::decide;
+use howdah_core::member::view::{
+    AgentView, ClusterData, DataView, LocalView, PgView, RunningPg, View,
+};
+use howdah_core::{Action, BootInstant, Command, LeaseState, OpenReason, Position};
 
 use crate::start::{FIRST, SYSTEM};
 use crate::{Id, KILL, World, name, timings};

@@ -1,6 +1,6 @@
 //! The replicated state with which each exploration starts.
 
-use howdah_core::command::{FinishBootstrap, FoundGroup, GrantBootstrap, UpsertMember};
+use howdah_core::cluster::command::{FinishBootstrap, FoundGroup, GrantBootstrap, UpsertMember};
 use howdah_core::{
     ClusterId, ClusterState, Command, Incarnation, Lsn, NodeId, Outcome, Position, Settings,
     Timeline, WallTime,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::command::{CastBallot, CloseElection, OpenElection, Renew};
+use howdah_core::cluster::command::{CastBallot, CloseElection, OpenElection, Renew};
 use howdah_core::member::host::Arming;
 use howdah_core::member::lease::{ForGuard, Lease};
 use howdah_core::{Ballot, Command, Incarnation, LeaderRecord, Nonce, Position, WallTime};

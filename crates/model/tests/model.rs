@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use howdah_core::Settings;
-use howdah_core::sync::choose::Mode;
+use howdah_core::cluster::sync::choose::Mode;
 use howdah_model::explore::{Counts, Explored, explore};
 use howdah_model::{Budget, Clocks, KINDS};
 use howdah_testkit::sim::explore::{Explorer, Scenario};

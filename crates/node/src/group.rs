@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_consensus::Apart;
-use howdah_core::problem::Side;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::Detector;
-use howdah_core::succession::Succession;
+use howdah_core::cluster::succession::Succession;
+use howdah_core::status::Detector;
+use howdah_core::status::problem::Side;
+use howdah_core::text::Diagnostic;
 use howdah_core::{MemberName, Problem, WallTime};
 
 use crate::clock;

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use howdah_config::Config;
 use howdah_consensus::{Node, ProposeError};
-use howdah_core::operation::OperationError;
-use howdah_core::report::{ClusterReport, ClusterView};
+use howdah_core::cluster::operation::OperationError;
+use howdah_core::report::ClusterReport;
+use howdah_core::status::ClusterView;
 use howdah_core::{ClusterState, Command, MemberName, Outcome, Rejection, Timings};
 use howdah_rpc::access::Access;
 use howdah_rpc::peer_client::RemoteMember;

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::command::{RecordIncident, RecordPresence};
-use howdah_core::event::EventDetail;
-use howdah_core::incident::Incident;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::ClusterView;
-use howdah_core::report::Detector;
+use howdah_core::cluster::command::{RecordIncident, RecordPresence};
+use howdah_core::cluster::event::EventDetail;
+use howdah_core::cluster::incident::Incident;
+use howdah_core::status::{ClusterView, Detector};
+use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, ClusterState, Command, Problem, WallTime, level};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use howdah_core::MemberName;
-use howdah_core::operation::{LocalRefusal, OperationError, ReloadError, Reloaded};
+use howdah_core::cluster::operation::{LocalRefusal, OperationError, ReloadError, Reloaded};
 use howdah_core::provision::{Change, Objects};
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_rpc::peer_client::TaskResult;
 use tokio::sync::{mpsc, oneshot};
 

@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 
 use howdah_consensus::ProposeError;
 use howdah_core::Problem;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{Detector, ProblemStore};
-use howdah_core::text::plain;
+use howdah_core::status::{Detector, ProblemStore};
+use howdah_core::text::{Diagnostic, plain};
 use parking_lot::Mutex;
 
 #[derive(Debug, Default)]

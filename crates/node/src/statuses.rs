@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use howdah_core::report::{Authorities, MemberStatus, ProxyReport, ReceivedStatus};
+use howdah_core::status::{Authorities, MemberStatus, ProxyReport, ReceivedStatus};
 use howdah_core::{BootInstant, Epoch, MemberName};
 use parking_lot::Mutex;
 use tokio::sync::watch;

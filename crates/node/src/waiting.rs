@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_consensus::Applied;
-use howdah_core::report::{ClusterView, MemberStatus};
+use howdah_core::status::{ClusterView, MemberStatus};
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use howdah_core::operation::{OperationError, ReloadError, Reloaded};
+use howdah_core::cluster::operation::{OperationError, ReloadError, Reloaded};
 use howdah_core::provision::Objects;
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_core::{DataId, MemberName, Timeline, WallTime};
 use tonic::transport::Channel;
 use tonic::{Response, Status};

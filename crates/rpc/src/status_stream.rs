@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use howdah_core::report::MemberStatus;
+use howdah_core::status::MemberStatus;
 use howdah_core::{MemberName, WallTime};
 use tonic::Streaming;
 

@@ -4,15 +4,16 @@ mod cluster;
 
 use std::time::Duration;
 
-use howdah_core::backup::{Archive, BACKUP, BackupProblem, Done, Ended, Run};
-use howdah_core::command::{SetFence, SetPause};
-use howdah_core::journal::OutageCause;
-use howdah_core::problem::{VacuumObstacle, Volume, VolumeState, WaitingCommits};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{
+use howdah_core::cluster::backup::{Archive, BACKUP, BackupProblem, Done, Ended, Run};
+use howdah_core::cluster::command::{SetFence, SetPause};
+use howdah_core::cluster::journal::OutageCause;
+use howdah_core::cluster::support::{Support, Terms};
+use howdah_core::member::view::WaitingCommits;
+use howdah_core::status::problem::{VacuumObstacle, Volume, VolumeState};
+use howdah_core::status::{
     Blocker, BlockerState, ClientSession, Clients, Delay, MemberState, Reported, Usage,
 };
-use howdah_core::support::{Support, Terms};
+use howdah_core::text::Diagnostic;
 use howdah_core::{
     Bootstrap, ClusterState, Epoch, Incarnation, Operation, Position, Problem, Reason, Switchover,
     Timeline, WallTime,
@@ -267,7 +268,7 @@ fn initializing(it: &mut Situation) {
         it.status(name, |status| {
             let (member, node_id) = (status.member.clone(), status.node_id);
             *status =
-                howdah_core::report::MemberStatus { member, node_id, state, ..Default::default() };
+                howdah_core::status::MemberStatus { member, node_id, state, ..Default::default() };
         });
     }
 }

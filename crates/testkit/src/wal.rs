@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::sync::{CommitQuorum, Standby};
+use howdah_core::cluster::sync::{CommitQuorum, Standby};
 use howdah_core::{HistoryEntry, Lsn, Position, Timeline};
 
 /// The WAL on a disk.

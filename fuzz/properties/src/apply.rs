@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use howdah_consensus::fuzzing;
-use howdah_core::command::{Command, SetSecrets};
+use howdah_core::cluster::command::{Command, SetSecrets};
 use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::{ClusterState, Outcome};
 use howdah_testkit::invariant;

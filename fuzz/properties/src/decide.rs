@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::cascade::WalSource;
-use howdah_core::event::ReleaseReason;
+use howdah_core::cluster::event::ReleaseReason;
+use howdah_core::cluster::job::Job;
+use howdah_core::cluster::sync::{CommitQuorum, Standby};
+use howdah_core::member::cascade::WalSource;
 use howdah_core::member::checkpoints::{Checkpoints, Round, Running};
-use howdah_core::reason::Diagnostic;
-use howdah_core::sync::{CommitQuorum, Standby};
-use howdah_core::view::{
-    AgentView, ClusterData, DataView, Failure, Job, LeaseView, LocalView, PgView, Replay,
-    RunningPg, Stopping, SyncView, View,
+use howdah_core::member::decide::decide as core_decide;
+use howdah_core::member::view::{
+    AgentView, ClusterData, DataView, Failure, LeaseView, LocalView, PgView, Replay, RunningPg,
+    Stopping, SyncView, View,
 };
+use howdah_core::text::Diagnostic;
 use howdah_core::{
     Action, BootInstant, DataId, Decision, Epoch, HistoryEntry, Incarnation, Lsn, MemberName,
-    Position, Profile, Timeline, Timings, WallTime, decide as core_decide,
+    Position, Profile, Timeline, Timings, WallTime,
 };
 
 use crate::draw::Draw;
@@ -122,7 +124,10 @@ fn view<'a>(draw: &mut Draw<'_>, situation: &'a Situation) -> View<'a> {
         },
         local: local(draw, situation),
         peers,
-        support: howdah_core::support::SupportReport { is_late: draw.flag(), ..Default::default() },
+        support: howdah_core::cluster::support::SupportReport {
+            is_late: draw.flag(),
+            ..Default::default()
+        },
         has_offered_terms: draw.flag(),
     }
 }

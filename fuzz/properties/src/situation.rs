@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::report::{ClusterView, MemberStatus, RaftStatus, ReceivedStatus};
+use howdah_core::status::{ClusterView, MemberStatus, RaftStatus, ReceivedStatus};
 use howdah_core::{BootInstant, ClusterState, MemberName};
 use howdah_rpc::peer::Status;
 use prost::Message;

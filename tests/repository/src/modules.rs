@@ -52,15 +52,33 @@ fn in_cycles(mut graph: Graph) -> Vec<String> {
     }
 }
 
+fn graph_of(name: &str) -> Graph {
+    let source = |path: &String| {
+        Some((path.strip_prefix(&format!("crates/{name}/src/"))?.to_owned(), read(path)))
+    };
+    graph(&files().iter().filter_map(source).collect::<Vec<_>>())
+}
+
 #[test]
-fn agent_and_api_have_no_cycles() {
-    for name in ["agent", "api"] {
-        let source = |path: &String| {
-            Some((path.strip_prefix(&format!("crates/{name}/src/"))?.to_owned(), read(path)))
-        };
-        let graph = graph(&files().iter().filter_map(source).collect::<Vec<_>>());
+fn core_agent_and_api_have_no_cycles() {
+    for name in ["core", "agent", "api"] {
+        let graph = graph_of(name);
         assert!(graph.len() > 5, "{name}: {graph:?}");
         assert_eq!(in_cycles(graph.clone()), [""; 0], "{name}: {graph:#?}");
+    }
+}
+
+/// A name that `lib.rs` re-exports is in no layer, so it cannot hide a direction.
+#[test]
+fn core_imports_only_downwards_in_the_picture_of_its_layers() {
+    let page = read("docs/architecture.md");
+    let rows = page.lines().filter_map(|line| line.strip_prefix("│ ")?.split('│').next());
+    let layer =
+        |module: &str| rows.clone().position(|row| row.split([',', ' ']).any(|it| it == module));
+    for (module, used) in graph_of("core") {
+        assert!(layer(&module).is_some(), "the picture lacks {module}");
+        let above = used.iter().find(|it| layer(it) < layer(&module));
+        assert_eq!(above, None, "{module} imports this from above, or through lib.rs");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use howdah_core::settings::STANDBY_LIMITS;
+use howdah_core::cluster::settings::STANDBY_LIMITS;
 use howdah_tests::cluster::printed;
 use howdah_tests::seeded_rng::{SeededRng, number};
 use howdah_tests::{Cluster, Member, Options, wait_for};

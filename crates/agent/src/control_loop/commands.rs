@@ -1,7 +1,7 @@
 //! Commands of operators that concern this member.
 
 use howdah_core::ClusterState;
-use howdah_core::operation::LocalRefusal;
+use howdah_core::cluster::operation::LocalRefusal;
 use howdah_node::{LocalCommand, clock};
 
 use super::{ControlLoop, LoopEvent};

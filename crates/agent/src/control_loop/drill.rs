@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
+use howdah_core::cluster::operation::LocalRefusal;
 use howdah_core::member::host::Event;
-use howdah_core::operation::LocalRefusal;
 use howdah_node::clock;
 
 use super::{ControlLoop, LoopEvent};

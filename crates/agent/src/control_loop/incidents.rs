@@ -1,9 +1,9 @@
 //! Records in the replicated log what has happened to the local PostgreSQL, for `howdah events`.
 
 use howdah_core::Action;
-use howdah_core::incident::Incident;
-use howdah_core::reason::Diagnostic;
-use howdah_core::view::Job;
+use howdah_core::cluster::incident::Incident;
+use howdah_core::cluster::job::Job;
+use howdah_core::text::Diagnostic;
 use howdah_node::clock;
 
 use super::ControlLoop;

@@ -20,12 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_consensus::{Apart, Applied, Fatal};
-use howdah_core::incident::Incident;
+use howdah_core::cluster::incident::Incident;
+use howdah_core::cluster::job::Job;
 use howdah_core::member::host::{self, Effect, Event, PeerReport, TaskId};
 use howdah_core::member::{Config, Member};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{DelayWatch, Detector, OutageWatch};
-use howdah_core::view::Job;
+use howdah_core::status::{DelayWatch, Detector, OutageWatch};
+use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, ClusterState, Problem, Reason};
 use howdah_guard::wire;
 use howdah_node::{PendingCommand, clock};
@@ -83,7 +83,7 @@ pub struct ControlLoop {
     /// The requests that are being carried out.
     requests: BTreeMap<TaskId, AbortHandle>,
     incidents: incidents::Incidents,
-    readiness: howdah_core::report::ReadinessHistory,
+    readiness: howdah_core::status::ReadinessHistory,
     outages: OutageWatch,
     delays: DelayWatch,
     /// A failover drill has been accepted, and has not ended.

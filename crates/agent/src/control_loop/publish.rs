@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use howdah_api::metrics::LocalFacts;
 use howdah_config::shown_change;
+use howdah_core::cluster::job::Job;
+use howdah_core::cluster::standby_cluster::Risk;
 use howdah_core::member::host::ServerStatus;
-use howdah_core::operation::CopyProgress;
-use howdah_core::report::{
-    ClusterView, Detector, MemberFacts, MemberState, MemberStatus, PendingChange,
-    ProblemStore as _, ReplicationState, Reported, WalSender,
+use howdah_core::member::view::PgView;
+use howdah_core::status::{
+    ClusterView, CopyProgress, Detector, MemberFacts, MemberState, MemberStatus, PendingChange,
+    ProblemStore as _, ReplicationState, Reported, WalSender, cascade_problem,
 };
-use howdah_core::standby_cluster::Risk;
-use howdah_core::view::{Job, PgView};
-use howdah_core::{ClusterState, Epoch, Position, WallTime, cascade, level};
+use howdah_core::{ClusterState, Epoch, Position, WallTime, level};
 use howdah_node::{OwnLease, clock};
 use howdah_postgres::local::ServerDetails;
 use howdah_postgres::session::Replication;
@@ -28,7 +28,7 @@ impl ControlLoop {
             (MemberStatus::of(member.status()), member.local(), member.server());
         let details = seen.map(|_| postgres.probes.details()).unwrap_or_default();
         let (raft, progress) = (node.log.status(), postgres.data.progress());
-        let problems = node.problems.all().into_iter().chain(cascade::problem(state, &node.me));
+        let problems = node.problems.all().into_iter().chain(cascade_problem(state, &node.me));
         let pending_restart = postgres.configuration.pending_restart().into_iter();
         let is_streaming = own.streaming_epoch.is_some()
             || own.peer_facts.gets_wal_of_source && !state.follows_archive();

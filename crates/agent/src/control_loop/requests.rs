@@ -8,7 +8,7 @@ use std::time::Duration;
 use howdah_backup::worker::{new_data, survivor};
 use howdah_core::Command;
 use howdah_core::member::host::{Answer, Event, Request, TaskId};
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_node::{Proposer, clock};
 use howdah_postgres::actions::{
     admit_clients, checkpoint, compare_wal, copy, end_sessions, fetch_wal, follow, promise,

@@ -12,9 +12,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_config::desired::Desired;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{ClusterView, Detector, FileFacts};
-use howdah_core::text::clip;
+use howdah_core::status::{ClusterView, Detector, FileFacts};
+use howdah_core::text::{Diagnostic, clip};
 use howdah_core::{MemberName, Problem, WallTime};
 use howdah_node::{NodeHandle, clock};
 use plan::Obstacle;

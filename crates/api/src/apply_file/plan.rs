@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::procedure::Sequence;
-use howdah_core::report::{ClusterReport, ClusterView, ProblemCode, first_unmet};
-use howdah_core::upgrade::{UpgradeEvent, WayBack};
+use howdah_core::cluster::sequence::Sequence;
+use howdah_core::cluster::upgrade::{UpgradeEvent, WayBack};
+use howdah_core::forecast::first_unmet;
+use howdah_core::message::ProblemCode;
+use howdah_core::report::ClusterReport;
+use howdah_core::status::ClusterView;
 use howdah_core::{
     Audit, EventDetail, MemberName, Operation, OperationError, Settings, WallTime, level,
 };
@@ -198,14 +201,14 @@ pub(super) fn restart(
             Err(Obstacle::Failed(format!("the restart for {name} has failed: {why}")))
         }
         _ if report.all_members().any(|member| !member.is_ready) => Err(Obstacle::Passing),
-        _ => Ok(Sequence::for_pending_restarts(report)),
+        _ => Ok(Sequence::for_pending_restarts(view)),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use howdah_core::report::{FileFacts, PendingChange, Readiness};
-    use howdah_core::sync::choose::Mode;
+    use howdah_core::cluster::sync::choose::Mode;
+    use howdah_core::status::{FileFacts, PendingChange, Readiness};
     use howdah_testkit::situations::Situation;
 
     use super::*;
@@ -226,8 +229,8 @@ mod tests {
 
     #[test]
     fn an_upgrade_that_has_stopped_the_writes_waits_for_a_new_file() {
-        use howdah_core::command::{AdvanceUpgrade, UpgradeChange};
-        use howdah_core::upgrade::{UpgradeFailure, UpgradePlan};
+        use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
+        use howdah_core::cluster::upgrade::{UpgradeFailure, UpgradePlan};
 
         let mut it = Situation::healthy();
         let (from, at) = (it.state.postgres_major().unwrap(), it.ago(5000));

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use howdah_config::cluster::{self, Change};
+use howdah_core::forecast::{Removal, first_unmet};
+use howdah_core::progress::Progress;
 use howdah_core::provision::{self, Objects};
-use howdah_core::report::{Removal, first_unmet};
-use howdah_core::{MemberName, level};
+use howdah_core::{MemberName, WallTime, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::access::{AuthMethod, Caller};
 use howdah_rpc::control::SwitchoverRequest;
@@ -21,8 +22,6 @@ use crate::operations::upgrade;
 use crate::operations::{members, procedure, provision::Provision};
 use crate::runner;
 use futures::StreamExt as _;
-use howdah_core::WallTime;
-use howdah_core::operation::Progress;
 use howdah_rpc::control::UpgradeRequest;
 use howdah_rpc::control::upgrade_request::Action;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{ClusterView, Detector};
+use howdah_core::status::{ClusterView, Detector};
+use howdah_core::text::Diagnostic;
 use howdah_core::{Incarnation, MemberName, Problem};
 use howdah_node::NodeHandle;
 use serde_json::json;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use axum::http::{Method, Request, StatusCode, header};
 use howdah_config::HostPort;
 use howdah_core::MemberName;
-use howdah_core::report::ClusterView;
+use howdah_core::status::ClusterView;
 use howdah_pki::files::{self, FileError};
 use serde_json::{Value, json};
 

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::Problem;
-use howdah_core::reason::Diagnostic;
-use howdah_core::record::NODE;
-use howdah_core::report::Detector;
-use howdah_core::text::clip;
+use howdah_core::cluster::tags::NODE;
+use howdah_core::status::Detector;
+use howdah_core::text::{Diagnostic, clip};
 use howdah_node::{NodeHandle, clock};
 
 use super::ApiError;

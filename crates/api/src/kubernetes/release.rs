@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use howdah_core::report::{ClusterReport, MemberReport};
+use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberReport;
 use serde::Deserialize;
 
 use super::secrets::Login;

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use howdah_core::journal::NotifiedProblem;
-use howdah_core::report::{ClusterReport, ClusterView, ProblemCode, ProblemReport, Severity};
+use howdah_core::cluster::journal::{NotifiedProblem, Severity};
+use howdah_core::message::ProblemCode;
+use howdah_core::report::{ClusterReport, ProblemReport};
+use howdah_core::status::ClusterView;
 use howdah_core::text::plain;
 use howdah_core::{BootInstant, WallTime};
 

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use howdah_core::command::RecordNotification;
+use howdah_core::cluster::command::RecordNotification;
 use howdah_core::level::V0_4_0;
 use howdah_node::{NodeHandle, Proposer};
 use parking_lot::Mutex;

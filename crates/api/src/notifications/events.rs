@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use howdah_core::journal::{DrillKind, OutageCause};
-use howdah_core::report::{ClusterView, Level};
+use howdah_core::cluster::journal::{DrillKind, OutageCause};
+use howdah_core::report::Level;
+use howdah_core::status::ClusterView;
 use howdah_core::text::plain;
 use howdah_core::{Event, EventDetail, Operation, WallTime, millis};
 

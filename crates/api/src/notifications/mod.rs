@@ -16,10 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_config::{Webhook, WebhookFormat};
-use howdah_core::command::RecordNotification;
-use howdah_core::journal::NotifiedProblem;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{Detector, Level, Severity};
+use howdah_core::cluster::command::RecordNotification;
+use howdah_core::cluster::journal::{NotifiedProblem, Severity};
+use howdah_core::report::Level;
+use howdah_core::status::Detector;
+use howdah_core::text::Diagnostic;
 use howdah_core::{Problem, WallTime};
 use howdah_node::{NodeHandle, clock};
 use parking_lot::Mutex;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use howdah_core::report::ProblemCode as Code;
-use howdah_core::report::{ClusterReport, ClusterView, MemberState, ProblemReport};
+use howdah_core::message::ProblemCode as Code;
+use howdah_core::report::{ClusterReport, ProblemReport};
+use howdah_core::status::{ClusterView, MemberState};
 use howdah_core::{Change, ChangeKind, ClusterState, MemberName, Operation, WallTime};
 
 /// What planned work causes is sent only if it lasts this long.

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::command::RecordNotification;
-use howdah_core::journal::NotifiedProblem;
+use howdah_core::cluster::command::RecordNotification;
+use howdah_core::cluster::journal::{NotifiedProblem, Severity};
 use howdah_core::level::V0_4_0;
-use howdah_core::report::{
-    ClusterReport, ClusterView, Level, ProblemCode, ProblemReport, Severity,
-};
+use howdah_core::message::ProblemCode;
+use howdah_core::report::{ClusterReport, Level, ProblemReport};
+use howdah_core::status::ClusterView;
 use howdah_core::text::{clip, plain};
 use howdah_core::{BootInstant, MemberName, WallTime};
 

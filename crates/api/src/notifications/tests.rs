@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use howdah_config::WebhookFormat;
-use howdah_core::backup::BackupProblem;
-use howdah_core::journal::OutageCause;
-use howdah_core::report::{Level, Reported};
+use howdah_core::cluster::backup::BackupProblem;
+use howdah_core::cluster::journal::OutageCause;
+use howdah_core::report::Level;
+use howdah_core::status::Reported;
 use howdah_core::{MemberName, Problem, WallTime};
 use howdah_testkit::situations::Situation;
 
@@ -178,7 +179,7 @@ fn of_outages_with_the_same_leader_only_news_are_sent() {
     {
         it.pass(20_000);
         let (began, cause, from, to) = (it.wall, cause.clone(), Some(term.clone()), term.clone());
-        it.apply(howdah_core::command::RecordOutage {
+        it.apply(howdah_core::cluster::command::RecordOutage {
             began,
             duration_ms,
             is_estimate: false,

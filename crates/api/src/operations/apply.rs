@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use howdah_core::command::BeginApply;
-use howdah_core::operation::{Operation, OperationError, Step, Success};
+use howdah_core::cluster::applying::{Changes, Stage};
+use howdah_core::cluster::command::BeginApply;
+use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::options::raft::MAX_COMMAND_BYTES;
-use howdah_core::procedure::{Changes, Stage};
+use howdah_core::progress::Step;
 use howdah_core::provision::Objects;
-use howdah_core::report::ClusterView;
+use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, level};
 use howdah_node::Seen;
 use howdah_postgres::provision::verifier;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use howdah_backup::BackupError;
 use howdah_backup::worker::{choose_runner, store, why_standby_cannot_back_up};
-use howdah_core::backup::catalog::Catalog;
-use howdah_core::backup::wal::WalPath;
-use howdah_core::backup::{self, BackupCommand, BackupConflict, Done, Task};
-use howdah_core::operation::{Operation, OperationError, Success};
-use howdah_core::report::BackupFacts;
+use howdah_core::cluster::backup::catalog::Catalog;
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::cluster::backup::{self, BackupCommand, BackupConflict, Done, Task};
+use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::status::BackupFacts;
 use howdah_core::{ClusterState, Epoch, MemberName, Rejection, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::access::Caller;

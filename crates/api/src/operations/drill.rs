@@ -5,13 +5,13 @@ mod client;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::command::RecordDrill;
-use howdah_core::journal::{Drill, DrillKind, Term};
-use howdah_core::operation::{
-    Check, Operation, OperationError, Step, Success, Unhealthy, WaitingFor,
-};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{ClusterView, MemberReport, MemberState, first_unmet};
+use howdah_core::cluster::command::RecordDrill;
+use howdah_core::cluster::journal::{Drill, DrillKind, Term};
+use howdah_core::cluster::operation::{Operation, OperationError, Success, Unhealthy, WaitingFor};
+use howdah_core::forecast::{Check, first_unmet};
+use howdah_core::progress::Step;
+use howdah_core::status::{ClusterView, MemberReport, MemberState};
+use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, ClusterState, level, millis};
 use howdah_node::{Seen, clock};
 use howdah_postgres::local::LocalPostgres;

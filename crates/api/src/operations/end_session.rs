@@ -1,8 +1,8 @@
 //! Ends a session that blocks others, or cancels its statement.
 
-use howdah_core::operation::{Operation, OperationError, Success, Unchanged};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{Blocker, ClusterView};
+use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged};
+use howdah_core::status::{Blocker, ClusterView};
+use howdah_core::text::Diagnostic;
 use howdah_core::{WallTime, level};
 use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::peer_client::TaskResult;

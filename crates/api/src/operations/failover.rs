@@ -1,8 +1,10 @@
 //! Ends the epoch of the current leader, or changes the conditions of an open election.
 
-use howdah_core::command::Failover;
-use howdah_core::operation::{Check, Operation, OperationError, Step, Success};
-use howdah_core::report::{ClusterView, first_unmet};
+use howdah_core::cluster::command::Failover;
+use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::forecast::{Check, first_unmet};
+use howdah_core::progress::Step;
+use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, level};
 use howdah_node::clock;
 use howdah_rpc::control::FailoverRequest;

@@ -1,8 +1,9 @@
 //! Stops PostgreSQL on one member and keeps it stopped, or lets it run again.
 
-use howdah_core::command::SetFence;
-use howdah_core::operation::{Operation, OperationError, Step, Success, Unchanged, WaitingFor};
-use howdah_core::report::{ClusterView, MemberState};
+use howdah_core::cluster::command::SetFence;
+use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged, WaitingFor};
+use howdah_core::progress::Step;
+use howdah_core::status::{ClusterView, MemberState};
 use howdah_core::{MemberName, level};
 use howdah_node::clock;
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use howdah_core::operation::{Progress, Success, WaitingFor};
-use howdah_core::report::ClusterView;
-use howdah_core::view::Job;
+use howdah_core::cluster::job::Job;
+use howdah_core::cluster::operation::{Success, WaitingFor};
+use howdah_core::progress::Progress;
+use howdah_core::status::ClusterView;
 use howdah_core::{Epoch, Event, MemberName, Reason};
 use howdah_node::Seen;
 

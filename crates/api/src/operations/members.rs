@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use howdah_config::backup::Store;
-use howdah_core::command::{AdmitMember, BeginRemoval};
-use howdah_core::operation::{Check, Operation, OperationError, Success, WaitingFor};
-use howdah_core::report::{ClusterView, first_unmet};
+use howdah_core::cluster::command::{AdmitMember, BeginRemoval};
+use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
+use howdah_core::forecast::{Check, first_unmet};
+use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, level};
 use howdah_node::{NodeHandle, Seen, clock};
 

@@ -33,7 +33,8 @@ pub(crate) mod upgrade;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use howdah_core::operation::{self, Check, OperationError, Success};
+use howdah_core::cluster::operation::{OperationError, Success};
+use howdah_core::forecast::Check;
 use howdah_core::{Epoch, MemberName, WallTime};
 use howdah_node::NodeHandle;
 use howdah_postgres::local::LocalPostgres;
@@ -95,7 +96,7 @@ fn refused(error: OperationError) -> Status {
 }
 
 fn dry_run(checks: Vec<Check>) -> Answer<Steps> {
-    streaming(tokio_stream::once(operation::Progress::Checks(checks)))
+    streaming(tokio_stream::once(howdah_core::progress::Progress::Checks(checks)))
 }
 
 #[tonic::async_trait]

@@ -1,9 +1,10 @@
 //! Replaces the passwords for replication and pg_rewind.
 
-use howdah_core::command::RotateSecrets;
+use howdah_core::cluster::command::RotateSecrets;
+use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::level;
-use howdah_core::operation::{Operation, OperationError, Step, Success, WaitingFor};
-use howdah_core::report::ClusterView;
+use howdah_core::progress::Step;
+use howdah_core::status::ClusterView;
 use howdah_node::{clock, secrets};
 use howdah_rpc::control::RotateSecretsRequest;
 

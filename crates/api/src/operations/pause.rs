@@ -1,9 +1,10 @@
 //! Switches maintenance mode on or off, and waits until the leader has applied it.
 
-use howdah_core::command::SetPause;
+use howdah_core::cluster::command::SetPause;
+use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged, WaitingFor};
 use howdah_core::level;
-use howdah_core::operation::{Operation, OperationError, Step, Success, Unchanged, WaitingFor};
-use howdah_core::report::ClusterView;
+use howdah_core::progress::Step;
+use howdah_core::status::ClusterView;
 use howdah_node::clock;
 
 use crate::runner::{Outcome, Perform, Run};

@@ -1,9 +1,9 @@
 //! Begins or cancels a sequence. The members carry out its steps, and a client finds the results in the status.
 
-use howdah_core::command::{BeginSequence, EndStep};
+use howdah_core::cluster::command::{BeginSequence, EndStep};
+use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged};
+use howdah_core::cluster::sequence::Sequence;
 use howdah_core::level;
-use howdah_core::operation::{Operation, OperationError, Success, Unchanged};
-use howdah_core::procedure::Sequence;
 use howdah_node::clock;
 use howdah_pki::Role;
 use howdah_rpc::access::Caller;

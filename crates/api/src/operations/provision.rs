@@ -1,7 +1,7 @@
 //! Creates or changes roles and databases on the leader, or lists them.
 
+use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::level;
-use howdah_core::operation::{Operation, OperationError, Success};
 use howdah_core::provision::{Change, Objects};
 use howdah_rpc::control::{ObjectsResponse, ProvisionResponse};
 use howdah_rpc::error_reason::ErrorReason;

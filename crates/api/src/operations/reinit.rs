@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
-use howdah_core::backup::progress::remaining_s;
-use howdah_core::operation::CopyProgress;
-use howdah_core::operation::{Operation, OperationError, Step, Success, WaitingFor};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::MemberState;
-use howdah_core::report::{ClusterView, MemberStatus};
-use howdah_core::view::Job;
+use howdah_core::cluster::backup::progress::remaining_s;
+use howdah_core::cluster::job::Job;
+use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
+use howdah_core::cluster::upgrade::UpgradeConflict;
+use howdah_core::progress::Step;
+use howdah_core::status::{ClusterView, CopyProgress, MemberState, MemberStatus};
+use howdah_core::text::Diagnostic;
 use howdah_core::{DataId, MemberName, Reason, Rejection, level};
 use howdah_node::Seen;
 use tokio::time::Instant;
 
 use crate::runner::{Outcome, Perform, Run};
-use howdah_core::upgrade::UpgradeConflict;
 
 /// The operation fails if the member reports no progress for this time.
 const SILENCE_LIMIT: Duration = Duration::from_secs(120);

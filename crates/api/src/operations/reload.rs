@@ -1,6 +1,6 @@
 //! Makes one member read its configuration again.
 
-use howdah_core::operation::{Operation, OperationError, ReloadError, Reloaded, Success};
+use howdah_core::cluster::operation::{Operation, OperationError, ReloadError, Reloaded, Success};
 use howdah_core::{MemberName, level};
 use howdah_rpc::control::ReloadRequest;
 use howdah_rpc::error_reason::ErrorReason;

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use howdah_core::operation::{Operation, OperationError, Step, Success, WaitingFor};
-use howdah_core::report::{ClusterView, MemberState, RestartConditions};
-
-use howdah_core::incident::Incident;
+use howdah_core::cluster::incident::Incident;
+use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
+use howdah_core::progress::Step;
+use howdah_core::status::{ClusterView, MemberState, RestartConditions};
 use howdah_core::{Event, EventDetail, MemberName, level};
+
 use howdah_node::Seen;
 use howdah_rpc::control::RestartRequest;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use howdah_core::operation::{Operation, OperationError, Success, WaitingFor};
-use howdah_core::report::{ClusterView, MemberStatus};
+use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
+use howdah_core::status::{ClusterView, MemberStatus};
 use howdah_core::{MemberName, level};
 use howdah_node::Seen;
 

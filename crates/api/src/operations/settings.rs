@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use howdah_config::Finding;
 use howdah_config::cluster::{self, Change, Edit};
-use howdah_core::command::ChangeSettings;
-use howdah_core::operation::{Operation, OperationError, Success};
-use howdah_core::report::ClusterView;
+use howdah_core::cluster::command::ChangeSettings;
+use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::status::ClusterView;
 use howdah_core::text::clip;
 use howdah_core::{ClusterState, MemberName, Rejection, Settings, level};
 use howdah_node::{NodeHandle, clock};

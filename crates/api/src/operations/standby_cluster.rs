@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use howdah_core::command::{AdvancePromotion, GrantBootstrap, PromotionStep};
-use howdah_core::operation::{Operation, OperationError, Step, Success, WaitingFor};
-use howdah_core::report::ClusterView;
-use howdah_core::standby_cluster::{Risk, StandbyRefusal};
+use howdah_core::cluster::command::{AdvancePromotion, GrantBootstrap, PromotionStep};
+use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
+use howdah_core::cluster::standby_cluster::{Risk, StandbyRefusal};
+use howdah_core::progress::Step;
+use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, Reason, level};
 use howdah_node::{Seen, clock};
 use howdah_rpc::control::PromoteRequest;

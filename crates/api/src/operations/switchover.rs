@@ -1,8 +1,9 @@
 //! Changes the leader without losing a write.
 
-use howdah_core::command::RequestSwitchover;
-use howdah_core::operation::{Check, Operation, OperationError, Step, Success};
-use howdah_core::report::first_unmet;
+use howdah_core::cluster::command::RequestSwitchover;
+use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::forecast::{Check, first_unmet};
+use howdah_core::progress::Step;
 use howdah_core::{MemberName, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::control::SwitchoverRequest;

@@ -1,7 +1,7 @@
 //! Creates, lists and revokes bearer tokens.
 
-use howdah_core::command::{GrantToken, RevokeToken};
-use howdah_core::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::command::{GrantToken, RevokeToken};
+use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::{ClusterState, Token, TokenRole, WallTime, level};
 use howdah_node::clock;
 use howdah_pki::{Identity, token};

@@ -7,7 +7,8 @@ pub(crate) mod routes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::report::{ClusterReport, ClusterView};
+use howdah_core::report::ClusterReport;
+use howdah_core::status::ClusterView;
 use howdah_core::{ClusterState, Epoch, message};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::control::{Event, ExplainResponse, HistoryResponse, LogResponse, Timeline};

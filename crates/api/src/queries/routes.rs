@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use howdah_config::ProxyConfig;
-use howdah_core::report::ClusterView;
+use howdah_core::status::ClusterView;
 use howdah_core::{BootInstant, Epoch};
 use howdah_node::{NodeHandle, OwnLease, clock};
 use howdah_proxy::route::{Backend, Leader, ReadExclusion};

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::Method;
-use howdah_core::operation::{Ending, OperationError, ReloadError, RestartCondition, Success};
-use howdah_core::report::RestartConditions;
+use howdah_core::cluster::operation::{OperationError, ReloadError, RestartCondition, Success};
+use howdah_core::progress::Ending;
+use howdah_core::status::RestartConditions;
 use howdah_core::{MemberName, Rejection, WallTime};
 use howdah_node::NodeHandle;
 use howdah_rpc::access::Caller;

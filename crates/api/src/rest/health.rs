@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::report::{ClusterView, Readiness, ReplicationState};
-use howdah_core::sync::choose::Mode;
+use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::status::{ClusterView, Readiness, ReplicationState};
 
 use super::answer::Answer;
 use super::shapes;

@@ -9,8 +9,8 @@ mod server;
 use std::fmt::Write as _;
 
 use howdah_core::Lsn;
-use howdah_core::report::{ClusterView, MemberReport, MemberState, ReplicationState};
-use howdah_core::sync::choose::Mode;
+use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::status::{ClusterView, MemberReport, MemberState, ReplicationState};
 use howdah_core::text::plain;
 use howdah_postgres::statistics::Statistics;
 use howdah_proxy::ListenerStatus;

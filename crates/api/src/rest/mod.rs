@@ -28,7 +28,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use howdah_config::RestConfig;
-use howdah_core::report::ClusterView;
+use howdah_core::status::ClusterView;
 use howdah_core::text::plain;
 use howdah_node::NodeHandle;
 use howdah_postgres::local::LocalPostgres;

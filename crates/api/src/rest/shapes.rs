@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use howdah_config::{HostPort, KNOWN_TAGS};
-use howdah_core::report::{
-    ClusterReport, ClusterView, MemberReport, MemberState, PendingChange, ScheduledKind, WalSender,
+use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::report::ClusterReport;
+use howdah_core::status::{
+    ClusterView, MemberReport, MemberState, PendingChange, ScheduledKind, WalSender,
 };
-use howdah_core::sync::choose::Mode;
 use howdah_core::{ChangeKind, ClusterState, Epoch, MemberName, message};
 use howdah_node::clock::rfc3339;
 use howdah_proxy::SessionStatus;

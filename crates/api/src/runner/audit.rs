@@ -5,8 +5,8 @@
 //! received it. If the receiving member fails during a command, the entry has no end.
 
 use howdah_consensus::ProposeError;
-use howdah_core::command::{BeginAudit, EndAudit};
-use howdah_core::operation::{AuditEnd, Operation, OperationError, Success};
+use howdah_core::cluster::command::{BeginAudit, EndAudit};
+use howdah_core::cluster::operation::{AuditEnd, Operation, OperationError, Success};
 use howdah_core::{Audit, Command};
 use howdah_node::{NodeHandle, NotApplied, Proposer, clock};
 use howdah_rpc::access::Caller;

@@ -14,11 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use howdah_core::operation::{
-    Ending, Operation, OperationError, Progress, Step, Success, WaitingFor,
-};
-use howdah_core::report::ClusterView;
-use howdah_core::standby_cluster::StandbyRefusal;
+use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
+use howdah_core::cluster::standby_cluster::StandbyRefusal;
+use howdah_core::progress::{Ending, Progress, Step};
+use howdah_core::status::ClusterView;
 use howdah_core::{Audit, Command, level};
 use howdah_node::{NodeHandle, Proposer, Seen, clock};
 use howdah_rpc::access::Caller;

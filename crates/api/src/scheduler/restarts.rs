@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::cluster::schedule::{MAX_DELAY_MS, Plan, Scheduled};
+use howdah_core::cluster::sequence::{Kind, Sequence, Step, Task};
 use howdah_core::level::V0_4_0;
-use howdah_core::procedure::{Kind, Sequence, Step, Task};
-use howdah_core::report::{ClusterView, MemberReport, RestartConditions, RestartOrder};
-use howdah_core::schedule::{MAX_DELAY_MS, Plan, Scheduled};
+use howdah_core::status::{ClusterView, MemberReport, RestartConditions, RestartOrder};
 use howdah_core::{MemberName, Operation, OperationError, Rejection};
 use howdah_node::NodeHandle;
 use howdah_rpc::control::RestartRequest;
@@ -43,7 +43,7 @@ pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
         report.members.iter().filter(|it| timeouts_ms.contains_key(&it.name)).collect();
     let restart =
         |name: &MemberName| Task::RestartPostgres { timeout_ms: timeouts_ms[name], only: None };
-    let steps = RestartOrder::of(&members).steps(&report, Kind::ScheduledRestart, restart);
+    let steps = RestartOrder::of(&members).steps(&report.members, Kind::ScheduledRestart, restart);
     if steps.is_empty() {
         return;
     }

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use howdah_core::report::HISTORY_POINTS;
 use howdah_core::report::overview::{BlockerRow, ClientFigure, ClientsPart};
+use howdah_core::status::HISTORY_POINTS;
 use maud::{Markup, html};
 
 use super::{Visitor, session_action};

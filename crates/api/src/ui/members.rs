@@ -1,8 +1,8 @@
 //! The table of members.
 
 use howdah_core::message::size;
-use howdah_core::report::Usage;
 use howdah_core::report::overview::{MemberRow, Overview};
+use howdah_core::status::Usage;
 use maud::{Markup, html};
 
 use super::{Visitor, action_url, with_code};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use howdah_core::Lsn;
-use howdah_core::backup::Target;
+use howdah_core::cluster::backup::Target;
 use howdah_postgres::files;
 use howdah_postgres::walscan::{Meaning, Record};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use howdah_core::backup::catalog::{Backup, Flaw};
+use howdah_core::cluster::backup::catalog::{Backup, Flaw};
 use howdah_core::{Lsn, Position, Timeline, WallTime};
 use howdah_postgres::history::timeline_of;
 use howdah_postgres::saved_wal::segment_of;
@@ -191,7 +191,7 @@ pub(super) fn zone_for_label_after(previous: Option<&str>, now: Timestamp) -> St
 
 #[cfg(test)]
 mod tests {
-    use howdah_core::backup::wal::WalPath;
+    use howdah_core::cluster::backup::wal::WalPath;
 
     use super::*;
 

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use howdah_core::backup::Target;
-use howdah_core::backup::progress::Phase;
+use howdah_core::cluster::backup::Target;
+use howdah_core::cluster::backup::progress::Phase;
 use howdah_core::{Lsn, Position};
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::history;

@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 
 use howdah_core::Lsn;
-use howdah_core::backup::Target;
+use howdah_core::cluster::backup::Target;
 use howdah_postgres::walscan::{Meaning, Patch, Record};
 
 use super::settings::highest;

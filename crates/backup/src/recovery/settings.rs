@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use howdah_core::Lsn;
-use howdah_core::backup::Target;
-use howdah_core::backup::wal::WalPath;
-use howdah_core::settings::STANDBY_LIMITS;
+use howdah_core::cluster::backup::Target;
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::cluster::settings::STANDBY_LIMITS;
 use howdah_postgres::control::ControlData;
 use howdah_postgres::install::Install;
 use howdah_postgres::tool::Tool;

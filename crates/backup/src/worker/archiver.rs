@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use howdah_core::backup::wal::WalPath;
-use howdah_core::backup::{Archive, BackupCommand, BackupProblem, Key, Progress};
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::cluster::backup::{Archive, BackupCommand, BackupProblem, Key, Progress};
 use howdah_core::level::V0_3_0;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::ClusterView;
-use howdah_core::report::Detector;
+use howdah_core::status::{ClusterView, Detector};
+use howdah_core::text::Diagnostic;
 use howdah_core::{Epoch, Lsn, Position};
 use howdah_node::{clock, secrets};
 use tokio::time::{Instant, sleep};

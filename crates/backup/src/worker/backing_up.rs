@@ -4,10 +4,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use howdah_core::Lsn;
-use howdah_core::backup::catalog::Flaw;
-use howdah_core::backup::progress::Phase;
-use howdah_core::backup::{Done, Run};
-use howdah_core::report::ClusterView;
+use howdah_core::cluster::backup::catalog::Flaw;
+use howdah_core::cluster::backup::progress::Phase;
+use howdah_core::cluster::backup::{Done, Run};
+use howdah_core::status::ClusterView;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 

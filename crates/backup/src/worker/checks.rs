@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use howdah_core::backup::BackupProblem;
-use howdah_core::backup::catalog::{Backup, Catalog, Flaw};
-use howdah_core::backup::wal::WalPath;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{ClusterView, Detector};
+use howdah_core::cluster::backup::BackupProblem;
+use howdah_core::cluster::backup::catalog::{Backup, Catalog, Flaw};
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::status::{ClusterView, Detector};
+use howdah_core::text::Diagnostic;
 use tokio::time::{Instant, timeout};
 
 use super::{Worker, own_epoch, store};

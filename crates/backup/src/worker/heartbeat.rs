@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use howdah_core::Lsn;
-use howdah_core::backup::BackupCommand;
-use howdah_core::report::ClusterView;
+use howdah_core::cluster::backup::BackupCommand;
+use howdah_core::status::ClusterView;
 use howdah_node::{NodeHandle, Seen};
 use tokio::time::{Instant, sleep, timeout_at};
 

@@ -22,11 +22,11 @@ use std::time::Duration;
 
 use howdah_config::Config;
 use howdah_config::backup::{BackupConfig, Calendar};
-use howdah_core::backup::wal::WalPath;
-use howdah_core::backup::{Archive, BackupCommand, BackupProblem};
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::cluster::backup::{Archive, BackupCommand, BackupProblem};
 use howdah_core::level::V0_2_0;
 use howdah_core::member::host::Event;
-use howdah_core::report::{BackupFacts, ClusterView, Detector};
+use howdah_core::status::{BackupFacts, ClusterView, Detector};
 use howdah_core::{ClusterState, Epoch, Lsn, Problem};
 use howdah_node::{NodeHandle, Proposer};
 use howdah_postgres::local::LocalPostgres;

@@ -1,8 +1,8 @@
 //! What a restore of the whole cluster would do.
 
 use howdah_core::MemberName;
-use howdah_core::backup::BackupConflict;
-use howdah_core::report::BackupFacts;
+use howdah_core::cluster::backup::BackupConflict;
+use howdah_core::status::BackupFacts;
 use howdah_node::NodeHandle;
 
 use super::{flush, store};

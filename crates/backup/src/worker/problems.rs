@@ -1,9 +1,8 @@
 //! The problems that follow from the results in the log. Only the leader reports them, so that each appears once.
 
-use howdah_core::backup::schedule::ATTEMPTS;
-use howdah_core::backup::{BACKUP, BackupProblem, Backups, Done, Task};
-use howdah_core::report::ClusterView;
-use howdah_core::report::Detector;
+use howdah_core::cluster::backup::schedule::ATTEMPTS;
+use howdah_core::cluster::backup::{BACKUP, BackupProblem, Backups, Done, Task};
+use howdah_core::status::{ClusterView, Detector};
 use howdah_core::{ClusterState, MemberName};
 use howdah_node::clock;
 

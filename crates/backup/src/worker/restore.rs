@@ -3,10 +3,10 @@
 use std::convert::Infallible;
 
 use howdah_core::Timeline;
-use howdah_core::backup::{Progress, RestorePlan, Run};
+use howdah_core::cluster::backup::{Progress, RestorePlan, Run};
 use howdah_core::member::host::Event;
 use howdah_core::procedure::{Restore, RestoreAction, RestoreAnswer};
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_postgres::actions::rebuild::link_wal_dir;
 use howdah_postgres::clone::Destination;
 use howdah_postgres::{history, swap};

@@ -1,10 +1,10 @@
 //! The leader begins the scheduled tasks, and ends those whose runner has disappeared.
 
 use howdah_config::backup::{BackupConfig, Schedule};
-use howdah_core::backup::schedule::{self, Slots, Standby};
-use howdah_core::backup::{BackupCommand, Run, Task};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{BackupFacts, ClusterView};
+use howdah_core::cluster::backup::schedule::{self, Slots, Standby};
+use howdah_core::cluster::backup::{BackupCommand, Run, Task};
+use howdah_core::status::{BackupFacts, ClusterView};
+use howdah_core::text::Diagnostic;
 use howdah_core::{Epoch, MemberName};
 use howdah_node::clock;
 use tokio::time::{Instant, sleep};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-use howdah_core::backup::wal::WalPath;
-use howdah_core::backup::{Archive, BackupCommand, Progress};
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::cluster::backup::{Archive, BackupCommand, Progress};
 use howdah_core::{Epoch, Position, Timeline};
 use howdah_node::clock;
 use howdah_postgres::files::{self, IoContext as _};

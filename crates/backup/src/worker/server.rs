@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use howdah_core::MemberName;
-use howdah_core::backup::Task;
-use howdah_core::report::ClusterView;
+use howdah_core::cluster::backup::Task;
+use howdah_core::status::ClusterView;
 use howdah_rpc::access::Access;
 use tokio::time::sleep;
 

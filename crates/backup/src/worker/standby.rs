@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use howdah_core::backup::{Progress, Task};
+use howdah_core::cluster::backup::{Progress, Task};
 use howdah_core::{Lsn, Position, Timeline};
 use howdah_postgres::layout::tablespace_links;
 use howdah_postgres::swap;

@@ -2,8 +2,8 @@
 
 use howdah_config::backup::BackupConfig;
 use howdah_config::{Config, HostPort, Secret};
-use howdah_core::backup::Archive;
-use howdah_core::backup::wal::WalPath;
+use howdah_core::cluster::backup::Archive;
+use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::{ClusterState, MemberName};
 use howdah_node::{NodeHandle, StatusStore};
 use howdah_postgres::modes::with_private_key;

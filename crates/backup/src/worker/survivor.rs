@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use howdah_core::backup::catalog::Catalog;
-use howdah_core::backup::wal::WalPath;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::Detector;
+use howdah_core::cluster::backup::catalog::Catalog;
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::status::Detector;
+use howdah_core::text::Diagnostic;
 use howdah_core::{Lsn, Position, Problem, Timeline, WallTime};
 use howdah_node::NodeHandle;
 use howdah_postgres::control::ControlData;

@@ -1,11 +1,11 @@
 //! Carries out the task that the log assigns to this member. A new agent begins it again.
 
 use howdah_core::WallTime;
-use howdah_core::backup::catalog::{Catalog, Flaw};
-use howdah_core::backup::wal::WalPath;
-use howdah_core::backup::{BackupCommand, Done, Run, Target, Task};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::ClusterView;
+use howdah_core::cluster::backup::catalog::{Catalog, Flaw};
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::cluster::backup::{BackupCommand, Done, Run, Target, Task};
+use howdah_core::status::ClusterView;
+use howdah_core::text::Diagnostic;
 use howdah_node::clock;
 use tokio::time::sleep;
 

@@ -1,7 +1,7 @@
 //! Values that the commands for operators share, and the arguments of `dsn` and `psql`.
 
 use clap::{Args, ValueEnum};
-use howdah_core::report::MemberReport;
+use howdah_core::status::MemberReport;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Role {

@@ -8,7 +8,8 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use howdah_config::Config;
 use howdah_core::options::raft::ADOPT;
-use howdah_core::report::{ClusterReport, MemberReport};
+use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberReport;
 
 use super::act::{Confirm, confirm, say};
 use super::agent::config_file;

@@ -14,7 +14,8 @@ use howdah_api::kubernetes::release::{self, Release};
 use howdah_api::kubernetes::secrets::{self, SecretError};
 use howdah_config::Config;
 use howdah_config::desired::Desired;
-use howdah_core::report::{ClusterReport, MemberReport};
+use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberReport;
 use howdah_pki::{CertificateRequest, Identity, Paths, Role, ca, derived};
 use tokio::time::sleep;
 

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use howdah_config::{Config, ConfigError, Finding, Place, Sources};
-use howdah_core::report::{ClusterReport, MemberState};
+use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberState;
 use howdah_rpc::control::{ConfigHistoryRequest, EditConfigRequest, GetConfigRequest};
 use serde::Serialize;
 

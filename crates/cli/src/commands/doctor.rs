@@ -2,7 +2,8 @@
 
 use howdah_config::{Config, ConfigError, default_path};
 use howdah_core::Problem;
-use howdah_core::report::{AppliedLog, ClusterReport, Severity, Summary, different_states};
+use howdah_core::cluster::journal::Severity;
+use howdah_core::report::{AppliedLog, ClusterReport, Summary, different_states};
 use howdah_rpc::control::{ConfigHistoryRequest, LogRequest};
 use serde::Serialize;
 

@@ -6,7 +6,8 @@ use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 
 use howdah_config::{Config, default_path};
-use howdah_core::report::{ClusterReport, MemberReport};
+use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberReport;
 use howdah_pki::Paths;
 use serde::Serialize;
 

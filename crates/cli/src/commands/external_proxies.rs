@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 
 use howdah_config::HostPort;
-use howdah_core::report::{ClusterReport, MemberReport};
+use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberReport;
 use serde::Serialize;
 
 use crate::args::{Global, HaproxyArgs, PgbouncerArgs};

@@ -1,7 +1,8 @@
 //! `howdah failover`: replaces a leader that has failed, or that cannot hand over.
 
-use howdah_core::operation::Precondition;
-use howdah_core::report::{ClusterReport, MemberReport, MemberState};
+use howdah_core::forecast::Precondition;
+use howdah_core::report::ClusterReport;
+use howdah_core::status::{MemberReport, MemberState};
 use howdah_core::text::plain;
 use howdah_rpc::control::FailoverRequest;
 

@@ -6,7 +6,9 @@ mod site;
 
 use std::path::PathBuf;
 
-use howdah_core::report::{ClusterReport, MemberState};
+use howdah_core::cluster::sites::DEFAULT_SITE;
+use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberState;
 use howdah_rpc::control::{BackupSectionRequest, BackupsRequest, MemberRequest, Progress};
 use serde::Serialize;
 use tonic::Streaming;
@@ -18,7 +20,6 @@ use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::output;
 use files::NewMember;
-use howdah_core::sites::DEFAULT_SITE;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum MemberCommand {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use howdah_core::message::list;
-use howdah_core::operation::{Ending, Progress};
-use howdah_core::procedure::{Sequence, Step};
+use howdah_core::cluster::sequence::{Sequence, Step};
+use howdah_core::progress::{Ending, Progress};
 use howdah_core::report::ClusterReport;
+use howdah_core::text::list;
 use howdah_rpc::control::BeginProcedureRequest;
 use tokio::time::{Instant, sleep};
 

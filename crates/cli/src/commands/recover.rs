@@ -3,7 +3,8 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use howdah_core::report::{ClusterReport, MemberState};
+use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberState;
 use howdah_core::text::plain;
 use howdah_rpc::control::{RecoverRequest, RecoverResponse, Survivor};
 use serde::Serialize;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use howdah_core::operation::Reloaded;
+use howdah_core::cluster::operation::Reloaded;
 use howdah_rpc::control::ReloadRequest;
 use serde::Serialize;
 

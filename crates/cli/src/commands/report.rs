@@ -75,7 +75,7 @@ async fn logs_of(address: &str, endpoints: &Endpoints) -> Result<BTreeMap<String
 }
 
 /// The address at which this command reaches a member. That of the one that has answered can be a Unix socket.
-fn address<'a>(reached: &'a Reached, member: &'a howdah_core::report::MemberReport) -> &'a str {
+fn address<'a>(reached: &'a Reached, member: &'a howdah_core::status::MemberReport) -> &'a str {
     if member.name == reached.status.answered_by {
         &reached.address
     } else {

@@ -5,12 +5,11 @@ mod by_client;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_core::cluster::sequence::{Kind, Sequence, Step, Task};
 use howdah_core::level::V0_4_0;
-use howdah_core::message::list;
-use howdah_core::procedure::{Kind, Sequence, Step, Task};
-use howdah_core::report::{
-    ClusterReport, MemberReport, MemberState, RestartConditions, RestartOrder,
-};
+use howdah_core::report::ClusterReport;
+use howdah_core::status::{MemberReport, MemberState, RestartConditions, RestartOrder};
+use howdah_core::text::list;
 use howdah_core::{MemberName, millis};
 use howdah_rpc::control::schedule_request::Operation;
 use howdah_rpc::control::{CancelProcedureRequest, RestartRequest};
@@ -172,10 +171,10 @@ fn server_restarts(
     let is_conditional = args.pending || !args.pg_version.is_empty();
     let restart = |name: &MemberName| Task::RestartPostgres {
         timeout_ms: args.timeout.map_or(0, millis),
-        only: order.outdated_server(status, name).filter(|_| is_conditional),
+        only: order.outdated_server(&status.members, name).filter(|_| is_conditional),
     };
     let kind = if args.rolling { Kind::RollingRestart } else { Kind::Restart };
-    let mut steps = order.steps(status, kind, restart);
+    let mut steps = order.steps(&status.members, kind, restart);
     if let Some(leader) = status.leader.as_ref().filter(|_| args.switch_back)
         && steps.contains(&Step::new(leader, Task::HandOver))
     {

@@ -9,7 +9,7 @@ use howdah_backup::private::{self, PrivateRestore};
 use howdah_backup::progress::Meter;
 use howdah_config::Config;
 use howdah_core::Lsn;
-use howdah_core::backup::Target;
+use howdah_core::cluster::backup::Target;
 use howdah_rpc::control::restore_request::Action;
 use howdah_rpc::control::{BackupsRequest, RestoreRequest};
 use nix::unistd::{Gid, Uid, initgroups, setgid, setuid};

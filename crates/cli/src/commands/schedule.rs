@@ -1,6 +1,6 @@
 //! `--scheduled`, and `howdah flush`.
 
-use howdah_core::report;
+use howdah_core::status;
 use howdah_rpc::control::{FlushRequest, ScheduleRequest, schedule_request};
 
 use super::act::{follow, members_exist};
@@ -36,7 +36,7 @@ pub(super) async fn flush(global: &Global, args: &FlushArgs) -> Result<u8, Failu
     members_exist(&reached.status, &args.members)?;
     let is_restart = args.operation == ScheduledKind::Restart;
     let operation =
-        if is_restart { report::ScheduledKind::Restart } else { report::ScheduledKind::Switchover };
+        if is_restart { status::ScheduledKind::Restart } else { status::ScheduledKind::Switchover };
     let mut entries = std::mem::take(&mut reached.status.scheduled);
     entries.retain(|it| {
         it.kind == operation && (args.members.is_empty() || args.members.contains(&it.member.0))

@@ -1,6 +1,8 @@
 //! `howdah switchover`: makes another member the leader, without losing a write.
 
-use howdah_core::operation::Precondition;
+use howdah_core::forecast::Precondition;
+use howdah_core::level;
+use howdah_core::report::ClusterReport;
 use howdah_rpc::control::schedule_request::Operation;
 use howdah_rpc::control::{Progress, SwitchoverRequest};
 use howdah_rpc::convert::named;
@@ -11,8 +13,6 @@ use crate::args::{Format, Global, When};
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::output;
-use howdah_core::level;
-use howdah_core::report::ClusterReport;
 
 #[derive(Debug, clap::Args)]
 pub struct SwitchoverArgs {

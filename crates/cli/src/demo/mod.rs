@@ -14,7 +14,8 @@ mod writer;
 use std::time::{Duration, Instant};
 
 use howdah_core::Timings;
-use howdah_core::report::{ClusterReport, MemberRole, MemberState};
+use howdah_core::report::ClusterReport;
+use howdah_core::status::{MemberRole, MemberState};
 use serde::Serialize;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -266,7 +267,7 @@ impl Stop {
 
 #[cfg(test)]
 mod tests {
-    use howdah_core::report::{MemberReport, NotWritable, Reported, Voters};
+    use howdah_core::status::{MemberReport, NotWritable, Reported, Voters};
 
     use super::*;
 

@@ -5,9 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use howdah_core::Settings;
-use howdah_core::Timings;
 use howdah_core::report::ClusterReport;
+use howdah_core::{Settings, Timings};
 use howdah_rpc::control::{ExplainRequest, SwitchoverRequest};
 use nix::sys::signal::Signal;
 

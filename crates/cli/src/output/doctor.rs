@@ -1,7 +1,8 @@
 //! Output of `doctor`.
 
 use howdah_core::Problem;
-use howdah_core::report::{ProblemReport, Severity};
+use howdah_core::cluster::journal::Severity;
+use howdah_core::report::ProblemReport;
 use serde::Serialize;
 
 use super::push_line;

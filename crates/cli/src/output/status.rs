@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use howdah_core::MemberName;
-use howdah_core::report::{
-    ClusterReport, MemberReport, ScheduledKind, ScheduledOperation, Summary,
-};
+use howdah_core::report::{ClusterReport, ScheduledOperation, Summary};
+use howdah_core::status::{MemberReport, ScheduledKind};
 use serde::Serialize;
 
 use super::{bytes, push_line, table, time};
@@ -271,7 +270,7 @@ fn row(member: &MemberReport, depth: usize) -> Vec<String> {
     let mut row = vec![name, host.clone(), member.role.to_string(), state, timeline];
     if member.leads()
         || member.is_witness()
-        || member.role == howdah_core::report::MemberRole::StandbyLeader
+        || member.role == howdah_core::status::MemberRole::StandbyLeader
     {
         row.extend(std::iter::repeat_n(String::new(), 4));
     } else {

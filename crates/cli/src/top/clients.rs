@@ -3,8 +3,8 @@
 use std::io::{Result, Write as _, stdout};
 
 use howdah_api::ui::session_action;
-use howdah_core::report::HISTORY_POINTS;
 use howdah_core::report::overview::{BlockerRow, ClientFigure, ClientsPart};
+use howdah_core::status::HISTORY_POINTS;
 use howdah_core::text::plain;
 use howdah_rpc::control::ActionRequest;
 

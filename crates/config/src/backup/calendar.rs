@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use croner::Cron;
 use howdah_core::WallTime;
-use howdah_core::settings::BackupSettings;
+use howdah_core::cluster::settings::BackupSettings;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use howdah_core::Problem;
 use howdah_core::options::proxy::{Network, permits};
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 
 use super::tokens::{Field, fields, joined};
 use crate::{Config, Finding, Warning, network};

@@ -12,8 +12,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use howdah_core::cluster::succession::Rival;
 use howdah_core::options::raft::{ADOPT, SOCKET};
-use howdah_core::succession::Rival;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

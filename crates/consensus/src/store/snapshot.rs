@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use howdah_core::format1::TYPED_FACTS;
+use howdah_core::cluster::format1::TYPED_FACTS;
 use openraft::Snapshot as RaftSnapshot;
 
 use super::format::SnapshotMetaForm;
@@ -16,7 +16,7 @@ use super::open::sync_dir;
 use crate::types::{Snapshot, SnapshotMeta};
 
 const MAGIC: &[u8; 8] = b"HWDHSNAP";
-/// The state contains reasons and events as sentences, as in version 0.1.0; see `howdah_core::format1`.
+/// The state contains reasons and events as sentences, as in version 0.1.0; see `howdah_core::cluster::format1`.
 const FORMAT_SENTENCES: u32 = 1;
 /// The state contains reasons and events as typed facts. Version 0.1.0 reports this format as newer, not as damaged.
 const FORMAT: u32 = 2;

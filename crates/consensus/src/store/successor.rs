@@ -9,7 +9,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use howdah_core::succession::Succession;
+use howdah_core::cluster::succession::Succession;
 use howdah_core::{ClusterState, NodeId};
 use openraft::Membership;
 use openraft::vote::leader_id_adv::LeaderId;

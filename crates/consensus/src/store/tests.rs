@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use howdah_core::command::Renew;
+use howdah_core::cluster::command::Renew;
 use howdah_core::options::raft::SOCKET;
 use howdah_core::{Command, Epoch, Incarnation, Lsn, Nonce};
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};

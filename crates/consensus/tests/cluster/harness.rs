@@ -6,7 +6,7 @@ use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use howdah_consensus::{Node, OpenError, Options, Proposed, RaftStatus, Timings};
-use howdah_core::command::Renew;
+use howdah_core::cluster::command::Renew;
 use howdah_core::{Command, Epoch, Incarnation, Lsn, MemberName, Nonce, Settings};
 use howdah_rpc::access::{Access, NoTokens};
 use howdah_rpc::auth_layer::AuthLayer;

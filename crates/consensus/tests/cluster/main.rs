@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use harness::{Member, TIMEOUT, leader, members, renewal, wait_for, wait_for_group};
 use howdah_consensus::{Fatal, ProposeError, Proposed};
-use howdah_core::command::{MembersTooOld, RecordIncident, RetireNode, UpsertMember};
-use howdah_core::incident::Incident;
-use howdah_core::membership::JoinRefusal;
-use howdah_core::reason::Diagnostic;
+use howdah_core::cluster::command::{MembersTooOld, RecordIncident, RetireNode, UpsertMember};
+use howdah_core::cluster::incident::Incident;
+use howdah_core::cluster::membership::JoinRefusal;
+use howdah_core::text::Diagnostic;
 use howdah_core::{Command, NodeId, Outcome, WallTime};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, JoinRequest, JoinResponse};

@@ -5,9 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::{AuditEnd, Operation};
 use crate::ids::{MemberName, WallTime};
 use crate::level::levels;
-use crate::operation::{AuditEnd, Operation};
 use crate::text::clip;
 
 /// Limit for the tokens of a cluster: every request with a token is compared with all of them.

@@ -6,13 +6,12 @@
 //! Members of two releases can apply the same log. If a changed rule gives another result than in the previous release,
 //! it must therefore apply only from a new feature level on ([`crate::level`]).
 
-use crate::command::{Command, Counter, Outcome, Rejection};
-use crate::event::{ChangeReason, EventDetail};
+use crate::cluster::command::{Command, Counter, Outcome, Rejection};
+use crate::cluster::event::{ChangeReason, EventDetail};
+use crate::cluster::protection::Protection;
+use crate::cluster::sync::Standby;
+use crate::cluster::{Change, ChangeKind, ClusterState, LeaderRecord, LeaseState, SyncState};
 use crate::ids::{DataId, Epoch, Incarnation, MemberName, Nonce, Timeline, WallTime};
-use crate::protection::Protection;
-use crate::record::{Change, ChangeKind, LeaderRecord, LeaseState};
-use crate::state::{ClusterState, SyncState};
-use crate::sync::Standby;
 
 impl ClusterState {
     /// Applies the command of the log entry `index`.

@@ -5,14 +5,13 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
-use crate::format1::Format1Text;
+use crate::cluster::format1::Format1Text;
+use crate::cluster::peer::PeerView;
+use crate::cluster::sync::Standby;
+use crate::cluster::sync::choose::Mode;
+use crate::cluster::{Ballot, ClusterState};
 use crate::ids::{Epoch, Lsn, MemberName, Position, Timeline};
 use crate::level::{V0_4_0, levels};
-use crate::record::Ballot;
-use crate::state::ClusterState;
-use crate::sync::Standby;
-use crate::sync::choose::Mode;
-use crate::view::PeerView;
 
 /// Why a member may not lead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -286,7 +285,7 @@ impl ClusterState {
     }
 
     /// The tags of the last leader.
-    pub fn leader_tags(&self) -> Option<&crate::Tags> {
+    pub fn leader_tags(&self) -> Option<&crate::cluster::Tags> {
         Some(&self.members.get(&self.leader.as_ref()?.holder)?.tags)
     }
 

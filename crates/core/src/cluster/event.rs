@@ -5,19 +5,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::access_control::TokenRole;
-use crate::backup::{Done, Task};
-use crate::eligibility::Ineligible;
-use crate::format1::Format1Text;
+use crate::cluster::backup::{Done, Task};
+use crate::cluster::format1::Format1Text;
+use crate::cluster::incident::Incident;
+use crate::cluster::journal::{Drill, OutageCause};
+use crate::cluster::sync::{CommitQuorum, ElectionQuorum, Standby};
+use crate::cluster::{AuditEnd, Ineligible, LogPosition, OpenReason, Operation, TokenRole};
 use crate::ids::{Epoch, Lsn, MemberName, NodeId, Position, Timeline, WallTime};
-use crate::incident::Incident;
-use crate::journal::{Drill, OutageCause};
 use crate::level::levels;
-use crate::lineage::LogPosition;
-use crate::operation::{AuditEnd, Operation};
-use crate::reason::Diagnostic;
-use crate::record::OpenReason;
-use crate::sync::{CommitQuorum, ElectionQuorum, Standby};
+use crate::text::Diagnostic;
 
 /// Something that happened in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -176,7 +172,7 @@ pub enum EventDetail {
         former: MemberName,
     },
     DrillEnded(Box<Drill>),
-    Upgrade(crate::upgrade::UpgradeEvent),
+    Upgrade(crate::cluster::upgrade::UpgradeEvent),
     /// The cluster has moved to this site.
     SiteActive(String),
     StandbyLeaderChosen,

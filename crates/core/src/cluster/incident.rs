@@ -2,10 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{MemberName, Position};
+use crate::ids::{Lsn, MemberName, Position};
 use crate::level::levels;
-use crate::reason::{CloneCause, Diagnostic, Reason};
-use crate::text::clip;
+use crate::text::{Diagnostic, clip};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Incident {
@@ -51,22 +50,6 @@ levels!(enum CopyReason {
 });
 
 impl Incident {
-    /// What is recorded if the job succeeds that begins for this reason, while `leader` leads.
-    pub fn of_job(reason: &Reason, leader: &MemberName) -> Option<Self> {
-        let (from, why) = match reason {
-            Reason::Rewinds(fork) => return Some(Self::Rewound { fork: *fork }),
-            Reason::ClonesEmpty(from) => (from, CopyReason::Empty),
-            Reason::ClonesIncomplete(from) => (from, CopyReason::Incomplete),
-            Reason::ClonesOnRequest(from) => (from, CopyReason::Requested),
-            Reason::ClonesUnknownTimeline(_) => (leader, CopyReason::WrittenOutside),
-            Reason::ClonesAfterFailure { from, cause } => {
-                (from, CopyReason::Unusable(cause.clone()))
-            }
-            _ => return None,
-        };
-        Some(Self::Copied { from: from.clone(), why })
-    }
-
     /// The incident with PostgreSQL's words escaped and shortened.
     #[must_use]
     pub fn clipped(mut self) -> Self {
@@ -86,3 +69,35 @@ impl Incident {
         self
     }
 }
+
+/// Why a member copies data although it has some.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CloneCause {
+    /// PostgreSQL reports this about the data.
+    Damaged(Diagnostic),
+    /// The end of the WAL on disk cannot be read.
+    UnreadableWal,
+    /// The data has diverged at this position, and pg_rewind cannot be used.
+    CannotRewind {
+        fork: Position,
+    },
+    /// The leader no longer has the WAL that this member needs.
+    WalRemoved {
+        from: Lsn,
+    },
+    /// PostgreSQL reports this about the leader's WAL.
+    WalDoesNotFit(Diagnostic),
+    /// A rewind or a comparison of the WAL gets no connection, and the leader's commits wait for a standby.
+    LeaderIsFull,
+    /// The data belongs to another major version than the cluster.
+    OtherVersion,
+    /// The source of a standby cluster has continued without a part of the data's WAL.
+    AbandonedBySource,
+    PromotedByHand,
+}
+
+levels!(enum CloneCause {
+    V0_2_0: [Damaged, UnreadableWal, CannotRewind, WalRemoved, WalDoesNotFit],
+    V0_3_0: [LeaderIsFull],
+    V0_4_0: [OtherVersion, AbandonedBySource, PromotedByHand],
+});

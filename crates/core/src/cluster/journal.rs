@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::event::{Event, ReleaseReason};
+use crate::cluster::OperationError;
+use crate::cluster::event::{Event, ReleaseReason};
 use crate::ids::{Epoch, MemberName, WallTime};
 use crate::level::levels;
-use crate::operation::OperationError;
-use crate::report::Severity;
 
 /// Outages and drills are kept for at least this time.
 const KEPT_MS: u64 = 90 * 86_400_000;
@@ -249,6 +248,13 @@ pub struct Drill {
 }
 
 levels!(struct Drill { kind, failure });
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Error,
+    Warning,
+}
 
 #[cfg(test)]
 mod tests {

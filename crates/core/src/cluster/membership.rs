@@ -1,16 +1,15 @@
-//! Who belongs to the cluster. [`crate::voters`] determines the changes of the Raft group that follow from this.
+//! Who belongs to the cluster. [`crate::cluster::voters`] determines the changes of the Raft group that follow from this.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::protection::Protection;
+use crate::cluster::{Bootstrap, ClusterState, Member};
 use crate::ids::{MemberName, NodeId};
 use crate::level::levels;
-use crate::protection::Protection;
-use crate::reason::Diagnostic;
-use crate::record::{Bootstrap, Member};
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
+use crate::text::Diagnostic;
 
 /// What the replicated state knows of its members, apart from the records of those with PostgreSQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

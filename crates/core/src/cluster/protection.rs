@@ -1,12 +1,10 @@
 //! Which members are known to have all acknowledged commits, so that an election can rely on their ballots.
 
+use crate::cluster::sync::choose::Mode;
+use crate::cluster::{Change, ClusterState, LogPosition, SyncRecord};
 use crate::ids::{MemberName, Position};
 use crate::level::{V0_3_0, V0_4_0};
-use crate::lineage::LogPosition;
-use crate::record::Change;
 use crate::safety_rules::safety_rules;
-use crate::state::{ClusterState, SyncRecord};
-use crate::sync::choose::Mode;
 
 /// What keeps an election from losing acknowledged commits (rule S7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

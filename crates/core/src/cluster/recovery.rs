@@ -7,19 +7,17 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::Backups;
-use crate::event::EventDetail;
+use crate::cluster::backup::Backups;
+use crate::cluster::membership::MembershipRefusal;
+use crate::cluster::protection::Protection;
+use crate::cluster::succession::{Founder, LastEntry, Succession};
+use crate::cluster::sync::Standby;
+use crate::cluster::{ClusterState, EventDetail, FailoverRequest, LeaseState};
 use crate::ids::{
     ClusterId, DataId, Epoch, Incarnation, MemberName, NodeId, Position, Timeline, WallTime,
 };
 use crate::level::{V0_3_0, V0_4_0};
-use crate::membership::MembershipRefusal;
-use crate::protection::Protection;
-use crate::record::{FailoverRequest, LeaseState};
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
-use crate::succession::{Founder, LastEntry, Succession};
-use crate::sync::Standby;
 
 /// The lost members may have used this many further epochs.
 const EPOCHS_SKIPPED: u64 = 100;
@@ -247,7 +245,11 @@ impl ClusterState {
         // The lost members may have completed the upgrade.
         let bundle = self.upgrades.attempt.as_ref().and_then(|attempt| attempt.bundle.as_ref());
         state.upgrades.retired.extend(bundle.map(|bundle| bundle.system_identifier));
-        state.cancel_upgrade(group.index(), group.now, crate::upgrade::UpgradeFailure::LeaseEnded);
+        state.cancel_upgrade(
+            group.index(),
+            group.now,
+            crate::cluster::upgrade::UpgradeFailure::LeaseEnded,
+        );
         let lost = plan.lost.iter().cloned().collect();
         let event = EventDetail::Recovered { lost };
         state.record_event(group.index(), group.now, &MemberName::default(), event);
@@ -285,7 +287,7 @@ impl ClusterState {
             secrets: old.secrets,
             members: old.members,
             membership: old.membership,
-            sites: old.sites.map(|_| crate::sites::Sites::default()),
+            sites: old.sites.map(|_| crate::cluster::sites::Sites::default()),
             has_own_site_tag: old.has_own_site_tag,
             recovery: old.recovery.map(|recovery| Recovery { archive: group.id, ..recovery }),
             tombstones: old.tombstones,

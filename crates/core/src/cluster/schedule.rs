@@ -3,9 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::Operation;
 use crate::ids::{MemberName, WallTime};
 use crate::level::levels;
-use crate::operation::Operation;
 
 /// An operation is left out if it cannot begin within this many milliseconds: its maintenance window may have ended.
 pub const MAX_DELAY_MS: u64 = 60_000;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::standby_cluster::StandbyCluster;
+use crate::cluster::sync::choose::{Mode, SyncPolicy};
 use crate::level::{V0_1_0, V0_3_0, Versioned, levels};
-use crate::standby_cluster::StandbyCluster;
-use crate::sync::choose::{Mode, SyncPolicy};
 use crate::timings::{FAILOVER_AFTER_MIN, Profile, Timings};
 
 /// The parameters that must not be lower on a standby than on the primary that wrote its WAL.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::settings::{PermanentSlot, Settings};
 use crate::ids::{Epoch, MemberName, WallTime};
-use crate::settings::{PermanentSlot, Settings};
 
 /// The number of versions that are kept: the first one, and the latest ones.
 pub const VERSIONS_KEPT: usize = 20;

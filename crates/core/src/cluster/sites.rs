@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::{ClusterState, EventDetail, Tags};
+use crate::ids::MemberName;
 use crate::level::{V0_4_0, V0_5_0};
 use crate::safety_rules::safety_rules;
-use crate::{ClusterState, EventDetail, MemberName, Tags};
 
 pub const SITE: &str = "site";
 /// The site of a member without the tag.
@@ -209,9 +210,10 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::UpsertMember;
+    use crate::cluster::command::UpsertMember;
+    use crate::cluster::{Member, Outcome};
+    use crate::ids::WallTime;
     use crate::level::V0_3_0;
-    use crate::{Member, Outcome, WallTime};
 
     fn at(site: &str) -> Tags {
         Tags { other: [(SITE.to_owned(), site.to_owned())].into(), ..Tags::default() }

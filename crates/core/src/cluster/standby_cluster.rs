@@ -7,11 +7,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::{Bootstrap, ClusterState};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_4_0, Versioned};
-use crate::reason::Diagnostic;
-use crate::record::Bootstrap;
-use crate::state::ClusterState;
+use crate::text::Diagnostic;
 
 /// The setting `standby_cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

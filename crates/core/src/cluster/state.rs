@@ -11,28 +11,25 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::access_control::{Audit, Token};
-use crate::backup::Backups;
-use crate::event::{Event, EventDetail};
-use crate::format1::{self, TYPED_FACTS};
-use crate::ids::{ClusterId, Epoch, MemberName, NodeId, WallTime};
-use crate::journal::Journal;
-use crate::lineage::{LogPosition, Timelines};
-use crate::membership::Membership;
-use crate::procedure::{Applying, Sequence};
-use crate::record::{
-    Bootstrap, Change, Election, FailoverRequest, LeaderRecord, LeaseState, Member, Secrets,
-    Switchover, Transfer,
+use crate::cluster::applying::Applying;
+use crate::cluster::backup::Backups;
+use crate::cluster::format1::{self, TYPED_FACTS};
+use crate::cluster::journal::Journal;
+use crate::cluster::membership::Membership;
+use crate::cluster::recovery::Recovery;
+use crate::cluster::schedule::Scheduled;
+use crate::cluster::sequence::Sequence;
+use crate::cluster::settings_history::SettingsHistory;
+use crate::cluster::sync::choose::Mode;
+use crate::cluster::sync::{ElectionQuorum, Standby};
+use crate::cluster::upgrade::Upgrades;
+use crate::cluster::{
+    Audit, Bootstrap, Change, Election, Event, EventDetail, FailoverRequest, LeaderRecord,
+    LeaseState, LogPosition, Member, Secrets, Settings, Switchover, Timelines, Token, Transfer,
 };
-use crate::recovery::Recovery;
+use crate::ids::{ClusterId, Epoch, MemberName, NodeId, WallTime};
 use crate::safety_rules::safety_rules;
-use crate::schedule::Scheduled;
-use crate::settings::Settings;
-use crate::settings_history::SettingsHistory;
-use crate::sync::choose::Mode;
-use crate::sync::{ElectionQuorum, Standby};
 use crate::timings::Timings;
-use crate::upgrade::Upgrades;
 
 /// The number of changes of leader that are kept.
 pub const CHANGES_KEPT: usize = 200;
@@ -131,7 +128,7 @@ pub struct ClusterState {
     pub bootstrap: Bootstrap,
     /// In a standby cluster, the last request under the present grant of the bootstrap.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub promotion: Option<crate::standby_cluster::Promotion>,
+    pub promotion: Option<crate::cluster::standby_cluster::Promotion>,
     pub leader: Option<LeaderRecord>,
     pub election: Option<Election>,
     pub timelines: Timelines,
@@ -158,7 +155,7 @@ pub struct ClusterState {
     #[serde(skip_serializing_if = "Upgrades::is_unused")]
     pub upgrades: Upgrades,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub sites: Option<crate::sites::Sites>,
+    pub sites: Option<crate::cluster::sites::Sites>,
     /// See [`Self::ignores_site_tag`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_own_site_tag: bool,
@@ -233,7 +230,7 @@ impl ClusterState {
     /// The previous leader, if the present epoch began with a switchover.
     pub fn switched_over_from(&self) -> Option<&MemberName> {
         let change =
-            self.changes.back().filter(|it| it.kind == crate::record::ChangeKind::Switchover);
+            self.changes.back().filter(|it| it.kind == crate::cluster::ChangeKind::Switchover);
         change.filter(|it| it.epoch == self.epoch())?.from.as_ref()
     }
 

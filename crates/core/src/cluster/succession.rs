@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::ClusterState;
 use crate::ids::{ClusterId, MemberName, NodeId, WallTime};
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
 
 /// A group learns within this time that an operator has decided against it, unless it is out of reach.
 const NOTICE: Duration = Duration::from_secs(60);

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::ClusterState;
 use crate::ids::{Epoch, Incarnation, MemberName};
 use crate::level::V0_3_0;
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
 
 /// Guards, by the names of their members.
 pub type Guards = BTreeMap<MemberName, Incarnation>;

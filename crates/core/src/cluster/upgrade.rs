@@ -7,12 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::Archive;
+use crate::cluster::backup::Archive;
+use crate::cluster::{ClusterState, Tags, Timelines};
+use crate::ids::{ClusterId, DataId, Lsn, MemberName, Position, Timeline, WallTime};
 use crate::level::levels;
-use crate::reason::Diagnostic;
-use crate::{
-    ClusterId, ClusterState, DataId, Lsn, MemberName, Position, Tags, Timeline, Timelines, WallTime,
-};
+use crate::text::Diagnostic;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -43,7 +42,7 @@ pub struct UpgradePlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
     pub id: u64,
-    pub epoch: crate::Epoch,
+    pub epoch: crate::ids::Epoch,
     pub plan: UpgradePlan,
     /// At least this many standbys must link their files.
     pub needed: usize,
@@ -282,6 +281,11 @@ impl ClusterState {
         } else {
             return;
         };
-        self.record_event(index, at, &MemberName::default(), crate::EventDetail::Upgrade(event));
+        self.record_event(
+            index,
+            at,
+            &MemberName::default(),
+            crate::cluster::EventDetail::Upgrade(event),
+        );
     }
 }

@@ -7,12 +7,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::command::{Command, RecordVoters, RemoveMember, RetireNode};
+use crate::cluster::ClusterState;
+use crate::cluster::command::{Command, RecordVoters, RemoveMember, RetireNode};
 use crate::ids::{MemberName, NodeId, WallTime};
 use crate::level::{V0_1_0, V0_3_0};
 use crate::options::raft::MAX_VOTERS;
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
 
 /// A voter that is silent for this long gives its vote to a learner.
 pub const SILENT_LIMIT: Duration = Duration::from_secs(60);

@@ -5,13 +5,12 @@
 //! lease of this epoch is valid. Each action can be repeated after a crash at any point. The actions of one decision
 //! begin in their order.
 
-use crate::cascade::WalSource;
-use crate::command::Command;
-use crate::election::fetch::Fetch;
-use crate::eligibility::Ineligible;
+use crate::cluster::election::fetch::Fetch;
+use crate::cluster::sync::CommitQuorum;
+use crate::cluster::{Command, Ineligible};
 use crate::ids::{BootInstant, Epoch, Incarnation, MemberName, Position, Timeline};
-use crate::reason::Reason;
-use crate::sync::CommitQuorum;
+use crate::member::cascade::WalSource;
+use crate::member::reason::Reason;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -22,7 +21,7 @@ pub enum Action {
         /// is proposed, the guard gets a deadline.
         paused: bool,
         /// The terms of support after this renewal. The guard enforces new ones before they are proposed.
-        support: Option<crate::support::Terms>,
+        support: Option<crate::cluster::support::Terms>,
     },
     /// Propose a command for the replicated log.
     Propose(Box<Command>),
@@ -119,7 +118,7 @@ pub enum Action {
         action: crate::member::UpgradeAction,
     },
     /// See `Request::ExamineSource`. Jobs can run meanwhile.
-    ExamineSource(Option<crate::standby_cluster::Risk>),
+    ExamineSource(Option<crate::cluster::standby_cluster::Risk>),
     /// End the agent, after PostgreSQL was stopped.
     End,
 }

@@ -5,16 +5,17 @@ use std::time::Duration;
 use super::host::{Arming, Effect, End, Request};
 use super::identity::Change;
 use super::source::Circumstances;
-use super::task::{Purpose, Step};
-use super::{Member, replaces_data, task};
-use crate::action::Action;
-use crate::command::{Command, ProposalKind, Renew};
+use super::task::{self, Purpose, Step};
+use super::{Member, replaces_data};
+use crate::cluster::ClusterState;
+use crate::cluster::command::{Command, ProposalKind, Renew};
+use crate::cluster::job::Job;
+use crate::cluster::support::Terms;
 use crate::ids::{DataId, Epoch, Nonce};
+use crate::member::action::Action;
+use crate::member::view::DataView;
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
-use crate::support::Terms;
 use crate::timings::holder_limit;
-use crate::view::{DataView, Job};
 
 impl Member {
     pub(super) fn act(&mut self, state: &ClusterState, action: &Action) {

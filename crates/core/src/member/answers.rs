@@ -6,12 +6,13 @@ use super::host::{Answer, Effect, PeerReport, Request, Start, TaskId};
 use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
-use crate::command::{CastBallot, Command, RecordTimeline, TransferLease};
-use crate::election::fetch::Fetch;
+use crate::cluster::command::{CastBallot, Command, RecordTimeline, TransferLease};
+use crate::cluster::election::fetch::Fetch;
+use crate::cluster::job::Job;
 use crate::ids::{ClusterId, DataId, Epoch, WallTime};
-use crate::reason::Diagnostic;
+use crate::member::view::DataView;
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Job};
+use crate::text::Diagnostic;
 
 /// Pause after a failed proposal.
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(100);

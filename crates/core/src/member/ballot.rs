@@ -2,10 +2,10 @@
 
 use super::Member;
 use super::task::Found;
-use crate::eligibility::{Ineligible, backlog_steps};
+use crate::cluster::eligibility::{Ineligible, backlog_steps};
+use crate::cluster::{Ballot, Verdict};
 use crate::ids::{Epoch, Position};
-use crate::record::{Ballot, Verdict};
-use crate::view::Replay;
+use crate::member::view::Replay;
 
 impl Member {
     /// The ballot for the end of the WAL that a task has found.

@@ -3,11 +3,9 @@
 //! A standby streams from another one only while that one is on the leader's timeline. That member has then promised the
 //! leader's epoch, so it can never be the primary of an older one, and the promise of the first standby holds.
 
+use crate::cluster::peer::PeerView;
+use crate::cluster::{ClusterState, Tags};
 use crate::ids::MemberName;
-use crate::problem::Problem;
-use crate::record::Tags;
-use crate::state::ClusterState;
-use crate::view::PeerView;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum WalSource {
@@ -18,33 +16,6 @@ pub enum WalSource {
     Archive,
     /// The source of a standby cluster.
     External,
-}
-
-const DELAYED: &str = "delayed_replay";
-
-/// These tags are in `other`, so that version 0.1.0 stores the same record.
-impl Tags {
-    pub fn replicatefrom(&self) -> Option<MemberName> {
-        let name = self.other.get("replicatefrom").filter(|_| !self.nostream())?;
-        (!name.is_empty()).then(|| name.as_str().into())
-    }
-
-    pub fn nostream(&self) -> bool {
-        self.other.get("nostream").is_some_and(|value| value == "true")
-    }
-
-    /// The standby has a `recovery_min_apply_delay`.
-    pub fn is_delayed(&self) -> bool {
-        self.other.get(DELAYED).is_some_and(|value| value == "true")
-    }
-
-    /// The tags of a standby whose data is old on purpose. It neither leads, nor acknowledges commits, nor serves readers
-    /// or other members.
-    #[must_use]
-    pub fn delayed(mut self) -> Self {
-        self.other.insert(DELAYED.to_owned(), "true".to_owned());
-        Self { nofailover: true, nosync: true, noloadbalance: true, clonefrom: false, ..self }
-    }
 }
 
 /// The tag `replicatefrom`, unless it would make the WAL leave the leader's site and return.
@@ -112,56 +83,4 @@ pub fn wal_source<'a>(
     };
     let mut possible = chain.first().into_iter().chain(relays(state, member));
     possible.find(is_usable).cloned().map_or(WalSource::Leader, WalSource::Standby)
-}
-
-/// Why the tag `replicatefrom` of `member` cannot be followed at all.
-pub fn problem(state: &ClusterState, member: &MemberName) -> Option<Problem> {
-    let upstream = state.members.get(member)?.tags.replicatefrom()?;
-    if !state.members.contains_key(&upstream) {
-        let mut name = upstream.0;
-        crate::text::clip(&mut name);
-        return Some(Problem::UnknownUpstream(name));
-    }
-    let chain = upstreams(state, member);
-    // Without a leader, members that name each other are not a mistake.
-    (chain.contains(member) && state.held().is_some()).then_some(Problem::ReplicationLoop(chain))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::record::{LeaderRecord, LeaseState, Member};
-
-    /// The member `a` leads. `tags` names the upstream of each member, or has `-`.
-    fn state(tags: &str) -> ClusterState {
-        let member = |upstream: char| {
-            let other = (upstream != '-').then(|| ("replicatefrom".into(), upstream.to_string()));
-            let tags = Tags { other: other.into_iter().collect(), ..Tags::default() };
-            Member { tags, ..Member::default() }
-        };
-        let names = ["a", "b", "c", "d"].map(MemberName::from);
-        let leader =
-            LeaderRecord { holder: "a".into(), state: LeaseState::Held, ..LeaderRecord::default() };
-        let members = names.into_iter().zip(tags.chars().map(member)).collect();
-        ClusterState { members, leader: Some(leader), ..ClusterState::default() }
-    }
-
-    #[test]
-    fn chains_end_at_the_leader_and_loops_are_found() {
-        for (tags, chain, has_problem) in [
-            ("----", "", false),
-            ("---a", "", false),
-            ("d--a", "", false),
-            ("-abc", "cb", false),
-            ("---x", "", true),
-            ("---d", "d", true),
-            ("-dbc", "cbd", true),
-            // The members of this loop stream from the leader, so `d` can follow its tag.
-            ("-cbc", "cb", false),
-        ] {
-            let (state, last) = (state(tags), MemberName::from("d"));
-            let found: String = upstreams(&state, &last).into_iter().map(|name| name.0).collect();
-            assert_eq!((&*found, problem(&state, &last).is_some()), (chain, has_problem), "{tags}");
-        }
-    }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::ids::{BootInstant, Lsn};
-use crate::reason::Diagnostic;
+use crate::text::Diagnostic;
 
 /// The checkpoints of the running server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

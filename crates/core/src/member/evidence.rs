@@ -1,8 +1,9 @@
 //! What a member knows of its WAL and tells the others, so that an election does not depend on one disk alone.
 
 use super::Member;
+use crate::cluster::job::Job;
 use crate::ids::{Epoch, Lsn};
-use crate::view::{DataView, Job, LocalView, PgView, Stopping};
+use crate::member::view::{DataView, LocalView, PgView, Stopping};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evidence {

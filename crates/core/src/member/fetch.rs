@@ -6,11 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Member;
 use super::task::Purpose;
-use crate::election::fetch::Fetch;
+use crate::cluster::ClusterState;
+use crate::cluster::election::fetch::Fetch;
+use crate::cluster::job::Job;
 use crate::ids::BootInstant;
-use crate::reason::{Diagnostic, Reason};
-use crate::state::ClusterState;
-use crate::view::{Failure, Job};
+use crate::member::reason::Reason;
+use crate::member::view::Failure;
+use crate::text::Diagnostic;
 
 /// Why an election waits for a fetch. This determines for how long it does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::identity::Identity;
-use crate::cascade::WalSource;
-use crate::command::Command;
-use crate::election::fetch::Fetch;
+use crate::cluster::election::fetch::Fetch;
+use crate::cluster::job::Job;
+use crate::cluster::peer::PeerView;
+use crate::cluster::support::{SupportReport, Terms};
+use crate::cluster::sync::{CommitQuorum, Standby};
+use crate::cluster::{Ballot, ClusterState, Command};
 use crate::ids::{
     BootInstant, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Timeline,
 };
-use crate::reason::Diagnostic;
-use crate::record::Ballot;
-use crate::state::ClusterState;
-use crate::support::{SupportReport, Terms};
-use crate::sync::{CommitQuorum, Standby};
-use crate::view::{DataView, Job, PeerView, Replay};
+use crate::member::cascade::WalSource;
+use crate::member::view::{DataView, Replay};
+use crate::text::Diagnostic;
 
 /// Identifies a task of a member. A task makes one request at a time.
 pub type TaskId = u64;
@@ -314,7 +314,7 @@ pub enum Request {
     },
     /// Read the end of the own WAL, and then ask the hosts of a standby cluster's source: `Answer::Source`. For a promotion,
     /// the risk that it accepts is given, and the archive is tried, too.
-    ExamineSource(Option<crate::standby_cluster::Risk>),
+    ExamineSource(Option<crate::cluster::standby_cluster::Risk>),
     /// Remove the data that a copy has replaced.
     RemoveOldData,
     /// A step of the attempt `id` to upgrade PostgreSQL, or to undo this.
@@ -416,7 +416,7 @@ pub enum Answer {
     },
     Data(DataView),
     Source(Box<super::source::SourceReport>),
-    Bundle(Box<crate::upgrade::Bundle>),
+    Bundle(Box<crate::cluster::upgrade::Bundle>),
     /// The start of the last checkpoint; `None` unless the server was shut down cleanly.
     Checkpoint(Option<Position>),
 }

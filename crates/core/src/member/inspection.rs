@@ -6,11 +6,11 @@ use super::host::{Effect, Request};
 use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
-use crate::action::Action;
 use crate::ids::{DataId, Timeline};
-use crate::reason::Diagnostic;
+use crate::member::action::Action;
+use crate::member::view::{ClusterData, DataView};
 use crate::safety_rules::safety_rules;
-use crate::view::{ClusterData, DataView};
+use crate::text::Diagnostic;
 
 /// Pause between inspections of a data directory that cannot be read.
 const INSPECTION_PAUSE: Duration = Duration::from_secs(5);
@@ -96,7 +96,7 @@ impl Member {
         self.postgres.inspected_at = self.now;
         self.postgres.inspected_in = self.postgres.inspecting_in;
         self.postgres.inspect_again = match found {
-            Ok(Some(DataView::InUse)) => Some(self.now + crate::decide::IN_USE_PAUSE),
+            Ok(Some(DataView::InUse)) => Some(self.now + crate::member::decide::IN_USE_PAUSE),
             Ok(Some(DataView::Cluster(_) | DataView::Empty)) if self.awaits_first_data() => {
                 Some(self.now + TAKE_OVER_PAUSE)
             }
@@ -125,9 +125,10 @@ fn with_all_tablespaces(data: Option<DataView>) -> Result<Option<DataView>, Diag
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::Settings;
+    use crate::ids::{BootInstant, Incarnation, NodeId};
     use crate::member::Config;
     use crate::member::host::Adopted;
-    use crate::{BootInstant, Incarnation, NodeId, Settings};
 
     #[test]
     fn no_server_starts_after_a_provisional_inspection() {

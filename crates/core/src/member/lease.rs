@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::host::Arming;
+use crate::cluster::{Bootstrap, ClusterState, LeaderRecord, LeaseState};
 use crate::ids::{BootInstant, Epoch, Incarnation, MemberName, Nonce};
-use crate::record::{Bootstrap, LeaderRecord, LeaseState};
+use crate::member::view::LeaseView;
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
-use crate::view::LeaseView;
 
 /// Older nonces are dropped, because their proposals have long ended.
 const NONCES_KEPT: usize = 64;

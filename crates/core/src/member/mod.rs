@@ -33,17 +33,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::action::{Action, Decision};
-use crate::command::ProposalKind;
-use crate::decide::decide;
+use crate::cluster::command::ProposalKind;
+use crate::cluster::job::Job;
+use crate::cluster::peer::PeerView;
+use crate::cluster::support::SupportReport;
+use crate::cluster::{ClusterState, LeaderRecord};
 use crate::ids::{BootInstant, ClusterId, Epoch, MemberName, NodeId, Position};
-use crate::reason::Reason;
-use crate::record::LeaderRecord;
+use crate::member::action::{Action, Decision};
+use crate::member::decide::decide;
+use crate::member::reason::Reason;
+use crate::member::view::{AgentView, Stopping, View};
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
-use crate::support::SupportReport;
 use crate::timings::{Timings, holder_limit};
-use crate::view::{AgentView, Job, PeerView, Stopping, View};
 use evidence::Evidence;
 use host::{Adopted, DiskEvidence, Effect, End, Event, PeerReport, Request, TaskId};
 use identity::{Change, DurableIdentity};
@@ -434,7 +435,7 @@ impl Member {
         })
     }
 
-    fn own_record<'a>(&self, state: &'a ClusterState) -> Option<&'a crate::Member> {
+    fn own_record<'a>(&self, state: &'a ClusterState) -> Option<&'a crate::cluster::Member> {
         state.members.get(&self.config.me).filter(|it| it.node_id == self.config.node_id)
     }
 

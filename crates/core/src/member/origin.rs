@@ -7,9 +7,9 @@ use super::host::{Request, TaskId};
 use super::identity::Change;
 use super::task::{Found, Purpose, Step};
 use crate::ids::{ClusterId, DataId, Epoch, MemberName, Position};
-use crate::reason::Diagnostic;
+use crate::member::view::DataView;
 use crate::safety_rules::safety_rules;
-use crate::view::DataView;
+use crate::text::Diagnostic;
 
 impl Member {
     pub(super) fn group_of_data(&self) -> ClusterId {

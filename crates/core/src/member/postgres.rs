@@ -10,14 +10,15 @@ use super::copies::Copies;
 use super::host::{Adopted, ServerStatus, Upstream};
 use super::identity::Identity;
 use super::silence::Silence;
-use crate::cascade::WalSource;
-use crate::decide::UPSTREAM_PATIENCE;
-use crate::event::ReleaseReason;
+use crate::cluster::event::ReleaseReason;
+use crate::cluster::job::Job;
+use crate::cluster::sync::CommitQuorum;
 use crate::ids::{BootInstant, Epoch, Lsn, MemberName};
-use crate::reason::Diagnostic;
+use crate::member::cascade::WalSource;
+use crate::member::decide::UPSTREAM_PATIENCE;
+use crate::member::view::{ClusterData, DataView, Failure, LocalView, PgView, RunningPg, SyncView};
 use crate::safety_rules::safety_rules;
-use crate::sync::CommitQuorum;
-use crate::view::{ClusterData, DataView, Failure, Job, LocalView, PgView, RunningPg, SyncView};
+use crate::text::Diagnostic;
 
 /// The running server, if there is one.
 #[derive(Clone, Debug, Default)]

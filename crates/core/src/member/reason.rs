@@ -2,50 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::Rejection;
-use crate::event::{AsyncReason, CancelReason, ReleaseReason};
-use crate::ids::{Epoch, Lsn, MemberName, Position, Timeline};
-use crate::level::levels;
-use crate::record::OpenReason;
-use crate::sync::{CommitQuorum, ElectionQuorum};
-use crate::view::Job;
-
-/// The cause of a failure, usually in the words of the program or operating system that reported it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Diagnostic(pub String);
-
-/// Why a member copies data although it has some.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CloneCause {
-    /// PostgreSQL reports this about the data.
-    Damaged(Diagnostic),
-    /// The end of the WAL on disk cannot be read.
-    UnreadableWal,
-    /// The data has diverged at this position, and pg_rewind cannot be used.
-    CannotRewind {
-        fork: Position,
-    },
-    /// The leader no longer has the WAL that this member needs.
-    WalRemoved {
-        from: Lsn,
-    },
-    /// PostgreSQL reports this about the leader's WAL.
-    WalDoesNotFit(Diagnostic),
-    /// A rewind or a comparison of the WAL gets no connection, and the leader's commits wait for a standby.
-    LeaderIsFull,
-    /// The data belongs to another major version than the cluster.
-    OtherVersion,
-    /// The source of a standby cluster has continued without a part of the data's WAL.
-    AbandonedBySource,
-    PromotedByHand,
-}
-
-levels!(enum CloneCause {
-    V0_2_0: [Damaged, UnreadableWal, CannotRewind, WalRemoved, WalDoesNotFit],
-    V0_3_0: [LeaderIsFull],
-    V0_4_0: [OtherVersion, AbandonedBySource, PromotedByHand],
-});
+use crate::cluster::event::{AsyncReason, CancelReason, ReleaseReason};
+use crate::cluster::incident::{CloneCause, CopyReason, Incident};
+use crate::cluster::job::Job;
+use crate::cluster::sync::{CommitQuorum, ElectionQuorum};
+use crate::cluster::{OpenReason, Rejection};
+use crate::ids::{Epoch, MemberName, Position, Timeline};
+use crate::text::Diagnostic;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reason {
@@ -151,7 +114,7 @@ pub enum Reason {
     ElectionBlocked(Rejection),
     /// The election waits until a candidate, which can be this member, has fetched WAL.
     AwaitsWal {
-        fetch: Box<crate::election::fetch::Fetch>,
+        fetch: Box<crate::cluster::election::fetch::Fetch>,
         need: super::fetch::Need,
     },
     Paused,
@@ -196,7 +159,7 @@ pub enum Reason {
     AwaitsUpgrade,
     /// Proposes that the cluster continue with this major version.
     CompletesUpgrade(u32),
-    CancelsUpgrade(crate::upgrade::UpgradeFailure),
+    CancelsUpgrade(crate::cluster::upgrade::UpgradeFailure),
     /// The undo of an upgrade has fenced all members.
     UndoesUpgrade,
     AwaitsStandbyLeader,
@@ -209,5 +172,23 @@ pub enum Reason {
         own: u64,
     },
     PreparesPromotion,
-    RefusesPromotion(crate::standby_cluster::StandbyRefusal),
+    RefusesPromotion(crate::cluster::standby_cluster::StandbyRefusal),
+}
+
+impl Incident {
+    /// What is recorded if the job succeeds that begins for this reason, while `leader` leads.
+    pub fn of_job(reason: &Reason, leader: &MemberName) -> Option<Self> {
+        let (from, why) = match reason {
+            Reason::Rewinds(fork) => return Some(Self::Rewound { fork: *fork }),
+            Reason::ClonesEmpty(from) => (from, CopyReason::Empty),
+            Reason::ClonesIncomplete(from) => (from, CopyReason::Incomplete),
+            Reason::ClonesOnRequest(from) => (from, CopyReason::Requested),
+            Reason::ClonesUnknownTimeline(_) => (leader, CopyReason::WrittenOutside),
+            Reason::ClonesAfterFailure { from, cause } => {
+                (from, CopyReason::Unusable(cause.clone()))
+            }
+            _ => return None,
+        };
+        Some(Self::Copied { from: from.clone(), why })
+    }
 }

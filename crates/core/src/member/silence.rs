@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::cluster::sync::Standby;
 use crate::ids::{BootInstant, Lsn};
 use crate::safety_rules::safety_rules;
-use crate::sync::Standby;
 
 /// For each standby that lacks WAL: the position that it has confirmed, and since when it has lacked WAL at this position.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +33,7 @@ impl Silence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::DataId;
+    use crate::ids::DataId;
 
     #[test]
     fn a_standby_that_is_idle_or_slow_is_not_silent() {

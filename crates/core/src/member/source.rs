@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use crate::cluster::standby_cluster::{Risk, SourceHost, StandbyRefusal};
 use crate::ids::{BootInstant, HistoryEntry, Lsn, Position, WallTime};
-use crate::reason::Diagnostic;
 use crate::safety_rules::safety_rules;
-use crate::standby_cluster::{Risk, SourceHost, StandbyRefusal};
+use crate::text::Diagnostic;
 
 /// If no host has answered for this time, the source may have been started and stopped again.
 const LONGEST_GAP: Duration = Duration::from_secs(10);

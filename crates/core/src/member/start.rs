@@ -4,10 +4,10 @@ use super::Member;
 use super::host::{Access, Request, Start, TaskId, Upstream};
 use super::identity::Change;
 use super::task::Step;
-use crate::cascade::WalSource;
+use crate::cluster::job::Job;
 use crate::ids::{Epoch, Lsn};
-use crate::reason::Diagnostic;
-use crate::view::Job;
+use crate::member::cascade::WalSource;
+use crate::text::Diagnostic;
 
 impl Member {
     /// Makes the task start the server as a standby of the leader, if the server needs the leader's WAL. `missing` is
@@ -23,7 +23,7 @@ impl Member {
                 && !self.config.is_stopped_side
         });
         let of_standby_cluster =
-            crate::decide::upstream_in_standby_cluster(&self.view(&self.state))
+            crate::member::decide::upstream_in_standby_cluster(&self.view(&self.state))
                 .filter(|_| missing.is_some() || self.has_failed_to_start());
         let (leader, epoch, source) = match (leader, missing, of_standby_cluster) {
             (.., Some((leader, source))) => (leader, Epoch(0), source),
@@ -91,14 +91,12 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::cluster::{ClusterState, LeaderRecord, LeaseState, Settings};
+    use crate::ids::{BootInstant, HistoryEntry, Incarnation, NodeId, Position, Timeline};
     use crate::member::Config;
     use crate::member::host::Adopted;
     use crate::member::identity::{Identity, Origin};
-    use crate::view::{ClusterData, DataView};
-    use crate::{
-        BootInstant, ClusterState, HistoryEntry, Incarnation, LeaderRecord, LeaseState, NodeId,
-        Position, Settings, Timeline,
-    };
+    use crate::member::view::{ClusterData, DataView};
 
     const FORK: u64 = 0x5000;
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 use super::host::{Request, ServerStatus};
 use super::task::Purpose;
 use super::{Identity, Member};
-use crate::action::{Action, Decision};
-use crate::decide::newest_ancestors;
+use crate::cluster::job::Job;
+use crate::cluster::operation::LocalRefusal;
+use crate::cluster::peer::{PeerData, PeerFacts, PeerView, Restart};
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Position, Timeline};
-use crate::operation::LocalRefusal;
-use crate::problem::WaitingCommits;
-use crate::reason::Reason;
-use crate::view::{
-    DataView, Failure, Job, LeaseView, LocalView, PeerData, PeerFacts, PeerView, PgView, Replay,
-    Restart, Stopping,
+use crate::member::action::{Action, Decision};
+use crate::member::decide::newest_ancestors;
+use crate::member::reason::Reason;
+use crate::member::view::{
+    DataView, Failure, LeaseView, LocalView, PgView, Replay, Stopping, WaitingCommits,
 };
 
 impl Member {

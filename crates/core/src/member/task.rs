@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 
 use super::host::{Request, Start, Upstream};
 use super::identity::Change;
-use crate::action::Action;
-use crate::command::ProposalKind;
-use crate::eligibility::Ineligible;
+use crate::cluster::command::ProposalKind;
+use crate::cluster::job::Job;
+use crate::cluster::{Ballot, Ineligible};
 use crate::ids::{BootInstant, DataId, Epoch, HistoryEntry, Lsn, MemberName, Position, Timeline};
-use crate::reason::Diagnostic;
-use crate::record::Ballot;
-use crate::view::{DataView, Job};
+use crate::member::action::Action;
+use crate::member::view::DataView;
+use crate::text::Diagnostic;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {

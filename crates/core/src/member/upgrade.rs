@@ -4,11 +4,12 @@ use super::Member;
 use super::host::{Answer, Request};
 use super::identity::Change;
 use super::task::Step;
-use crate::reason::Diagnostic;
+use crate::cluster::job::Job;
+use crate::cluster::upgrade::Bundle;
+use crate::ids::{BootInstant, DataId, Epoch};
+use crate::member::view::ClusterData;
 use crate::safety_rules::safety_rules;
-use crate::upgrade::Bundle;
-use crate::view::{ClusterData, Job};
-use crate::{BootInstant, DataId, Epoch};
+use crate::text::Diagnostic;
 
 /// What a decision asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,8 +117,8 @@ pub(super) fn job(
 
 impl Member {
     /// Called before `next` replaces the applied state.
-    pub(super) fn observe_upgrade(&mut self, next: &crate::ClusterState) {
-        let has_bundle = |state: &crate::ClusterState| {
+    pub(super) fn observe_upgrade(&mut self, next: &crate::cluster::ClusterState) {
+        let has_bundle = |state: &crate::cluster::ClusterState| {
             state.upgrades.attempt.as_ref().is_some_and(|attempt| attempt.bundle.is_some())
         };
         if next.upgrades.begun != self.upgrade.id {

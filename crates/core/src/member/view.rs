@@ -5,21 +5,20 @@
 //! gives the right to write.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Checkpoints;
-use crate::cascade::WalSource;
-use crate::eligibility::backlog_steps;
-use crate::event::ReleaseReason;
+use crate::cluster::ClusterState;
+use crate::cluster::event::ReleaseReason;
+use crate::cluster::job::Job;
+use crate::cluster::peer::PeerView;
+use crate::cluster::sync::{CommitQuorum, Standby};
 use crate::ids::{
     BootInstant, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline,
 };
-use crate::level::levels;
-use crate::reason::Diagnostic;
-use crate::state::ClusterState;
-use crate::sync::{CommitQuorum, Standby};
+use crate::member::cascade::WalSource;
+use crate::text::Diagnostic;
 use crate::timings::Timings;
 
 #[derive(Clone, Debug)]
@@ -31,7 +30,7 @@ pub struct View<'a> {
     pub timings: Timings,
     pub agent: AgentView,
     pub lease: LeaseView,
-    pub support: crate::support::SupportReport,
+    pub support: crate::cluster::support::SupportReport,
     /// A renewal with new terms of support was attempted since the last applied one.
     pub has_offered_terms: bool,
     pub local: LocalView,
@@ -147,7 +146,7 @@ pub struct LocalView {
     pub guard_hangs: bool,
     pub fetch: super::fetch::FetchView,
     pub upgrade: crate::member::UpgradeWork,
-    pub source: crate::source::SourceView,
+    pub source: crate::member::source::SourceView,
 }
 
 impl LocalView {
@@ -287,106 +286,6 @@ pub struct SyncView {
     pub changed: BootInstant,
 }
 
-/// What the agent does with the local PostgreSQL. Only one job runs at a time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Job {
-    /// Start it as a standby.
-    Start,
-    /// Start it as the primary, under a valid lease.
-    StartInPlace,
-    Stop,
-    /// Stop it, to start it again.
-    Restart,
-    Kill,
-    /// Create the cluster's first data.
-    Initdb,
-    /// Stop accepting WAL of older epochs.
-    Promise,
-    Promote,
-    /// Connect it to another leader.
-    Follow,
-    Rewind,
-    Clone,
-    /// Admit clients.
-    AdmitClients,
-    /// Create roles and replication slots.
-    Prepare,
-    SwitchOver,
-    /// Change the synchronous standbys.
-    Sync,
-    /// The jobs of a major upgrade; see [`UpgradeAction`](crate::member::UpgradeAction).
-    Convert,
-    Link,
-    AddFiles,
-    Swap,
-    FindOld,
-    /// Stop it, and add WAL that was fetched from another member.
-    AddWal,
-}
-
-levels!(enum Job {
-    V0_2_0: [
-        Start, StartInPlace, Stop, Restart, Kill, Initdb, Promise, Promote, Follow, Rewind, Clone,
-        AdmitClients, Prepare, SwitchOver, Sync,
-    ],
-    V0_4_0: [Convert, Link, AddFiles, Swap, FindOld],
-    V0_5_0: [AddWal],
-});
-
-impl Job {
-    /// Whether it ends within moments. An operator's command waits for such a job; any other job makes the
-    /// command fail with the job's name.
-    pub fn is_short(self) -> bool {
-        match self {
-            Self::Promise | Self::Follow | Self::AdmitClients | Self::Prepare | Self::Sync => true,
-            Self::Start
-            | Self::StartInPlace
-            | Self::Stop
-            | Self::Restart
-            | Self::Kill
-            | Self::Initdb
-            | Self::Promote
-            | Self::Rewind
-            | Self::Clone
-            | Self::SwitchOver
-            | Self::Convert
-            | Self::Link
-            | Self::AddFiles
-            | Self::Swap
-            | Self::AddWal
-            | Self::FindOld => false,
-        }
-    }
-}
-
-impl std::fmt::Display for Job {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Job::Start => "starting PostgreSQL as a standby",
-            Job::StartInPlace => "starting PostgreSQL as the primary",
-            Job::Stop => "stopping PostgreSQL",
-            Job::Restart => "restarting PostgreSQL",
-            Job::Kill => "killing PostgreSQL",
-            Job::Initdb => "creating the cluster's first data",
-            Job::Promise => "disconnecting from the former leader",
-            Job::Promote => "promoting PostgreSQL",
-            Job::Follow => "connecting to the leader",
-            Job::Rewind => "rewinding the data",
-            Job::Clone => "copying the leader's data",
-            Job::AdmitClients => "admitting clients",
-            Job::Prepare => "creating roles and replication slots",
-            Job::SwitchOver => "switching over",
-            Job::Sync => "changing the synchronous standbys",
-            Job::Convert => "stopping PostgreSQL, and running pg_upgrade",
-            Job::Link => "building the data of the new version",
-            Job::AddFiles => "copying its own files for the new version",
-            Job::Swap => "changing to the data of the cluster's version",
-            Job::AddWal => "adding the WAL of another member",
-            Job::FindOld => "checking the data of the old version",
-        })
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub job: Job,
@@ -396,137 +295,9 @@ pub struct Failure {
     pub why: Diagnostic,
 }
 
-/// The last status of another member.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PeerView {
-    /// Time since it was received.
-    pub age: Duration,
-    /// The incarnation of its guard.
-    pub incarnation: Incarnation,
-    /// `None` if the member has not read its data directory yet.
-    pub data: Option<PeerData>,
-    /// PostgreSQL accepts connections.
-    pub running: bool,
-    pub in_recovery: bool,
-    /// The epoch of the leader from which it streams, directly or through other standbys.
-    pub streaming_epoch: Epoch,
-    /// The end of its WAL.
-    pub position: Position,
-    /// How far its running server has replayed this WAL.
-    pub replayed: Option<Lsn>,
-    pub data_id: DataId,
-    /// It can lead, as far as the member itself can determine.
-    pub eligible: bool,
-    pub admits_clients: bool,
-    /// It has completed a checkpoint since its promotion.
-    pub checkpointed: bool,
-    pub stopping: bool,
-    /// On a primary: the oldest WAL that it still has.
-    pub oldest_wal: Option<Lsn>,
-    /// On a primary: how long its commits have been waiting, because too few standbys stream.
-    pub commits_waited: Duration,
-    /// Until the cluster has its first data: the newest timelines from which the timeline of `position` descends.
-    pub history: Vec<HistoryEntry>,
-    /// Until the cluster has its first data: the last server that used the data was not in recovery.
-    pub was_writable: bool,
-    pub facts: PeerFacts,
-}
-
-/// The part of a member's status that decisions use, and that reaches the other members as JSON without further code. A
-/// fact that the sender's version does not know has its default value, so that must lead to the cautious decision.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PeerFacts {
-    /// Until the cluster has its first data: the inspection of the data began after this attempt was granted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub inspected_in: Option<u64>,
-    /// Set if the member expects to cast a ballot with which it can win: the newest epoch that it knows, including that
-    /// of an open election.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub candidacy: Option<Epoch>,
-    /// A candidate may fetch its WAL before it has voted.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub offers_wal: bool,
-    /// How often it has failed to fetch WAL in the open election.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub failed_fetches: Option<u32>,
-    /// See `Ballot::lacks_slot`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub lacks_slot: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub restart: Option<Restart>,
-    /// See `Replay::Blocked`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_replay_blocked: bool,
-    /// The member is getting its data, and will soon be able to pass it on.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub gets_data: bool,
-    /// In a standby cluster: it gets WAL, from the source or through the standby leader.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub gets_wal_of_source: bool,
-    /// In a standby cluster: see `LocalView::cannot_start`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub cannot_start: bool,
-    /// With sites: see `LocalView::has_caught_up`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_caught_up: bool,
-}
-
-impl PeerView {
-    /// Whether the status is recent enough for most decisions.
-    pub fn is_recent(&self, timings: &Timings) -> bool {
-        self.age <= timings.status_recent
-    }
-
-    /// The status with the position that the leader knows to be flushed. The member's own report can be older than the
-    /// leader's, and would then make it seem behind, by a whole segment after a WAL switch.
-    #[must_use]
-    pub fn with_flushed(mut self, flushed: Option<Lsn>) -> Self {
-        self.position.lsn = self.position.lsn.max(flushed.unwrap_or_default());
-        self
-    }
-
-    /// The WAL that this standby has received, but not replayed.
-    pub fn backlog_bytes(&self) -> u64 {
-        let replayed = self.replayed.filter(|_| self.in_recovery);
-        replayed.map_or(0, |replayed| self.position.lsn.bytes_since(replayed))
-    }
-
-    /// Whether its replay would delay its promotion, or its connection to a new leader.
-    pub fn has_backlog(&self) -> bool {
-        backlog_steps(self.backlog_bytes(), self.facts.is_replay_blocked) > 0
-    }
-
-    /// The identity with which it connects to the leader.
-    pub fn standby(&self, member: &MemberName) -> Standby {
-        Standby { member: member.clone(), data_id: self.data_id }
-    }
-}
-
-/// How far a standby is with a restart. Standbys that need one for the same reason take turns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Restart {
-    Due,
-    Begun,
-}
-
-/// The contents of another member's data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerData {
-    Empty,
-    /// Data with this system identifier.
-    Cluster(u64),
-    Unusable,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn commands_wait_for_a_change_of_the_synchronous_standbys() {
-        // Standbys that connect or disconnect start this job at any time, so it must not make commands fail.
-        assert!(Job::Sync.is_short());
-        assert!(Job::AdmitClients.is_short() && !Job::Clone.is_short());
-    }
+/// Why commits are waiting: these synchronous standbys are not streaming.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitingCommits {
+    /// Empty if there is no synchronous standby.
+    pub missing: Vec<MemberName>,
 }

@@ -1,8 +1,8 @@
 use std::fmt::{Display, Formatter, Result};
 
-use crate::backup::catalog::Flaw;
-use crate::backup::progress::{Phase, TaskProgress};
-use crate::backup::{BackupConflict, Done, Task};
+use crate::cluster::backup::catalog::Flaw;
+use crate::cluster::backup::progress::{Phase, TaskProgress};
+use crate::cluster::backup::{BackupConflict, Done, Task};
 
 impl Display for Task {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {

@@ -1,12 +1,12 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::{list, precise_duration};
-use crate::event::{
+use crate::cluster::event::{
     AsyncReason, CancelReason, ChangeReason, Choice, ChosenBy, Event, EventDetail, Quorum,
     ReleaseReason,
 };
-use crate::incident::{CopyReason, Incident};
-use crate::record::{Change, OpenReason};
+use crate::cluster::incident::{CopyReason, Incident};
+use crate::cluster::{Change, OpenReason};
 
 /// The new election quorum, as the continuation of a sentence.
 fn requires(elections: &Quorum) -> String {

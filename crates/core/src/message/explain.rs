@@ -1,13 +1,13 @@
 //! The answer to "why does this member lead?".
 
 use super::list;
-use crate::event::{Event, EventDetail};
-use crate::incident::Incident;
-use crate::protection::Protection;
-use crate::report::{ClusterView, NotWritable};
-use crate::sync::Standby;
-use crate::sync::choose::Mode;
-use crate::{Change, ChangeKind, ClusterState, Epoch, EventKind, LeaseState, MemberName, WallTime};
+use crate::cluster::incident::Incident;
+use crate::cluster::protection::Protection;
+use crate::cluster::sync::Standby;
+use crate::cluster::sync::choose::Mode;
+use crate::cluster::{Change, ChangeKind, ClusterState, Event, EventDetail, EventKind, LeaseState};
+use crate::ids::{Epoch, MemberName, WallTime};
+use crate::status::{ClusterView, NotWritable};
 
 /// Describes the writes that a change of leader may have lost. After a synchronous switchover, this is the text `none`.
 ///
@@ -234,7 +234,7 @@ fn describe_present(state: &ClusterState) -> Vec<String> {
         return lines;
     };
     let mut lines = vec![format!("An election is open for epoch {}: {}.", open.epoch, open.reason)];
-    let count = crate::election::count(state, open);
+    let count = crate::cluster::election::count(state, open);
     lines.extend(failed_script(state, state.epoch()));
     for verdict in count.verdicts {
         let result = verdict
@@ -255,8 +255,8 @@ fn describe_present(state: &ClusterState) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::event::{ChangeReason, EventDetail, ReleaseReason};
-    use crate::{Lsn, Timeline};
+    use crate::cluster::event::{ChangeReason, EventDetail, ReleaseReason};
+    use crate::ids::{Lsn, Timeline};
 
     use super::*;
 

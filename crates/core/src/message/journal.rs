@@ -4,8 +4,8 @@ use std::fmt::{Display, Formatter, Result};
 
 use super::units::joined;
 use super::{precise_duration, size};
+use crate::cluster::journal::{Drill, Outage, OutageCause, OutageLoss, WriteRefusal};
 use crate::ids::MemberName;
-use crate::journal::{Drill, Outage, OutageCause, OutageLoss, WriteRefusal};
 
 impl Outage {
     /// `5.3 s`, or `at most 5.3 s`.

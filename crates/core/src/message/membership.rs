@@ -2,10 +2,10 @@ use std::fmt::{Display, Formatter, Result};
 
 use super::list;
 use super::units::joined;
-use crate::membership::{JoinRefusal, MembershipRefusal};
-use crate::problem::Side;
-use crate::recovery::Loss;
-use crate::report::{Prospect, Takeover};
+use crate::cluster::membership::{JoinRefusal, MembershipRefusal};
+use crate::cluster::recovery::Loss;
+use crate::forecast::{Prospect, Takeover};
+use crate::status::problem::Side;
 
 impl Display for JoinRefusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {

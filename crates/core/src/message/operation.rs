@@ -1,14 +1,16 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::{list, postgres_version, precise_duration};
-use crate::eligibility::Requirement;
-use crate::operation::{
-    AuditResult, Check, Found, LocalRefusal, Operation, OperationError, PossibleLoss, Precondition,
-    Reloaded, RestartCondition, Step, Success, Unchanged, WaitingFor,
+use crate::cluster::eligibility::Requirement;
+use crate::cluster::operation::{
+    AuditResult, LocalRefusal, Operation, OperationError, Reloaded, RestartCondition, Success,
+    Unchanged, WaitingFor,
 };
+use crate::cluster::standby_cluster::Risk;
+use crate::forecast::{Check, Found, PossibleLoss, Precondition};
+use crate::progress::Step;
 
 /// Programs compare these texts: the field `what` of `howdah audit -o json`.
-use crate::standby_cluster::Risk;
 
 impl Display for Operation {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -320,7 +322,9 @@ impl Display for RestartCondition {
 impl Display for LocalRefusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Self::Busy(job @ (crate::view::Job::Rewind | crate::view::Job::Clone)) => write!(
+            Self::Busy(
+                job @ (crate::cluster::job::Job::Rewind | crate::cluster::job::Job::Clone),
+            ) => write!(
                 f,
                 "{job} is in progress; try again when it has ended; if it hangs, `howdah reinit` ends it after 10 s"
             ),
@@ -450,7 +454,7 @@ impl Display for Precondition {
     }
 }
 
-impl Display for crate::operation::Unhealthy {
+impl Display for crate::cluster::operation::Unhealthy {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::NotWritable => f.write_str("it accepts no writes"),

@@ -2,8 +2,9 @@
 
 use std::fmt::{Display, Formatter, Result};
 
-use crate::ClusterState;
-use crate::procedure::{Applying, Kind, Stage, Step, Task};
+use crate::cluster::ClusterState;
+use crate::cluster::applying::{Applying, Stage};
+use crate::cluster::sequence::{Kind, Step, Task};
 
 impl Display for Kind {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -33,14 +34,7 @@ impl Display for Step {
 }
 
 /// The beginning of the line about `howdah apply`.
-const APPLYING: &str = "howdah apply: ";
-
-impl crate::report::ClusterReport {
-    /// Whether a `howdah apply` is in progress.
-    pub fn is_applying(&self) -> bool {
-        self.steps_in_progress.iter().any(|line| line.starts_with(APPLYING))
-    }
-}
+pub(crate) const APPLYING: &str = "howdah apply: ";
 
 impl Applying {
     /// What happens in the present stage; `None` if this stage has nothing to do.

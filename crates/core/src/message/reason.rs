@@ -1,6 +1,8 @@
 use std::fmt::{Display, Formatter, Result};
 
-use crate::reason::{CloneCause, Diagnostic, Reason};
+use crate::cluster::incident::CloneCause;
+use crate::member::reason::Reason;
+use crate::text::Diagnostic;
 
 impl Display for Diagnostic {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -238,7 +240,7 @@ fn election(reason: &Reason, f: &mut Formatter<'_>) -> Result {
     }
 }
 
-impl std::fmt::Display for crate::election::fetch::Fetch {
+impl std::fmt::Display for crate::cluster::election::fetch::Fetch {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let Self { candidate, from, donor, to, .. } = self;
         write!(

@@ -1,10 +1,9 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::list;
-use crate::access_control::TOKENS_MAX;
-use crate::command::{BootstrapConflict, Candidates, Counter, InvalidQuorum, Rejection};
-use crate::eligibility::Ineligible;
-use crate::record::LeaseState;
+use crate::cluster::access_control::TOKENS_MAX;
+use crate::cluster::command::{BootstrapConflict, Candidates, Counter, InvalidQuorum, Rejection};
+use crate::cluster::{Ineligible, LeaseState};
 
 const ACCEPT_LOSS: &str = "accept the loss with `howdah failover --allow-data-loss`";
 

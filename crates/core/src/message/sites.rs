@@ -3,8 +3,8 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::duration;
-use crate::operation::SiteRefusal;
-use crate::report::ClusterView;
+use crate::cluster::operation::SiteRefusal;
+use crate::status::ClusterView;
 
 impl Display for SiteRefusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -31,7 +31,7 @@ impl Display for SiteRefusal {
 }
 
 /// For each site without the leader: how far it is behind, and how it takes over.
-pub(super) fn lags(view: &ClusterView<'_>) -> Vec<String> {
+pub(crate) fn lags(view: &ClusterView<'_>) -> Vec<String> {
     let active = view.state.active_site().unwrap_or_default();
     let describe = |site| {
         let command = match view.state.voting_site() {

@@ -1,6 +1,6 @@
 use std::fmt::{Display, Formatter, Result};
 
-use crate::report::{LeftBehind, UnloggedTables};
+use crate::status::{LeftBehind, UnloggedTables};
 
 /// Without a lease, PostgreSQL starts in recovery (rule S6), which resets unlogged tables.
 const ALSO_EMPTIED: &str = "; a fence of the leader or a stop of its service has the same effect";

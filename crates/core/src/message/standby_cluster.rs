@@ -4,9 +4,11 @@ use std::fmt::{Display, Formatter, Result};
 use std::time::Duration;
 
 use super::duration;
-use crate::report::{ClusterView, ProblemCode};
-use crate::standby_cluster::{SourceHost, StandbyRefusal};
-use crate::{MemberName, Reason};
+use crate::cluster::standby_cluster::{SourceHost, StandbyRefusal};
+use crate::ids::MemberName;
+use crate::member::reason::Reason;
+use crate::message::ProblemCode;
+use crate::status::ClusterView;
 
 const ACCEPT: &str = "--allow-data-loss accepts this";
 
@@ -66,7 +68,7 @@ fn utc_time(ms: u64) -> String {
     format!("{:02}:{:02}:{:02} UTC", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
-pub(super) fn reason(reason: &Reason, f: &mut Formatter<'_>) -> Result {
+pub(crate) fn reason(reason: &Reason, f: &mut Formatter<'_>) -> Result {
     match reason {
         Reason::CopiesSource(None) => f.write_str("copying the source's data"),
         Reason::CopiesSource(Some(cause)) => write!(f, "copying the source's data: {cause}"),
@@ -83,7 +85,7 @@ pub(super) fn reason(reason: &Reason, f: &mut Formatter<'_>) -> Result {
 }
 
 /// The headline of the summary, and a detail if the standby leader does not stream, or delays its replay.
-pub(super) fn headline(view: &ClusterView<'_>) -> (String, Option<String>) {
+pub(crate) fn headline(view: &ClusterView<'_>) -> (String, Option<String>) {
     let with_status = |name: &'_ MemberName| view.recent_status(name);
     let leader = view.state.standby_leader();
     let Some((leader, status)) = leader.zip(leader.and_then(with_status)) else {

@@ -3,7 +3,7 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::duration;
-use crate::decide::Unprepared;
+use crate::member::decide::Unprepared;
 
 impl Display for Unprepared {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {

@@ -15,7 +15,7 @@ pub fn duration(span: Duration) -> String {
 }
 
 /// Like [`duration`].
-pub(super) fn seconds(count: u64) -> String {
+pub(crate) fn seconds(count: u64) -> String {
     duration(Duration::from_secs(count))
 }
 
@@ -40,7 +40,7 @@ pub fn size(bytes: u64) -> String {
 }
 
 /// `n1, n2 or n3`, with `or` as the word.
-pub(super) fn joined(members: &[MemberName], word: &str) -> String {
+pub(crate) fn joined(members: &[MemberName], word: &str) -> String {
     match members {
         [] => String::new(),
         [only] => only.to_string(),
@@ -49,7 +49,7 @@ pub(super) fn joined(members: &[MemberName], word: &str) -> String {
 }
 
 /// Makes a sentence of a reason. The name of a member or a parameter at its beginning stays as it is.
-pub(super) fn sentence<'a>(
+pub(crate) fn sentence<'a>(
     text: &str,
     mut members: impl Iterator<Item = &'a MemberName>,
 ) -> String {

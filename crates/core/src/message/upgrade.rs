@@ -3,8 +3,9 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::{duration, list};
-use crate::upgrade::{UpgradeConflict, UpgradeEvent, UpgradeFailure};
-use crate::{ClusterState, Epoch, MemberName};
+use crate::cluster::ClusterState;
+use crate::cluster::upgrade::{UpgradeConflict, UpgradeEvent, UpgradeFailure};
+use crate::ids::{Epoch, MemberName};
 
 impl Display for UpgradeFailure {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {

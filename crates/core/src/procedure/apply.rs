@@ -2,79 +2,27 @@
 //!
 //! The Raft leader carries out the stages, because the settings must also change while the cluster has no leader.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::{Memory, Next, Procedure, Sequence};
-use crate::command::{AdvanceApply, BeginRemoval, ChangeSettings};
-use crate::level::levels;
-use crate::operation::{OperationError, WaitingFor};
+use super::{Memory, Next, Procedure};
+use crate::cluster::ClusterState;
+use crate::cluster::applying::{Applying, Stage};
+use crate::cluster::command::{AdvanceApply, BeginRemoval};
+use crate::cluster::operation::{OperationError, WaitingFor};
+use crate::cluster::sequence::Sequence;
+use crate::forecast::Removal;
+use crate::ids::{MemberName, WallTime};
 use crate::provision::Objects;
-use crate::report::{ClusterView, Readiness, Removal};
-use crate::{Audit, ClusterState, MemberName, WallTime};
+use crate::status::{ClusterView, Readiness};
 
 /// How long a stage waits for a cluster that makes no progress. For removals, this applies to each member.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// How long the members that are reachable get to put new settings in force.
 const IN_FORCE_LIMIT: Duration = Duration::from_secs(10);
 
-/// The changes that an operator has confirmed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Changes {
-    pub added: BTreeSet<MemberName>,
-    /// How long the new members may take to become ready.
-    pub wait_ms: u64,
-    pub settings: Option<ChangeSettings>,
-    /// Its passwords are verifiers.
-    pub objects: Objects,
-    pub removed: BTreeSet<MemberName>,
-    /// PostgreSQL is restarted where a parameter needs it.
-    pub restart: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stage {
-    Join,
-    /// The settings change in the same entry of the log with which this stage begins.
-    Settings,
-    Objects,
-    Removal,
-    Restart,
-    /// The sequence with this id has begun.
-    Restarting(u64),
-    Ended(Result<(), OperationError>),
-}
-
-levels!(enum Stage {
-    V0_4_0: [Join, Settings, Objects, Removal, Restart, Restarting, Ended(result)],
-});
-
-/// The state keeps it after its end, without the changes, so that a client can read the result.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applying {
-    /// The command that began it. Its id is that of the procedure.
-    pub audit: Audit,
-    pub changes: Changes,
-    pub stage: Stage,
-    /// When the stage began.
-    pub progressed_at: WallTime,
-}
-
-levels!(struct Applying { audit, stage });
-
 /// Lets the leader create and change these roles and databases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Provision(pub Objects);
-
-impl ClusterState {
-    /// The `howdah apply` that is in progress.
-    pub fn running_apply(&self) -> Option<&Applying> {
-        self.applying.as_ref().filter(|applying| !matches!(applying.stage, Stage::Ended(_)))
-    }
-}
 
 impl Applying {
     fn advance(&self, next: Stage, sequence: Option<Sequence>) -> Next<Self> {
@@ -148,7 +96,7 @@ impl Applying {
         if view.state.running_sequence().is_some() {
             return None;
         }
-        match Sequence::for_pending_restarts(&view.report()) {
+        match Sequence::for_pending_restarts(view) {
             Some(sequence) => Some(self.advance(Stage::Restarting(sequence.id), Some(sequence))),
             None => self.proceed(Stage::Ended(Ok(()))),
         }

@@ -17,14 +17,16 @@ mod withdrawal;
 use std::fmt::Debug;
 use std::time::Duration;
 
-pub use apply::{Applying, Changes, Provision, Stage};
+pub use apply::Provision;
 pub use restore::{Restore, RestoreAction, RestoreAnswer};
-pub use sequence::{CurrentStep, Sequence, Start, Step, StepResult};
-pub use tasks::{Kind, Task, TaskAction};
+pub use sequence::CurrentStep;
+pub use tasks::TaskAction;
 pub use withdrawal::{AskGuard, Withdrawal};
 
-use crate::report::ClusterView;
-use crate::{BootInstant, Command, Timings};
+use crate::cluster::Command;
+use crate::ids::BootInstant;
+use crate::status::ClusterView;
+use crate::timings::Timings;
 
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(600);
 

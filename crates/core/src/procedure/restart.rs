@@ -1,12 +1,12 @@
 //! The steps of restarts, and how a member's status shows that a restart has ended.
 
-use super::{Kind, Sequence, Step, Task};
-use crate::operation::{OperationError, Success};
-use crate::report::{
-    ClusterReport, ClusterView, MemberState, MemberStatus, Reported, RestartOrder,
+use crate::cluster::job::Job;
+use crate::cluster::operation::{OperationError, Success};
+use crate::cluster::sequence::{Kind, Sequence, Step, Task};
+use crate::ids::{MemberName, WallTime};
+use crate::status::{
+    ClusterView, MemberReport, MemberState, MemberStatus, Problem, Reported, RestartOrder,
 };
-use crate::view::Job;
-use crate::{MemberName, Problem, WallTime};
 
 /// After this number of failed starts, a restart is reported as failed. The member continues to try.
 const FAILED_STARTS: u32 = 3;
@@ -14,19 +14,19 @@ const FAILED_STARTS: u32 = 3;
 impl RestartOrder {
     /// The start time of the member's server, if any later one has the new parameters. This does not apply to a lower limit,
     /// which a standby gets only if it restarts after the leader.
-    pub fn outdated_server(&self, report: &ClusterReport, name: &MemberName) -> Option<WallTime> {
-        report.member(name.as_str()).filter(|_| self.lowered.is_none())?.started_at
+    pub fn outdated_server(&self, members: &[MemberReport], name: &MemberName) -> Option<WallTime> {
+        members.iter().find(|it| it.name == *name && self.lowered.is_none())?.started_at
     }
 
     /// The steps that restart PostgreSQL in this order. `restart` returns the task for one member.
     pub fn steps(
         &self,
-        report: &ClusterReport,
+        members: &[MemberReport],
         kind: Kind,
         restart: impl Fn(&MemberName) -> Task,
     ) -> Vec<Step> {
         let is_rolling = kind == Kind::RollingRestart;
-        let switches = is_rolling && self.lowered.is_none() && report.members.len() > 1;
+        let switches = is_rolling && self.lowered.is_none() && members.len() > 1;
         let (mut steps, mut follows_leader) = (Vec::new(), false);
         for member in &self.members {
             let tasks = [
@@ -38,7 +38,7 @@ impl RestartOrder {
                 is_rolling.then_some(Task::CatchUp),
             ];
             steps.extend(tasks.into_iter().flatten().map(|task| Step::new(member, task)));
-            follows_leader |= report.is_leader(member.as_str());
+            follows_leader |= members.iter().any(|it| it.name == *member && it.leads());
         }
         steps
     }
@@ -46,16 +46,17 @@ impl RestartOrder {
 
 impl Sequence {
     /// The rolling restart of the servers whose parameters need one; `None` if there is no such server.
-    pub fn for_pending_restarts(report: &ClusterReport) -> Option<Self> {
-        let pending = report.members.iter().filter(|member| !member.pending_restart.is_empty());
+    pub fn for_pending_restarts(view: &ClusterView<'_>) -> Option<Self> {
+        let members = &view.member_reports();
+        let pending = members.iter().filter(|member| !member.pending_restart.is_empty());
         let order = RestartOrder::of(&pending.collect::<Vec<_>>());
         let restart = |name: &MemberName| Task::RestartPostgres {
             timeout_ms: 0,
-            only: order.outdated_server(report, name),
+            only: order.outdated_server(members, name),
         };
-        let steps = order.steps(report, Kind::RollingRestart, restart);
+        let steps = order.steps(members, Kind::RollingRestart, restart);
         (!steps.is_empty())
-            .then(|| Self::after(report.sequence.as_ref(), Kind::RollingRestart, steps))
+            .then(|| Self::after(view.state.sequence.as_ref(), Kind::RollingRestart, steps))
     }
 }
 

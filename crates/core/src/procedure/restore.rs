@@ -5,11 +5,11 @@
 //! the leader with `FinishRestore`.
 
 use super::{Memory, Next, Procedure};
-use crate::backup::{BackupCommand, Run, Task};
-use crate::reason::Diagnostic;
-use crate::report::{ClusterView, MemberState};
+use crate::cluster::backup::{BackupCommand, Run, Task};
+use crate::ids::{HistoryEntry, Timeline, WallTime};
 use crate::safety_rules::safety_rules;
-use crate::{HistoryEntry, Timeline, WallTime};
+use crate::status::{ClusterView, MemberState};
+use crate::text::Diagnostic;
 
 /// The restore with this id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

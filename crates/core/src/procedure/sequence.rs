@@ -1,4 +1,4 @@
-//! A procedure that the log stores as a list of steps, such as a rolling restart. A cluster runs one at a time.
+//! Carries out the steps of a [`Sequence`](crate::cluster::sequence::Sequence).
 //!
 //! Each step belongs to one member, which carries it out, and records its start and its result in the log. No member
 //! directs the others, so a sequence survives a change of leader. The other members only end a step whose member is too
@@ -6,117 +6,13 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::tasks::{Kind, Task, TaskAction, Turn, Verdict};
+use super::tasks::{TaskAction, Turn, Verdict};
 use super::{Memory, Next, Procedure};
-use crate::command::{BeginStep, Command, EndStep, ExtendSequence};
-use crate::level::levels;
-use crate::operation::{self, OperationError, Success};
-use crate::report::ClusterView;
-use crate::{Audit, ClusterState, MemberName, WallTime};
-
-/// `Ok(None)` if the step has only waited, or had nothing to do.
-pub type StepResult = Result<Option<Success>, OperationError>;
-
-/// The state keeps a sequence after its end, until the next one begins, so that a client can read the results.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sequence {
-    /// One more than the id of the previous sequence.
-    pub id: u64,
-    pub kind: Kind,
-    pub steps: Vec<Step>,
-    /// When the sequence began, or when one of its steps last began or ended.
-    #[serde(default)]
-    pub progressed_at: WallTime,
-    /// The command that began it. The audit log records the steps under the same caller.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub audit: Option<Audit>,
-}
-
-levels!(struct Sequence { kind, steps, audit });
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
-    pub member: MemberName,
-    pub task: Task,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub start: Option<Start>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub result: Option<StepResult>,
-}
-
-levels!(struct Step { task, result });
-
-/// What a member records before it acts, so that its next agent can tell whether the action has taken effect.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Start {
-    pub at: WallTime,
-    /// The start time of the agent that may act.
-    pub agent: WallTime,
-    /// The value that the action changes, such as the start time of PostgreSQL, or the epoch.
-    pub before: u64,
-    /// How often PostgreSQL had already failed to start.
-    pub failures: u32,
-    /// The leader and the candidate of a switchover. It is requested in the same entry of the log, and thus only once.
-    pub switchover: Option<(MemberName, MemberName)>,
-}
-
-impl Step {
-    pub fn new(member: &MemberName, task: Task) -> Self {
-        Self { member: member.clone(), task, start: None, result: None }
-    }
-
-    /// The message for a client when the step has begun.
-    pub fn announcement(&self) -> Option<operation::Step> {
-        match (self.start.as_ref()?.switchover.clone(), &self.task) {
-            (Some((from, to)), _) => Some(operation::Step::HandoverRequested { from, to }),
-            (None, Task::RestartPostgres { .. }) => {
-                Some(operation::Step::RestartStarted { member: self.member.clone() })
-            }
-            (None, _) => None,
-        }
-    }
-}
-
-impl Sequence {
-    /// The sequence that follows `previous`.
-    pub fn after(previous: Option<&Self>, kind: Kind, steps: Vec<Step>) -> Self {
-        let id = previous.map_or(0, |sequence| sequence.id).wrapping_add(1);
-        Self { id, kind, steps, progressed_at: WallTime::default(), audit: None }
-    }
-
-    /// The index of the step whose failure has ended the sequence.
-    pub fn stopped_at(&self) -> Option<usize> {
-        let stops = |step: &Step| matches!(&step.result, Some(Err(why)) if self.kind.stops_at(why));
-        self.steps.iter().position(stops)
-    }
-
-    /// The failure that has ended the sequence.
-    pub fn failure(&self) -> Option<&OperationError> {
-        self.steps.get(self.stopped_at()?)?.result.as_ref()?.as_ref().err()
-    }
-
-    /// The index of the step that is in progress; `None` if the sequence has ended.
-    pub fn position(&self) -> Option<usize> {
-        let next = self.steps.iter().position(|step| step.result.is_none());
-        next.filter(|_| self.stopped_at().is_none())
-    }
-
-    /// The members that are not restarted if the step with this index fails.
-    pub fn restarts_after(&self, index: usize) -> impl Iterator<Item = &MemberName> {
-        let later = self.steps.iter().skip(index + 1);
-        later.filter(|step| step.task.is_restart()).map(|step| &step.member)
-    }
-}
-
-impl ClusterState {
-    /// The sequence that is in progress.
-    pub fn running_sequence(&self) -> Option<&Sequence> {
-        self.sequence.as_ref().filter(|sequence| sequence.position().is_some())
-    }
-}
+use crate::cluster::command::{BeginStep, Command, EndStep, ExtendSequence};
+use crate::cluster::sequence::{Kind, Start, Step, StepResult, Task};
+use crate::cluster::{ClusterState, OperationError};
+use crate::ids::WallTime;
+use crate::status::ClusterView;
 
 /// The step that is in progress. Every member watches its time limit, but only one member acts.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,111 +1,24 @@
-//! The kinds of sequences, and what a member does in each kind of step.
+//! What a member does in each kind of step of a sequence.
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::sequence::{Start, Step, StepResult};
-use crate::level::levels;
-use crate::operation::{LocalRefusal, Operation, OperationError, Success, WaitingFor};
-use crate::report::{ClusterView, MemberState, Readiness, first_unmet, uncopied_slots};
-use crate::schedule::MAX_DELAY_MS;
-use crate::{Epoch, Lsn, MemberName, WallTime};
+use crate::cluster::operation::{LocalRefusal, OperationError, Success, WaitingFor};
+use crate::cluster::schedule::MAX_DELAY_MS;
+use crate::cluster::sequence::{Kind, Start, Step, StepResult, Task};
+use crate::forecast::{first_unmet, uncopied_slots};
+use crate::ids::{Epoch, Lsn, MemberName, WallTime};
+use crate::status::{ClusterView, MemberState, Readiness};
 
 /// How long a step waits for a cluster that makes no progress.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// A server that has not answered a probe after this time is stuck in its start.
 const FIRST_PROBE: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
-    Restart,
-    ScheduledRestart,
-    RollingRestart,
-    AgentRestart,
-}
-
-levels!(enum Kind {
-    V0_4_0: [Restart, ScheduledRestart, RollingRestart, AgentRestart],
-});
-
-impl Kind {
-    /// Whether this failure of a step ends the sequence. It usually does, because the cause may be common to all members.
-    /// A plain restart continues after a member whose PostgreSQL it could not reach.
-    pub fn stops_at(self, failure: &OperationError) -> bool {
-        let was_out_of_reach = matches!(
-            failure,
-            OperationError::MemberUnreachable { .. }
-                | OperationError::NoSuchMember { .. }
-                | OperationError::RefusedByMember(LocalRefusal::Fenced)
-        );
-        !(was_out_of_reach && matches!(self, Self::Restart | Self::ScheduledRestart))
-    }
-}
-
-/// What the member of a step must achieve.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Task {
-    /// If it leads, it switches over to the best candidate, and becomes a standby that streams.
-    HandOver,
-    /// If it does not lead, the leader switches over to it.
-    TakeOver,
-    /// It streams, or leads.
-    CatchUp,
-    /// As a standby, it has replayed the WAL that the leader had written when the step began.
-    Replay,
-    RestartPostgres {
-        /// 0 for the cluster's limit for a start.
-        timeout_ms: u64,
-        /// If this is set, only the server that started at this time is restarted. A later one has the new settings.
-        only: Option<WallTime>,
-    },
-    /// `was_ready`: the step lasts until the member is ready again.
-    RestartAgent { was_ready: bool },
-}
-
-levels!(enum Task {
-    V0_4_0: [HandOver, TakeOver, CatchUp, Replay, RestartPostgres, RestartAgent],
-});
-
 /// What a step asks the agent of its own member to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskAction {
     RestartPostgres,
     RestartAgent,
-}
-
-impl Task {
-    pub fn is_restart(&self) -> bool {
-        matches!(self, Self::RestartPostgres { .. } | Self::RestartAgent { .. })
-    }
-
-    /// Whether only an admin may begin a sequence with this task.
-    pub fn needs_admin(&self) -> bool {
-        matches!(self, Self::RestartAgent { .. })
-    }
-
-    /// The entry of the audit log for a step that has changed something, or has failed.
-    pub fn operation(&self, member: &MemberName) -> Operation {
-        let member = member.0.clone();
-        match self {
-            Self::HandOver => Operation::Switchover { candidate: None },
-            Self::TakeOver => Operation::Switchover { candidate: Some(member) },
-            Self::CatchUp | Self::Replay | Self::RestartPostgres { .. } => {
-                Operation::Restart { member }
-            }
-            Self::RestartAgent { .. } => Operation::RestartAgent { member },
-        }
-    }
-
-    pub(super) fn waiting_for(&self, member: &MemberName) -> WaitingFor {
-        let member = member.clone();
-        match self {
-            Self::HandOver | Self::TakeOver => WaitingFor::NewLeader,
-            Self::CatchUp | Self::Replay => WaitingFor::CatchUp { member },
-            _ if self.is_restart() => WaitingFor::Restart { member },
-            _ => WaitingFor::Step { member },
-        }
-    }
 }
 
 /// What the member of a step must do now.

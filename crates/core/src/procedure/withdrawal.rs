@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use super::{Memory, Next, Procedure};
-use crate::command::Withdraw;
-use crate::report::ClusterView;
-use crate::support::SupportReport;
-use crate::{ClusterState, Epoch, Incarnation, MemberName, Timings, WallTime};
+use crate::cluster::ClusterState;
+use crate::cluster::command::Withdraw;
+use crate::cluster::support::SupportReport;
+use crate::ids::{Epoch, Incarnation, MemberName, WallTime};
+use crate::status::ClusterView;
+use crate::timings::Timings;
 
 /// The withdrawal of support for one renewal of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

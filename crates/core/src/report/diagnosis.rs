@@ -1,23 +1,17 @@
 //! Finds the problems of a cluster: those that its members report, and those that follow from its state.
 
-use super::MemberRole;
-use serde::{Deserialize, Serialize};
-
-use super::problem::Problem;
-use super::{ClusterReport, Level, MemberReport, MemberState, ProblemCode, RaftRole, Reported};
-use crate::message::{Description, describe};
-use crate::record::{NODE, ZONE};
-use crate::{MemberName, Reason};
+use super::{ClusterReport, Level};
+use crate::cluster::journal::Severity;
+use crate::cluster::{NODE, ZONE};
+use crate::ids::MemberName;
+use crate::member::reason::Reason;
+use crate::message::{Description, ProblemCode, describe};
+use crate::status::{MemberReport, MemberRole, MemberState, Problem, RaftRole, Reported};
 
 /// A standby whose replay is further behind is reported.
 const MAX_REPLAY_LAG_BYTES: u64 = 256 << 20;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    Error,
-    Warning,
-}
+/// More than the default of `max_standby_streaming_delay`, which ordinary queries on a standby can use up.
+const LATE_S: u64 = 45;
 
 impl From<Severity> for Level {
     fn from(severity: Severity) -> Self {
@@ -217,6 +211,32 @@ impl ClusterReport {
         found
     }
 
+    /// The problem of a standby that is behind, unless that is intended, or another problem gives the reason.
+    fn delay_problem(&self, member: &MemberReport) -> Option<Problem> {
+        let leader =
+            self.members.iter().find(|it| it.leads() && it.state != MemberState::Unreachable)?;
+        let delay = *leader.facts.delays.as_ref()?.get(&member.name)?;
+        let is_explained = member.problems.iter().any(|problem| {
+            matches!(
+                problem.known(),
+                Some(Problem::ReplayPaused | Problem::ReplayBlocked(_) | Problem::NotStreaming(_))
+            )
+        });
+        if member.has_stalled_stream {
+            let upstream = member.upstream.clone().unwrap_or_else(|| leader.name.clone());
+            let is_dropped = member.upstream.is_none() && !delay.is_connected;
+            Some(Problem::NoWalArrives { seconds: delay.stalled_s, upstream, is_dropped })
+        } else if member.state != MemberState::Streaming || is_explained {
+            None
+        } else if delay.receive_s >= LATE_S {
+            Some(Problem::WalArrivesLate { seconds: delay.receive_s })
+        } else {
+            // A standby that never leads may be meant for long queries, or have `recovery_min_apply_delay`.
+            let is_late = delay.replay_s >= LATE_S && !member.has_tag("nofailover");
+            is_late.then_some(Problem::ReplayDelayed { seconds: delay.replay_s })
+        }
+    }
+
     fn different_versions(&self) -> Option<Problem> {
         let versions = self
             .members
@@ -252,7 +272,7 @@ pub fn different_states(logs: &[AppliedLog]) -> Vec<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{MemberRole, PendingChange, Voters};
+    use crate::status::{MemberRole, PendingChange, Voters};
 
     fn healthy() -> ClusterReport {
         let member = |name: &str, role, state| MemberReport {

@@ -1,26 +1,8 @@
-//! What the failure of the leader will mean after a change of the members, once all of them are healthy.
+//! The forecast for a change of the members, as a client calculates it from a report.
 
 use super::ClusterReport;
-use crate::MemberName;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Prospect {
-    /// `None` if it is not known who will lead.
-    pub leader: Option<MemberName>,
-    pub takeover: Takeover,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Takeover {
-    /// No other server may lead.
-    NoStandby,
-    /// A standby alone is no majority.
-    TwoMembers,
-    By {
-        standbys: Vec<MemberName>,
-        is_synchronous: bool,
-    },
-}
+use crate::forecast::{Prospect, Takeover};
+use crate::ids::MemberName;
 
 impl ClusterReport {
     /// `added` has the name of each new member, and whether it is a witness.
@@ -51,7 +33,7 @@ impl ClusterReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::MemberReport;
+    use crate::status::MemberReport;
 
     #[test]
     fn each_step_of_a_growing_cluster_names_the_next_one() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use howdah_core::member::host::Answer;
 use howdah_core::message::size;
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_core::{Epoch, MemberName};
 use nix::sys::statvfs::statvfs;
 use tokio::sync::watch;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use howdah_core::member::host::Answer;
-use howdah_core::report::ClientSession;
+use howdah_core::status::ClientSession;
 use nix::libc;
 use tokio::time::{Instant, sleep};
 

@@ -8,7 +8,7 @@ use std::io::SeekFrom;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use howdah_core::election::fetch::Fetch;
+use howdah_core::cluster::election::fetch::Fetch;
 use howdah_core::{HistoryEntry, Lsn, Position, Timeline};
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncSeekExt as _, BufReader, Take};

@@ -1,6 +1,6 @@
 //! Makes a standby get the leader's WAL.
 
-use howdah_core::cascade::WalSource;
+use howdah_core::member::cascade::WalSource;
 use howdah_core::member::host::Upstream;
 
 use crate::conf::hba::HbaMode;

@@ -16,8 +16,8 @@
 
 use std::time::Duration;
 
+use howdah_core::cluster::sync::CommitQuorum;
 use howdah_core::member::host::{Answer, ServerStatus};
-use howdah_core::sync::CommitQuorum;
 use howdah_core::{Epoch, Lsn};
 use nix::libc;
 

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use howdah_core::Epoch;
-use howdah_core::sync::{CommitQuorum, Standby};
+use howdah_core::cluster::sync::{CommitQuorum, Standby};
 use nix::libc;
 use tokio::time::{Instant, sleep};
 

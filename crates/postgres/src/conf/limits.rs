@@ -1,6 +1,6 @@
 //! The parameters that must not be lower on a standby than on the primary that wrote its WAL.
 
-use howdah_core::settings::STANDBY_LIMITS;
+use howdah_core::cluster::settings::STANDBY_LIMITS;
 use tokio::task::JoinSet;
 
 use crate::data::control::ControlData;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use howdah_core::problem::Refusal;
-use howdah_core::reason::Diagnostic;
+use howdah_core::status::problem::Refusal;
+use howdah_core::text::Diagnostic;
 use nix::unistd::{AccessFlags, access};
 
 use crate::conf::settings::max_socket_dir;

@@ -14,5 +14,5 @@ mod volumes;
 mod watch;
 mod writes;
 
-pub(crate) use howdah_core::report::Detector;
+pub(crate) use howdah_core::status::Detector;
 pub use watch::watch;

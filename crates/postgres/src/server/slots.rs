@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::cascade;
-use howdah_core::settings::PermanentSlot;
+use howdah_core::cluster::settings::PermanentSlot;
+use howdah_core::member::cascade;
 use howdah_core::{ClusterState, Lsn, MemberName};
 
 use crate::server::session::{Session, SessionError, Slot};

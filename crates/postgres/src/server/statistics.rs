@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use howdah_core::WallTime;
-use howdah_core::problem::Volume;
-use howdah_core::report::{Load, Usage};
+use howdah_core::status::problem::Volume;
+use howdah_core::status::{Load, Usage};
 
 use crate::server::local::LocalPostgres;
 use crate::server::session::{SessionError, TextRow};

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use howdah_core::cluster::standby_cluster::{SourceHost, StandbyCluster};
 use howdah_core::member::host::Answer;
-use howdah_core::source::{HostState, SourceServer, upstream_among};
-use howdah_core::standby_cluster::{SourceHost, StandbyCluster};
+use howdah_core::member::source::{HostState, SourceServer, upstream_among};
 use howdah_core::{Epoch, MemberName};
 
 use super::hosts;

@@ -5,9 +5,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use howdah_core::reason::Diagnostic;
-use howdah_core::source::{HostState, SourceServer, WalLine};
-use howdah_core::standby_cluster::SourceHost;
+use howdah_core::cluster::standby_cluster::SourceHost;
+use howdah_core::member::source::{HostState, SourceServer, WalLine};
+use howdah_core::text::Diagnostic;
 use howdah_core::{Position, Timeline};
 use nix::unistd::User;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -6,9 +6,9 @@ mod hosts;
 use std::time::Duration;
 
 use howdah_core::Position;
+use howdah_core::cluster::standby_cluster::{Risk, StandbyCluster};
 use howdah_core::member::host::Answer;
-use howdah_core::source::{SourceReport, WalLine, upstream_among};
-use howdah_core::standby_cluster::{Risk, StandbyCluster};
+use howdah_core::member::source::{SourceReport, WalLine, upstream_among};
 
 pub use copy::{copy, set_configuration_aside};
 pub use hosts::ask_as;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use howdah_core::MemberName;
-use howdah_core::upgrade::Upgrades;
+use howdah_core::cluster::upgrade::Upgrades;
 
 use super::stage::{MARKER, attempt_of, stage_of};
 use super::{exclusively, failed, file_name, inventory, rehearsal, workshop};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use howdah_core::upgrade::{Bundle, FIRST_TIMELINE};
+use howdah_core::cluster::upgrade::{Bundle, FIRST_TIMELINE};
 use howdah_core::{Lsn, Position};
 
 use super::skeleton::Skeleton;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 
-use howdah_core::upgrade::Upgrades;
+use howdah_core::cluster::upgrade::Upgrades;
 
 use super::*;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::report::problem::WaitingCommits;
-use howdah_core::report::{
+use howdah_core::cluster::peer::PeerFacts;
+use howdah_core::member::view::WaitingCommits;
+use howdah_core::status::{
     Authorities, BackupFacts, MemberFacts, MemberStatus, OpenOutage, Readiness, Reported,
 };
-use howdah_core::view::PeerFacts;
 use howdah_core::{Incarnation, Lsn, MemberName, Problem, Reason};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

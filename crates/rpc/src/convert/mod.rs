@@ -11,7 +11,7 @@ mod status;
 use std::collections::{BTreeMap, HashMap};
 
 use howdah_core::MemberName;
-use howdah_core::report::PendingChange;
+use howdah_core::status::PendingChange;
 
 pub use history::change;
 pub(crate) use operation::decode_refusal;

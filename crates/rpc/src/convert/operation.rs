@@ -1,10 +1,10 @@
 //! The progress and the results of operations.
 
-use howdah_core::backup::{Ended, Run};
-use howdah_core::operation::{
-    Check, Ending, LocalRefusal, OperationError, Progress, ReloadError, Reloaded,
-};
-use howdah_core::reason::Diagnostic;
+use howdah_core::cluster::backup::{Ended, Run};
+use howdah_core::cluster::operation::{LocalRefusal, OperationError, ReloadError, Reloaded};
+use howdah_core::forecast::Check;
+use howdah_core::progress::{Ending, Progress};
+use howdah_core::text::Diagnostic;
 
 use crate::peer_client::TaskResult;
 use crate::{control, peer};

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use howdah_core::operation::CopyProgress;
+use howdah_core::cluster::journal::Severity;
 use howdah_core::report::{
-    AgentFacts, AppliedLog, ClusterReport, Lag, Level, MemberFacts, MemberReport, ProblemReport,
-    ReplicationState, Reported, ScheduledOperation, Severity, Summary, Voters,
+    AppliedLog, ClusterReport, Level, ProblemReport, ScheduledOperation, Summary,
+};
+use howdah_core::status::{
+    AgentFacts, CopyProgress, Lag, MemberFacts, MemberReport, ReplicationState, Reported, Voters,
 };
 use howdah_core::{Epoch, Lsn, MemberName, Timeline, WallTime};
 

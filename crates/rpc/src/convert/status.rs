@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use howdah_core::operation::CopyProgress;
-use howdah_core::problem::WaitingCommits;
-use howdah_core::report::{MemberStatus, ProxyReport, ReplicationState, Reported, WalSender};
-use howdah_core::view::PeerData;
+use howdah_core::cluster::peer::PeerData;
+use howdah_core::member::view::WaitingCommits;
+use howdah_core::status::{
+    CopyProgress, MemberStatus, ProxyReport, ReplicationState, Reported, WalSender,
+};
 use howdah_core::{
     DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Problem, Reason,
     Timeline, WallTime,
@@ -202,11 +203,11 @@ impl From<Standby> for WalSender {
 
 #[cfg(test)]
 mod tests {
-    use howdah_core::report::problem::WaitingCommits;
-    use howdah_core::report::{
+    use howdah_core::cluster::peer::{PeerFacts, Restart};
+    use howdah_core::member::view::WaitingCommits;
+    use howdah_core::status::{
         BackupFacts, MemberFacts, MemberState, OpenOutage, PendingChange, Readiness,
     };
-    use howdah_core::view::{PeerFacts, Restart};
     use howdah_core::{Problem, Reason};
 
     use super::*;
@@ -214,7 +215,7 @@ mod tests {
     /// No field has its default value, so that a field that the conversion forgets is noticed.
     fn full_status() -> MemberStatus {
         let waiting = Reported::Known(WaitingCommits { missing: vec!["n2".into()] });
-        let (began, cause) = (WallTime(32), howdah_core::journal::OutageCause::ServerHung);
+        let (began, cause) = (WallTime(32), howdah_core::cluster::journal::OutageCause::ServerHung);
         MemberStatus {
             outage: Some(OpenOutage {
                 began,

@@ -2,11 +2,11 @@
 
 use std::error::Error;
 
-use howdah_core::command::{
+use howdah_core::cluster::command::{
     BeginAudit, EndAudit, GrantToken, RevokeToken, RotateSecrets, SetSecrets,
 };
-use howdah_core::format1::Format1Text;
-use howdah_core::operation::{AuditResult, Operation};
+use howdah_core::cluster::format1::Format1Text;
+use howdah_core::cluster::operation::{AuditResult, Operation};
 use howdah_core::{Audit, AuditEnd, Command, Secrets, Token, TokenRole, WallTime};
 
 use super::parse::Args;

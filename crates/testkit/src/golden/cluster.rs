@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::time::Duration;
 
-use howdah_core::command::{Failover, RequestSwitchover, SetFence, SetPause};
-use howdah_core::reason::Diagnostic;
-use howdah_core::view::Replay;
+use howdah_core::cluster::command::{Failover, RequestSwitchover, SetFence, SetPause};
+use howdah_core::member::view::Replay;
+use howdah_core::text::Diagnostic;
 use howdah_core::{Command, MemberName, Position, Tags, Timeline, WallTime};
 
 use super::commands::{SYSTEM, settings};

@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 
-use howdah_core::command::{
+use howdah_core::cluster::command::{
     Barrier, CancelSwitchover, CastBallot, ChangeSync, CloseElection, Failover, FinishBootstrap,
     FoundGroup, GrantBootstrap, OpenElection, Reclaim, RecordTimeline, Release, Renew,
     RequestSwitchover, RetireNode, SetFence, SetPause, TransferLease, UpsertMember,
 };
-use howdah_core::event::{AsyncReason, CancelReason, ReleaseReason};
-use howdah_core::reason::Diagnostic;
-use howdah_core::record::{Ballot, Member};
-use howdah_core::sites::SITE;
-use howdah_core::sync::choose::Mode;
-use howdah_core::sync::{CommitQuorum, ElectionQuorum, Standby};
+use howdah_core::cluster::event::{AsyncReason, CancelReason, ReleaseReason};
+use howdah_core::cluster::record::{Ballot, Member};
+use howdah_core::cluster::sites::SITE;
+use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::{CommitQuorum, ElectionQuorum, Standby};
+use howdah_core::text::Diagnostic;
 use howdah_core::{
     ClusterId, Command, DataId, Epoch, FEATURE_LEVEL, HistoryEntry, Incarnation, Ineligible, Lsn,
     MemberName, NodeId, Nonce, OpenReason, Settings, WallTime,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt::Write as _;
 
-use howdah_core::sync::names;
+use howdah_core::cluster::sync::names;
 use howdah_core::{ClusterState, Command, DataId, Incarnation, MemberName, Outcome};
 
 use crate::invariant;

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use howdah_core::protection::Protection;
-use howdah_core::sync::Standby;
+use howdah_core::cluster::protection::Protection;
+use howdah_core::cluster::sync::Standby;
 use howdah_core::{LogPosition, MemberName};
 
 use super::{RECOVERY_LIMIT, STEP, Sim};

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use howdah_core::command::Failover;
-use howdah_core::recovery::{NewGroup, Plan, Survivor};
-use howdah_core::succession::{
+use howdah_core::cluster::command::Failover;
+use howdah_core::cluster::recovery::{NewGroup, Plan, Survivor};
+use howdah_core::cluster::succession::{
     Addresses, Greeting, Own, Reaction, Standing, awaited_before_founding,
 };
 use howdah_core::{

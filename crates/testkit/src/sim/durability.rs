@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::recovery::{Loss, Plan};
+use howdah_core::cluster::recovery::{Loss, Plan};
 use howdah_core::{BootInstant, ClusterState, Epoch, Lsn, MemberName, Timeline};
 
 use super::Sim;

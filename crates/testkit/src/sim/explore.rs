@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use howdah_core::command::RequestSwitchover;
+use howdah_core::cluster::command::RequestSwitchover;
 use howdah_core::member::Random;
 use howdah_core::{Command, MemberName, Settings, WallTime};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::command::{Failover, RequestSwitchover, SetFence, SetPause};
+use howdah_core::cluster::command::{Failover, RequestSwitchover, SetFence, SetPause};
 use howdah_core::member::host::Event;
 use howdah_core::safety_rules::safety_rules;
 use howdah_core::{BootInstant, Command, DataId, Incarnation, MemberName, WallTime};
@@ -315,7 +315,7 @@ impl Sim {
         let Some(sync) = self.state.sync.record() else {
             return self.state.last_leaders().contains(name);
         };
-        let intact = |one: &&howdah_core::sync::Standby| {
+        let intact = |one: &&howdah_core::cluster::sync::Standby| {
             one.member != *name
                 && self.machines.get(&one.member).is_some_and(|member| {
                     member.disk.identity.data_id == one.data_id && !member.disk.incomplete

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::election::fetch::Fetch;
+use howdah_core::cluster::election::fetch::Fetch;
 use howdah_core::member::host::Answer;
 use howdah_core::{BootInstant, ClusterState, MemberName};
 
@@ -80,7 +80,8 @@ impl Sim {
             is_disturbed |= machine.agent.is_some() && !self.is_known_donor(name);
         }
         // An operator's request begins a new attempt, however the election has gone so far.
-        let is_blocked = |open| howdah_core::election::count(&self.state, open).winner.is_err();
+        let is_blocked =
+            |open| howdah_core::cluster::election::count(&self.state, open).winner.is_err();
         self.donors.is_disturbed = self.state.election.as_ref().is_some_and(|open| {
             is_disturbed
                 || self.has_long_work()

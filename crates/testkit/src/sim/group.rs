@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use howdah_core::command::{RetireNode, UpsertMember, UpsertWitness};
-use howdah_core::voters::{self, Contact, Step};
+use howdah_core::cluster::command::{RetireNode, UpsertMember, UpsertWitness};
+use howdah_core::cluster::voters::{self, Contact, Step};
 use howdah_core::{BootInstant, Command, MemberName, NodeId, WallTime};
 
 use super::host::Disk;

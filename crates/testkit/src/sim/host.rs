@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use howdah_core::cluster::sync::{CommitQuorum, Standby};
 use howdah_core::member::host::{
     Adopted, AdoptedServer, Answer, DiskEvidence, Event, PeerReport, Probe, ProbeResult, Request,
     ServerStatus, TaskId, Upstream,
 };
+use howdah_core::member::reason::Reason;
+use howdah_core::member::view::{ClusterData, DataView, Replay};
 use howdah_core::member::{Config, Identity, Member};
-use howdah_core::reason::{Diagnostic, Reason};
-use howdah_core::sync::{CommitQuorum, Standby};
-use howdah_core::view::{ClusterData, DataView, Replay};
+use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Epoch, Incarnation, Lsn, MemberName, Position, Timeline};
 use howdah_guard::clock::Reading;
 use howdah_guard::lease::Lease;
@@ -142,7 +143,7 @@ impl Guard {
         &mut self,
         epoch: Epoch,
         seen: u64,
-        terms: &howdah_core::support::Terms,
+        terms: &howdah_core::cluster::support::Terms,
         now: BootInstant,
     ) -> Result<(), Refusal> {
         self.lease.authority(epoch, reading(now))?;
@@ -197,7 +198,7 @@ pub(super) struct Agent {
     pub started_at: BootInstant,
     pub is_stopping: bool,
     /// The guard's last report.
-    pub support: howdah_core::support::SupportReport,
+    pub support: howdah_core::cluster::support::SupportReport,
 }
 
 impl Agent {

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use howdah_core::operation::Success;
-use howdah_core::procedure::{Kind, Task};
+use howdah_core::cluster::operation::Success;
+use howdah_core::cluster::sequence::{Kind, Task};
 use howdah_core::{MemberName, Settings};
 
 use super::chance::{Deviation, Source};

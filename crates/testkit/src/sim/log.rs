@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::member::host::{Answer, Event, TaskId};
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, ChangeKind, Command, MemberName, Outcome};
 
 use super::Sim;

@@ -1,6 +1,6 @@
 //! An operator who adds, removes and replaces members during the faults.
 
-use howdah_core::command::{AdmitMember, BeginRemoval};
+use howdah_core::cluster::command::{AdmitMember, BeginRemoval};
 use howdah_core::{Command, MemberName, WallTime};
 
 use super::Sim;

@@ -44,12 +44,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::cascade::WalSource;
-use howdah_core::command::{FoundGroup, UpsertMember};
+use howdah_core::cluster::command::{FoundGroup, UpsertMember};
+use howdah_core::member::cascade::WalSource;
 use howdah_core::member::host::{Event, PeerReport};
+use howdah_core::member::reason::Reason;
 use howdah_core::member::{Config, Random};
 use howdah_core::procedure::{CurrentStep, Restore};
-use howdah_core::reason::Reason;
 use howdah_core::{
     BootInstant, ClusterId, ClusterState, Command, Epoch, MemberName, NodeId, Profile, Settings,
     Timeline, Timings, WallTime,

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use howdah_core::command::Failover;
-use howdah_core::view::Job;
+use howdah_core::cluster::command::Failover;
+use howdah_core::cluster::job::Job;
 use howdah_core::{BootInstant, Command, MemberName, WallTime};
 
 use super::host::Disk;

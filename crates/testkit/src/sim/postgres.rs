@@ -1,8 +1,8 @@
 //! What a simulated server does: start, promote, rewind, copy its data, and hand over.
 
+use howdah_core::cluster::sync::CommitQuorum;
 use howdah_core::member::host::{Answer, Start};
-use howdah_core::reason::Diagnostic;
-use howdah_core::sync::CommitQuorum;
+use howdah_core::text::Diagnostic;
 use howdah_core::{Ballot, Epoch, MemberName, Position, Timeline};
 
 use super::Sim;

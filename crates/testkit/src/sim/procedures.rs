@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::procedure::{CurrentStep, Next, Procedure, Restore, Runner, Withdrawal};
-use howdah_core::report::{
+use howdah_core::status::{
     AgentFacts, ClusterView, GroupNode, MemberState, MemberStatus, RaftStatus, ReadinessHistory,
     ReceivedStatus,
 };

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::command::Failover;
-use howdah_core::recovery::{Loss, NewGroup, Plan, Survivor};
-use howdah_core::succession::LastEntry;
-use howdah_core::view::Job;
+use howdah_core::cluster::command::Failover;
+use howdah_core::cluster::job::Job;
+use howdah_core::cluster::recovery::{Loss, NewGroup, Plan, Survivor};
+use howdah_core::cluster::succession::LastEntry;
 use howdah_core::{
     Ballot, BootInstant, ClusterId, ClusterState, Incarnation, LeaderRecord, MemberName, Reason,
     Rejection, WallTime,

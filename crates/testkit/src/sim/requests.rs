@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use howdah_core::member::UpgradeStep;
 use howdah_core::member::host::{Answer, Arming, Effect, End, Request, TaskId, Upstream};
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_core::{Lsn, MemberName, Position, Timeline};
 use howdah_guard::wire::Armed;
 
@@ -408,6 +408,9 @@ fn arm(machine: &mut Machine, arming: &Arming, now: howdah_core::BootInstant) ->
 }
 
 /// Identifies a standby's data to its upstream.
-pub(super) fn standby(name: &MemberName, upstream: &Upstream) -> howdah_core::sync::Standby {
-    howdah_core::sync::Standby { member: name.clone(), data_id: upstream.data_id }
+pub(super) fn standby(
+    name: &MemberName,
+    upstream: &Upstream,
+) -> howdah_core::cluster::sync::Standby {
+    howdah_core::cluster::sync::Standby { member: name.clone(), data_id: upstream.data_id }
 }

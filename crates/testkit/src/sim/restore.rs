@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use howdah_core::backup::{BackupCommand, RestorePlan, Run, Target, Task};
+use howdah_core::cluster::backup::{BackupCommand, RestorePlan, Run, Target, Task};
 use howdah_core::member::host::Event;
 use howdah_core::procedure::{Restore, RestoreAction, RestoreAnswer};
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, Command, Epoch, Lsn, MemberName, Position, WallTime};
 
 use super::Sim;

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::command::{FoundGroup, UpsertMember};
+use howdah_core::cluster::command::{FoundGroup, UpsertMember};
+use howdah_core::cluster::sync::CommitQuorum;
 use howdah_core::member::Identity;
 use howdah_core::member::host::Request;
-use howdah_core::sync::CommitQuorum;
-use howdah_core::view::Replay;
+use howdah_core::member::view::Replay;
 use howdah_core::{
     ClusterId, Command, DataId, Decision, Epoch, HistoryEntry, MemberName, Position, Settings,
     Timeline, WallTime,

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use howdah_core::command::{BeginSequence, EndStep};
-use howdah_core::procedure::{CurrentStep, Kind, Sequence, Step, Task, TaskAction};
-use howdah_core::report::RestartOrder;
+use howdah_core::cluster::command::{BeginSequence, EndStep};
+use howdah_core::cluster::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::procedure::{CurrentStep, TaskAction};
+use howdah_core::status::RestartOrder;
 use howdah_core::{Command, MemberName, OperationError, WallTime};
 
 use super::Sim;
@@ -66,15 +67,15 @@ impl Sim {
         let mut order = RestartOrder::of(&report.members.iter().collect::<Vec<_>>());
         let restart = |_: &MemberName| Task::RestartPostgres { timeout_ms: 0, only: None };
         let steps = match kind {
-            Kind::Restart => order.steps(&report, kind, restart),
+            Kind::Restart => order.steps(&report.members, kind, restart),
             // The leader is first, as if a limit were lowered.
             Kind::ScheduledRestart => {
                 order.members.reverse();
-                order.steps(&report, kind, restart)
+                order.steps(&report.members, kind, restart)
             }
             Kind::RollingRestart => {
                 let switch_back = Step::new(&leader, Task::TakeOver);
-                [order.steps(&report, kind, restart), vec![switch_back]].concat()
+                [order.steps(&report.members, kind, restart), vec![switch_back]].concat()
             }
             Kind::AgentRestart => {
                 let step = |name| Step::new(name, Task::RestartAgent { was_ready: true });

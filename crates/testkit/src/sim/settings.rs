@@ -1,7 +1,7 @@
 //! An operator who changes the cluster-wide settings or the tags during the faults.
 
-use howdah_core::command::ChangeSettings;
-use howdah_core::sync::choose::Mode;
+use howdah_core::cluster::command::ChangeSettings;
+use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::{Command, Settings, WallTime};
 
 use super::Sim;

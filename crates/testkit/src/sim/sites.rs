@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::command::{Failover, RequestSwitchover};
-use howdah_core::eligibility::Ineligible;
-use howdah_core::recovery::{Plan, Survivor};
-use howdah_core::sites::{DEFAULT_SITE, SITE};
+use howdah_core::cluster::command::{Failover, RequestSwitchover};
+use howdah_core::cluster::election;
+use howdah_core::cluster::eligibility::Ineligible;
+use howdah_core::cluster::recovery::{Plan, Survivor};
+use howdah_core::cluster::sites::{DEFAULT_SITE, SITE};
 use howdah_core::{
-    ClusterId, ClusterState, Command, MemberName, Rejection, Settings, Tags, WallTime, election,
+    ClusterId, ClusterState, Command, MemberName, Rejection, Settings, Tags, WallTime,
 };
 
 use super::chance::{Deviation, Source};

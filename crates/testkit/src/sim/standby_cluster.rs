@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::command::{AdvancePromotion, PromotionStep};
+use howdah_core::cluster::command::{AdvancePromotion, PromotionStep};
+use howdah_core::cluster::standby_cluster::{Risk, SourceHost, StandbyCluster, StandbyRefusal};
 use howdah_core::member::host::Answer;
-use howdah_core::source::{HostState, SourceReport, SourceServer, WalLine};
-use howdah_core::standby_cluster::{Risk, SourceHost, StandbyCluster, StandbyRefusal};
+use howdah_core::member::source::{HostState, SourceReport, SourceServer, WalLine};
 use howdah_core::{BootInstant, Lsn, MemberName, Position, Settings, Timeline, WallTime};
 
 use super::Sim;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use howdah_core::command::RecordVoters;
+use howdah_core::cluster::command::RecordVoters;
 use howdah_core::member::host::Event;
 use howdah_core::procedure::{AskGuard, Withdrawal};
 use howdah_core::{BootInstant, Command, Incarnation, MemberName, WallTime};

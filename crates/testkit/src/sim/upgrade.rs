@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::command::{AdvanceUpgrade, UpgradeChange};
-use howdah_core::upgrade::UpgradePlan;
+use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
+use howdah_core::cluster::upgrade::UpgradePlan;
 use howdah_core::{ClusterState, Epoch, MemberName, Timeline};
 
 use super::Sim;

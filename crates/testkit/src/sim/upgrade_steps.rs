@@ -1,8 +1,8 @@
 //! What a simulated host does in a major upgrade.
 
+use howdah_core::cluster::upgrade::{Bundle, FIRST_TIMELINE};
 use howdah_core::member::UpgradeStep;
 use howdah_core::member::host::Answer;
-use howdah_core::upgrade::{Bundle, FIRST_TIMELINE};
 use howdah_core::{Lsn, MemberName, Position};
 
 use super::Sim;

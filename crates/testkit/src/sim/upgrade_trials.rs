@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::upgrade::WayBack;
+use howdah_core::cluster::upgrade::WayBack;
 use howdah_core::{MemberName, Settings};
 
 use super::chance::{Deviation, Source};

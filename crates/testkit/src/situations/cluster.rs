@@ -4,16 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::command::{CastBallot, CloseElection, OpenElection, RecordOutage, RecordTimeline};
-use howdah_core::journal::{OutageCause, Term};
-use howdah_core::lineage::TimelineRecord;
+use howdah_core::cluster::command::{
+    CastBallot, CloseElection, OpenElection, RecordOutage, RecordTimeline,
+};
+use howdah_core::cluster::journal::{OutageCause, Term};
+use howdah_core::cluster::lineage::TimelineRecord;
+use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::{ElectionQuorum, Standby};
+use howdah_core::cluster::{event, operation};
 use howdah_core::report::overview::Overview;
-use howdah_core::report::{
+use howdah_core::status::{
     ClientHistory, Clients, ClusterView, GroupNode, HISTORY_STEP, Load, MemberState, MemberStatus,
     OpenOutage, RaftStatus, ReceivedStatus, Reported, Usage,
 };
-use howdah_core::sync::choose::Mode;
-use howdah_core::sync::{ElectionQuorum, Standby};
 use howdah_core::*;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -313,7 +316,7 @@ fn healthy_status(name: &str, number: u64) -> MemberStatus {
         server_version: Some(170_006),
         streaming_epoch: Some(epoch).filter(|_| !leads),
         replay_lsn: Some(lsn),
-        facts: howdah_core::report::MemberFacts {
+        facts: howdah_core::status::MemberFacts {
             load: Load {
                 connections,
                 volume: Some(Usage { used: (81 + number) << 30, limit: 200 << 30 }),

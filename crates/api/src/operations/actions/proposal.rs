@@ -1,8 +1,9 @@
 //! What an operator sees before an action: its effect, its preconditions, and the equivalent command.
 
-use howdah_core::operation::{Check, OperationError, Unchanged};
-use howdah_core::report::ClusterView;
+use howdah_core::cluster::operation::{OperationError, Unchanged};
+use howdah_core::forecast::Check;
 use howdah_core::report::overview::Proposal;
+use howdah_core::status::ClusterView;
 use howdah_node::NodeHandle;
 
 use super::{Action, Kind};

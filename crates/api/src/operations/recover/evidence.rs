@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use howdah_backup::worker::survivor::Archived;
 use howdah_consensus::Survey;
-use howdah_core::membership::MembershipRefusal;
-use howdah_core::recovery::Survivor;
-use howdah_core::report::{ClusterView, MemberState, MemberStatus};
-use howdah_core::view::PeerData;
+use howdah_core::cluster::membership::MembershipRefusal;
+use howdah_core::cluster::peer::PeerData;
+use howdah_core::cluster::recovery::Survivor;
+use howdah_core::status::{ClusterView, MemberState, MemberStatus};
 use howdah_core::{ClusterState, MemberName, NodeId, Position, Timeline, WallTime, level};
 use howdah_node::{NodeHandle, clock};
 use tokio::time::timeout;

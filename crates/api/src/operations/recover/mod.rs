@@ -4,13 +4,12 @@ mod evidence;
 mod plan;
 
 use howdah_consensus::{Apart, Survey};
-use howdah_core::command::{BeginAudit, ChangeSettings, EndAudit, Overrule};
-use howdah_core::membership::MembershipRefusal;
-use howdah_core::message::list;
-use howdah_core::operation::{AuditEnd, Operation, OperationError, Success};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::ClusterView;
-use howdah_core::succession::Rival;
+use howdah_core::cluster::command::{BeginAudit, ChangeSettings, EndAudit, Overrule};
+use howdah_core::cluster::membership::MembershipRefusal;
+use howdah_core::cluster::operation::{AuditEnd, Operation, OperationError, Success};
+use howdah_core::cluster::succession::Rival;
+use howdah_core::status::ClusterView;
+use howdah_core::text::{Diagnostic, list};
 use howdah_core::{Audit, ClusterId, ClusterState, Command, Settings, WallTime, level};
 use howdah_node::{Proposer, clock};
 use howdah_rpc::control::{RecoverRequest, RecoverResponse};
@@ -38,7 +37,7 @@ impl Perform for RecoverRequest {
     async fn perform(self, run: &Run) -> Result<RecoverResponse, OperationError> {
         if run.node.state().is_standby_cluster() && run.node.log.apart().is_none() {
             return Err(OperationError::StandbyCluster(
-                howdah_core::standby_cluster::StandbyRefusal::NeedsAdoption,
+                howdah_core::cluster::standby_cluster::StandbyRefusal::NeedsAdoption,
             ));
         }
         let (me, keeps) = (&run.node.me, self.keep == run.node.me.0);

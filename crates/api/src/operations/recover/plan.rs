@@ -1,9 +1,9 @@
 //! The plan of a recovery, and its description for the operator.
 
 use howdah_consensus::Survey;
-use howdah_core::message::list;
-use howdah_core::operation::OperationError;
-use howdah_core::recovery::{Loss, Plan};
+use howdah_core::cluster::operation::OperationError;
+use howdah_core::cluster::recovery::{Loss, Plan};
+use howdah_core::text::list;
 use howdah_core::{ClusterState, MemberName, Position, WallTime, level};
 use howdah_node::clock;
 use howdah_rpc::control::{self, RecoverRequest, RecoverResponse};

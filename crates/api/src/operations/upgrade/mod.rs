@@ -10,16 +10,15 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
-use howdah_core::command::{AdvanceUpgrade, UpgradeChange};
+use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
+use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
+use howdah_core::cluster::standby_cluster::StandbyRefusal;
+use howdah_core::cluster::upgrade::{UpgradeEvent, UpgradeFailure};
+use howdah_core::forecast::{Check, Found, Precondition, first_unmet};
 use howdah_core::message::precise_duration;
-use howdah_core::operation::{
-    Check, Ending, Found, Operation, OperationError, Precondition, Progress, Step, Success,
-    WaitingFor,
-};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::{ClusterView, first_unmet};
-use howdah_core::standby_cluster::StandbyRefusal;
-use howdah_core::upgrade::{UpgradeEvent, UpgradeFailure};
+use howdah_core::progress::{Ending, Progress, Step};
+use howdah_core::status::ClusterView;
+use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, EventDetail, level, millis};
 use howdah_node::Seen;
 use howdah_postgres::session::identifier;

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::message::{duration, list, precise_duration, size};
-use howdah_core::operation::{Check, Precondition};
-use howdah_core::report::{ClusterView, first_unmet};
-use howdah_core::upgrade::UpgradePlan;
+use howdah_core::cluster::upgrade::UpgradePlan;
+use howdah_core::forecast::{Check, Precondition, first_unmet};
+use howdah_core::message::{duration, precise_duration, size};
+use howdah_core::status::ClusterView;
+use howdah_core::text::list;
 use howdah_core::{ClusterState, MemberName, millis};
 use howdah_postgres::upgrade::{Findings, Rehearsal, Survey};
 use howdah_rpc::control::UpgradeRequest;

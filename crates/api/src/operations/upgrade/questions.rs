@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use howdah_backup::pgbackrest;
 use howdah_core::MemberName;
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_postgres::upgrade::{self, Findings, Needs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

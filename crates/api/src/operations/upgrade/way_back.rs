@@ -1,11 +1,13 @@
 //! Returns to the data from before an upgrade, or deletes it.
 
 use howdah_backup::worker::store;
-use howdah_core::command::{AdvanceUpgrade, UpgradeChange};
-use howdah_core::message::{duration, list, size};
-use howdah_core::operation::{Check, Operation, OperationError, Precondition, Success};
-use howdah_core::report::{ClusterView, first_unmet};
-use howdah_core::upgrade::Upgraded;
+use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
+use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::upgrade::Upgraded;
+use howdah_core::forecast::{Check, Precondition, first_unmet};
+use howdah_core::message::{duration, size};
+use howdah_core::status::ClusterView;
+use howdah_core::text::list;
 use howdah_core::{MemberName, level};
 use howdah_node::clock;
 

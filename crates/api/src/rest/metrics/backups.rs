@@ -1,8 +1,8 @@
 //! The metrics of backups. They have samples only on members with a section `backup`.
 
 use howdah_core::WallTime;
-use howdah_core::backup::{BACKUP, Done, Task};
-use howdah_core::report::ClusterView;
+use howdah_core::cluster::backup::{BACKUP, Done, Task};
+use howdah_core::status::ClusterView;
 
 use super::Page;
 

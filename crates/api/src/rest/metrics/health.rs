@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::journal::{Drill, DrillKind};
-use howdah_core::report::{ClusterReport, ClusterView, Level};
+use howdah_core::cluster::journal::{Drill, DrillKind};
+use howdah_core::report::{ClusterReport, Level};
+use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, WallTime};
 
 use super::Page;

@@ -1,7 +1,7 @@
 //! The metrics of the local PostgreSQL and of its volumes.
 
-use howdah_core::problem::Volume;
-use howdah_core::report::Usage;
+use howdah_core::status::Usage;
+use howdah_core::status::problem::Volume;
 use howdah_postgres::statistics::{ServerStatistics, Statistics};
 
 use super::Page;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use howdah_api::apply_file::{CHART_FILE, Source};
 use howdah_api::kubernetes::release::Release;
-use howdah_core::report::{MemberReport, ProblemCode};
+use howdah_core::message::ProblemCode;
+use howdah_core::status::MemberReport;
 use tokio::time::{Instant, sleep};
 
 use super::{PAUSE, error, report};

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use howdah_config::HostPort;
 use howdah_config::cluster::from_yaml;
-use howdah_core::record::ZONE;
+use howdah_core::cluster::sites::SITE;
+use howdah_core::cluster::tags::ZONE;
 use howdah_core::report::ClusterReport;
 use howdah_pki::files::{self, CA_KEY};
 use serde_json::{Value, json};
@@ -17,7 +18,6 @@ use crate::args::Global;
 use crate::commands::init::all_addresses_for;
 use crate::commands::init::{self, CONFIG, MemberArg, PKI, TLS, install};
 use crate::failure::Failure;
-use howdah_core::sites::SITE;
 
 const HEAD: &str = "# Created by `howdah member`. docs/configuration.md describes all keys. To check this file, run\n\
                     # `howdah config check`.\n";

@@ -1,7 +1,8 @@
 //! `howdah member list`.
 
-use howdah_core::record::ZONE;
-use howdah_core::report::{ClusterReport, MemberReport, MemberState, RaftRole};
+use howdah_core::cluster::tags::ZONE;
+use howdah_core::report::ClusterReport;
+use howdah_core::status::{MemberReport, MemberState, RaftRole};
 use serde::Serialize;
 
 use crate::args::Format;

@@ -1,8 +1,8 @@
 //! The site of a new member. A tag `site` from before version 0.4.0 must not become a site because a member is added.
 
+use howdah_core::cluster::sites::SITE;
 use howdah_core::level::V0_4_0;
 use howdah_core::report::ClusterReport;
-use howdah_core::sites::SITE;
 
 use crate::failure::Failure;
 
@@ -46,7 +46,7 @@ pub(super) fn check(
 #[cfg(test)]
 mod tests {
     use howdah_core::level::V0_5_0;
-    use howdah_core::report::MemberReport;
+    use howdah_core::status::MemberReport;
 
     use super::*;
 

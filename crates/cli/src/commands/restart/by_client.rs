@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use howdah_core::Lsn;
-use howdah_core::operation::Precondition;
-use howdah_core::procedure::{Kind, Sequence, Step, Task};
-use howdah_core::report::{ClusterReport, MemberReport, MemberState};
+use howdah_core::cluster::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::forecast::Precondition;
+use howdah_core::report::ClusterReport;
+use howdah_core::status::{MemberReport, MemberState};
 use howdah_rpc::control::{MemberRequest, Progress, RestartRequest, SwitchoverRequest};
 
 use super::RestartArgs;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline, WallTime};
 use crate::level::levels;
-use crate::reason::Diagnostic;
+use crate::text::Diagnostic;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -5,8 +5,8 @@
 
 use std::ops::Range;
 
+use crate::cluster::Timelines;
 use crate::ids::{HistoryEntry, Lsn, Position, Timeline};
-use crate::lineage::Timelines;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalPath {

@@ -3,13 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
-use crate::access_control::{TOKENS_MAX, Token};
+use crate::cluster::access_control::{TOKENS_MAX, Token};
 use crate::cluster::apply::Entry;
-use crate::event::EventDetail;
+use crate::cluster::{ClusterState, EventDetail, Secrets};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_1_0, Versioned};
-use crate::record::Secrets;
-use crate::state::ClusterState;
 
 /// Sets the first secrets; rejected if there are any.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,9 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{AdmitMember, Apply, BeginSequence, DuringRestore, Rejection};
 use crate::cluster::apply::Entry;
+use crate::cluster::applying::{Applying, Changes, Stage};
+use crate::cluster::sequence::Sequence;
+use crate::cluster::{Audit, ClusterState, OperationError};
+use crate::ids::WallTime;
 use crate::level::{V0_4_0, Versioned};
-use crate::procedure::{Applying, Changes, Sequence, Stage};
-use crate::{Audit, ClusterState, OperationError, WallTime};
 
 /// The time limits of the stages do not run while the cluster is down. After this time, the operator no longer expects the
 /// next stage.

@@ -7,14 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
-use crate::access_control::{AUDITS_KEPT, Audit};
+use crate::cluster::access_control::{AUDITS_KEPT, Audit};
 use crate::cluster::apply::Entry;
-use crate::event::EventDetail;
-use crate::format1::HasTextForm;
+use crate::cluster::format1::HasTextForm;
+use crate::cluster::{AuditEnd, ClusterState, EventDetail};
 use crate::ids::WallTime;
 use crate::level::{V0_1_0, Versioned};
-use crate::operation::AuditEnd;
-use crate::state::ClusterState;
 
 /// An operator's command is about to be carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,8 +124,8 @@ fn eviction_index(audits: &VecDeque<Audit>) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::operation::{Operation, OperationError, Success};
     use crate::ids::MemberName;
-    use crate::operation::{Operation, OperationError, Success};
 
     fn ended(id: u64, done: bool) -> AuditEnd {
         let result = if done { Ok(Success::Paused) } else { Err(OperationError::NoLeader) };

@@ -3,16 +3,14 @@
 mod restore;
 
 use super::{Apply, DuringRestore, Rejection};
-use crate::backup::{
+use crate::cluster::apply::{Entry, held_record};
+use crate::cluster::backup::{
     Archive, BACKUP, BackupCommand, BackupConflict, Done, Ended, Progress, Run, Task,
 };
-use crate::cluster::apply::{Entry, held_record};
-use crate::event::EventDetail;
+use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, Position, WallTime};
 use crate::level::{V0_2_0, Versioned};
-use crate::reason::Diagnostic;
-use crate::state::ClusterState;
-use crate::text::clip;
+use crate::text::{Diagnostic, clip};
 
 const RESULTS_KEPT: usize = 20;
 /// This text is part of the replicated state, so all releases must use the same one.

@@ -4,12 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, BootstrapConflict, DuringRestore, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, change_of, grant};
-use crate::event::{ChangeReason, EventDetail};
+use crate::cluster::event::{ChangeReason, EventDetail};
+use crate::cluster::lineage::in_order;
+use crate::cluster::{Bootstrap, ChangeKind, ClusterState, SyncState};
 use crate::ids::{HistoryEntry, Incarnation, MemberName, Position, Timeline, WallTime};
 use crate::level::{V0_1_0, V0_2_0, Versioned};
-use crate::lineage::in_order;
-use crate::record::{Bootstrap, ChangeKind};
-use crate::state::{ClusterState, SyncState};
 
 /// Lets one member create the cluster's first data, or contribute its own. In a standby cluster, it becomes the standby leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

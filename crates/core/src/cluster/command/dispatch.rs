@@ -1,10 +1,10 @@
 //! What each command must define, and the macro that passes calls from `Command` to the struct of a command.
 
 use super::{Command, Rejection, backup};
+use crate::cluster::ClusterState;
 use crate::cluster::apply::Entry;
 use crate::ids::WallTime;
 use crate::level::{V0_1_0, Versioned};
-use crate::state::ClusterState;
 
 /// A command of the replicated log.
 pub(super) trait Apply {
@@ -100,7 +100,7 @@ macro_rules! commands {
 
             /// Sets the command's wall-clock time, if it has one.
             #[must_use]
-            pub fn stamped(mut self, now: $crate::WallTime) -> Self {
+            pub fn stamped(mut self, now: $crate::ids::WallTime) -> Self {
                 match &mut self {
                     $(Self::$variant(command) => command.stamp(now),)*
                 }
@@ -127,7 +127,7 @@ macro_rules! commands {
 
             pub(super) fn apply(
                 self,
-                state: &mut $crate::ClusterState,
+                state: &mut $crate::cluster::ClusterState,
                 entry: $crate::cluster::apply::Entry,
             ) -> Result<(), Rejection> {
                 match self {
@@ -147,7 +147,7 @@ pub(super) fn apply<C: Apply>(
     match (C::DURING_RESTORE, state.backups.restore()) {
         (DuringRestore::Rejected, Some(restore)) => Err(backup::busy(restore)),
         (DuringRestore::Rejected, None) if state.upgrades.undoing.is_some() => {
-            Err(Rejection::Upgrade(crate::upgrade::UpgradeConflict::Running))
+            Err(Rejection::Upgrade(crate::cluster::upgrade::UpgradeConflict::Running))
         }
         (DuringRestore::Rejected, None) | (DuringRestore::Permitted, _) => {
             command.apply(state, entry)

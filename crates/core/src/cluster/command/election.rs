@@ -4,16 +4,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, change_of, grant, mark_complete};
-use crate::election::{Count, before_promotion_by_hand, count, written_outside};
-use crate::eligibility::{Evidence, Ineligible, why_ineligible};
-use crate::event::{ChangeReason, Choice, ChosenBy, EventDetail};
+use crate::cluster::election::{Count, before_promotion_by_hand, count, written_outside};
+use crate::cluster::eligibility::{Evidence, Ineligible, why_ineligible};
+use crate::cluster::event::{ChangeReason, Choice, ChosenBy, EventDetail};
+use crate::cluster::sync::Standby;
+use crate::cluster::{
+    Ballot, ChangeKind, ClusterState, Election, FailoverRequest, LeaseState, OpenReason, SyncState,
+    Verdict,
+};
 use crate::ids::{Epoch, MemberName, WallTime};
 use crate::level::{V0_1_0, V0_3_0, V0_4_0, Versioned};
-use crate::record::{
-    Ballot, ChangeKind, Election, FailoverRequest, LeaseState, OpenReason, Verdict,
-};
-use crate::state::{ClusterState, SyncState};
-use crate::sync::Standby;
 
 /// Ends the epoch and starts an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

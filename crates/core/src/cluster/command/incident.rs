@@ -4,11 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
 use crate::cluster::apply::Entry;
-use crate::event::EventDetail;
+use crate::cluster::incident::Incident;
+use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, WallTime};
-use crate::incident::Incident;
 use crate::level::{V0_2_0, Versioned};
-use crate::state::ClusterState;
 
 /// Records an event of a member's PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,14 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
 use crate::cluster::apply::Entry;
-use crate::event::{ChangeReason, Event, EventDetail, EventKind};
+use crate::cluster::event::{ChangeReason, Event, EventDetail};
+use crate::cluster::incident::Incident;
+use crate::cluster::journal::{Drill, Outage, OutageCause, OutageLoss, Term, append};
+use crate::cluster::upgrade::UpgradeEvent;
+use crate::cluster::{Change, ChangeKind, ClusterState, EventKind, OpenReason};
 use crate::ids::{Epoch, MemberName, WallTime};
-use crate::incident::Incident;
-use crate::journal::{Drill, Outage, OutageCause, OutageLoss, Term, append};
 use crate::level::{V0_3_0, V0_4_0, Versioned};
-use crate::record::{Change, ChangeKind, OpenReason};
-use crate::state::ClusterState;
-use crate::upgrade::UpgradeEvent;
 
 /// Of more steps, the first and the last ones are kept.
 const MAX_STEPS: usize = 12;

@@ -4,15 +4,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, held_record};
-use crate::event::{EventDetail, ReleaseReason};
-use crate::format1::HasTextForm;
+use crate::cluster::event::{EventDetail, ReleaseReason};
+use crate::cluster::format1::HasTextForm;
+use crate::cluster::record::is_zero;
+use crate::cluster::support::{Support, Terms};
+use crate::cluster::{ClusterState, LeaseState, LogPosition};
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Nonce, Timeline, WallTime};
 use crate::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
-use crate::lineage::LogPosition;
-use crate::record::{LeaseState, is_zero};
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
-use crate::support::{Support, Terms};
 
 /// The holder renews its lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

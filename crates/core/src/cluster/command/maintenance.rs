@@ -7,11 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
 use crate::cluster::apply::Entry;
-use crate::event::EventDetail;
+use crate::cluster::{ClusterState, EventDetail, LeaseState};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_1_0, Versioned};
-use crate::record::LeaseState;
-use crate::state::ClusterState;
 
 /// Requests the start or the end of maintenance mode. While the lease is held, the holder's next renewal
 /// carries this out.

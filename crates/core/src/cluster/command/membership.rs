@@ -4,12 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
 use crate::cluster::apply::Entry;
-use crate::event::EventDetail;
+use crate::cluster::{ClusterState, EventDetail, Member, Settings};
 use crate::ids::{ClusterId, MemberName, NodeId, WallTime};
 use crate::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
-use crate::record::Member;
-use crate::settings::Settings;
-use crate::state::ClusterState;
 
 /// First command of a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -57,7 +57,7 @@ pub use switchover::*;
 pub use sync::*;
 pub use upgrade::{AdvanceUpgrade, UpgradeChange};
 
-use crate::backup::BackupCommand;
+use crate::cluster::backup::BackupCommand;
 
 // The name of a variant is stored in the log, and must not change.
 commands! {

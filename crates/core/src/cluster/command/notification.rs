@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::ClusterState;
 use crate::cluster::apply::Entry;
+use crate::cluster::journal::NotifiedProblem;
 use crate::ids::WallTime;
-use crate::journal::NotifiedProblem;
 use crate::level::{V0_4_0, Versioned};
-use crate::state::ClusterState;
 
 /// The beginning or the end of a problem was sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

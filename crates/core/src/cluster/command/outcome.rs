@@ -2,15 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::BackupConflict;
-use crate::eligibility::Ineligible;
-use crate::event::Quorum;
-use crate::format1::Format1Text;
+use crate::cluster::backup::BackupConflict;
+use crate::cluster::event::Quorum;
+use crate::cluster::format1::Format1Text;
+use crate::cluster::lineage::{HistoryConflict, LogPosition};
+use crate::cluster::sequence::Kind;
+use crate::cluster::{Ineligible, LeaseState};
 use crate::ids::{Epoch, Incarnation, Lsn, MemberName, NodeId, Timeline};
 use crate::level::levels;
-use crate::lineage::{HistoryConflict, LogPosition};
-use crate::procedure::Kind;
-use crate::record::LeaseState;
 
 /// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +32,7 @@ pub enum Rejection {
     /// The settings have another profile, or a `ttl` that is too short for it.
     InvalidTimings,
     Backup(BackupConflict),
-    Upgrade(crate::upgrade::UpgradeConflict),
+    Upgrade(crate::cluster::upgrade::UpgradeConflict),
     AlreadyScheduled,
     NotScheduled,
     SequenceRunning(Kind),

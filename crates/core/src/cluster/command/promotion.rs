@@ -5,15 +5,13 @@ use serde::{Deserialize, Serialize};
 use super::bootstrap::can_begin_with;
 use super::{Apply, BootstrapConflict, DuringRestore, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, change_of, grant};
-use crate::event::{ChangeReason, EventDetail};
+use crate::cluster::event::{ChangeReason, EventDetail};
+use crate::cluster::recovery::TIMELINES_SKIPPED;
+use crate::cluster::settings_history::{SettingsVersion, SlotState};
+use crate::cluster::standby_cluster::{Promotion, Risk, StandbyRefusal};
+use crate::cluster::{Bootstrap, ChangeKind, ClusterState, LeaderRecord, LogPosition, SyncState};
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline, WallTime};
 use crate::level::{V0_4_0, Versioned};
-use crate::lineage::LogPosition;
-use crate::record::{Bootstrap, ChangeKind, LeaderRecord};
-use crate::recovery::TIMELINES_SKIPPED;
-use crate::settings_history::{SettingsVersion, SlotState};
-use crate::standby_cluster::{Promotion, Risk, StandbyRefusal};
-use crate::state::{ClusterState, SyncState};
 use crate::text::clip;
 
 /// The epoch of the source's last timeline. Elections then rank it above its ancestors, and below the cluster's own.
@@ -140,9 +138,9 @@ fn remove_setting(state: &mut ClusterState, by: String, at: WallTime) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{ChangeSettings, Command, GrantBootstrap, Outcome};
-    use crate::standby_cluster::StandbyCluster;
-    use crate::{Member, Settings};
+    use crate::cluster::command::{ChangeSettings, Command, GrantBootstrap, Outcome};
+    use crate::cluster::standby_cluster::StandbyCluster;
+    use crate::cluster::{Member, Settings};
 
     fn grant_to_n1(attempt: u64) -> Command {
         let (member, incarnation) = ("n1".into(), Incarnation(1));

@@ -6,11 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
 use crate::cluster::apply::Entry;
-use crate::event::EventDetail;
+use crate::cluster::schedule::Plan;
+use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_3_0, Versioned};
-use crate::schedule::Plan;
-use crate::state::ClusterState;
 
 /// The member begins to leave: it hands over, and gives up its vote and its place among the synchronous standbys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,6 +148,6 @@ impl Apply for RecordVoters {
     }
 
     fn brief(&self) -> String {
-        format!("record-voters {}", crate::message::list(&self.voters))
+        format!("record-voters {}", crate::text::list(&self.voters))
     }
 }

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::ClusterState;
 use crate::cluster::apply::Entry;
+use crate::cluster::schedule::{Plan, Scheduled};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_2_0, Versioned};
-use crate::schedule::{Plan, Scheduled};
-use crate::state::ClusterState;
 
 /// Schedules an operation. A cluster has at most one scheduled switchover, and a member at most one scheduled restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn an_operation_is_scheduled_once_and_removed_once() {
-        let members = ["n1", "n2"].map(|name| (name.into(), crate::Member::default())).into();
+        let members =
+            ["n1", "n2"].map(|name| (name.into(), crate::cluster::Member::default())).into();
         let mut state = ClusterState { members, ..ClusterState::default() };
         let (role, version_below) = Default::default();
         let restart = Plan::Restart { role, pending: false, version_below, timeout_ms: 0 };

@@ -4,11 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, BeginAudit, Command, DuringRestore, EndAudit, Rejection, RequestSwitchover};
 use crate::cluster::apply::Entry;
+use crate::cluster::sequence::{Sequence, Start, Step, StepResult};
+use crate::cluster::{Audit, AuditEnd, ClusterState, OperationError};
 use crate::ids::{Epoch, WallTime};
 use crate::level::{V0_4_0, V0_5_0, Versioned};
-use crate::procedure::{Sequence, Start, Step, StepResult};
-use crate::state::ClusterState;
-use crate::{Audit, AuditEnd, OperationError};
 
 /// The time limits of steps do not run while all agents are down. If a sequence has made no progress for this long, its
 /// operator no longer expects it to continue.

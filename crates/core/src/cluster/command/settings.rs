@@ -7,12 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
 use crate::cluster::apply::Entry;
-use crate::event::EventDetail;
+use crate::cluster::settings_history::SettingsVersion;
+use crate::cluster::{ClusterState, EventDetail, Settings};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_2_0, V0_3_0, Versioned};
-use crate::settings::Settings;
-use crate::settings_history::SettingsVersion;
-use crate::state::ClusterState;
 use crate::text::clip;
 use crate::timings::Timings;
 
@@ -79,11 +77,11 @@ impl Apply for ChangeSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, Outcome};
+    use crate::cluster::LeaderRecord;
+    use crate::cluster::command::{Command, Outcome};
+    use crate::cluster::settings::PermanentSlot;
+    use crate::cluster::settings_history::VERSIONS_KEPT;
     use crate::ids::Epoch;
-    use crate::record::LeaderRecord;
-    use crate::settings::PermanentSlot;
-    use crate::settings_history::VERSIONS_KEPT;
 
     fn change(state: &mut ClusterState, seen: u64, settings: Settings) -> Outcome {
         let (keys, by) = (String::new(), "ann".to_owned());

@@ -3,12 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, Rejection};
+use crate::cluster::ClusterState;
 use crate::cluster::apply::Entry;
+use crate::cluster::settings::PermanentSlot;
+use crate::cluster::settings_history::SlotState;
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_3_0, Versioned};
-use crate::settings::PermanentSlot;
-use crate::settings_history::SlotState;
-use crate::state::ClusterState;
 
 /// States whether a member has a slot. For a slot in the settings, only the leader does so.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +75,8 @@ impl Apply for RecordSlot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Epoch, Settings};
+    use crate::cluster::Settings;
+    use crate::ids::Epoch;
 
     fn change(state: &mut ClusterState, has_slot: bool) {
         let slot = PermanentSlot::Logical { database: "app".into(), plugin: "pgoutput".into() };

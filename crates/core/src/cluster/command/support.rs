@@ -4,11 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, DuringRestore, OpenElection, Rejection};
 use crate::cluster::apply::{Entry, held_record};
+use crate::cluster::{ClusterState, OpenReason};
 use crate::ids::{Epoch, Incarnation, MemberName, WallTime};
 use crate::level::{V0_3_0, Versioned};
-use crate::record::OpenReason;
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
 
 /// A supporter's guard will never again answer a beat of this renewal, or of an earlier one (rules F3 and F4).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

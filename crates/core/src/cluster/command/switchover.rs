@@ -5,14 +5,13 @@ use serde::{Deserialize, Serialize};
 use super::election::eligible_by_state;
 use super::{Apply, DuringRestore, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, change_of, grant, held_record, mark_complete};
-use crate::election::judge;
-use crate::eligibility::not_synchronous;
-use crate::event::{CancelReason, ChangeReason, EventDetail};
-use crate::format1::HasTextForm;
+use crate::cluster::election::judge;
+use crate::cluster::eligibility::not_synchronous;
+use crate::cluster::event::{CancelReason, ChangeReason, EventDetail};
+use crate::cluster::format1::HasTextForm;
+use crate::cluster::{Ballot, ChangeKind, ClusterState, Switchover, Transfer};
 use crate::ids::{Epoch, Incarnation, Lsn, MemberName, WallTime};
 use crate::level::{V0_1_0, Versioned};
-use crate::record::{Ballot, ChangeKind, Switchover, Transfer};
-use crate::state::ClusterState;
 
 /// Asks the holder to hand over to another member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, Command, DuringRestore, InvalidQuorum, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, held_record};
-use crate::event::{AsyncReason, EventDetail, Quorum};
-use crate::format1::HasTextForm;
+use crate::cluster::event::{AsyncReason, EventDetail, Quorum};
+use crate::cluster::format1::HasTextForm;
+use crate::cluster::sync::{CommitQuorum, ElectionQuorum, Standby};
+use crate::cluster::{ClusterState, SyncRecord, SyncState};
 use crate::ids::{DataId, Epoch, Incarnation, Lsn, MemberName, WallTime};
 use crate::level::{V0_1_0, Versioned};
-use crate::state::{ClusterState, SyncRecord, SyncState};
-use crate::sync::{CommitQuorum, ElectionQuorum, Standby};
 
 /// The holder changes the election quorum, in the order that rule S8 requires, or makes replication
 /// asynchronous.

@@ -6,23 +6,22 @@ use serde::{Deserialize, Serialize};
 
 use super::dispatch::{Apply, DuringRestore, ProposalKind};
 use super::{Rejection, backup};
-use crate::backup::{Archive, BackupConflict, Backups};
 use crate::cluster::apply::{Entry, change_of, grant, held_record};
-use crate::event::ChangeReason;
-use crate::level::{V0_4_0, Versioned};
-use crate::reason::Diagnostic;
-use crate::safety_rules::safety_rules;
-use crate::sync::choose::Mode;
-use crate::sync::{ElectionQuorum, Standby};
-use crate::text::clip;
-use crate::upgrade::{
+use crate::cluster::backup::{Archive, BackupConflict, Backups};
+use crate::cluster::event::ChangeReason;
+use crate::cluster::sync::choose::Mode;
+use crate::cluster::sync::{ElectionQuorum, Standby};
+use crate::cluster::upgrade::{
     Attempt, Bundle, FIRST_TIMELINE, Previous, UpgradeConflict, UpgradeEvent, UpgradeFailure,
     UpgradePlan, Upgraded, WayBack,
 };
-use crate::{
-    Bootstrap, ChangeKind, ClusterState, DataId, Epoch, EventDetail, Incarnation, MemberName,
-    SyncRecord, SyncState, Timelines, WallTime,
+use crate::cluster::{
+    Bootstrap, ChangeKind, ClusterState, EventDetail, SyncRecord, SyncState, Timelines,
 };
+use crate::ids::{DataId, Epoch, Incarnation, MemberName, WallTime};
+use crate::level::{V0_4_0, Versioned};
+use crate::safety_rules::safety_rules;
+use crate::text::{Diagnostic, clip};
 
 /// One step of the attempt `id`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

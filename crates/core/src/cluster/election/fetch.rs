@@ -8,10 +8,8 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use super::{Count, count, written_outside};
-use crate::command::Rejection;
+use crate::cluster::{Ballot, ClusterState, Election, Rejection, Verdict};
 use crate::ids::{DataId, MemberName, Position};
-use crate::record::{Ballot, Election, Verdict};
-use crate::state::ClusterState;
 
 /// Both positions are ends of records, and belong to the cluster's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

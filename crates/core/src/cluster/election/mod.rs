@@ -8,15 +8,13 @@ mod required;
 
 use std::cmp::Reverse;
 
-use crate::command::{Candidates, Rejection};
-use crate::eligibility::{Evidence, Ineligible, why_ineligible};
+use crate::cluster::command::{Candidates, Rejection};
+use crate::cluster::eligibility::{Evidence, Ineligible, why_ineligible};
+use crate::cluster::protection::Protection;
+use crate::cluster::{Ballot, ClusterState, Election, LogPosition, OpenReason, Verdict};
 use crate::ids::{Lsn, MemberName, Position, Timeline};
 use crate::level::{V0_2_0, V0_3_0, V0_4_0, V0_5_0};
-use crate::lineage::LogPosition;
-use crate::protection::Protection;
-use crate::record::{Ballot, Election, OpenReason, Verdict};
 use crate::safety_rules::safety_rules;
-use crate::state::ClusterState;
 
 /// A member with more WAL than the winner must be rewound, so it is passed over only for this many steps of backlog.
 const BACKLOG_WORTH_A_REWIND: u64 = 8;

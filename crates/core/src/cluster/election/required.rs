@@ -1,15 +1,12 @@
 //! The ballots that an election needs, and the position that its winner must have reached (rule S7).
 
 use super::{Tally, named_with_loss};
-use crate::command::Rejection;
+use crate::cluster::protection::Protection;
+use crate::cluster::sync::Standby;
+use crate::cluster::{LogPosition, Rejection, SyncRecord, Verdict};
 use crate::ids::Position;
 use crate::level::{V0_3_0, V0_5_0};
-use crate::lineage::LogPosition;
-use crate::protection::Protection;
-use crate::record::Verdict;
 use crate::safety_rules::safety_rules;
-use crate::state::SyncRecord;
-use crate::sync::Standby;
 
 /// The required position, and an error if ballots are missing.
 type Required = (Option<LogPosition>, Result<(), Rejection>);

@@ -1,12 +1,13 @@
 use super::*;
-use crate::command::{
+use crate::cluster::command::{
     CastBallot, CloseElection, Command, Failover, OpenElection, Outcome, Rejection, UpsertMember,
 };
-use crate::lineage::TimelineRecord;
-use crate::record::{Bootstrap, LeaderRecord, Member, OpenReason};
-use crate::state::{SyncRecord, SyncState};
-use crate::sync::ElectionQuorum;
-use crate::{Ballot, HistoryEntry, Ineligible, Lsn};
+use crate::cluster::lineage::TimelineRecord;
+use crate::cluster::sync::ElectionQuorum;
+use crate::cluster::{
+    Ballot, Bootstrap, Ineligible, LeaderRecord, Member, OpenReason, SyncRecord, SyncState,
+};
+use crate::ids::{HistoryEntry, Lsn};
 
 fn standby(name: &str) -> Standby {
     Standby { member: name.into(), data_id: DataId(7) }
@@ -209,7 +210,9 @@ fn the_next_timeline_is_above_those_in_the_archive() {
 #[test]
 fn logical_slots_are_created_again_only_for_other_data() {
     let mut old = cluster();
-    old.settings_history.slots.insert("cdc".into(), crate::settings_history::SlotState::Created);
+    old.settings_history
+        .slots
+        .insert("cdc".into(), crate::cluster::settings_history::SlotState::Created);
     let states =
         [old.recovered(&plan("n2", &["n1", "n3"]), &group(2, 5)), old.for_other_data(&group(2, 5))];
     assert_eq!(states.map(|it| it.settings_history.slot_is_new("cdc", Epoch(1))), [false, true]);

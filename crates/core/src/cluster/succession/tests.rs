@@ -1,8 +1,8 @@
 use super::*;
-use crate::command::{Overrule, RemoveMember, UpsertMember};
+use crate::cluster::command::{Overrule, RemoveMember, UpsertMember};
+use crate::cluster::recovery::{NewGroup, Plan};
+use crate::cluster::{Bootstrap, LeaderRecord, Member};
 use crate::level::V0_4_0;
-use crate::record::{Bootstrap, LeaderRecord, Member};
-use crate::recovery::{NewGroup, Plan};
 
 const LAST: LastEntry = (1, 1, 50);
 
@@ -164,7 +164,7 @@ fn a_leader_in_maintenance_mode_stops_unless_the_operator_knew_of_it() {
     paused.leader = Some(LeaderRecord {
         holder: "n1".into(),
         paused: true,
-        state: crate::LeaseState::Held,
+        state: crate::cluster::LeaseState::Held,
         ..LeaderRecord::default()
     });
     assert!(stops(react(&paused, "n1", &greeting("n3", &recovered()))));

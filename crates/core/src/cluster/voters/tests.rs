@@ -1,5 +1,5 @@
 use super::*;
-use crate::record::{Bootstrap, LeaderRecord, LeaseState, Member};
+use crate::cluster::{Bootstrap, LeaderRecord, LeaseState, Member};
 
 const LONG: Duration = SILENT_LIMIT;
 
@@ -75,9 +75,10 @@ fn a_group_is_complete_without_the_votes_that_its_sites_forbid() {
     for (sites, voters) in [("aaaaa", 5), ("aaabb", 3), ("abbbb", 1), ("aaabc", 3), ("aabbc", 5)] {
         let mut cluster = Cluster::new(5, 1);
         for (member, site) in cluster.state.members.values_mut().zip(sites.chars()) {
-            member.tags.other.insert(crate::sites::SITE.into(), site.into());
+            member.tags.other.insert(crate::cluster::sites::SITE.into(), site.into());
         }
-        cluster.state.sites = Some(crate::sites::Sites { active: Some("a".into()), next: None });
+        cluster.state.sites =
+            Some(crate::cluster::sites::Sites { active: Some("a".into()), next: None });
         let is_complete = |it: &Cluster| is_complete(&it.state, &it.nodes, it.raft_leader);
         assert_eq!(is_complete(&cluster), voters == 1, "{sites}");
         assert_eq!(cluster.settle().len(), voters, "{sites}");

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use super::{holder, maintenance, support};
-use crate::action::{Action, Decision};
-use crate::command::{Command, Reclaim, Release};
-use crate::event::ReleaseReason;
+use crate::cluster::command::{Command, Reclaim, Release};
+use crate::cluster::event::ReleaseReason;
+use crate::cluster::{LeaderRecord, LeaseState};
 use crate::ids::{BootInstant, Lsn, WallTime};
-use crate::reason::Reason;
-use crate::record::{LeaderRecord, LeaseState};
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{DataView, PgView, Stopping, View};
 use crate::timings::Timings;
-use crate::view::{DataView, PgView, Stopping, View};
 
 /// The pause between renewals while a suspension is near.
 const LATE_PAUSE: Duration = Duration::from_millis(50);

@@ -8,14 +8,16 @@
 
 use std::cmp::Reverse;
 
-use crate::action::{Action, Decision};
-use crate::command::{Command, FinishBootstrap, GrantBootstrap};
+use crate::cluster::Bootstrap;
+use crate::cluster::command::{Command, FinishBootstrap, GrantBootstrap};
+use crate::cluster::job::Job;
+use crate::cluster::peer::{PeerData, PeerView};
 use crate::ids::{Epoch, HistoryEntry, MemberName, Position, WallTime};
 use crate::level::V0_3_0;
-use crate::reason::Reason;
-use crate::record::Bootstrap;
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{DataView, PgView, View};
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Job, PeerData, PeerView, PgView, View};
 
 pub(super) fn decide(view: &View<'_>) -> Decision {
     match &view.state.bootstrap {
@@ -112,8 +114,9 @@ fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
         .iter()
         .max_by_key(|(name, data)| (data.end, data.was_writable, may_lead(name), Reverse(*name)));
     let Some((name, best)) = best else {
-        let is_elsewhere =
-            |name| view.state.site_of(name).is_some_and(|site| site != crate::sites::DEFAULT_SITE);
+        let is_elsewhere = |name| {
+            view.state.site_of(name).is_some_and(|site| site != crate::cluster::sites::DEFAULT_SITE)
+        };
         return members
             .keys()
             .min_by_key(|name| (!may_lead(name), is_elsewhere(name)))

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::action::{Action, Decision};
-use crate::view::{PgView, Stopping, View};
+use crate::member::action::{Action, Decision};
+use crate::member::view::{PgView, Stopping, View};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 

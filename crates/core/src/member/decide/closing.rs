@@ -6,17 +6,18 @@
 use std::time::Duration;
 
 use super::fetch;
-use crate::action::{Action, Decision};
-use crate::command::{CloseElection, Command, Rejection};
-use crate::election::{Count, count};
-use crate::eligibility::{Evidence, why_ineligible};
+use crate::cluster::command::{CloseElection, Command, Rejection};
+use crate::cluster::election::{Count, count};
+use crate::cluster::eligibility::{Evidence, why_ineligible};
+use crate::cluster::peer::{PeerData, PeerView};
+use crate::cluster::protection::Protection;
+use crate::cluster::{Election, OpenReason};
 use crate::ids::{BootInstant, Epoch, MemberName, WallTime};
 use crate::level::V0_3_0;
-use crate::protection::Protection;
-use crate::reason::Reason;
-use crate::record::{Election, OpenReason};
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{DataView, View};
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, PeerData, PeerView, View};
 
 /// After this number of leaders in a row that were never promoted, each further one doubles the wait for a better winner.
 const TOLERATED_PROMOTIONS: usize = 3;
@@ -53,7 +54,7 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
     let doublings = failed_promotions.saturating_sub(TOLERATED_PROMOTIONS).min(MAX_DOUBLINGS);
     let earliest_win = opened + view.timings.non_electable_delay * (1 << doublings);
     let ballot = open.ballots.get(&winner);
-    let is_last_resort = ballot.is_some_and(crate::Ballot::is_last_resort);
+    let is_last_resort = ballot.is_some_and(crate::cluster::Ballot::is_last_resort);
     if is_last_resort && view.now < earliest_win {
         return awaits((&winner, earliest_win));
     }

@@ -4,9 +4,9 @@
 //! The server therefore does not run until a majority is back. The member could not vote before that anyway.
 
 use super::follower;
-use crate::action::{Action, Decision};
-use crate::reason::Reason;
-use crate::view::{PgView, View};
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{PgView, View};
 
 pub(super) fn stop(view: &View<'_>) -> Option<Decision> {
     let rejects_clients = matches!(&view.local.pg, PgView::Running(pg) if !pg.admits_clients);

@@ -4,15 +4,15 @@
 //! receiver is running. After a restart of the agent or of PostgreSQL, the promise must be proven again.
 
 use super::{authority, closing, cut_off, sync};
-use crate::action::{Action, Decision};
-use crate::command::{Command, OpenElection};
-use crate::eligibility::Ineligible;
-use crate::event::ReleaseReason;
+use crate::cluster::command::{Command, OpenElection};
+use crate::cluster::event::ReleaseReason;
+use crate::cluster::job::Job;
+use crate::cluster::{Ballot, Election, Ineligible, LeaseState, OpenReason};
 use crate::ids::{BootInstant, WallTime};
-use crate::reason::Reason;
-use crate::record::{Ballot, Election, LeaseState, OpenReason};
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{DataView, PgView, View};
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Job, PgView, View};
 
 /// After this number of failed starts, a member states in its ballot that it cannot lead.
 const STARTS_BEFORE_INELIGIBLE: u32 = 3;

@@ -6,17 +6,18 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::{closing, pause_after};
-use crate::action::{Action, Decision};
-use crate::election::Count;
-use crate::election::fetch::{Fetch, candidates, may_help};
-use crate::eligibility::Ineligible;
+use crate::cluster::election::Count;
+use crate::cluster::election::fetch::{Fetch, candidates, may_help};
+use crate::cluster::job::Job;
+use crate::cluster::peer::PeerData;
+use crate::cluster::{Election, Ineligible, Verdict};
 use crate::ids::{DataId, Lsn, MemberName, Position};
 use crate::level::V0_5_0;
+use crate::member::action::{Action, Decision};
 use crate::member::fetch::Need;
-use crate::reason::Reason;
-use crate::record::{Election, Verdict};
+use crate::member::reason::Reason;
+use crate::member::view::{DataView, PgView, View};
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Job, PeerData, PgView, View};
 
 /// After this number of failures, a candidate continues only if no member can win otherwise.
 const ATTEMPTS: u32 = 3;

@@ -9,12 +9,15 @@
 use std::time::Duration;
 
 use super::{PAUSE_MAX, UPSTREAM_PATIENCE, cut_off, replay, restarts, source};
-use crate::action::{Action, Decision};
-use crate::cascade::WalSource;
+use crate::cluster::LeaderRecord;
+use crate::cluster::incident::CloneCause;
+use crate::cluster::job::Job;
+use crate::cluster::peer::PeerView;
 use crate::ids::{MemberName, Position};
-use crate::reason::{CloneCause, Reason};
-use crate::record::LeaderRecord;
-use crate::view::{ClusterData, DataView, Job, PeerView, PgView, Replay, RunningPg, View};
+use crate::member::action::{Action, Decision};
+use crate::member::cascade::WalSource;
+use crate::member::reason::Reason;
+use crate::member::view::{ClusterData, DataView, PgView, Replay, RunningPg, View};
 
 /// After this number of copies that have not helped, each further one waits for `COPY_PAUSE`.
 const USELESS_COPIES_MAX: usize = 3;

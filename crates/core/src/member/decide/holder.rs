@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use super::authority::{disk_lsn, promised};
 use super::{bootstrap, min_duration_of, switchover, sync};
-use crate::action::{Action, Decision};
-use crate::command::{Command, Release};
-use crate::eligibility::{Evidence, why_ineligible};
-use crate::event::ReleaseReason;
+use crate::cluster::LeaderRecord;
+use crate::cluster::command::{Command, Release};
+use crate::cluster::eligibility::{Evidence, why_ineligible};
+use crate::cluster::event::ReleaseReason;
+use crate::cluster::job::Job;
 use crate::ids::{Lsn, MemberName, WallTime};
 use crate::level::V0_5_0;
-use crate::reason::Reason;
-use crate::record::LeaderRecord;
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{ClusterData, DataView, PgView, RunningPg, View};
 use crate::safety_rules::safety_rules;
-use crate::view::{ClusterData, DataView, Job, PgView, RunningPg, View};
 
 /// If another member could lead, the lease is released after this number of failed restarts.
 const RESTARTS_WITH_CANDIDATE: u32 = 2;

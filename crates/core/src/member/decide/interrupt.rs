@@ -2,12 +2,13 @@
 //! progress; but a member that must stop, or that keeps others from leading, cannot wait for them.
 
 use super::{follower, holder, maintenance};
-use crate::action::{Action, Decision};
-use crate::event::ReleaseReason;
+use crate::cluster::event::ReleaseReason;
+use crate::cluster::job::Job;
+use crate::cluster::upgrade::UpgradeFailure;
 use crate::ids::BootInstant;
-use crate::reason::Reason;
-use crate::upgrade::UpgradeFailure;
-use crate::view::{Job, PgView, Stopping, View};
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{PgView, Stopping, View};
 
 pub(super) fn decide(view: &View<'_>, job: Job) -> Decision {
     let busy = Decision::wait(Reason::Busy(job));

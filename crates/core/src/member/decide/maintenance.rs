@@ -8,15 +8,15 @@
 use super::election::{self, Lapse};
 use super::switchover::{self, best_candidate, why_not_ready};
 use super::sync;
-use crate::action::{Action, Decision};
-use crate::command::{Command, Release};
-use crate::eligibility::Ineligible;
-use crate::event::ReleaseReason;
+use crate::cluster::command::{Command, Release};
+use crate::cluster::event::ReleaseReason;
+use crate::cluster::job::Job;
+use crate::cluster::{Ineligible, LeaderRecord};
 use crate::ids::WallTime;
-use crate::reason::Reason;
-use crate::record::LeaderRecord;
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{DataView, PgView, Stopping, View};
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Job, PgView, Stopping, View};
 
 /// Whether the cluster is in maintenance mode after the holder's next renewal. It begins only when the leader accepts
 /// clients, and no request is pending that needs a deadline. If PostgreSQL is stopped in maintenance mode, the mode

@@ -35,14 +35,15 @@ pub(crate) use source::UPSTREAM_PATIENCE;
 pub(crate) use standby_cluster::upstream as upstream_in_standby_cluster;
 pub(crate) use switchover::Unprepared;
 
-use crate::action::{Action, Decision};
-use crate::command::Command;
-use crate::event::ReleaseReason;
+use crate::cluster::event::ReleaseReason;
+use crate::cluster::job::Job;
+use crate::cluster::peer::PeerView;
+use crate::cluster::{Command, LeaderRecord};
 use crate::ids::{BootInstant, MemberName};
-use crate::reason::Reason;
-use crate::record::LeaderRecord;
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{DataView, Failure, PgView, Stopping, View};
 use crate::safety_rules::safety_rules;
-use crate::view::{DataView, Failure, Job, PeerView, PgView, Stopping, View};
 
 pub fn decide(view: &View<'_>) -> Decision {
     let mut decision =

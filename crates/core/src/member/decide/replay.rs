@@ -4,10 +4,11 @@
 //! when writes wait for this standby, and not otherwise.
 
 use super::sync;
-use crate::action::{Action, Decision};
+use crate::cluster::job::Job;
 use crate::ids::MemberName;
-use crate::reason::Reason;
-use crate::view::{Job, PgView, Replay, RunningPg, View};
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{PgView, Replay, RunningPg, View};
 
 fn blocked<'v>(view: &'v View<'_>) -> Option<&'v RunningPg> {
     match &view.local.pg {

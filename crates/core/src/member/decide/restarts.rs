@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use crate::action::{Action, Decision};
+use crate::cluster::peer::{PeerData, PeerView, Restart};
 use crate::ids::MemberName;
-use crate::reason::Reason;
-use crate::view::{PeerData, PeerView, PgView, Replay, Restart, View};
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{PgView, Replay, View};
 
 /// A standby whose replay has stopped waits at most this long for a member that is down.
 const PATIENCE: Duration = Duration::from_secs(30);

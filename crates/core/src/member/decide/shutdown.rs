@@ -1,14 +1,14 @@
 //! Shutdown: switch over if a candidate is ready, stop PostgreSQL, release the lease, end the agent.
 
 use super::{switchover, sync};
-use crate::action::{Action, Decision};
-use crate::command::{Command, Release};
-use crate::eligibility::is_nearly_ready;
-use crate::event::ReleaseReason;
+use crate::cluster::LeaderRecord;
+use crate::cluster::command::{Command, Release};
+use crate::cluster::eligibility::is_nearly_ready;
+use crate::cluster::event::ReleaseReason;
 use crate::ids::WallTime;
-use crate::reason::Reason;
-use crate::record::LeaderRecord;
-use crate::view::{PgView, RunningPg, Stopping, View};
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{PgView, RunningPg, Stopping, View};
 
 /// The time limit for releasing the lease. After that, the agent ends although the lease is still held.
 const RELEASE_LIMIT: std::time::Duration = std::time::Duration::from_secs(1);

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use crate::cascade::{self, WalSource};
-use crate::eligibility::will_stream;
+use crate::cluster::eligibility::will_stream;
+use crate::cluster::job::Job;
 use crate::ids::{BootInstant, MemberName};
-use crate::view::{Job, RunningPg, View};
+use crate::member::cascade::{self, WalSource};
+use crate::member::view::{RunningPg, View};
 
 /// A standby that gets no stream from another standby for this time connects to the leader, for `UPSTREAM_PAUSE`.
 pub(crate) const UPSTREAM_PATIENCE: Duration = Duration::from_secs(10);

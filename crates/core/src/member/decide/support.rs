@@ -2,11 +2,11 @@
 //! suspension, or a failover that waits for the lease.
 
 use super::{holder, sync};
+use crate::cluster::LeaderRecord;
+use crate::cluster::support::Terms;
+use crate::cluster::sync::choose::Mode;
 use crate::ids::MemberName;
-use crate::record::LeaderRecord;
-use crate::support::Terms;
-use crate::sync::choose::Mode;
-use crate::view::{PgView, Stopping, View};
+use crate::member::view::{PgView, Stopping, View};
 
 /// The terms of support that the next renewal offers: who the supporters are, and how many of them are needed. To change
 /// the terms, the leader first renews without any, and then with the new ones.

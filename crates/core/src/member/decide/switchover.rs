@@ -6,16 +6,17 @@
 use std::time::Duration;
 
 use super::sync;
-use crate::action::{Action, Decision};
-use crate::command::{CancelSwitchover, Command, RequestSwitchover};
-use crate::eligibility::{Evidence, preferred_candidate, why_ineligible};
-use crate::event::CancelReason;
+use crate::cluster::LeaderRecord;
+use crate::cluster::command::{CancelSwitchover, Command, RequestSwitchover};
+use crate::cluster::eligibility::{Evidence, preferred_candidate, why_ineligible};
+use crate::cluster::event::CancelReason;
+use crate::cluster::job::Job;
 use crate::ids::{BootInstant, Epoch, MemberName, WallTime};
+use crate::member::action::{Action, Decision};
 use crate::member::checkpoints::Round;
-use crate::reason::{Diagnostic, Reason};
-use crate::record::LeaderRecord;
-use crate::text::clip;
-use crate::view::{Job, RunningPg, Stopping, View};
+use crate::member::reason::Reason;
+use crate::member::view::{RunningPg, Stopping, View};
+use crate::text::{Diagnostic, clip};
 
 /// After a round of this length, another one would gain nothing.
 const SHORT_ROUND: Duration = Duration::from_millis(200);

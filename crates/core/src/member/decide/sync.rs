@@ -7,18 +7,20 @@
 //! agent continues from the state that it finds.
 
 use super::{holder, replay, source};
-use crate::action::{Action, Decision};
-use crate::cascade::WalSource;
-use crate::command::{Barrier, ChangeSync, Command};
-use crate::event::{AsyncReason, ReleaseReason};
+use crate::cluster::command::{Barrier, ChangeSync, Command};
+use crate::cluster::event::{AsyncReason, ReleaseReason};
+use crate::cluster::job::Job;
+use crate::cluster::sync::choose::{Candidate, Mode, choose};
+use crate::cluster::sync::{
+    CommitQuorum, Configured, ElectionQuorum, Recorded, Standby, Step, next,
+};
+use crate::cluster::{LeaderRecord, SyncRecord, SyncState, Tags};
 use crate::ids::{BootInstant, DataId, Lsn, MemberName, WallTime};
-use crate::reason::Reason;
-use crate::record::{LeaderRecord, Tags};
+use crate::member::action::{Action, Decision};
+use crate::member::cascade::WalSource;
+use crate::member::reason::Reason;
+use crate::member::view::{PgView, RunningPg, View};
 use crate::safety_rules::safety_rules;
-use crate::state::{SyncRecord, SyncState};
-use crate::sync::choose::{Candidate, Mode, choose};
-use crate::sync::{CommitQuorum, Configured, ElectionQuorum, Recorded, Standby, Step, next};
-use crate::view::{Job, PgView, RunningPg, View};
 
 /// The next step before clients are admitted; `None` if they may be admitted now.
 pub(super) fn before_clients(

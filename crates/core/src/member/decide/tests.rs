@@ -1,13 +1,13 @@
 //! Decisions in situations that the golden scripts cannot create.
 
 use super::*;
+use crate::cluster::peer::PeerView;
+use crate::cluster::{Bootstrap, ClusterState, LeaseState};
 use crate::ids::{Epoch, Incarnation, Timeline};
-use crate::record::{Bootstrap, LeaseState};
-use crate::state::ClusterState;
-use crate::timings::{Profile, Timings};
-use crate::view::{
-    AgentView, ClusterData, LeaseView, LocalView, PeerView, PgView, RunningPg, Stopping,
+use crate::member::view::{
+    AgentView, ClusterData, LeaseView, LocalView, PgView, RunningPg, Stopping,
 };
+use crate::timings::{Profile, Timings};
 
 /// n1 holds the lease of epoch 3, and has recorded its timeline.
 fn state() -> ClusterState {
@@ -110,11 +110,11 @@ fn a_member_that_will_vote_later_does_not_close_the_election() {
     state.membership.voters = ["n1", "n2", "n3"].map(Into::into).into();
     state.members = ["n1", "n2", "n3"].map(|name| (name.into(), Default::default())).into();
     state.leader.as_mut().unwrap().state = LeaseState::Released;
-    let mut ballot = crate::Ballot::default();
+    let mut ballot = crate::cluster::Ballot::default();
     ballot.position.timeline = Timeline(1);
-    state.election = Some(crate::record::Election {
+    state.election = Some(crate::cluster::Election {
         epoch: Epoch(4),
-        reason: crate::record::OpenReason::Released,
+        reason: crate::cluster::OpenReason::Released,
         opened_by: "n1".into(),
         former: Some("n1".into()),
         wal_lsn: Default::default(),
@@ -136,7 +136,7 @@ fn a_member_that_will_vote_later_does_not_close_the_election() {
 
 #[test]
 fn only_a_leader_that_serves_under_a_deadline_names_supporters() {
-    let mut state = ClusterState { feature_level: crate::FEATURE_LEVEL, ..state() };
+    let mut state = ClusterState { feature_level: crate::level::FEATURE_LEVEL, ..state() };
     state.settings.failover_after.ms = Some(700);
     state.membership.voters = ["n1", "n2", "n3"].map(Into::into).into();
     state.members.insert("n2".into(), Default::default());

@@ -4,15 +4,19 @@
 use std::time::Duration;
 
 use super::{follower, holder, maintenance};
-use crate::action::{Action, Decision};
-use crate::command::{AdvanceUpgrade, UpgradeChange};
-use crate::event::ReleaseReason;
+use crate::cluster::LeaderRecord;
+use crate::cluster::command::{AdvanceUpgrade, UpgradeChange};
+use crate::cluster::event::ReleaseReason;
+use crate::cluster::incident::CloneCause;
+use crate::cluster::job::Job;
+use crate::cluster::upgrade::{Attempt, Bundle, UpgradeFailure, UpgradePlan, Upgraded, WayBack};
+use crate::ids::BootInstant;
 use crate::member::UpgradeAction;
-use crate::reason::{CloneCause, Diagnostic, Reason};
+use crate::member::action::{Action, Decision};
+use crate::member::reason::Reason;
+use crate::member::view::{ClusterData, DataView, PgView, Replay, Stopping, View};
 use crate::safety_rules::safety_rules;
-use crate::upgrade::{Attempt, Bundle, UpgradeFailure, UpgradePlan, Upgraded, WayBack};
-use crate::view::{ClusterData, DataView, Job, PgView, Replay, Stopping, View};
-use crate::{BootInstant, LeaderRecord};
+use crate::text::Diagnostic;
 
 /// After this number of failures to put the new data in use, a leader releases the lease, and a standby copies the data.
 const SWAP_ATTEMPTS: u32 = 3;
@@ -139,7 +143,7 @@ fn link(view: &View<'_>, id: u64) -> Decision {
     }
 }
 
-fn answer(view: &View<'_>, id: u64, result: Result<crate::DataId, Diagnostic>) -> Decision {
+fn answer(view: &View<'_>, id: u64, result: Result<crate::ids::DataId, Diagnostic>) -> Decision {
     propose(id, UpgradeChange::Answer { member: view.me.clone(), result }, Reason::AwaitsUpgrade)
 }
 

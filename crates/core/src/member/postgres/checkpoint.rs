@@ -3,9 +3,9 @@
 use super::super::checkpoints::{Checkpoints, Running};
 use super::super::host::ServerStatus;
 use super::Postgres;
+use crate::cluster::job::Job;
 use crate::ids::{BootInstant, Lsn};
-use crate::reason::Diagnostic;
-use crate::view::Job;
+use crate::text::Diagnostic;
 
 impl Postgres {
     /// Whether a checkpoint is running, and the previous one has not failed.

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::super::host::{Probe, ProbeResult, ServerStatus};
 use super::Postgres;
-use crate::cascade::WalSource;
-use crate::eligibility::backlog_steps;
+use crate::cluster::eligibility::backlog_steps;
+use crate::cluster::job::Job;
+use crate::cluster::sync::CommitQuorum;
 use crate::ids::{BootInstant, Lsn, MemberName, Position};
-use crate::problem::WaitingCommits;
-use crate::sync::CommitQuorum;
-use crate::view::{DataView, Job, Replay};
+use crate::member::cascade::WalSource;
+use crate::member::view::{DataView, Replay, WaitingCommits};
 
 impl Postgres {
     /// Processes the result of a probe. The result for an earlier postmaster is ignored. Returns whether the standby

@@ -3,11 +3,12 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::list;
-use crate::problem::{
-    ArchiveObstacle, Problem, Refusals, SlotObstacle, SyncCommitOverride, VacuumObstacle, Validity,
-    Volume, WaitingCommits,
+use crate::cluster::journal::Severity;
+use crate::member::view::WaitingCommits;
+use crate::status::Problem;
+use crate::status::problem::{
+    ArchiveObstacle, Refusals, SlotObstacle, SyncCommitOverride, VacuumObstacle, Validity, Volume,
 };
-use crate::report::Severity;
 
 /// Turns the rows of the table into the enum `ProblemCode`, the list `DEFINITIONS`, and the function `describe`. The
 /// rows form one `match`, so the build fails if a problem has no row.
@@ -20,7 +21,7 @@ macro_rules! problems {
             $remedy:literal
         }
     )*})*) => {
-        crate::report::named!(
+        crate::status::named!(
             /// Identifies a kind of problem for programs.
             ProblemCode { $($($variant = $code,)*)* }
         );

@@ -7,9 +7,11 @@
 //! underscore. `{member}` is the name of the member that has the problem.
 
 use super::{Definition, Description, SeverityRule, kind_of_ids, overrides, step_before_vacuum};
-use crate::backup::{BackupProblem as Backup, Task};
-use crate::message::{list, postgres_version, seconds as time};
-use crate::problem::{ArchiveObstacle, Problem, SlotProblem, VolumeState};
+use crate::cluster::backup::{BackupProblem as Backup, Task};
+use crate::message::{postgres_version, seconds as time};
+use crate::status::Problem;
+use crate::status::problem::{ArchiveObstacle, SlotProblem, VolumeState};
+use crate::text::list;
 
 problems! {
     member;

@@ -323,7 +323,7 @@ pub fn application_name(member: &MemberName, data_id: DataId) -> Result<String, 
             why: "must be 1 to 46 printable ASCII characters without spaces",
         });
     }
-    Ok(howdah_core::sync::Standby { member: member.clone(), data_id }.application_name())
+    Ok(howdah_core::cluster::sync::Standby { member: member.clone(), data_id }.application_name())
 }
 
 /// Member and data id in an application name. `None` if Howdah did not create the name.

@@ -1,6 +1,6 @@
 //! Converts a commit quorum to the value of `synchronous_standby_names` and back.
 
-use howdah_core::sync::{CommitQuorum, Standby};
+use howdah_core::cluster::sync::{CommitQuorum, Standby};
 
 use super::{SettingsError, application_name, parse_application_name};
 

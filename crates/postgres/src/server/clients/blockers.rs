@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::WallTime;
-use howdah_core::report::{Blocker, BlockerState, ClientSession, Clients};
+use howdah_core::status::{Blocker, BlockerState, ClientSession, Clients};
 
 use super::ClientActivity;
 use crate::server::session::{Session, SessionError, TextRow, client_session};

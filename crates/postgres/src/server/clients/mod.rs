@@ -6,7 +6,7 @@ mod blockers;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::report::{Clients, Detector};
+use howdah_core::status::{Clients, Detector};
 use howdah_core::{Problem, WallTime};
 use tokio::time::Instant;
 

@@ -1,6 +1,6 @@
 //! What the [regular checks](crate::problems) have found, apart from problems.
 
-use howdah_core::report::UnloggedTables;
+use howdah_core::status::UnloggedTables;
 use tokio::sync::watch;
 
 use crate::server::clients::ClientActivity;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use howdah_core::report::ProblemStore;
+use howdah_core::status::ProblemStore;
 use howdah_core::{ClusterState, MemberName, Timings};
 use nix::unistd::{User, geteuid};
 use tokio::sync::{Notify, watch};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use howdah_core::ClusterState;
-use howdah_core::settings_history::SlotState;
+use howdah_core::cluster::settings_history::SlotState;
 
 use super::{Configuration, RequestError, lock};
 use crate::conf::adopted_values;

@@ -24,7 +24,7 @@ pub struct ServerDetails {
     /// The time of the last replayed commit, by the primary's clock.
     pub last_replayed: Option<howdah_core::WallTime>,
     /// The server to which the WAL receiver is connected.
-    pub upstream: Option<howdah_core::standby_cluster::SourceHost>,
+    pub upstream: Option<howdah_core::cluster::standby_cluster::SourceHost>,
     /// The first logical slots that would stay on this member in a change of leader.
     pub logical_slots: Vec<String>,
     /// See `MemberFacts::copied_slots`.

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 
 use super::{Context, lock};
 use crate::server::server_log::{Cause, LogEnd};

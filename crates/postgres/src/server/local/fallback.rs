@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 
 use howdah_core::Problem;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::Detector;
-use howdah_core::text::clip;
+use howdah_core::status::Detector;
+use howdah_core::text::{Diagnostic, clip};
 
 use super::{Configuration, lock};
 use crate::conf::judge::Judge;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use howdah_core::sync::CommitQuorum;
+use howdah_core::cluster::sync::CommitQuorum;
 
 use super::{
     Context, Proofs, RequestError, Server, Sessions, catch_up, derived, fallback, lock, refusals,

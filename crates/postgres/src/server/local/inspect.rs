@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use howdah_core::member::host::{Adopted, AdoptedServer};
-use howdah_core::reason::Diagnostic;
-use howdah_core::view::{ClusterData, DataView};
+use howdah_core::member::view::{ClusterData, DataView};
+use howdah_core::text::Diagnostic;
 use howdah_core::{HistoryEntry, Position};
 
 use super::{LocalPostgres, RequestError, settings_proof};

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_core::Lsn;
-use howdah_core::settings::PermanentSlot;
+use howdah_core::cluster::settings::PermanentSlot;
 
 use super::permanent_slots::difference;
 use super::{RequestError, Slots};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::Problem;
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use tokio::sync::Notify;
 
 use super::{Context, lock};

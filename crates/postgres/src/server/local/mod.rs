@@ -49,7 +49,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use howdah_core::report::ProblemStore;
+use howdah_core::status::ProblemStore;
 use howdah_core::{ClusterState, Timings};
 use howdah_guard::client::GuardClient;
 

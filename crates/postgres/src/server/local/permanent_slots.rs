@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
-use howdah_core::command::RecordSlot;
-use howdah_core::problem::SlotProblem;
-use howdah_core::reason::Diagnostic;
-use howdah_core::settings::PermanentSlot;
-use howdah_core::settings_history::SlotState;
-use howdah_core::text::clip;
+use howdah_core::cluster::command::RecordSlot;
+use howdah_core::cluster::settings::PermanentSlot;
+use howdah_core::cluster::settings_history::SlotState;
+use howdah_core::status::problem::SlotProblem;
+use howdah_core::text::{Diagnostic, clip};
 use howdah_core::{ClusterState, Problem};
 use tokio::time::{sleep, timeout};
 

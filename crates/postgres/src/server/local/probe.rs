@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use howdah_core::cluster::standby_cluster::SourceHost;
+use howdah_core::cluster::sync::Standby;
 use howdah_core::member::host::ServerStatus;
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::WalClock;
-use howdah_core::standby_cluster::SourceHost;
-use howdah_core::sync::Standby;
-use howdah_core::view::Replay;
+use howdah_core::member::view::Replay;
+use howdah_core::status::WalClock;
+use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Lsn, Problem, Timeline};
 use howdah_guard::clock::boot_now;
 use tokio::sync::Notify;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use howdah_core::Problem;
-use howdah_core::problem::{Refusal, Refusals};
-use howdah_core::reason::Diagnostic;
+use howdah_core::status::problem::{Refusal, Refusals};
+use howdah_core::text::Diagnostic;
 
 use super::{Configuration, RequestError, lock};
 use crate::conf::hba::{HBA_FILE, IDENT_FILE};

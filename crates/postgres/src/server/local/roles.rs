@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use howdah_core::reason::Diagnostic;
+use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, Epoch, MemberName, Problem};
 
 use super::{Configuration, Context, RequestError, Role, Sessions, lock};

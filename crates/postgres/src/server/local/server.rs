@@ -86,7 +86,7 @@ impl Server {
         &self,
         epoch: Epoch,
         seen: u64,
-        terms: howdah_core::support::Terms,
+        terms: howdah_core::cluster::support::Terms,
     ) -> Result<(), RequestError> {
         expect_done(self.guard(Request::Enforce { epoch, seen, terms }, GUARD_LIMIT).await?)
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 
 use howdah_core::Lsn;
-use howdah_core::sync::CommitQuorum;
+use howdah_core::cluster::sync::CommitQuorum;
 
 use super::{Context, RequestError};
 use crate::conf::settings::{parse_sync_names, sync_names};

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::{Lsn, Problem, cascade};
+use howdah_core::member::cascade;
+use howdah_core::{Lsn, Problem};
 
 use super::permanent_slots::difference;
 use super::{Configuration, Context, DataDirectory, RequestError, Roles, Sessions};

@@ -1,12 +1,12 @@
 //! Finds out when a standby last received WAL, and since when a primary has not completed commits. These times are the
-//! beginnings of outages (`howdah_core::report::OutageWatch`). No decision of the cluster uses them.
+//! beginnings of outages (`howdah_core::status::OutageWatch`). No decision of the cluster uses them.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
-use howdah_core::journal::OutageCause;
+use howdah_core::cluster::journal::OutageCause;
 use howdah_core::member::host::ServerStatus;
-use howdah_core::report::LocalEvidence;
+use howdah_core::status::LocalEvidence;
 use howdah_core::{BootInstant, Lsn, MemberName, WallTime};
 use howdah_guard::clock::boot_now;
 
@@ -146,7 +146,7 @@ impl Writes {
 
 #[cfg(test)]
 mod tests {
-    use howdah_core::sync::CommitQuorum;
+    use howdah_core::cluster::sync::CommitQuorum;
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use howdah_core::Problem;
-use howdah_core::problem::ArchiveObstacle;
-use howdah_core::reason::Diagnostic;
+use howdah_core::status::problem::ArchiveObstacle;
+use howdah_core::text::Diagnostic;
 use tokio::time::Instant;
 
 use super::Detector;

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use howdah_core::Problem;
-use howdah_core::operation::postgres_version_number;
+use howdah_core::cluster::operation::postgres_version_number;
 use howdah_core::text::clip;
 use tokio::time::Instant;
 

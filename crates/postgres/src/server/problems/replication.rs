@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::problem::SlotObstacle;
-use howdah_core::reason::Diagnostic;
+use howdah_core::status::problem::SlotObstacle;
+use howdah_core::text::Diagnostic;
 use howdah_core::{Lsn, Problem};
 use nix::sys::statvfs::statvfs;
 

@@ -1,8 +1,8 @@
 //! Checks the settings of a running server.
 
 use howdah_core::Problem;
-use howdah_core::problem::{Refusal, Refusals, SyncCommitOverride};
-use howdah_core::reason::Diagnostic;
+use howdah_core::status::problem::{Refusal, Refusals, SyncCommitOverride};
+use howdah_core::text::Diagnostic;
 
 use crate::server::local::RequestError;
 use crate::server::session::Session;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use howdah_core::report::UnloggedTables;
+use howdah_core::status::UnloggedTables;
 use howdah_core::text::clip;
 use tokio::time::{Instant, sleep};
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use howdah_core::Problem;
-use howdah_core::problem::{Volume, VolumeState};
-use howdah_core::reason::Diagnostic;
-use howdah_core::report::Usage;
+use howdah_core::status::Usage;
+use howdah_core::status::problem::{Volume, VolumeState};
+use howdah_core::text::Diagnostic;
 use nix::sys::stat::{futimens, major, minor};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::sys::time::TimeSpec;

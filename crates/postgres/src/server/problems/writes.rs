@@ -1,7 +1,7 @@
 //! Finds out whether a running server refuses writes, or will do so.
 
 use howdah_core::Problem;
-use howdah_core::problem::VacuumObstacle;
+use howdah_core::status::problem::VacuumObstacle;
 use howdah_core::text::clip;
 
 use super::Detector;

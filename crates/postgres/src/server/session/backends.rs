@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use howdah_core::report::ClientSession;
+use howdah_core::status::ClientSession;
 use howdah_core::text::plain;
 
 use super::{Session, SessionError, TextRow};

@@ -1,15 +1,13 @@
 //! A restore of the whole cluster: it begins, is decided, and is finished (docs/protocol.md, "Backups").
 
 use super::{archive, end, running};
-use crate::backup::{BackupConflict, Done, Restoring};
 use crate::cluster::apply::{Entry, change_of, grant};
-use crate::command::Rejection;
-use crate::event::ChangeReason;
+use crate::cluster::backup::{BackupConflict, Done, Restoring};
+use crate::cluster::event::ChangeReason;
+use crate::cluster::lineage::{HistoryConflict, TimelineRecord};
+use crate::cluster::{ChangeKind, ClusterState, Rejection, SyncState};
 use crate::ids::{HistoryEntry, Incarnation, Lsn, MemberName, Position, WallTime};
-use crate::lineage::{HistoryConflict, TimelineRecord};
-use crate::record::ChangeKind;
 use crate::safety_rules::safety_rules;
-use crate::state::{ClusterState, SyncState};
 
 pub(super) fn begin(state: &mut ClusterState) {
     let timeline = state.timelines.next_free();

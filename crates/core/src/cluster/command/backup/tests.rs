@@ -1,10 +1,12 @@
-use crate::backup::schedule::{Slots, Standby, due, runner};
-use crate::backup::{
+use crate::cluster::backup::schedule::{Slots, Standby, due, runner};
+use crate::cluster::backup::{
     BACKUP, BackupCommand, BackupConflict, Done, Progress, RestorePlan, Run, Target, Task,
 };
-use crate::command::{CloseElection, SetFence};
-use crate::reason::Diagnostic;
-use crate::*;
+use crate::cluster::command::{CloseElection, Command, Outcome, Rejection, SetFence};
+use crate::cluster::{ClusterState, LeaderRecord, LeaseState, Member};
+use crate::ids::*;
+use crate::level::FEATURE_LEVEL;
+use crate::text::Diagnostic;
 
 const START: Position = Position { timeline: Timeline(1), lsn: Lsn(100) };
 

@@ -3,11 +3,12 @@
 use std::cmp::Reverse;
 
 use super::leads;
-use crate::action::Action;
-use crate::command::GrantBootstrap;
+use crate::cluster::Bootstrap;
+use crate::cluster::command::GrantBootstrap;
+use crate::cluster::peer::{PeerData, PeerView};
 use crate::ids::{MemberName, Position, WallTime};
-use crate::record::Bootstrap;
-use crate::view::{DataView, PeerData, PeerView, PgView, Stopping, View};
+use crate::member::action::Action;
+use crate::member::view::{DataView, PgView, Stopping, View};
 
 /// Of two members, the one with the higher rank is preferred.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,15 +9,16 @@ mod promotion;
 use std::time::Duration;
 
 use super::{follower, maintenance, restarts};
-use crate::action::{Action, Decision};
-use crate::cascade::WalSource;
+use crate::cluster::Bootstrap;
+use crate::cluster::incident::CloneCause;
+use crate::cluster::job::Job;
+use crate::cluster::peer::{PeerData, PeerView};
 use crate::ids::{Epoch, MemberName, Position};
-use crate::reason::{CloneCause, Reason};
-use crate::record::Bootstrap;
-use crate::source::{WalLine, upstream_among};
-use crate::view::{
-    ClusterData, DataView, Job, PeerData, PeerView, PgView, Replay, RunningPg, View,
-};
+use crate::member::action::{Action, Decision};
+use crate::member::cascade::WalSource;
+use crate::member::reason::Reason;
+use crate::member::source::{WalLine, upstream_among};
+use crate::member::view::{ClusterData, DataView, PgView, Replay, RunningPg, View};
 
 /// Actions name this epoch, because the cluster has had no leader.
 const EPOCH: Epoch = Epoch(0);

@@ -4,14 +4,16 @@
 //! ending the stream, which may be about to deliver the source's last WAL.
 
 use super::{EPOCH, leads};
-use crate::action::{Action, Decision};
-use crate::command::{AdvancePromotion, PromotedData, PromotionStep};
-use crate::decide::newest_ancestors;
+use crate::cluster::command::{AdvancePromotion, PromotedData, PromotionStep};
+use crate::cluster::job::Job;
+use crate::cluster::peer::PeerData;
+use crate::cluster::standby_cluster::{Risk, StandbyRefusal};
 use crate::ids::{MemberName, Position, WallTime};
-use crate::reason::Reason;
-use crate::source::SourceReport;
-use crate::standby_cluster::{Risk, StandbyRefusal};
-use crate::view::{DataView, Job, PeerData, PgView, View};
+use crate::member::action::{Action, Decision};
+use crate::member::decide::newest_ancestors;
+use crate::member::reason::Reason;
+use crate::member::source::SourceReport;
+use crate::member::view::{DataView, PgView, View};
 
 /// `None` unless this member must carry out a promotion.
 pub(super) fn decide(view: &View<'_>) -> Option<Decision> {

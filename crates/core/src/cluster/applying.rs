@@ -1,0 +1,63 @@
+//! What the log stores about `howdah apply`.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::command::ChangeSettings;
+use crate::cluster::{Audit, ClusterState, OperationError};
+use crate::ids::{MemberName, WallTime};
+use crate::level::levels;
+use crate::provision::Objects;
+
+/// The changes that an operator has confirmed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Changes {
+    pub added: BTreeSet<MemberName>,
+    /// How long the new members may take to become ready.
+    pub wait_ms: u64,
+    pub settings: Option<ChangeSettings>,
+    /// Its passwords are verifiers.
+    pub objects: Objects,
+    pub removed: BTreeSet<MemberName>,
+    /// PostgreSQL is restarted where a parameter needs it.
+    pub restart: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    Join,
+    /// The settings change in the same entry of the log with which this stage begins.
+    Settings,
+    Objects,
+    Removal,
+    Restart,
+    /// The sequence with this id has begun.
+    Restarting(u64),
+    Ended(Result<(), OperationError>),
+}
+
+levels!(enum Stage {
+    V0_4_0: [Join, Settings, Objects, Removal, Restart, Restarting, Ended(result)],
+});
+
+/// The state keeps it after its end, without the changes, so that a client can read the result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applying {
+    /// The command that began it. Its id is that of the procedure.
+    pub audit: Audit,
+    pub changes: Changes,
+    pub stage: Stage,
+    /// When the stage began.
+    pub progressed_at: WallTime,
+}
+
+levels!(struct Applying { audit, stage });
+
+impl ClusterState {
+    /// The `howdah apply` that is in progress.
+    pub fn running_apply(&self) -> Option<&Applying> {
+        self.applying.as_ref().filter(|applying| !matches!(applying.stage, Stage::Ended(_)))
+    }
+}

@@ -1,0 +1,117 @@
+//! A member's tags.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::MemberName;
+
+/// Tags that Howdah sets, or that it reads although they have no field.
+const LEAVING: &str = "leaving";
+pub const OTHER_COLLATION: &str = "other_collation";
+const MISSING_EXTENSIONS: &str = "missing_extensions";
+pub const ZONE: &str = "zone";
+pub const NODE: &str = "node";
+const DELAYED: &str = "delayed_replay";
+
+/// Tags of a member, with Patroni's names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tags {
+    pub nofailover: bool,
+    pub noloadbalance: bool,
+    pub clonefrom: bool,
+    pub nosync: bool,
+    /// Standbys with a higher value are preferred as synchronous standbys; 0 is the same as `nosync`.
+    pub sync_priority: u32,
+    /// Among candidates with the same WAL, the one with the highest value wins, unless an operator has named one.
+    pub failover_priority: i32,
+    pub other: BTreeMap<String, String>,
+}
+
+impl Default for Tags {
+    fn default() -> Self {
+        Self {
+            nofailover: false,
+            noloadbalance: false,
+            clonefrom: false,
+            nosync: false,
+            sync_priority: 1,
+            failover_priority: 1,
+            other: BTreeMap::new(),
+        }
+    }
+}
+
+impl Tags {
+    pub fn zone(&self) -> Option<&str> {
+        self.other.get(ZONE).map(String::as_str)
+    }
+
+    /// The tags of a member that is being removed. It can still win an election, because it may have the only copy of a
+    /// commit.
+    #[must_use]
+    pub fn leaving(mut self) -> Self {
+        self.other.insert(LEAVING.to_owned(), "true".to_owned());
+        Self { nosync: true, noloadbalance: true, clonefrom: false, failover_priority: 0, ..self }
+    }
+
+    /// The member's libraries sort text differently than the indexes assume.
+    pub fn has_other_collation(&self) -> bool {
+        self.other.get(OTHER_COLLATION).is_some_and(|value| value == "true")
+    }
+
+    /// The tags of such a member. It serves no readers, because a search in an index could miss rows, unless the leader
+    /// differs, too: clients would then gain nothing.
+    #[must_use]
+    pub fn with_other_collation(mut self, leader_differs: bool) -> Self {
+        self.other.insert(OTHER_COLLATION.to_owned(), "true".to_owned());
+        Self { noloadbalance: self.noloadbalance || !leader_differs, ..self }
+    }
+
+    /// The extensions that a database uses, but that are not installed on the member's machine.
+    pub fn missing_extensions(&self) -> impl Iterator<Item = &str> {
+        self.other.get(MISSING_EXTENSIONS).into_iter().flat_map(|names| names.split(','))
+    }
+
+    /// The tags of a member that lacks these extensions. It serves no readers, unless the leader lacks them, too.
+    #[must_use]
+    pub fn with_missing_extensions(mut self, names: &[String], leader: Option<&Self>) -> Self {
+        if !names.is_empty() {
+            self.other.insert(MISSING_EXTENSIONS.to_owned(), names.join(","));
+        }
+        Self { noloadbalance: self.noloadbalance || self.lacks_extension_of(leader), ..self }
+    }
+
+    /// Whether the member lacks an extension that the leader has.
+    pub(crate) fn lacks_extension_of(&self, leader: Option<&Self>) -> bool {
+        let leader_lacks =
+            |name| leader.is_some_and(|it| it.missing_extensions().any(|other| other == name));
+        !self.missing_extensions().all(leader_lacks)
+    }
+}
+
+/// These tags are in `other`, so that version 0.1.0 stores the same record.
+impl Tags {
+    pub fn replicatefrom(&self) -> Option<MemberName> {
+        let name = self.other.get("replicatefrom").filter(|_| !self.nostream())?;
+        (!name.is_empty()).then(|| name.as_str().into())
+    }
+
+    pub fn nostream(&self) -> bool {
+        self.other.get("nostream").is_some_and(|value| value == "true")
+    }
+
+    /// The standby has a `recovery_min_apply_delay`.
+    pub fn is_delayed(&self) -> bool {
+        self.other.get(DELAYED).is_some_and(|value| value == "true")
+    }
+
+    /// The tags of a standby whose data is old on purpose. It neither leads, nor acknowledges commits, nor serves readers
+    /// or other members.
+    #[must_use]
+    pub fn delayed(mut self) -> Self {
+        self.other.insert(DELAYED.to_owned(), "true".to_owned());
+        Self { nofailover: true, nosync: true, noloadbalance: true, clonefrom: false, ..self }
+    }
+}

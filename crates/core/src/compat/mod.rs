@@ -1,3 +1,0 @@
-//! Formats of earlier releases.
-
-pub mod format1;

@@ -1,0 +1,118 @@
+//! The preconditions of an operation, as `--dry-run` lists them.
+
+use crate::cluster::OperationError;
+use crate::cluster::eligibility::{Ineligible, Requirement};
+use crate::ids::MemberName;
+use crate::status::LeftBehind;
+
+/// One precondition of an operation, as `--dry-run` lists it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Check {
+    pub precondition: Precondition,
+    /// Why it is not met; `None` if it is met.
+    pub unmet: Option<OperationError>,
+    pub found: Found,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Precondition {
+    HasMajority,
+    HasLeader,
+    LeaderMatches,
+    NoSwitchoverPending,
+    HasCandidate,
+    Candidate(Requirement),
+    MemberExists,
+    ServerRemains,
+    MajorityRemains,
+    StandbysRemain,
+    NotInMaintenanceMode,
+    BackupsRemain,
+    AcceptsWrites,
+    AllMembersStream,
+    NoBackupTask,
+    NoCommitAtRisk,
+    SiteIsReady,
+    NewVersionInstalled,
+    ParametersAccepted,
+    AllIsCarriedOver,
+    SchemaUpgrades,
+    PauseWithinLimit,
+    /// Names the member that keeps the data from before an upgrade.
+    WayBack,
+    /// Not a condition: states what the undo of an upgrade discards.
+    Discarded,
+    /// Not a condition: states what the candidate of a switchover replays first.
+    CatchUp,
+    /// Not a condition: predicts the pause of a switchover, if checkpoints are slow.
+    Pause,
+    /// Not a condition: names a copy, a rewind or a backup that a change of leader ends.
+    RunningWork,
+    /// Not a condition: states what a failover may lose.
+    PossibleLoss,
+    /// Not a condition: names the logical slots that stay on the old leader.
+    LogicalSlots,
+    /// Names the logical slots that the candidate has not copied yet.
+    SlotCopies,
+    /// Not a condition: names the physical slots whose consumers can miss WAL.
+    PhysicalSlots,
+    /// Not a condition: names the tables that are empty on the new leader.
+    UnloggedTables,
+}
+
+/// What a check found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Found {
+    Nothing,
+    Voters {
+        reachable: usize,
+        total: usize,
+    },
+    /// A majority of the voters has sent a status recently, but the log cannot be written.
+    NoRaftLeader,
+    Members(Vec<MemberName>),
+    State(String),
+    Ineligible(Ineligible),
+    Backlog {
+        bytes: u64,
+        /// A query holds back the replay.
+        is_blocked: bool,
+    },
+    SlowCheckpoint {
+        sync_ms: u64,
+    },
+    Rebuild {
+        member: MemberName,
+        is_rewind: bool,
+        percent: u32,
+    },
+    Backup {
+        runner: MemberName,
+    },
+    Loss(PossibleLoss),
+    LeftBehind(LeftBehind),
+}
+
+/// What an unplanned change of leader may lose.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PossibleLoss {
+    /// Synchronous replication, and enough synchronous standbys must vote.
+    Nothing,
+    /// Synchronous replication, but the operator allows an election without the synchronous standbys.
+    AcknowledgedCommits,
+    /// Asynchronous replication, and the operator allows any loss.
+    AllMissingWal,
+    /// The operator allows a loss, and `candidate` has the most WAL of the reachable candidates. It lacks this much of
+    /// the WAL that is known to exist. The members in `promoted` are on another timeline, which was begun outside Howdah.
+    /// The `donor` has this many of the missing bytes.
+    Known {
+        candidate: MemberName,
+        bytes: u64,
+        promoted: Vec<MemberName>,
+        donor: Option<(MemberName, u64)>,
+    },
+    /// No standby is synchronous, so the election waits for the leader's ballot.
+    NothingWithLeader,
+    /// Asynchronous replication.
+    Asynchronous { allowed_bytes: u64 },
+}

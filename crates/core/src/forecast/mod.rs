@@ -1,0 +1,15 @@
+//! What would happen if a command were given, or if the leader failed. Dry runs show this, and procedures wait for it.
+
+mod check;
+mod preconditions;
+mod prospect;
+mod removal;
+mod sites;
+mod standby_cluster;
+mod takeover;
+
+pub use check::{Check, Found, PossibleLoss, Precondition};
+pub use preconditions::{first_unmet, uncopied_slots};
+pub use prospect::{Prospect, Takeover};
+pub use removal::Removal;
+pub use takeover::Obstacle;

@@ -1,0 +1,56 @@
+//! The preconditions of a change of the standby leader.
+
+use super::preconditions::check;
+use super::{Check, Found, Precondition};
+use crate::cluster::standby_cluster::StandbyRefusal;
+use crate::cluster::{Ineligible, OperationError};
+use crate::ids::MemberName;
+use crate::status::ClusterView;
+
+impl ClusterView<'_> {
+    /// Like [`Self::switchover_checks`], for a standby cluster. Nothing can be lost, so a failover is the same.
+    pub fn standby_leader_checks(
+        &self,
+        named_leader: Option<&MemberName>,
+        named_candidate: Option<&MemberName>,
+    ) -> (Vec<Check>, Option<MemberName>) {
+        let mut checks = vec![self.has_majority()];
+        let leader = self.state.standby_leader();
+        if let Some((leader, named)) = leader.zip(named_leader) {
+            let unmet =
+                (leader != named).then(|| OperationError::OtherLeader { leader: leader.clone() });
+            checks.push(check(
+                Precondition::LeaderMatches,
+                Found::Members(vec![leader.clone()]),
+                unmet,
+            ));
+        }
+        let able =
+            self.state.members.keys().filter(|name| self.why_not_standby_leader(name).is_none());
+        let best = able.rev().max_by_key(|name| self.recent_status(name).map(|it| it.position));
+        let candidate = named_candidate.or(best);
+        let unmet = candidate
+            .map_or(Some(OperationError::NoCandidate), |name| self.why_not_standby_leader(name));
+        let found = Found::Members(candidate.into_iter().cloned().collect());
+        checks.push(check(Precondition::HasCandidate, found, unmet));
+        (checks, candidate.cloned())
+    }
+
+    fn why_not_standby_leader(&self, name: &MemberName) -> Option<OperationError> {
+        let (state, member) = (self.state, name.clone());
+        let runs = |name| self.recent_status(name).is_some_and(|status| status.running);
+        Some(if !state.members.contains_key(name) {
+            OperationError::NoSuchMember { member: member.0 }
+        } else if state.standby_leader() == Some(name) {
+            OperationError::IsLeader { member }
+        } else if self.recent_status(name).is_none() {
+            OperationError::MemberUnreachable { member }
+        } else if state.fenced.contains(name) {
+            OperationError::CandidateNotReady { member, reason: Ineligible::Fenced }
+        } else if !runs(name) && state.standby_leader().is_some_and(runs) {
+            OperationError::StandbyCluster(StandbyRefusal::NotRunning(member))
+        } else {
+            return None;
+        })
+    }
+}

@@ -1,0 +1,54 @@
+//! The part about the clients of the primary.
+
+use super::{BlockerRow, ClientFigure, ClientsPart};
+use crate::report::Level;
+use crate::status::{Blocker, Clients};
+use crate::text::plain;
+
+impl Blocker {
+    fn row(&self) -> BlockerRow {
+        let mut waiters: Vec<_> =
+            self.first_waiters.iter().map(|it| plain(&it.to_string())).collect();
+        let others = self.waiters.saturating_sub(waiters.len() as u64);
+        waiters.extend((others > 0).then(|| format!("and {others} more")));
+        BlockerRow {
+            pid: self.session.pid,
+            began: self.began,
+            session: plain(&self.session.to_string()),
+            state: self.state_text(),
+            waiting: self.waiters_text(),
+            waiters,
+            can_be_canceled: self.can_be_canceled,
+            can_be_ended: self.state.can_be_ended(),
+            query: String::new(),
+        }
+    }
+}
+
+/// The figures are in the order of `ClientHistory::series`.
+pub(super) fn part(clients: Option<&Clients>) -> ClientsPart {
+    let figure = |name: &str, value: fn(&Clients) -> u64| ClientFigure {
+        name: name.to_owned(),
+        value: clients.map(value),
+        ..ClientFigure::default()
+    };
+    let states = |it: &Clients| {
+        format!("{} active, {} idle in a transaction", it.active, it.idle_in_transaction)
+    };
+    let level = match clients.and_then(Clients::problem) {
+        Some(crate::status::Problem::LockWaits { stops_most: true, .. }) => Level::Error,
+        Some(_) => Level::Warning,
+        None => Level::Ok,
+    };
+    ClientsPart {
+        figures: vec![
+            figure("Commits per second", |it| it.commits_per_s),
+            ClientFigure {
+                detail: clients.map(states).unwrap_or_default(),
+                ..figure("Sessions", |it| it.sessions)
+            },
+            ClientFigure { level, ..figure("Waiting for a lock", |it| it.waiting) },
+        ],
+        blockers: clients.iter().flat_map(|it| &it.blockers).map(Blocker::row).collect(),
+    }
+}

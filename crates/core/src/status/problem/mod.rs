@@ -1,0 +1,483 @@
+//! Problems: conditions that last, and that an operator should know about. `message/problem/table.rs` defines the code,
+//! the severity, the meaning and the remedy of each one.
+
+mod details;
+
+use serde::{Deserialize, Serialize};
+
+pub use details::{
+    ArchiveObstacle, Refusal, Refusals, Side, SlotObstacle, SlotProblem, SyncCommitOverride,
+    VacuumObstacle, Validity, Volume, VolumeState,
+};
+
+use super::Blocker;
+use crate::cluster::backup::BackupProblem;
+use crate::cluster::job::Job;
+use crate::cluster::journal::WriteRefusal;
+use crate::ids::MemberName;
+use crate::member::view::WaitingCommits;
+use crate::text::Diagnostic;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Problem {
+    // A member detects these itself, and sends them to the others as JSON. Their names and fields must not change.
+    Volume {
+        volume: Volume,
+        path: String,
+        state: VolumeState,
+    },
+    MissingTablespace(String),
+    WrongOwner {
+        path: String,
+        owner: u32,
+        required: u32,
+    },
+    WrongMode {
+        path: String,
+        mode: u32,
+    },
+    FewConnectionsLeft {
+        clients: i64,
+        howdah: i64,
+        allowed: i64,
+    },
+    NoConnectionLeft(Diagnostic),
+    SessionsBlocked {
+        after_ms: u64,
+    },
+    LoginFails(Diagnostic),
+    SuperuserLoginFails(Diagnostic),
+    LeftOut(Refusals),
+    FileErrors(Refusals),
+    NotStreaming(Diagnostic),
+    UnknownUpstream(String),
+    ReplicationLoop(Vec<MemberName>),
+    NoRestoreCommand,
+    Backup(BackupProblem),
+    ArchiveNotReplayed(Diagnostic),
+    ReplayPaused,
+    /// The session that holds back the replay.
+    ReplayBlocked(Diagnostic),
+    NotArchived {
+        file: String,
+        cause: Diagnostic,
+    },
+    SlotRetainsWal {
+        slot: String,
+        retained_mb: u64,
+    },
+    SlotLost(String),
+    PermanentSlotMissing {
+        slot: String,
+        /// Why it cannot be created; `None` if it was lost in a change of leader.
+        cause: Option<Diagnostic>,
+    },
+    LogicalSlotUnusable {
+        slot: String,
+        on_standby: bool,
+    },
+    Slot {
+        slot: String,
+        what: SlotProblem,
+    },
+    UnguardedServer,
+    SmallSite {
+        site: String,
+        members: usize,
+    },
+    /// The cluster does not accept the site that the member's tags name.
+    SiteNotChanged(String),
+    /// The round trip to the leader at this site exceeds the limit.
+    DistantSite {
+        site: String,
+        limit: std::time::Duration,
+    },
+    OldDataKept(String),
+    NoRoomForCopy,
+    LostWalKept(String),
+    /// This member still has the data from before a major upgrade.
+    OldVersionKept {
+        major: u32,
+        days: u64,
+    },
+    CommandRefused(Diagnostic),
+    ArchiveFails {
+        count: i64,
+        last_at: String,
+        segment: String,
+    },
+    PromotionStuck {
+        replayed: String,
+        limit_s: u64,
+    },
+    JobFails {
+        job: Job,
+        count: u32,
+        cause: Diagnostic,
+    },
+    CommitsWait(WaitingCommits),
+    NoSynchronousStandby,
+    BeatsUnanswered(Vec<crate::ids::MemberName>),
+    NoBeats(Diagnostic),
+    VirtualAddress(Diagnostic),
+    WeakPassword,
+    CertificatesNotLoaded(Diagnostic),
+    CertificateEnds(Validity),
+    CertificateNotRenewed {
+        validity: Validity,
+        cause: Diagnostic,
+        retry_min: u64,
+    },
+    CaExpires {
+        subject: String,
+        /// As YYYY-MM-DD.
+        on: String,
+    },
+    SyncCommitBypassed {
+        first: Vec<SyncCommitOverride>,
+        /// The number of those that are not listed.
+        others: usize,
+    },
+    ParametersOverridden(Vec<String>),
+    SettingsOverridden(Vec<String>),
+    ScriptFailed {
+        script: String,
+        cause: Diagnostic,
+    },
+    ScheduleFailed {
+        operation: crate::cluster::Operation,
+        cause: crate::cluster::OperationError,
+    },
+    SlotsMissing(Diagnostic),
+    MonitoringRole {
+        role: String,
+        cause: Diagnostic,
+    },
+    MissingExtensions {
+        names: Vec<String>,
+        /// A database that uses the first one.
+        database: String,
+    },
+    OtherCollation {
+        database: String,
+        /// `None` for the database's default.
+        collation: Option<String>,
+        recorded: String,
+        actual: String,
+    },
+    NewHowdah,
+    NewPostgres {
+        /// 150018 is version 15.18.
+        installed: u32,
+        running: u32,
+    },
+    Wraparound {
+        database: String,
+        is_multixact: bool,
+        /// How many more IDs PostgreSQL assigns, rounded down to two digits.
+        ids_left: u64,
+        held_by: Option<VacuumObstacle>,
+    },
+    ReadOnlyDefault(String),
+    NotificationsFail(Diagnostic),
+    PodsNotLabeled(Diagnostic),
+    /// The first fields of a line of `pg_hba`.
+    ProxyWidensAccess(Diagnostic),
+    TwoSides {
+        stopped: Side,
+        running: Side,
+    },
+    DismissedMachine(String),
+    AwaitsRemembered {
+        members: Vec<MemberName>,
+        file: String,
+    },
+    OtherCertificate {
+        members: Vec<MemberName>,
+        cause: Diagnostic,
+        /// The certificates are derived from `raft.password`.
+        is_derived: bool,
+    },
+    RecordRejected(crate::cluster::Rejection),
+    TaskEnded {
+        task: String,
+        count: u32,
+        cause: Diagnostic,
+    },
+    ArchiveWaits {
+        files: u64,
+        /// The age of the oldest one.
+        seconds: u64,
+        cause: ArchiveObstacle,
+    },
+    /// The consumer is connected.
+    SlotBehind {
+        slot: String,
+        retained_mb: u64,
+        /// The age of the oldest WAL that it retains.
+        seconds: u64,
+        cause: SlotObstacle,
+        /// It will soon be lost, or fill the volume.
+        is_near_limit: bool,
+    },
+    LockWaits {
+        blocker: Box<Blocker>,
+        /// At least half of the busy sessions are waiting.
+        stops_most: bool,
+    },
+    ClockDiffers {
+        seconds: u64,
+        is_ahead: bool,
+        from: MemberName,
+    },
+    /// The leader has lost contact with this member several times, although it was running.
+    Flapping {
+        count: usize,
+        minutes: u64,
+    },
+    /// PostgreSQL does not start with the configured values of these parameters.
+    EarlierParameters {
+        names: Vec<String>,
+        cause: Diagnostic,
+    },
+    FileNotApplied(Diagnostic),
+    PoolerFails(Diagnostic),
+
+    // `ClusterReport::diagnose` concludes these from the state of the cluster.
+    NoRaftLeader(MemberName),
+    NoMajority {
+        seen_from: MemberName,
+        reachable: usize,
+        total: usize,
+    },
+    VotersMissing {
+        reachable: usize,
+        total: usize,
+    },
+    NotWritable(String),
+    NotCreated(String),
+    Paused,
+    PauseRequested,
+    NoCandidate,
+    TwoVoters,
+    OneVoter(MemberName),
+    /// The cluster stops if the node or the zone of these members fails.
+    SharedPlace {
+        /// The name of the tag.
+        kind: String,
+        place: String,
+        members: Vec<MemberName>,
+    },
+    /// The oldest and the newest version of PostgreSQL, each with a member that runs it.
+    DifferentVersions([(u32, MemberName); 2]),
+    Unreachable(String),
+    Fenced,
+    Stopped,
+    Copying {
+        percent: u32,
+    },
+    NotReplicating {
+        state: String,
+        reason: String,
+    },
+    PendingRestart(Vec<String>),
+    ReplayBehind {
+        bytes: u64,
+    },
+    NoWalArrives {
+        seconds: u64,
+        upstream: MemberName,
+        /// The upstream server has closed the connection.
+        is_dropped: bool,
+    },
+    WalArrivesLate {
+        seconds: u64,
+    },
+    ReplayDelayed {
+        seconds: u64,
+    },
+    /// Only the text of the problem is known.
+    Unknown(String),
+
+    // Only `howdah doctor` looks for these.
+    NoAnswer(String),
+    DifferentStates {
+        members: [MemberName; 2],
+        index: u64,
+    },
+    Configuration {
+        is_error: bool,
+        what: String,
+        remedy: String,
+    },
+    ProgramReplaced(String),
+}
+
+impl Problem {
+    /// What distinguishes this problem from others with the same code on the same member. It is usually empty.
+    pub(crate) fn subject(&self) -> String {
+        match self {
+            Self::Volume { volume, .. } => volume.to_string(),
+            Self::ScriptFailed { script: name, .. } | Self::TaskEnded { task: name, .. } => {
+                name.clone()
+            }
+            _ => String::new(),
+        }
+    }
+
+    /// Whether a primary with this problem refuses the writes of its clients.
+    pub fn refuses_writes(&self) -> Option<WriteRefusal> {
+        match self {
+            Self::Wraparound { ids_left: 0, is_multixact: false, .. } => {
+                Some(WriteRefusal::Wraparound)
+            }
+            Self::ReadOnlyDefault(_) => Some(WriteRefusal::ReadOnlyDefault),
+            Self::Volume { volume: Volume::Data | Volume::Wal, state, .. } => match state {
+                VolumeState::NearlyFull { free_mb: 0, .. } => Some(WriteRefusal::VolumeFull),
+                VolumeState::ReadOnly => Some(WriteRefusal::VolumeReadOnly),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// Whether a server with this problem refuses new sessions of ordinary users.
+    pub fn refuses_clients(&self) -> bool {
+        match self {
+            Self::FewConnectionsLeft { clients, howdah, allowed } => {
+                clients.saturating_add(*howdah) >= *allowed
+            }
+            Self::NoConnectionLeft(_) | Self::SessionsBlocked { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// `None` if there is no override. Only the first three are listed, because users can create any number of roles, and
+    /// each status of the member contains its problems.
+    pub fn sync_commit_bypassed(
+        mut overrides: impl Iterator<Item = SyncCommitOverride>,
+    ) -> Option<Self> {
+        let first: Vec<_> = overrides.by_ref().take(3).collect();
+        (!first.is_empty()).then(|| Self::SyncCommitBypassed { first, others: overrides.count() })
+    }
+}
+
+/// A part of a member that looks for problems. Each reports at most one at a time, which replaces its previous one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Detector {
+    Site,
+    Distance,
+    DataVolume,
+    WalVolume,
+    RaftVolume,
+    TablespaceVolume,
+    MissingTablespace,
+    /// Test writes to the volumes.
+    Stalled,
+    LeftOut,
+    FileErrors,
+    Superuser,
+    NotStreaming,
+    ReplayPaused,
+    ReplayBlocked,
+    SlotRetainsWal,
+    SlotLost,
+    LogicalSlot,
+    PermanentSlot,
+    SlotDefinition,
+    NotArchived,
+    Permissions,
+    OldData,
+    RoomForCopy,
+    LostWal,
+    OldVersion,
+    /// Whether the member has no Raft group, or the cluster has two.
+    Group,
+    Handshake,
+    CommandRefused,
+    Connections,
+    SessionsBlocked,
+    UnguardedServer,
+    /// The user's own `archive_command`.
+    Archive,
+    Promotion,
+    /// Whether an action fails repeatedly.
+    Failing,
+    /// Whether commits wait for missing standbys, or for none.
+    Sync,
+    Support,
+    Vip,
+    Certificates,
+    Password,
+    SyncCommitBypassed,
+    ParametersOverridden,
+    SettingsOverridden,
+    /// The script with this name.
+    Script(String),
+    Schedule,
+    /// The slots of the other members.
+    Slots,
+    Monitoring,
+    /// Howdah's archiver.
+    NotArchiving,
+    BackupStore,
+    BackupDestination,
+    Backup,
+    Recoverability,
+    DamagedPages,
+    Verification,
+    Drill,
+    BackupKey,
+    Recovery,
+    Restoring,
+    /// Whether the replicated state accepts this member.
+    Record,
+    Collation,
+    Extensions,
+    NewHowdah,
+    NewPostgres,
+    Wraparound,
+    ReadOnlyDefault,
+    Notifications,
+    PodLabels,
+    ProxyAccess,
+    LockWaits,
+    Clock,
+    Flapping,
+    EarlierParameters,
+    ApplyFile,
+    Pooler,
+    /// The background task with this name.
+    Task(String),
+}
+
+/// The present problems of this member.
+pub trait ProblemStore: Send + Sync {
+    /// Sets or removes the problem that this detector reports.
+    fn set(&self, detector: Detector, problem: Option<Problem>);
+
+    fn get(&self, detector: Detector) -> Option<Problem>;
+
+    fn has(&self, detector: Detector) -> bool {
+        self.get(detector).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn problem_remains_short_however_many_roles_cause_it() {
+        let role = |number| SyncCommitOverride {
+            role: Some(format!("r{number}")),
+            database: None,
+            subscription: None,
+            value: "off".to_owned(),
+        };
+        assert_eq!(Problem::sync_commit_bypassed((0..0).map(role)), None);
+        let problem = Problem::sync_commit_bypassed((0..5000).map(role)).unwrap();
+        assert!(problem.to_string().contains("role r2 (off), 4997 others"), "{problem}");
+        assert!(format!("{problem:?}").len() < 500);
+    }
+}
