@@ -5,6 +5,7 @@ mod restarts;
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::command::Unschedule;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::schedule::{MAX_DELAY_MS, Plan, Scheduled};
@@ -92,7 +93,7 @@ async fn carry_out(node: &Arc<NodeHandle>, entries: Vec<Scheduled>) {
     let is_late = entries.iter().any(|it| clock::wall().0.saturating_sub(it.at.0) > MAX_DELAY_MS);
     let obstacle = is_late
         .then_some(OperationError::TimeHasPassed)
-        .or(node.state().pause_wanted.then_some(OperationError::InMaintenanceMode));
+        .or(node.state().admit(Request::Unattended).err());
     if let Some(why) = obstacle {
         for entry in entries {
             perform(node, Skipped { operation: entry.operation(), why: why.clone() }).await;

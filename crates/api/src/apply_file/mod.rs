@@ -100,7 +100,7 @@ impl Memory {
         checksum: u16,
     ) -> Result<(), Obstacle> {
         let node = &local.node;
-        if node.with_view(plan::must_rest) {
+        if !node.with_view(plan::accepts_changes) {
             self.contents = None;
             return Err(Obstacle::Passing);
         }

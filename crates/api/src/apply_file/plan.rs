@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_core::cluster::activity::{Answer, Request};
 use howdah_core::cluster::sequence::Sequence;
 use howdah_core::cluster::upgrade::{UpgradeEvent, WayBack};
 use howdah_core::forecast::first_unmet;
@@ -59,13 +60,10 @@ pub(super) fn is_in_charge(view: &ClusterView<'_>) -> bool {
     view.voters().has_quorum && view.state.first_upstream().or_else(first) == Some(view.me)
 }
 
-/// Whether the cluster cannot take changes now.
-pub(super) fn must_rest(view: &ClusterView<'_>) -> bool {
-    let state = view.state;
-    state.backups.restore().is_some()
-        || state.upgrades.is_running()
-        || state.running_apply().is_some()
-        || state.feature_level < level::V0_3_0
+/// Whether the file may be applied now. Unlike the command, it does not replace a `howdah apply` that is in progress.
+pub(super) fn accepts_changes(view: &ClusterView<'_>) -> bool {
+    view.state.activities().all(|it| it.answer(Request::Apply) == Answer::Allow)
+        && view.state.feature_level >= level::V0_3_0
 }
 
 /// Whether the cluster differs from the file on purpose: in maintenance mode, or because the chart's Job removes members before
@@ -77,7 +75,7 @@ pub(super) fn may_differ(view: &ClusterView<'_>, changed_at: WallTime, now: Wall
             && audit.at > changed_at
             && now.since(audit.at) < JOB_PATIENCE
     };
-    view.state.pause_wanted || of_job.is_some_and(is_ahead_of_file)
+    !view.state.permits(Request::Unattended) || of_job.is_some_and(is_ahead_of_file)
 }
 
 /// A file counts when a majority of the members has it. A new leader with an outdated copy would otherwise undo the last change.
@@ -159,7 +157,7 @@ pub(super) fn upgrade(
         Some(end) if now.since(end.at) < RESTART_PAUSE => {
             failed(&format_args!("was {}", end.result))
         }
-        _ => first_unmet(&view.health_checks()).map_or(Ok(Some(to)), |why| {
+        _ => first_unmet(&view.health_checks(Request::Upgrade)).map_or(Ok(Some(to)), |why| {
             Err(Obstacle::Waiting(format!("the upgrade waits: {why}")))
         }),
     }
@@ -177,7 +175,7 @@ pub(super) fn restart(
         name == "synchronous_commit"
             || versions.iter().any(|it| it.settings.parameters.contains_key(name))
     };
-    if view.awaits_settings() || view.state.running_sequence().is_some() {
+    if view.awaits_settings() || !view.state.permits(Request::Restart) {
         return Err(Obstacle::Passing);
     }
     let mut pending = report.members.iter().flat_map(|member| member.pending_restart.keys());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::applying::{Changes, Stage};
 use howdah_core::cluster::command::BeginApply;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
@@ -41,6 +42,7 @@ impl Apply {
     /// Everything but the roles and databases.
     async fn checked_changes(&self, run: &Run) -> Result<Changes, OperationError> {
         let (request, node) = (&self.request, &run.node);
+        node.state().admit(Request::Apply)?;
         let names = |names: &[String]| names.iter().cloned().map(MemberName).collect();
         let mut changes = Changes {
             added: names(&request.added_members),

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::backup::progress::remaining_s;
 use howdah_core::cluster::job::Job;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
-use howdah_core::cluster::upgrade::UpgradeConflict;
 use howdah_core::progress::Step;
 use howdah_core::status::{ClusterView, CopyProgress, MemberState, MemberStatus};
 use howdah_core::text::Diagnostic;
-use howdah_core::{DataId, MemberName, Reason, Rejection, level};
+use howdah_core::{DataId, MemberName, Reason, level};
 use howdah_node::Seen;
 use tokio::time::Instant;
 
@@ -39,9 +39,7 @@ impl Perform for Reinit {
             _ if !view.state.members.contains_key(&member) => {
                 Err(OperationError::NoSuchMember { member: member.0 })
             }
-            _ if view.state.upgrades.is_running() => {
-                Err(OperationError::Rejected(Rejection::Upgrade(UpgradeConflict::Running)))
-            }
+            _ if !view.state.permits(Request::Reinit) => view.state.admit(Request::Reinit),
             None if view.state.is_standby_cluster() => Ok(()),
             None => Err(OperationError::NoLeader),
             Some(leader) if *leader == member => Err(OperationError::IsLeader { member }),

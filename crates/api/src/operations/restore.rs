@@ -5,6 +5,7 @@ use std::sync::Arc;
 use howdah_backup::plan::Request;
 use howdah_backup::worker::flush;
 use howdah_backup::worker::preview::{Preview, preview};
+use howdah_core::cluster::activity;
 use howdah_core::cluster::backup::{BackupCommand, BackupConflict, Target, Task};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::standby_cluster::StandbyRefusal;
@@ -59,8 +60,8 @@ pub(super) async fn answer(
             return Err(Status::invalid_argument(text));
         }
     };
-    if let Some(run) = state.backups.restore() {
-        return Err(refused(BackupConflict::Busy(Box::new(run.task.clone()))));
+    if let Some(other) = state.activities().find(|it| it.refuses(activity::Request::Restore)) {
+        return Err(refused(other.rejection()));
     }
     let from = Some(request.from_backup).filter(|it| !it.is_empty());
     let accept_gap = request.accept_gap;

@@ -1,5 +1,6 @@
 //! Adds a switchover or a restart to the schedule, or cancels it.
 
+use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::command::{Schedule, Unschedule};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::schedule::{Plan, Scheduled};
@@ -53,7 +54,7 @@ impl Perform for Add {
         match (&entry.plan, view.leader().cloned()) {
             _ if entry.at < clock::wall() => Err(OperationError::TimeHasPassed),
             _ if entry.at.0 > LAST_TIME_MS => Err(OperationError::InvalidRequest),
-            _ if view.state.pause_wanted => Err(OperationError::InMaintenanceMode),
+            _ if !view.state.permits(Request::Unattended) => view.state.admit(Request::Unattended),
             (Plan::Switchover { .. }, None) => Err(OperationError::NoLeader),
             (Plan::Switchover { .. }, Some(leader)) if leader != entry.member => {
                 Err(OperationError::OtherLeader { leader })

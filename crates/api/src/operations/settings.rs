@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use howdah_config::Finding;
 use howdah_config::cluster::{self, Change, Edit};
+use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::command::ChangeSettings;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::status::ClusterView;
@@ -137,6 +138,7 @@ pub(crate) async fn checked(
     caller: &Caller,
 ) -> Result<(EditConfigResponse, Option<ChangeSettings>), EditError> {
     let (state, config) = (node.state(), node.configured());
+    state.admit(Request::Settings)?;
     let seen = state.settings_history.version();
     if ![0, seen].contains(&request.expected_version) {
         return Err(OperationError::Rejected(Rejection::OtherSettings(seen)).into());

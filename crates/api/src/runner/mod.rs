@@ -150,11 +150,7 @@ impl Run {
         if required_level > self.node.state().feature_level.max(level::V0_1_0) {
             return Err(OperationError::MembersTooOld);
         }
-        if self.node.state().is_standby_cluster() && operation.is_some_and(|it| it.needs_primary())
-        {
-            return Err(OperationError::StandbyCluster(StandbyRefusal::NeedsPrimary));
-        }
-        Ok(())
+        operation.and_then(|it| it.needs()).map_or(Ok(()), |it| self.node.state().admit(it))
     }
 
     /// Sends the result to the client and to the audit log.

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::schedule::{MAX_DELAY_MS, Plan, Scheduled};
 use howdah_core::cluster::sequence::{Kind, Sequence, Step, Task};
 use howdah_core::level::V0_4_0;
 use howdah_core::status::{ClusterView, MemberReport, RestartConditions, RestartOrder};
-use howdah_core::{MemberName, Operation, OperationError, Rejection};
+use howdah_core::{MemberName, Operation, OperationError};
 use howdah_node::NodeHandle;
 use howdah_rpc::control::RestartRequest;
 
@@ -47,17 +48,16 @@ pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
     if steps.is_empty() {
         return;
     }
-    if node.state().running_sequence().is_some() {
-        let idle = |view: &ClusterView<'_>| view.state.running_sequence().is_none().then_some(());
+    if !node.state().permits(Request::Restart) {
+        let idle = |view: &ClusterView<'_>| view.state.permits(Request::Restart).then_some(());
         node.wait_until(WAIT_LIMIT, idle).await;
         tokio::time::sleep(READING_TIME).await;
     }
     let state = node.state();
-    if let Some(other) = state.running_sequence() {
+    if let Err(why) = state.admit(Request::Restart) {
         for member in timeouts_ms.keys() {
             let operation = Operation::Restart { member: member.0.clone() };
-            let why = OperationError::Rejected(Rejection::SequenceRunning(other.kind));
-            perform(node, Skipped { operation, why }).await;
+            perform(node, Skipped { operation, why: why.clone() }).await;
         }
         return;
     }

@@ -1,6 +1,7 @@
 //! The leader begins the scheduled tasks, and ends those whose runner has disappeared.
 
 use howdah_config::backup::{BackupConfig, Schedule};
+use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::backup::schedule::{self, Slots, Standby};
 use howdah_core::cluster::backup::{BackupCommand, Run, Task};
 use howdah_core::status::{BackupFacts, ClusterView};
@@ -116,7 +117,9 @@ impl Worker {
             incremental: last(&calendar.incremental),
             drill: last(&calendar.drill),
         };
-        let due = schedule::due(backups, slots, at).filter(|_| !view.state.paused())?;
+        let is_permitted =
+            view.state.permits(Request::Unattended) && view.state.permits(Request::Backup);
+        let due = schedule::due(backups, slots, at).filter(|_| is_permitted)?;
         let runner =
             choose_runner(view, config, self.node.config.tls.is_some(), (&due.task, due.attempt))?;
         Some(Run {

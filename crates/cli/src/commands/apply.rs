@@ -109,7 +109,7 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
         output::print(&for_people(&view))?;
     }
     let has_procedure = status.feature_level >= V0_4_0;
-    if has_procedure && !view.removed_members.is_empty() {
+    if has_procedure && view.changed {
         apply.check(&view).await?;
     }
     if view.changed && !args.dry_run {

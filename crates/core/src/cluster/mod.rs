@@ -1,6 +1,7 @@
 //! What all members agree on: the replicated state, the commands that change it, and the rules that they follow.
 
 pub mod access_control;
+pub mod activity;
 mod apply;
 pub mod applying;
 pub mod backup;

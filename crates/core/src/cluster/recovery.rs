@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::apply::Entry;
 use crate::cluster::backup::Backups;
 use crate::cluster::membership::MembershipRefusal;
 use crate::cluster::protection::Protection;
@@ -245,11 +246,9 @@ impl ClusterState {
         // The lost members may have completed the upgrade.
         let bundle = self.upgrades.attempt.as_ref().and_then(|attempt| attempt.bundle.as_ref());
         state.upgrades.retired.extend(bundle.map(|bundle| bundle.system_identifier));
-        state.cancel_upgrade(
-            group.index(),
-            group.now,
-            crate::cluster::upgrade::UpgradeFailure::LeaseEnded,
-        );
+        for activity in self.activities().filter(|it| it.ends_without(&plan.lost)) {
+            state.cancel(&activity, Entry { index: group.index() }, group.now);
+        }
         let lost = plan.lost.iter().cloned().collect();
         let event = EventDetail::Recovered { lost };
         state.record_event(group.index(), group.now, &MemberName::default(), event);
@@ -266,8 +265,7 @@ impl ClusterState {
             (record.evicted, record.node_replaced, record.paused) = (true, true, false);
             record.support = None;
         }
-        (self.election, self.switchover, self.transfer, self.sequence) = (None, None, None, None);
-        self.applying = None;
+        (self.election, self.transfer) = (None, None);
         let (candidate, allow_data_loss, holder_is_stopped) = (None, true, true);
         self.failover =
             Some(FailoverRequest { epoch, candidate, allow_data_loss, holder_is_stopped });

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::activity::Request;
 use crate::cluster::operation::{LocalRefusal, Operation, OperationError, Success, WaitingFor};
 use crate::cluster::{Audit, ClusterState};
 use crate::ids::{MemberName, WallTime};
@@ -111,6 +112,10 @@ levels!(enum Kind {
 });
 
 impl Kind {
+    pub fn request(self) -> Request {
+        if self == Self::AgentRestart { Request::AgentRestart } else { Request::Restart }
+    }
+
     /// Whether this failure of a step ends the sequence. It usually does, because the cause may be common to all members.
     /// A plain restart continues after a member whose PostgreSQL it could not reach.
     pub fn stops_at(self, failure: &OperationError) -> bool {

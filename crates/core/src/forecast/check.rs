@@ -31,6 +31,7 @@ pub enum Precondition {
     AcceptsWrites,
     AllMembersStream,
     NoBackupTask,
+    NothingConflicts,
     NoCommitAtRisk,
     SiteIsReady,
     NewVersionInstalled,
@@ -89,6 +90,8 @@ pub enum Found {
     Backup {
         runner: MemberName,
     },
+    Conflict(Rejection),
+    Cancelled(Activity),
     Loss(PossibleLoss),
     LeftBehind(LeftBehind),
 }

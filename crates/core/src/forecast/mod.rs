@@ -1,5 +1,6 @@
 //! What would happen if a command were given, or if the leader failed. Dry runs show this, and procedures wait for it.
 
+mod admission;
 mod check;
 mod preconditions;
 mod prospect;

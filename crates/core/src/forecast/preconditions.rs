@@ -1,6 +1,7 @@
 //! The preconditions of a switchover, a failover and a drill, as `--dry-run` lists them.
 
 use super::{Check, Found, PossibleLoss, Precondition};
+use crate::cluster::activity::Request;
 use crate::cluster::backup::Task;
 use crate::cluster::eligibility::{
     Evidence, Ineligible, Requirement, backlog_steps, is_nearly_ready, preferred_candidate,
@@ -58,11 +59,9 @@ impl ClusterView<'_> {
                 (leader != named).then(|| OperationError::OtherLeader { leader: leader.clone() });
             checks.push(check(Precondition::LeaderMatches, found, unmet));
         }
-        let pending = self.state.switchover.as_ref().map(|pending| {
-            let (from, to) = (pending.from.clone(), pending.to.clone());
-            OperationError::SwitchoverPending { from, to }
-        });
-        checks.push(check(Precondition::NoSwitchoverPending, Found::Nothing, pending));
+        checks.extend(
+            self.state.admission_checks(Request::Switchover, &[Precondition::NoSwitchoverPending]),
+        );
         let candidate = named_candidate
             .or_else(|| self.best_target(|name| self.state.is_at_leaders_site(name)));
         match candidate {
@@ -157,10 +156,18 @@ impl ClusterView<'_> {
 
     /// A drill must not make a cluster worse that already has a fault.
     pub fn drill_checks(&self, kind: DrillKind, allow_data_loss: bool) -> Vec<Check> {
-        let mut checks = self.health_checks();
+        let mut checks = self.health_checks(Request::Drill);
         checks.extend(match kind {
             DrillKind::Switchover => self.switchover_checks(None, None).0,
             DrillKind::Failover => self.failover_drill_checks(allow_data_loss),
+        });
+        // Both lists ask the activities.
+        let mut seen = Vec::new();
+        checks.retain(|it| {
+            let key = (it.precondition, it.unmet.is_some());
+            let is_repeated = key.1 && seen.contains(&key);
+            seen.push(key);
+            !is_repeated
         });
         for check in checks.iter_mut().filter(|_| !allow_data_loss) {
             if let Found::LeftBehind(LeftBehind::Slots(slots) | LeftBehind::SlotsWith(_, slots)) =
@@ -172,8 +179,8 @@ impl ClusterView<'_> {
         checks
     }
 
-    /// Whether all members run, and nothing else is in progress.
-    pub fn health_checks(&self) -> Vec<Check> {
+    /// Whether all members run, and the activities permit the request.
+    pub fn health_checks(&self, request: Request) -> Vec<Check> {
         let state = self.state;
         let is_up = |member: &MemberReport| {
             member.state.is_up() && (member.leads() || member.is_witness() || member.gets_wal())
@@ -186,36 +193,17 @@ impl ClusterView<'_> {
             .collect();
         let down = Some(down).filter(|names| !names.is_empty());
         let why_not = self.why_not_writable().as_ref().map(ToString::to_string);
-        let all = [
-            (
-                Precondition::AcceptsWrites,
-                why_not.clone().map(Found::State),
-                why_not.map(|_| Unhealthy::NotWritable),
-            ),
-            (
-                Precondition::NotInMaintenanceMode,
-                None,
-                state.pause_wanted.then_some(Unhealthy::MaintenanceMode),
-            ),
-            (
-                Precondition::NoBackupTask,
-                None,
-                state.backups.running.as_ref().map(|_| Unhealthy::BackupTask),
-            ),
-            (
-                Precondition::AllMembersStream,
-                down.clone().map(Found::Members),
-                down.map(Unhealthy::MembersDown),
-            ),
-        ];
-        let as_check = |(precondition, found, why): (_, Option<Found>, Option<Unhealthy>)| {
-            check(
-                precondition,
-                found.unwrap_or(Found::Nothing),
-                why.map(OperationError::NotHealthy),
-            )
+        let unhealthy = |precondition, found: Option<(Found, Unhealthy)>| match found {
+            Some((found, why)) => check(precondition, found, Some(OperationError::NotHealthy(why))),
+            None => check(precondition, Found::Nothing, None),
         };
-        all.map(as_check).into()
+        let why_not = why_not.map(|why| (Found::State(why), Unhealthy::NotWritable));
+        let down = down.map(|names| (Found::Members(names.clone()), Unhealthy::MembersDown(names)));
+        let listed = [Precondition::NotInMaintenanceMode, Precondition::NoBackupTask];
+        let mut checks = vec![unhealthy(Precondition::AcceptsWrites, why_not)];
+        checks.extend(state.admission_checks(request, &listed));
+        checks.push(unhealthy(Precondition::AllMembersStream, down));
+        checks
     }
 
     fn failover_drill_checks(&self, allow_data_loss: bool) -> Vec<Check> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::preconditions::{check, first_unmet};
 use super::{Check, Found, Precondition};
+use crate::cluster::activity::Request;
 use crate::cluster::membership::MembershipRefusal;
 use crate::cluster::voters::voters_for;
 use crate::cluster::{OperationError, Settings};
@@ -37,6 +38,7 @@ impl ClusterView<'_> {
         if is_unknown {
             return checks;
         }
+        checks.extend(self.state.admission_checks(Request::for_removal(self.state, name), &[]));
         checks.push(self.majority_remains(name));
         if self.state.is_witness(name) {
             return checks;

@@ -3,6 +3,7 @@
 //! The command line, REST, the logs and the events show these texts. Errors and reasons start in
 //! lower case and have no full stop, so that they can follow a colon.
 
+mod activity;
 mod backup;
 mod clients;
 mod event;

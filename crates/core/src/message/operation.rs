@@ -284,7 +284,7 @@ impl Display for OperationError {
             Self::AwaitedRestart(member) => write!(f, "skipped, because the restart of {member} is not complete"),
             Self::CommitsLost(count) => write!(f, "the new leader lacks acknowledged commits: {count}"),
             Self::Cancelled => f.write_str("cancelled by an operator; this step may still take effect"),
-            Self::Superseded => f.write_str("ended by another `howdah apply`, or by a recovery; see `howdah audit`"),
+            Self::Superseded => f.write_str("ended by another `howdah apply`, a restore, an undo or a recovery; see `howdah audit`"),
             Self::CannotUpgrade(why) => write!(f, "refused: {why}"),
             Self::StandbyCluster(why) => write!(f, "refused: {why}"),
 Self::Site(why) => write!(f, "refused: {why}"),
@@ -406,6 +406,7 @@ impl Display for Precondition {
             Self::BackupsRemain => "the member does not have the directory of the backups",
             Self::AcceptsWrites => "the cluster accepts writes",
             Self::NoBackupTask => "no backup or restore is running",
+            Self::NothingConflicts => "no other activity excludes it",
             Self::AllMembersStream => "all other members are running",
             Self::NoCommitAtRisk => "commits wait for a standby, or their loss is allowed",
             Self::SiteIsReady => "the site can take over",
@@ -491,6 +492,8 @@ impl Display for Found {
                 f,
                 "the rewind of {member} is interrupted, and it may then have to copy all data"
             ),
+            Self::Conflict(why) => why.fmt(f),
+            Self::Cancelled(activity) => write!(f, "{activity} is cancelled"),
             Self::Backup { runner } => write!(f, "the backup that {runner} is taking fails"),
             Self::Backlog { bytes, is_blocked } => {
                 let queries = if *is_blocked {

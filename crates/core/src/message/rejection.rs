@@ -29,6 +29,14 @@ impl Display for Rejection {
                 f.write_str("such an operation is already scheduled; `howdah flush` cancels it")
             }
             Self::NotScheduled => f.write_str("no such operation is scheduled"),
+            Self::NeedsPrimary => StandbyRefusal::NeedsPrimary.fmt(f),
+            Self::Applying => {
+                f.write_str("a `howdah apply` is in progress; `howdah list` shows its step")
+            }
+            Self::Leaving(name) => write!(
+                f,
+                "{name} is being removed; wait for this, or keep it with `howdah member add {name}`"
+            ),
             Self::SequenceRunning(kind) => write!(
                 f,
                 "a {kind} is in progress; `howdah list` shows its step, and `howdah restart --cancel` ends it"

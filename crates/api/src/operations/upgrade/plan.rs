@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::upgrade::UpgradePlan;
 use howdah_core::forecast::{Check, Precondition, first_unmet};
 use howdah_core::message::{duration, precise_duration, size};
@@ -50,7 +51,7 @@ impl Examined {
 
     async fn run(&mut self, local: &Local, request: &UpgradeRequest) -> Option<()> {
         let (state, to) = (local.node.state(), self.plan.to);
-        self.add(local.node.with_view(|view| view.health_checks()))?;
+        self.add(local.node.with_view(|view| view.health_checks(Request::Upgrade)))?;
         let leader = &state.held()?.holder;
         let survey: Survey = self.answered(
             Precondition::AllIsCarriedOver,
@@ -153,12 +154,6 @@ fn keeper(
     all: &AllFindings,
     wanted: &str,
 ) -> Result<Option<MemberName>, String> {
-    if let Some((last, keeper)) = state.upgrades.way_back() {
-        return Err(format!(
-            "{keeper} still has the data of PostgreSQL {}; run `howdah upgrade --finish` first",
-            last.plan.from
-        ));
-    }
     let able: Vec<(&MemberName, &Findings)> = state
         .linking_standbys(None)
         .filter(|name| state.is_at_leaders_site(name))

@@ -1,6 +1,7 @@
 //! Returns to the data from before an upgrade, or deletes it.
 
 use howdah_backup::worker::store;
+use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::upgrade::Upgraded;
@@ -42,7 +43,11 @@ impl Undo {
             let loss = state.upgrades.way_back().map(|(last, keeper)| {
                 verdict(Precondition::Discarded, Ok(discarded(view, last, keeper)))
             });
-            [view.has_majority(), way_back].into_iter().chain(loss).collect()
+            [view.has_majority(), way_back]
+                .into_iter()
+                .chain(state.admission_checks(Request::Undo, &[]))
+                .chain(loss)
+                .collect()
         })
     }
 }
@@ -87,10 +92,12 @@ impl Finish {
         let found = view.state.upgrades.way_back().map(|(last, keeper)| {
             format!("{keeper} deletes the data of PostgreSQL {}", last.plan.from)
         });
-        vec![
-            view.has_majority(),
-            verdict(Precondition::WayBack, found.ok_or_else(|| NOT_KEPT.to_owned())),
+        let way_back = verdict(Precondition::WayBack, found.ok_or_else(|| NOT_KEPT.to_owned()));
+        [
+            vec![view.has_majority(), way_back],
+            view.state.admission_checks(Request::FinishUpgrade, &[]),
         ]
+        .concat()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
 use crate::cluster::access_control::{TOKENS_MAX, Token};
 use crate::cluster::apply::Entry;
 use crate::cluster::{ClusterState, EventDetail, Secrets};
@@ -17,7 +17,6 @@ pub struct SetSecrets {
 
 impl Apply for SetSecrets {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Self { secrets } = self;
@@ -47,7 +46,6 @@ pub struct RotateSecrets {
 
 impl Apply for RotateSecrets {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { mut secrets, seen, at } = self;
@@ -81,7 +79,6 @@ pub struct GrantToken {
 
 impl Apply for GrantToken {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { name, token } = self;
@@ -120,7 +117,6 @@ pub struct RevokeToken {
 
 impl Apply for RevokeToken {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { name, at } = self;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AdmitMember, Apply, BeginSequence, DuringRestore, Rejection};
+use super::{AdmitMember, Apply, BeginSequence, Rejection};
+use crate::cluster::activity::Request;
 use crate::cluster::apply::Entry;
 use crate::cluster::applying::{Applying, Changes, Stage};
 use crate::cluster::sequence::Sequence;
@@ -25,7 +26,10 @@ pub struct BeginApply {
 
 impl Apply for BeginApply {
     const LEVEL: u32 = V0_4_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(Request::Apply)
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let (audit, changes) = (self.audit.clipped(), *self.changes);
@@ -66,7 +70,6 @@ pub struct AdvanceApply {
 
 impl Apply for AdvanceApply {
     const LEVEL: u32 = V0_4_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, seen, mut next, sequence, at } = self;
@@ -78,8 +81,12 @@ impl Apply for AdvanceApply {
             next = Stage::Ended(Err(OperationError::Expired));
         } else if let Some(sequence) = sequence {
             let audit = Some(audit.clone());
-            BeginSequence(Box::new(Sequence { audit, progressed_at: at, ..*sequence }))
-                .apply(state, entry)?;
+            Command::from(BeginSequence(Box::new(Sequence {
+                audit,
+                progressed_at: at,
+                ..*sequence
+            })))
+            .apply(state, entry)?;
         } else if let Some(mut change) = changes.settings.take_if(|_| next == Stage::Settings) {
             change.at = at;
             if let Err(why) = change.apply(state, entry) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
 use crate::cluster::access_control::{AUDITS_KEPT, Audit};
 use crate::cluster::apply::Entry;
 use crate::cluster::format1::HasTextForm;
@@ -22,7 +22,6 @@ pub struct BeginAudit {
 
 impl Apply for BeginAudit {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         begin(state, self.audit.clipped());
@@ -55,7 +54,6 @@ pub struct EndAudit {
 
 impl Apply for EndAudit {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, end } = self;

@@ -2,7 +2,9 @@
 
 mod restore;
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
+use crate::cluster::activity::Activity;
+use crate::cluster::activity::Request;
 use crate::cluster::apply::{Entry, held_record};
 use crate::cluster::backup::{
     Archive, BACKUP, BackupCommand, BackupConflict, Done, Ended, Progress, Run, Task,
@@ -18,7 +20,11 @@ const ENDED_BY_RESTORE: &str = "a restore has begun";
 
 impl Apply for BackupCommand {
     const LEVEL: u32 = V0_2_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        let Self::Begin(run) = self else { return None };
+        Some(Request::for_task(&run.task))
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         match self {
@@ -30,7 +36,7 @@ impl Apply for BackupCommand {
                     return Ok(());
                 }
                 if let Some(run) = &state.backups.running {
-                    return Err(busy(run));
+                    return Err(Activity::Backup(run.clone()).rejection());
                 }
                 state.backups.results.clear();
                 state.backups.archive = Some(opened(destination, segment_size, from, at));
@@ -129,29 +135,16 @@ fn running(state: &ClusterState, id: u64) -> Result<&Run, Rejection> {
     run.ok_or(Rejection::Backup(BackupConflict::NotRunning))
 }
 
-pub(super) fn busy(run: &Run) -> Rejection {
-    Rejection::Backup(BackupConflict::Busy(Box::new(run.task.clone())))
-}
-
 fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejection> {
     let is_restore = matches!(run.task, Task::Restore(_));
-    super::upgrade::refuse_during_upgrade(state)?;
     archive(state)?;
-    // A restore does not wait for a backup, which can take hours.
-    if let Some(other) =
-        state.backups.running.as_ref().filter(|_| !is_restore || state.backups.restoring.is_some())
-    {
-        return Err(busy(other));
-    }
     if Some(run.id) != state.backups.begun.checked_add(1) || run.epoch != state.epoch() {
         return Err(Rejection::Backup(BackupConflict::Outdated));
     }
     if !state.members.contains_key(&run.runner) {
         return Err(Rejection::UnknownMember(run.runner));
     }
-    if is_restore && (state.pause_wanted || state.paused()) {
-        return Err(Rejection::Paused);
-    }
+    // A restore does not wait for a backup, which can take hours.
     if is_restore {
         end(state, entry, Err(Diagnostic(ENDED_BY_RESTORE.to_owned())), run.at);
         restore::begin(state);
@@ -166,7 +159,12 @@ fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejecti
 }
 
 /// Ends the running task, if there is one.
-fn end(state: &mut ClusterState, entry: Entry, mut result: Result<Done, Diagnostic>, at: WallTime) {
+pub(in crate::cluster) fn end(
+    state: &mut ClusterState,
+    entry: Entry,
+    mut result: Result<Done, Diagnostic>,
+    at: WallTime,
+) {
     let Some(run) = state.backups.running.take() else { return };
     if let Err(cause) = &mut result {
         clip(&mut cause.0);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, BootstrapConflict, DuringRestore, ProposalKind, Rejection};
+use super::{Apply, BootstrapConflict, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, change_of, grant};
 use crate::cluster::event::{ChangeReason, EventDetail};
 use crate::cluster::lineage::in_order;
@@ -22,7 +22,6 @@ pub struct GrantBootstrap {
 
 impl Apply for GrantBootstrap {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
     const KIND: ProposalKind = ProposalKind::Bootstrap;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -77,7 +76,6 @@ pub struct FinishBootstrap {
 
 impl Apply for FinishBootstrap {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
     const KIND: ProposalKind = ProposalKind::Bootstrap;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {

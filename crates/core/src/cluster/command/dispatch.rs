@@ -2,6 +2,7 @@
 
 use super::{Command, Rejection, backup};
 use crate::cluster::ClusterState;
+use crate::cluster::activity::Request;
 use crate::cluster::apply::Entry;
 use crate::ids::WallTime;
 use crate::level::{V0_1_0, Versioned};
@@ -10,9 +11,13 @@ use crate::level::{V0_1_0, Versioned};
 pub(super) trait Apply {
     /// The level of the release that has introduced the command; see [`crate::level`].
     const LEVEL: u32;
-    const DURING_RESTORE: DuringRestore;
     /// Matters only for commands that `decide` proposes.
     const KIND: ProposalKind = ProposalKind::Other;
+
+    /// What the activities must permit. A step of something that has begun needs no permission.
+    fn request(&self, _state: &ClusterState) -> Option<Request> {
+        None
+    }
 
     /// Changes the state. If it returns an error, it must not have changed anything.
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection>;
@@ -30,15 +35,6 @@ pub(super) trait Apply {
 
     /// The command in a few words and without secrets, for logs and golden scripts.
     fn brief(&self) -> String;
-}
-
-/// Whether a command is applied while a restore is running. A restore relies on its fences, and on its timeline being
-/// the newest one. The undo of an upgrade relies on the same.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DuringRestore {
-    Permitted,
-    /// For commands that change the fences, or lead to a grant of the lease.
-    Rejected,
 }
 
 /// A member has at most one pending proposal of each kind.
@@ -144,15 +140,13 @@ pub(super) fn apply<C: Apply>(
     state: &mut ClusterState,
     entry: Entry,
 ) -> Result<(), Rejection> {
-    match (C::DURING_RESTORE, state.backups.restore()) {
-        (DuringRestore::Rejected, Some(restore)) => Err(backup::busy(restore)),
-        (DuringRestore::Rejected, None) if state.upgrades.undoing.is_some() => {
-            Err(Rejection::Upgrade(crate::cluster::upgrade::UpgradeConflict::Running))
-        }
-        (DuringRestore::Rejected, None) | (DuringRestore::Permitted, _) => {
-            command.apply(state, entry)
-        }
-    }
+    let cancelled =
+        command.request(state).map_or(Ok(Vec::new()), |request| state.admit_to_log(request))?;
+    command.apply(state, entry)?;
+    // Each command that cancels an activity has recorded an event.
+    let at = state.events.back().map(|event| event.at).unwrap_or_default();
+    cancelled.iter().for_each(|activity| state.cancel(activity, entry, at));
+    Ok(())
 }
 
 impl Command {

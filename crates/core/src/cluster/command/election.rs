@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, ProposalKind, Rejection};
+use super::{Apply, ProposalKind, Rejection};
+use crate::cluster::activity::Request;
 use crate::cluster::apply::{Entry, change_of, grant, mark_complete};
 use crate::cluster::election::{Count, before_promotion_by_hand, count, written_outside};
 use crate::cluster::eligibility::{Evidence, Ineligible, why_ineligible};
@@ -27,7 +28,6 @@ pub struct OpenElection {
 
 impl Apply for OpenElection {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
     const KIND: ProposalKind = ProposalKind::OpenElection;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -102,8 +102,11 @@ pub struct CastBallot {
 
 impl Apply for CastBallot {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
     const KIND: ProposalKind = ProposalKind::Ballot;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(Request::Lease)
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { epoch, member, mut ballot, at } = self;
@@ -173,8 +176,11 @@ pub struct CloseElection {
 
 impl Apply for CloseElection {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
     const KIND: ProposalKind = ProposalKind::CloseElection;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(Request::Lease)
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { epoch, waited_ms, missing, expected, at } = self;
@@ -313,7 +319,10 @@ pub struct Failover {
 
 impl Apply for Failover {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(Request::Failover)
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { epoch, candidate, allow_data_loss, holder_is_stopped, at } = self;

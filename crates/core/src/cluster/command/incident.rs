@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
 use crate::cluster::apply::Entry;
 use crate::cluster::incident::Incident;
 use crate::cluster::{ClusterState, EventDetail};
@@ -20,7 +20,6 @@ pub struct RecordIncident {
 
 impl Apply for RecordIncident {
     const LEVEL: u32 = V0_2_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { member, incident, at } = self;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
 use crate::cluster::apply::Entry;
 use crate::cluster::event::{ChangeReason, Event, EventDetail};
 use crate::cluster::incident::Incident;
@@ -32,7 +32,6 @@ pub struct RecordOutage {
 
 impl Apply for RecordOutage {
     const LEVEL: u32 = V0_3_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { began, duration_ms, is_estimate, cause, from, to } = self;
@@ -193,7 +192,6 @@ pub struct RecordDrill(pub Drill);
 
 impl Apply for RecordDrill {
     const LEVEL: u32 = V0_3_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self(drill) = self;
@@ -228,7 +226,6 @@ pub struct RecordPresence {
 
 impl Apply for RecordPresence {
     const LEVEL: u32 = V0_3_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { member, is_present, at } = self;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, ProposalKind, Rejection};
+use super::{Apply, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, held_record};
 use crate::cluster::event::{EventDetail, ReleaseReason};
 use crate::cluster::format1::HasTextForm;
@@ -42,7 +42,6 @@ pub struct Renew {
 
 impl Apply for Renew {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Self {
@@ -119,7 +118,6 @@ pub struct Release {
 
 impl Apply for Release {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
     const KIND: ProposalKind = ProposalKind::Release;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -175,7 +173,6 @@ pub struct RecordTimeline {
 
 impl Apply for RecordTimeline {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
     const KIND: ProposalKind = ProposalKind::Timeline;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {

@@ -5,7 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
+use crate::cluster::activity::Request;
 use crate::cluster::apply::Entry;
 use crate::cluster::{ClusterState, EventDetail, LeaseState};
 use crate::ids::{MemberName, WallTime};
@@ -21,11 +22,13 @@ pub struct SetPause {
 
 impl Apply for SetPause {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(if self.paused { Request::Pause } else { Request::Resume })
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { paused, at } = self;
-        super::upgrade::refuse_during_upgrade(state)?;
         if let Some(election) = state.election.as_ref().filter(|_| paused) {
             return Err(Rejection::ElectionOpen(election.epoch));
         }
@@ -64,7 +67,10 @@ pub struct SetFence {
 
 impl Apply for SetFence {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(Request::Fence)
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { member, fenced, at } = self;

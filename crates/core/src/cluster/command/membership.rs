@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
 use crate::cluster::apply::Entry;
 use crate::cluster::{ClusterState, EventDetail, Member, Settings};
 use crate::ids::{ClusterId, MemberName, NodeId, WallTime};
@@ -18,7 +18,6 @@ pub struct FoundGroup {
 
 impl Apply for FoundGroup {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Self { cluster_id, scope, settings } = self;
@@ -49,7 +48,6 @@ pub struct RetireNode {
 
 impl Apply for RetireNode {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         state.tombstones.insert(self.node_id);
@@ -74,7 +72,6 @@ pub struct Overrule {
 
 impl Apply for Overrule {
     const LEVEL: u32 = V0_4_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         state.overruled.insert(self.group, self.at);
@@ -102,7 +99,6 @@ pub struct UpsertMember {
 
 impl Apply for UpsertMember {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { name, mut member, at } = self;
@@ -159,7 +155,6 @@ pub struct UpsertWitness {
 
 impl Apply for UpsertWitness {
     const LEVEL: u32 = V0_3_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { name, member, at } = self;

@@ -30,9 +30,10 @@ mod switchover;
 mod sync;
 mod upgrade;
 
+pub(super) use backup::end as end_backup_task;
 pub use dispatch::MembersTooOld;
 pub(crate) use dispatch::ProposalKind;
-use dispatch::{Apply, DuringRestore, commands};
+use dispatch::{Apply, commands};
 pub use outcome::*;
 
 pub use access_control::*;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
 use crate::cluster::ClusterState;
 use crate::cluster::apply::Entry;
 use crate::cluster::journal::NotifiedProblem;
@@ -30,7 +30,6 @@ impl RecordNotification {
 
 impl Apply for RecordNotification {
     const LEVEL: u32 = V0_4_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         if !self.is_known(state) {

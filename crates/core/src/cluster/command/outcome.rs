@@ -35,6 +35,10 @@ pub enum Rejection {
     Upgrade(crate::cluster::upgrade::UpgradeConflict),
     AlreadyScheduled,
     NotScheduled,
+    NeedsPrimary,
+    /// A `howdah apply` is in progress.
+    Applying,
+    Leaving(MemberName),
     SequenceRunning(Kind),
     /// The proposer saw another sequence, or another step of it.
     SequenceChanged,
@@ -150,6 +154,7 @@ levels!(enum Rejection {
         SequenceRunning(kind), SequenceChanged, Upgrade(conflict), MustKeepSite,
         SurvivorsWithoutData,
     ],
+    V0_5_0: [NeedsPrimary, Applying, Leaving],
 });
 
 impl std::error::Error for Rejection {}

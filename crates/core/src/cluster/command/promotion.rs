@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bootstrap::can_begin_with;
-use super::{Apply, BootstrapConflict, DuringRestore, ProposalKind, Rejection};
+use super::{Apply, BootstrapConflict, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, change_of, grant};
 use crate::cluster::event::{ChangeReason, EventDetail};
 use crate::cluster::recovery::TIMELINES_SKIPPED;
@@ -48,7 +48,6 @@ pub struct PromotedData {
 
 impl Apply for AdvancePromotion {
     const LEVEL: u32 = V0_4_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
     const KIND: ProposalKind = ProposalKind::Bootstrap;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {

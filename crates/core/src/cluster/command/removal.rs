@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
+use crate::cluster::activity::Request;
 use crate::cluster::apply::Entry;
 use crate::cluster::schedule::Plan;
 use crate::cluster::{ClusterState, EventDetail};
@@ -20,7 +21,10 @@ pub struct BeginRemoval {
 
 impl Apply for BeginRemoval {
     const LEVEL: u32 = V0_3_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn request(&self, state: &ClusterState) -> Option<Request> {
+        Some(Request::for_removal(state, &self.member))
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { member, at } = self;
@@ -59,7 +63,10 @@ pub struct RemoveMember {
 
 impl Apply for RemoveMember {
     const LEVEL: u32 = V0_3_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(Request::Fence)
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { member, at } = self;
@@ -98,7 +105,6 @@ pub struct AdmitMember {
 
 impl Apply for AdmitMember {
     const LEVEL: u32 = V0_3_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { member, at } = self;
@@ -128,7 +134,6 @@ pub struct RecordVoters {
 
 impl Apply for RecordVoters {
     const LEVEL: u32 = V0_3_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { voters, at } = self;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
 use crate::cluster::ClusterState;
 use crate::cluster::apply::Entry;
 use crate::cluster::schedule::{Plan, Scheduled};
@@ -15,7 +15,6 @@ pub struct Schedule(pub Scheduled);
 
 impl Apply for Schedule {
     const LEVEL: u32 = V0_2_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Self(new) = self;
@@ -55,7 +54,6 @@ pub struct Unschedule(pub Scheduled);
 
 impl Apply for Unschedule {
     const LEVEL: u32 = V0_2_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let index = state.schedule.iter().position(|it| *it == self.0);

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, BeginAudit, Command, DuringRestore, EndAudit, Rejection, RequestSwitchover};
+use super::{Apply, BeginAudit, Command, EndAudit, Rejection, RequestSwitchover};
+use crate::cluster::activity::Request;
 use crate::cluster::apply::Entry;
 use crate::cluster::sequence::{Sequence, Start, Step, StepResult};
 use crate::cluster::{Audit, AuditEnd, ClusterState, OperationError};
@@ -18,14 +19,13 @@ pub struct BeginSequence(pub Box<Sequence>);
 
 impl Apply for BeginSequence {
     const LEVEL: u32 = V0_4_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(self.0.kind.request())
+    }
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Sequence { id, kind, steps, progressed_at, audit } = *self.0;
-        super::upgrade::refuse_during_upgrade(state)?;
-        if let Some(running) = state.running_sequence() {
-            return Err(Rejection::SequenceRunning(running.kind));
-        }
         if let Some(step) = steps.iter().find(|step| state.any_member(&step.member).is_none()) {
             return Err(Rejection::UnknownMember(step.member.clone()));
         }
@@ -62,7 +62,6 @@ pub struct BeginStep {
 
 impl Apply for BeginStep {
     const LEVEL: u32 = V0_4_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, index, start } = self;
@@ -106,7 +105,6 @@ pub struct EndStep {
 
 impl Apply for EndStep {
     const LEVEL: u32 = V0_4_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, seen, result, at } = self;
@@ -152,7 +150,6 @@ pub struct ExtendSequence {
 
 impl Apply for ExtendSequence {
     const LEVEL: u32 = V0_5_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         current_step(state, self.id, None)?;

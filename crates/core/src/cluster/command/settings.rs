@@ -5,7 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
+use crate::cluster::activity::Request;
 use crate::cluster::apply::Entry;
 use crate::cluster::settings_history::SettingsVersion;
 use crate::cluster::{ClusterState, EventDetail, Settings};
@@ -27,7 +28,10 @@ pub struct ChangeSettings {
 
 impl Apply for ChangeSettings {
     const LEVEL: u32 = V0_2_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(Request::Settings)
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { seen, settings, mut keys, mut by, at } = self;

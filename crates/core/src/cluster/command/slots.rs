@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, Rejection};
+use super::{Apply, Rejection};
 use crate::cluster::ClusterState;
 use crate::cluster::apply::Entry;
 use crate::cluster::settings::PermanentSlot;
@@ -49,7 +49,6 @@ impl RecordSlot {
 
 impl Apply for RecordSlot {
     const LEVEL: u32 = V0_3_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let current = state.settings_history.version();

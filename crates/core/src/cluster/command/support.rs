@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, DuringRestore, OpenElection, Rejection};
+use super::{Apply, OpenElection, Rejection};
 use crate::cluster::apply::{Entry, held_record};
 use crate::cluster::{ClusterState, OpenReason};
 use crate::ids::{Epoch, Incarnation, MemberName, WallTime};
@@ -24,7 +24,6 @@ pub struct Withdraw {
 
 impl Apply for Withdraw {
     const LEVEL: u32 = V0_3_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { epoch, renewals, member, incarnation, has_ended, at } = self;

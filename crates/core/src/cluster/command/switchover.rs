@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::election::eligible_by_state;
-use super::{Apply, DuringRestore, ProposalKind, Rejection};
+use super::{Apply, ProposalKind, Rejection};
+use crate::cluster::activity::Request;
 use crate::cluster::apply::{Entry, change_of, grant, held_record, mark_complete};
 use crate::cluster::election::judge;
 use crate::cluster::eligibility::not_synchronous;
@@ -24,19 +25,17 @@ pub struct RequestSwitchover {
 
 impl Apply for RequestSwitchover {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
     const KIND: ProposalKind = ProposalKind::Switchover;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(Request::Switchover)
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { epoch, from, to, at } = self;
-        super::upgrade::refuse_during_upgrade(state)?;
         let record = held_record(state, epoch)?;
         if record.holder != from {
             return Err(Rejection::OtherHolder(record.holder.clone()));
-        }
-        if let Some(pending) = &state.switchover {
-            let (from, to) = (pending.from.clone(), pending.to.clone());
-            return Err(Rejection::SwitchoverPending { from, to });
         }
         eligible_by_state(state, &to)?;
         state.switchover = Some(Switchover { from: from.clone(), epoch, to: to.clone() });
@@ -65,7 +64,6 @@ pub struct CancelSwitchover {
 
 impl Apply for CancelSwitchover {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
     const KIND: ProposalKind = ProposalKind::Switchover;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -111,7 +109,10 @@ pub struct TransferLease {
 
 impl Apply for TransferLease {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(Request::Lease)
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { from, incarnation, epoch, renewals, to, shutdown_lsn, ballot, at } = self;
@@ -188,8 +189,11 @@ pub struct Reclaim {
 
 impl Apply for Reclaim {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Rejected;
     const KIND: ProposalKind = ProposalKind::Reclaim;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        Some(Request::Lease)
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { epoch, by, incarnation, at } = self;

@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Apply, Command, DuringRestore, InvalidQuorum, ProposalKind, Rejection};
+use super::{Apply, Command, InvalidQuorum, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, held_record};
 use crate::cluster::event::{AsyncReason, EventDetail, Quorum};
 use crate::cluster::format1::HasTextForm;
@@ -35,7 +35,6 @@ pub struct ChangeSync {
 
 impl Apply for ChangeSync {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
     const KIND: ProposalKind = ProposalKind::Sync;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -97,7 +96,6 @@ pub struct Barrier {
 
 impl Apply for Barrier {
     const LEVEL: u32 = V0_1_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
     const KIND: ProposalKind = ProposalKind::Sync;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::dispatch::{Apply, DuringRestore, ProposalKind};
+use super::dispatch::{Apply, ProposalKind};
 use super::{Rejection, backup};
+use crate::cluster::activity::Request;
 use crate::cluster::apply::{Entry, change_of, grant, held_record};
 use crate::cluster::backup::{Archive, BackupConflict, Backups};
 use crate::cluster::event::ChangeReason;
@@ -66,8 +67,16 @@ impl AdvanceUpgrade {
 
 impl Apply for AdvanceUpgrade {
     const LEVEL: u32 = V0_4_0;
-    const DURING_RESTORE: DuringRestore = DuringRestore::Permitted;
     const KIND: ProposalKind = ProposalKind::Upgrade;
+
+    fn request(&self, _: &ClusterState) -> Option<Request> {
+        match self.change {
+            UpgradeChange::Request { .. } => Some(Request::Upgrade),
+            UpgradeChange::Undo => Some(Request::Undo),
+            UpgradeChange::Finish => Some(Request::FinishUpgrade),
+            _ => None,
+        }
+    }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, change, at } = self;
@@ -132,14 +141,6 @@ type Applied = Result<(MemberName, UpgradeEvent), Rejection>;
 const OUTDATED: Rejection = Rejection::Upgrade(UpgradeConflict::Outdated);
 const NO_WAY_BACK: Rejection = Rejection::Upgrade(UpgradeConflict::NoWayBack);
 
-/// For commands that would stop or restart a server that the upgrade relies on.
-pub(super) fn refuse_during_upgrade(state: &ClusterState) -> Result<(), Rejection> {
-    match state.upgrades.is_running() {
-        true => Err(Rejection::Upgrade(UpgradeConflict::Running)),
-        false => Ok(()),
-    }
-}
-
 fn holder(state: &ClusterState) -> MemberName {
     state.leader.as_ref().map(|record| record.holder.clone()).unwrap_or_default()
 }
@@ -148,34 +149,13 @@ fn attempt(state: &mut ClusterState, id: u64) -> Result<&mut Attempt, Rejection>
     state.upgrades.attempt.as_mut().filter(|attempt| attempt.id == id).ok_or(OUTDATED)
 }
 
-/// The conditions that an upgrade and an undo have in common.
-fn may_begin(state: &ClusterState, id: u64) -> Result<(), Rejection> {
-    refuse_during_upgrade(state)?;
-    if Some(id) != state.upgrades.begun.checked_add(1) {
-        return Err(OUTDATED);
-    }
-    if state.pause_wanted || state.paused() {
-        return Err(Rejection::Paused);
-    }
-    if let Some(restore) = state.backups.restore() {
-        return Err(backup::busy(restore));
-    }
-    state.running_sequence().map_or(Ok(()), |it| Err(Rejection::SequenceRunning(it.kind)))
+fn check_is_next(state: &ClusterState, id: u64) -> Result<(), Rejection> {
+    if Some(id) == state.upgrades.begun.checked_add(1) { Ok(()) } else { Err(OUTDATED) }
 }
 
 fn request(state: &mut ClusterState, id: u64, epoch: Epoch, plan: UpgradePlan) -> Applied {
-    may_begin(state, id)?;
+    check_is_next(state, id)?;
     let leader = held_record(state, epoch)?.holder.clone();
-    if let Some(pending) = &state.switchover {
-        let (from, to) = (pending.from.clone(), pending.to.clone());
-        return Err(Rejection::SwitchoverPending { from, to });
-    }
-    if let Some(run) = &state.backups.running {
-        return Err(backup::busy(run));
-    }
-    if state.upgrades.way_back().is_some() {
-        return Err(Rejection::Upgrade(UpgradeConflict::WayBackOpen));
-    }
     let keeper = plan.keeper.as_ref();
     if let Some(keeper) = keeper.filter(|it| **it == leader || !state.members.contains_key(*it)) {
         return Err(Rejection::UnknownMember(keeper.clone()));
@@ -289,7 +269,6 @@ fn change_system(state: &mut ClusterState, system_identifier: u64, archive: Opti
 }
 
 fn finish(state: &mut ClusterState, id: u64) -> Applied {
-    refuse_during_upgrade(state)?;
     let last =
         state.upgrades.last.as_mut().filter(|it| it.id == id && it.way_back == WayBack::Open);
     let last = last.ok_or(NO_WAY_BACK)?;
@@ -301,7 +280,7 @@ fn finish(state: &mut ClusterState, id: u64) -> Applied {
 }
 
 fn begin_undo(state: &mut ClusterState, id: u64) -> Applied {
-    may_begin(state, id)?;
+    check_is_next(state, id)?;
     let (last, keeper) = state.upgrades.way_back().ok_or(NO_WAY_BACK)?;
     let (to, keeper) = (last.plan.from, keeper.clone());
     if !state.members.contains_key(&keeper) {

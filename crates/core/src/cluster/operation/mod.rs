@@ -9,6 +9,7 @@ pub use error::{
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Rejection;
+use crate::cluster::activity::Request;
 use crate::cluster::backup::Task;
 use crate::cluster::format1::Format1Text;
 use crate::cluster::journal::DrillKind;
@@ -107,16 +108,16 @@ levels!(enum Operation {
 });
 
 impl Operation {
-    /// Whether a standby cluster refuses it.
-    pub fn needs_primary(&self) -> bool {
-        matches!(
-            self,
-            Self::Pause
-                | Self::ReplacePasswords
-                | Self::BackupTask(_)
-                | Self::Provision
-                | Self::Drill(_)
-        )
+    /// What the activities must permit. An operation with a list of preconditions has the answer in that list.
+    pub fn needs(&self) -> Option<Request> {
+        match self {
+            Self::Pause => Some(Request::Pause),
+            Self::ReplacePasswords | Self::Provision => Some(Request::Provision),
+            Self::BackupTask(task) => Some(Request::for_task(task)),
+            Self::BeginProcedure(kind) => Some(kind.request()),
+            Self::Drill(_) => Some(Request::Drill),
+            _ => None,
+        }
     }
 
     /// The names in it, which an operator or a program chose.

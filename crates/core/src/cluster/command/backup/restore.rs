@@ -81,6 +81,9 @@ pub(super) fn finish(
     }
     state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };
     (state.acknowledged, state.timelines.continued) = (None, None);
+    if state.feature_level >= V0_5_0 {
+        state.end_recovery();
+    }
     state.record_change(change);
     end(state, entry, Ok(Done::Restored { position }), at);
     state.fenced.remove(&runner);

@@ -1,0 +1,189 @@
+//! What is running in the cluster, and what may begin meanwhile. The log, dry runs, schedules and `apply_file` all ask here.
+//!
+//! The activities follow from the other fields of the state. `table.rs` has the answer of each activity to each request.
+
+mod table;
+
+pub use table::{Answer, Conflict};
+
+use super::applying::{Changes, Stage};
+use super::backup::{BackupConflict, Run, Task};
+use super::command::{EndStep, end_backup_task};
+use super::sequence::{Kind, Sequence};
+use super::upgrade::{UpgradeConflict, UpgradeFailure};
+use super::{ClusterState, Command, OperationError, Rejection, Switchover, apply::Entry};
+use crate::ids::{MemberName, WallTime};
+use crate::text::Diagnostic;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Activity {
+    StandbyCluster,
+    Restore(Run),
+    Upgrade,
+    Undo,
+    Maintenance,
+    Sequence(Kind),
+    Switchover(Switchover),
+    /// Any task of the backups other than a restore.
+    Backup(Run),
+    /// This keeper has the data from before the last upgrade.
+    KeepsOldData(MemberName),
+    Apply,
+    Removal(MemberName),
+}
+
+/// What an operator, a schedule or a member wants to begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request {
+    Restore,
+    Upgrade,
+    Undo,
+    FinishUpgrade,
+    Pause,
+    Resume,
+    /// A sequence that restarts PostgreSQL.
+    Restart,
+    AgentRestart,
+    Switchover,
+    Failover,
+    Backup,
+    Apply,
+    Settings,
+    Removal,
+    KeeperRemoval,
+    /// Any change of the fences.
+    Fence,
+    /// A ballot, or a grant of the lease.
+    Lease,
+    // The log has no command for the following ones.
+    Reinit,
+    Drill,
+    /// A change of roles, databases or passwords.
+    Provision,
+    /// Work for which no operator is present: that of a schedule, or of `apply_file`.
+    Unattended,
+}
+
+impl Request {
+    pub fn for_task(task: &Task) -> Self {
+        if matches!(task, Task::Restore(_)) { Self::Restore } else { Self::Backup }
+    }
+
+    pub fn for_removal(state: &ClusterState, member: &MemberName) -> Self {
+        let is_keeper = state.upgrades.way_back().is_some_and(|(_, keeper)| keeper == member);
+        if is_keeper { Self::KeeperRemoval } else { Self::Removal }
+    }
+}
+
+impl Activity {
+    pub fn refuses(&self, request: Request) -> bool {
+        matches!(self.answer(request), Answer::Refuse { .. })
+    }
+
+    /// How the log words the refusal of any request.
+    pub fn rejection(&self) -> Rejection {
+        match self.clone() {
+            Self::StandbyCluster => Rejection::NeedsPrimary,
+            Self::Restore(run) | Self::Backup(run) => {
+                Rejection::Backup(BackupConflict::Busy(Box::new(run.task)))
+            }
+            Self::Upgrade | Self::Undo => Rejection::Upgrade(UpgradeConflict::Running),
+            Self::Maintenance => Rejection::Paused,
+            Self::Sequence(kind) => Rejection::SequenceRunning(kind),
+            Self::Switchover(Switchover { from, to, .. }) => {
+                Rejection::SwitchoverPending { from, to }
+            }
+            Self::KeepsOldData(_) => Rejection::Upgrade(UpgradeConflict::WayBackOpen),
+            Self::Apply => Rejection::Applying,
+            Self::Removal(member) => Rejection::Leaving(member),
+        }
+    }
+
+    /// Whether it ends when the cluster is recovered without these members.
+    pub fn ends_without(&self, lost: &BTreeSet<MemberName>) -> bool {
+        match self {
+            Self::Restore(run) | Self::Backup(run) => lost.contains(&run.runner),
+            // The lost members may have got further than the survivors know.
+            Self::Upgrade | Self::Undo | Self::Sequence(_) | Self::Switchover(_) | Self::Apply => {
+                true
+            }
+            // A lost keeper can return with its data.
+            Self::StandbyCluster | Self::Maintenance | Self::KeepsOldData(_) | Self::Removal(_) => {
+                false
+            }
+        }
+    }
+}
+
+impl ClusterState {
+    /// If several activities refuse a request, the first of them gives the reason.
+    pub fn activities(&self) -> impl Iterator<Item = Activity> {
+        let (upgrades, backups) = (&self.upgrades, &self.backups);
+        let single = [
+            self.is_standby_cluster().then_some(Activity::StandbyCluster),
+            backups.restore().cloned().map(Activity::Restore),
+            upgrades.attempt.as_ref().map(|_| Activity::Upgrade),
+            upgrades.undoing.as_ref().map(|_| Activity::Undo),
+            (self.pause_wanted || self.paused()).then_some(Activity::Maintenance),
+            self.running_sequence().map(|sequence| Activity::Sequence(sequence.kind)),
+            self.switchover.clone().map(Activity::Switchover),
+            backups.running.clone().filter(|_| backups.restore().is_none()).map(Activity::Backup),
+            upgrades.way_back().map(|(_, keeper)| Activity::KeepsOldData(keeper.clone())),
+            self.running_apply().map(|_| Activity::Apply),
+        ];
+        single
+            .into_iter()
+            .flatten()
+            .chain(self.membership.leaving.iter().cloned().map(Activity::Removal))
+    }
+
+    /// Whether no activity refuses the request.
+    pub fn permits(&self, request: Request) -> bool {
+        !self.activities().any(|activity| activity.refuses(request))
+    }
+
+    /// The answer of the log, which at each feature level is that of its release. Returns the activities to cancel.
+    pub(super) fn admit_to_log(&self, request: Request) -> Result<Vec<Activity>, Rejection> {
+        let (level, mut cancelled) = (self.feature_level.max(V0_4_0), Vec::new());
+        for activity in self.activities() {
+            match activity.answer(request) {
+                Answer::Refuse { since, .. } if level >= since => return Err(activity.rejection()),
+                Answer::Cancel if level >= V0_5_0 => cancelled.push(activity),
+                Answer::Allow | Answer::Replace | Answer::Cancel | Answer::Refuse { .. } => {}
+            }
+        }
+        Ok(cancelled)
+    }
+
+    /// Ends an activity for a request that cancels it, or in a recovery.
+    pub(super) fn cancel(&mut self, activity: &Activity, entry: Entry, at: WallTime) {
+        match activity {
+            Activity::Restore(run) | Activity::Backup(run) => {
+                let cause = Diagnostic(format!("{} was declared lost", run.runner));
+                end_backup_task(self, entry, Err(cause), at);
+            }
+            Activity::Upgrade | Activity::Undo => {
+                self.cancel_upgrade(entry.index, at, UpgradeFailure::LeaseEnded);
+            }
+            Activity::Sequence(_) => {
+                if let Some(&Sequence { id, .. }) = self.running_sequence() {
+                    let end =
+                        EndStep { id, seen: None, result: Err(OperationError::Cancelled), at };
+                    // The end of a running sequence is never rejected.
+                    let _ = Command::from(end).apply(self, entry);
+                }
+            }
+            Activity::Apply => {
+                if let Some(applying) = &mut self.applying {
+                    applying.stage = Stage::Ended(Err(OperationError::Superseded));
+                    applying.changes = Changes::default();
+                }
+            }
+            Activity::Switchover(_) => self.switchover = None,
+            Activity::StandbyCluster
+            | Activity::Maintenance
+            | Activity::KeepsOldData(_)
+            | Activity::Removal(_) => {}
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The answer of each activity to each request. docs/activities.md is generated from it.
+//!
+//! A request is refused only for a reason, and whatever ends an outage stays possible: no activity refuses a failover.
+
+#![deny(
+    clippy::wildcard_enum_match_arm,
+    reason = "a new request needs an answer from each activity"
+)]
+
+use super::{Activity, Request};
+use crate::level::{V0_4_0, V0_5_0};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    Allow,
+    /// The request takes the place of the activity.
+    Replace,
+    /// The remaining steps of the activity were planned for other data, so the log cancels them.
+    Cancel,
+    /// Below the feature level `since`, only the member that receives the request refuses it, because the log must give the same
+    /// result in each release.
+    Refuse {
+        why: Conflict,
+        since: u32,
+    },
+}
+
+/// Why a request and an activity exclude each other. `message` has the explanations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    NoPrimary,
+    ServersStayStopped,
+    DisturbsUpgrade,
+    ChangesWhatWasChecked,
+    OperatorIsInCharge,
+    OneAtATime,
+    SecondFault,
+    WastesBackup,
+    LosesWayBack,
+}
+
+impl Activity {
+    #[allow(clippy::too_many_lines, reason = "a table")]
+    pub fn answer(&self, request: Request) -> Answer {
+        use {Answer::*, Conflict::*, Request::*};
+        let refuse = |why| Refuse { why, since: V0_4_0 };
+        let refuse_from_0_5 = |why| Refuse { why, since: V0_5_0 };
+        match self {
+            Self::StandbyCluster => match request {
+                Restore | Upgrade | Undo | FinishUpgrade | Pause | Backup | Drill | Provision => {
+                    refuse_from_0_5(NoPrimary)
+                }
+                Resume | Restart | AgentRestart | Switchover | Failover | Apply | Settings
+                | Removal | KeeperRemoval | Fence | Lease | Reinit | Unattended => Allow,
+            },
+            Self::Restore(_) => match request {
+                Restore | Upgrade | Undo | Pause | Resume | Switchover | Backup | Apply
+                | Removal | KeeperRemoval | Fence | Lease | Drill => refuse(ServersStayStopped),
+                Restart | Reinit => refuse_from_0_5(ServersStayStopped),
+                FinishUpgrade | AgentRestart | Failover | Settings | Provision | Unattended => {
+                    Allow
+                }
+            },
+            Self::Upgrade => match request {
+                Restore | Upgrade | Undo | FinishUpgrade | Pause | Resume | Restart
+                | AgentRestart | Switchover | Backup | Reinit | Drill => refuse(DisturbsUpgrade),
+                Apply | Settings | Removal | KeeperRemoval => {
+                    refuse_from_0_5(ChangesWhatWasChecked)
+                }
+                Failover => Replace,
+                Fence | Lease | Provision | Unattended => Allow,
+            },
+            Self::Undo => match request {
+                Restore | Upgrade | Undo | Pause | Resume | Restart | Switchover | Backup
+                | Apply | Removal | KeeperRemoval | Fence | Lease | Reinit | Drill => {
+                    refuse(ServersStayStopped)
+                }
+                AgentRestart | FinishUpgrade => refuse(DisturbsUpgrade),
+                Failover | Settings | Provision | Unattended => Allow,
+            },
+            Self::Maintenance => match request {
+                Restore | Upgrade | Undo | Drill | Unattended => refuse(OperatorIsInCharge),
+                FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
+                | Backup | Apply | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit
+                | Provision => Allow,
+            },
+            Self::Sequence(_) => match request {
+                Restart | AgentRestart => refuse(OneAtATime),
+                Upgrade | Undo => refuse(DisturbsUpgrade),
+                Drill => refuse(SecondFault),
+                Restore => Cancel,
+                FinishUpgrade | Pause | Resume | Switchover | Failover | Backup | Apply
+                | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit | Provision
+                | Unattended => Allow,
+            },
+            Self::Switchover(_) => match request {
+                Switchover | Drill => refuse(OneAtATime),
+                Upgrade => refuse(DisturbsUpgrade),
+                Restore | Undo | Failover => Replace,
+                FinishUpgrade | Pause | Resume | Restart | AgentRestart | Backup | Apply
+                | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit | Provision
+                | Unattended => Allow,
+            },
+            Self::Backup(_) => match request {
+                Backup => refuse(OneAtATime),
+                Upgrade | Drill => refuse(WastesBackup),
+                Restore | Undo => Replace,
+                FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
+                | Apply | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit
+                | Provision | Unattended => Allow,
+            },
+            Self::KeepsOldData(_) => match request {
+                Upgrade => refuse(LosesWayBack),
+                KeeperRemoval => refuse_from_0_5(LosesWayBack),
+                Undo | FinishUpgrade => Replace,
+                Restore | Pause | Resume | Restart | AgentRestart | Switchover | Failover
+                | Backup | Apply | Settings | Removal | Fence | Lease | Reinit | Drill
+                | Provision | Unattended => Allow,
+            },
+            Self::Apply => match request {
+                Upgrade => refuse_from_0_5(ChangesWhatWasChecked),
+                Apply => Replace,
+                Restore | Undo => Cancel,
+                FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
+                | Backup | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit | Drill
+                | Provision | Unattended => Allow,
+            },
+            Self::Removal(_) => match request {
+                Upgrade => refuse_from_0_5(ChangesWhatWasChecked),
+                Restore | Undo | FinishUpgrade | Pause | Resume | Restart | AgentRestart
+                | Switchover | Failover | Backup | Apply | Settings | Removal | KeeperRemoval
+                | Fence | Lease | Reinit | Drill | Provision | Unattended => Allow,
+            },
+        }
+    }
+}
