@@ -8,6 +8,7 @@ use howdah_core::cluster::command::{BeginApply, ChangeSettings, RemoveMember};
 use howdah_core::cluster::membership::MembershipRefusal;
 use howdah_core::cluster::operation::{Operation, OperationError, WaitingFor};
 use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::forecast::first_unmet;
 use howdah_core::procedure::{Next, Runner};
 use howdah_core::provision::{Objects, Role};
 use howdah_core::status::PendingChange;
@@ -117,13 +118,16 @@ fn nothing_changes_without_the_new_member_or_after_another_change() {
 #[test]
 fn removals_are_checked_together_and_with_the_new_settings() {
     let mut it = Situation::healthy();
-    let obstacle = |it: &Situation, added, removed: &[&str], synchronous_mode_strict| {
+    let obstacle = |it: &Situation, added: usize, removed: &[&str], synchronous_mode_strict| {
         let settings = Settings {
             synchronous_mode: Mode::Quorum,
             synchronous_mode_strict,
             ..Settings::default()
         };
-        match it.view().obstacle_to_removals((added, &names(removed)), &settings, None) {
+        let settings = Some(ChangeSettings { settings, ..change_of_ttl(it, 5000) });
+        let (added, removed) = (names(&["n4", "n5"][..added]), names(removed));
+        let changes = Changes { added, removed, settings, ..Changes::default() };
+        match first_unmet(&it.view().checks_without(&changes, None)) {
             Some(OperationError::Membership(refusal)) => Some(refusal),
             other => other.map(|why| panic!("{why}")),
         }

@@ -34,6 +34,8 @@ fn a_candidate_needs_a_majority_and_the_ballots_of_the_synchronous_standbys() {
     it.state.members.entry("n3".into()).and_modify(|member| member.tags.nofailover = true);
     assert_eq!(candidates(&it), "n2");
     it.state.fenced.insert("n3".into());
+    assert_eq!(candidates(&it), "n2", "a fenced member still votes");
+    it.status("n3", |status| status.data_id.0 += 1);
     assert_eq!(candidates(&it), "");
     (it.state.sync, it.state.settings.synchronous_mode) = Default::default();
     assert_eq!(candidates(&it), "n2");
@@ -315,7 +317,7 @@ fn a_suspension_is_the_cause_of_its_outage() {
 fn refused_writes_hide_no_other_problem() {
     let (mut it, problem) = (Situation::healthy(), Problem::ReadOnlyDefault(String::new()));
     it.status("n1", |status| status.problems.push(Reported::Known(problem)));
-    it.state.fenced.insert("n3".into());
+    it.state.fenced.extend(["n2".into(), "n3".into()]);
     let problems = it.view().report().problems;
     assert!(problems.iter().any(|problem| problem.code.name() == "no_candidate"), "{problems:?}");
 }

@@ -123,8 +123,10 @@ impl Steps<'_> {
         let (node, host) = (self.node, members::backup_host(self.node));
         let next = node.with_view(|view| {
             let surplus = plan::surplus(view, wanted, self.release.is_some());
-            let obstacle =
-                view.obstacle_to_removals((0, &surplus), &view.state.settings, host.as_ref());
+            let obstacle = first_unmet(&view.checks_without(
+                &Changes { removed: surplus.clone(), ..Changes::default() },
+                host.as_ref(),
+            ));
             // A surplus leader hands over first, because Kubernetes may have deleted its address already.
             let leader = view.leader().filter(|leader| surplus.contains(*leader)).cloned();
             let first = obstacle.map(Removal::Blocked).or(leader.map(Removal::Begin));

@@ -6,6 +6,7 @@ use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::applying::{Changes, Stage};
 use howdah_core::cluster::command::BeginApply;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::forecast::first_unmet;
 use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::progress::Step;
 use howdah_core::provision::Objects;
@@ -57,12 +58,9 @@ impl Apply {
             let checked = settings::checked(node, &edit, &run.caller).await;
             changes.settings = checked.map_err(|why| why.for_audit())?.1;
         }
-        let obstacle = node.with_view(|view| {
-            let new = changes.settings.as_ref().map_or(&view.state.settings, |it| &it.settings);
-            let members = (changes.added.len(), &changes.removed);
-            view.obstacle_to_removals(members, new, members::backup_host(node).as_ref())
-        });
-        obstacle.map_or(Ok(changes), Err)
+        let checks = node
+            .with_view(|view| view.checks_without(&changes, members::backup_host(node).as_ref()));
+        first_unmet(&checks).map_or(Ok(changes), Err)
     }
 }
 

@@ -122,7 +122,7 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
         }
         let status = apply.compare_again().await?;
         say(global.output, "The cluster is now as the file describes it.")?;
-        say(global.output, &status.prospect(&[], &view.removed_members).to_string())?;
+        say(global.output, &status.prospect(None, &view.removed_members).to_string())?;
     }
     output::print(&output::render_one_of_several(global.output, &view, String::new)?)?;
     Ok(DONE)

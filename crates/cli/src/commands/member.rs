@@ -6,7 +6,6 @@ mod site;
 
 use std::path::PathBuf;
 
-use howdah_core::cluster::sites::DEFAULT_SITE;
 use howdah_core::report::ClusterReport;
 use howdah_core::status::MemberState;
 use howdah_rpc::control::{BackupSectionRequest, BackupsRequest, MemberRequest, Progress};
@@ -138,13 +137,16 @@ fn require_majority(status: &ClusterReport) -> Result<(), Failure> {
 async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<FilesView, Failure> {
     let (status, dry_run) = (&reached.status.clone(), args.files.dry_run);
     require_majority(status)?;
+    let prospect = |name: &str, is_witness| {
+        let site = site::tag(status, name, args.files.site.as_deref());
+        status.prospect(Some((name, is_witness, site)), &[]).to_string()
+    };
     if !args.member.contains('=') {
         site::check(status, &args.member, args.files.site.as_deref())?;
         if !dry_run {
             admit(reached, &args.member).await?;
         }
-        let outlook =
-            Some(status.prospect(&[(args.member.as_str().into(), args.witness)], &[]).to_string());
+        let outlook = Some(prospect(&args.member, args.witness));
         return Ok(FilesView {
             dry_run,
             name: args.member.clone(),
@@ -161,17 +163,9 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
         );
         return Err(Failure::Refused(text));
     }
-    let prospect = status.prospect(&[(member.name.as_str().into(), member.is_witness)], &[]);
+    let outlook = prospect(&member.name, member.is_witness);
     let mut new = plan(global, &args.files, reached, member).await?;
-    // A member at another site changes nothing for a failover.
-    let site =
-        site::tag(status, &new.view.name, args.files.site.as_deref()).unwrap_or(DEFAULT_SITE);
-    new.view.outlook = status
-        .members
-        .iter()
-        .filter(|it| it.leads())
-        .all(|it| status.ignores_site_tag || status.site_of(&it.tags) == site)
-        .then(|| prospect.to_string());
+    new.view.outlook = Some(outlook);
     if !dry_run {
         admit(reached, &new.view.name).await?;
     }
@@ -269,7 +263,7 @@ async fn remove(
     show_cluster(global.output, reached)?;
     say(
         global.output,
-        &format!("Without {}: {}", args.members.join(", "), status.prospect(&[], &args.members)),
+        &format!("Without {}: {}", args.members.join(", "), status.prospect(None, &args.members)),
     )?;
     if !args.dry_run {
         let question = format!(

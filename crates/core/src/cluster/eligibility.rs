@@ -274,6 +274,17 @@ impl ClusterState {
         }
     }
 
+    /// Whether its tags, its fence and its site let the member lead.
+    pub fn may_lead(&self, member: &MemberName) -> bool {
+        self.restrictions(member).permit_leading() && self.site_may_lead(member)
+    }
+
+    /// Whether commits on `leader` may wait for this member (rule T3).
+    pub fn may_confirm_for(&self, leader: &MemberName, standby: &MemberName) -> bool {
+        self.members.get(standby).is_some_and(|it| !it.tags.nosync && !it.tags.nostream())
+            && (self.are_at_same_site(leader, standby) || !safety_rules().site_commits)
+    }
+
     /// Whether this member sorts text differently than the indexes assume, although the last leader does not.
     pub fn changes_collation(&self, member: &MemberName) -> bool {
         self.has_other_collation(member) && !self.leader_has_other_collation()

@@ -158,7 +158,7 @@ impl Plan {
 }
 
 /// A new group, and the node that founds it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct NewGroup {
     pub id: ClusterId,
     /// When the operator has declared the end of the old group.

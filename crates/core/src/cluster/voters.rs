@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::cluster::ClusterState;
+use crate::cluster::Member;
 use crate::cluster::command::{Command, RecordVoters, RemoveMember, RetireNode};
 use crate::ids::{MemberName, NodeId, WallTime};
 use crate::level::{V0_1_0, V0_3_0};
@@ -65,6 +66,28 @@ pub fn is_complete(state: &ClusterState, nodes: &[Node], leader: NodeId) -> bool
     let group = Group { state, nodes, leader };
     let permitted: Vec<&Node> = nodes.iter().filter(|it| group.may_vote(&it.member)).collect();
     group.voters().count() >= group.size(&permitted)
+}
+
+/// The members that get the votes in this state. `facts` says whether a member votes now, and whether it responds.
+pub fn forecast(
+    state: &ClusterState,
+    facts: impl Fn(&MemberName) -> (bool, bool),
+) -> Vec<MemberName> {
+    let node = |(member, record): (&MemberName, &Member)| {
+        let (votes, responds) = facts(member);
+        let contact = if responds {
+            Contact::Responds(STEADY_AFTER)
+        } else {
+            Contact::Silent(Duration::ZERO)
+        };
+        Node { id: record.node_id, member: member.clone(), votes, contact, has_log: responds }
+    };
+    let group = Group {
+        state,
+        nodes: &state.all_members().map(node).collect::<Vec<_>>(),
+        leader: NodeId::default(),
+    };
+    group.wanted().into_iter().map(|node| node.member.clone()).collect()
 }
 
 impl Node {

@@ -1,5 +1,7 @@
-//! What the failure of the leader will mean after a change of the members, once all of them are healthy.
+//! What the cluster can do after a change of its members, once all of them are healthy.
 
+use crate::cluster::recovery::{NewGroup, Plan};
+use crate::cluster::{Ballot, ClusterState, Election, OpenReason, election, voters};
 use crate::ids::MemberName;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,10 +15,66 @@ pub struct Prospect {
 pub enum Takeover {
     /// No other server may lead.
     NoStandby,
-    /// A standby alone is no majority.
-    TwoMembers,
+    /// The leader is the only voter. A further member gets a vote only at this site, if one is named.
+    NoMajority {
+        site: Option<String>,
+    },
     By {
         standbys: Vec<MemberName>,
         is_synchronous: bool,
     },
+}
+
+impl ClusterState {
+    pub fn prospect(&self) -> Prospect {
+        let leader =
+            self.held().map(|it| it.holder.clone()).filter(|it| self.members.contains_key(it));
+        let standbys: Vec<_> = self
+            .members
+            .keys()
+            .filter(|name| self.may_lead(name) && Some(*name) != leader.as_ref())
+            .cloned()
+            .collect();
+        let voters = voters::forecast(self, |_| (false, true));
+        let takeover = if standbys.len() <= usize::from(leader.is_none()) {
+            Takeover::NoStandby
+        } else if voters.len().saturating_sub(1) * 2 <= voters.len() {
+            Takeover::NoMajority { site: self.voting_site().map(str::to_owned) }
+        } else {
+            Takeover::By { standbys, is_synchronous: self.may_be_synchronous() }
+        };
+        Prospect { leader, takeover }
+    }
+
+    /// Whether strict mode would let all commits on this leader wait, if only these members are running.
+    pub fn would_block_commits<'a>(
+        &self,
+        leader: &MemberName,
+        mut running: impl Iterator<Item = &'a MemberName>,
+    ) -> bool {
+        let confirms = |name: &MemberName| {
+            name != leader && !self.fenced.contains(name) && self.may_confirm_for(leader, name)
+        };
+        self.settings.is_strict() && !running.any(confirms)
+    }
+
+    /// The state after this recovery, and the winner of its election if the survivors' WAL ends at these positions.
+    pub fn after_recovery(
+        &self,
+        plan: &Plan,
+        ends: &[(MemberName, Position)],
+    ) -> (Self, Option<MemberName>) {
+        let state = self.recovered(plan, &NewGroup::default());
+        let winner = state.leader.as_ref().and_then(|record| {
+            let mut open = Election::after(record, OpenReason::Operator, state.failover.as_ref());
+            for (name, position) in ends.iter().cloned() {
+                let priority = state.members.get(&name)?.tags.failover_priority;
+                open.ballots.insert(name, Ballot { position, priority, ..Ballot::default() });
+            }
+            election::count(&state, &open).winner.ok()
+        });
+        // A status lacks the history that a ballot for a later timeline needs. The member with the latest position wins then.
+        let latest = || ends.iter().max_by_key(|(_, end)| end).map(|(name, _)| name.clone());
+        (state, winner.or_else(latest))
+    }
 }

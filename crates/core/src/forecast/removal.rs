@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use super::preconditions::{check, first_unmet};
 use super::{Check, Found, Precondition};
+use crate::cluster::Member;
 use crate::cluster::activity::Request;
+use crate::cluster::applying::Changes;
 use crate::cluster::membership::MembershipRefusal;
+use crate::cluster::voters;
 use crate::cluster::voters::voters_for;
 use crate::cluster::{OperationError, Settings};
 use crate::ids::MemberName;
@@ -35,23 +38,18 @@ impl ClusterView<'_> {
         let unknown = is_unknown.then(|| OperationError::NoSuchMember { member: name.0.clone() });
         let exists = check(Precondition::MemberExists, Found::Nothing, unknown);
         let mut checks = vec![self.has_majority(), exists];
-        if is_unknown {
-            return checks;
+        if !is_unknown {
+            let changes = Changes { removed: [name.clone()].into(), ..Changes::default() };
+            checks.extend(self.checks_without(&changes, backup_host));
         }
-        checks.extend(self.state.admission_checks(Request::for_removal(self.state, name), &[]));
-        checks.push(self.majority_remains(name));
-        if self.state.is_witness(name) {
-            return checks;
+        // This removal begins now, so the successor must be ready now.
+        if let Some(successor) =
+            checks.iter_mut().find(|it| it.precondition == Precondition::HasCandidate)
+        {
+            let (of_switchover, candidate) = self.switchover_checks(None, None);
+            successor.found = Found::Members(candidate.into_iter().collect());
+            successor.unmet = first_unmet(&of_switchover);
         }
-        let last =
-            self.state.is_last_server(name).then(|| MembershipRefusal::LastServer(name.clone()));
-        checks.push(unless(Precondition::ServerRemains, Found::Nothing, last));
-        checks.extend(self.leader_checks(name));
-        checks.extend(self.standbys_remain(name));
-        checks.extend(backup_host.map(|host| {
-            let refusal = (host == name).then(|| MembershipRefusal::HostsBackups(name.clone()));
-            unless(Precondition::BackupsRemain, Found::Nothing, refusal)
-        }));
         checks
     }
 
@@ -78,60 +76,52 @@ impl ClusterView<'_> {
             .map_or_else(|| Removal::Begin(name.clone()), Removal::Blocked)
     }
 
-    /// Why the cluster cannot do without all these members, once `added` new ones have joined and it has these settings.
-    pub fn obstacle_to_removals(
+    /// Whether the cluster can do without the members that these changes remove, once the other changes are made.
+    pub fn checks_without(
         &self,
-        (added, removed): (usize, &BTreeSet<MemberName>),
-        settings: &Settings,
+        changes: &Changes,
         backup_host: Option<&MemberName>,
-    ) -> Option<OperationError> {
-        let (state, last) = (self.state, removed.last()?);
-        let stays = |name: &&MemberName| !removed.contains(*name) && !state.is_leaving(name);
-        let servers = state.members.keys().filter(stays);
-        let others: Vec<_> = state.all_members().map(|(name, _)| name).filter(stays).collect();
-        let (reachable, voters) = self.voters_among(&others, added);
-        let needed = settings.sync_policy().count;
-        let acknowledging = servers.clone().filter(|name| self.may_acknowledge(name)).count();
-        let is_missed = |name: &MemberName| self.may_acknowledge(name) || state.must_keep(name);
-        let leaves = self.leader().filter(|leader| removed.contains(*leader));
-        let may_lead = |name: &MemberName| {
-            state.restrictions(name).permit_leading()
-                && state.site_may_lead(name)
-                && self.recent_status(name).is_some()
-        };
-        let refusal = if servers.clone().count() + added == 0 {
-            MembershipRefusal::LastServer(last.clone())
-        } else if let Some(host) = backup_host.filter(|host| removed.contains(*host)) {
-            MembershipRefusal::HostsBackups(host.clone())
-        } else if reachable * 2 <= voters {
-            MembershipRefusal::NoMajorityAfter { reachable, voters }
-        } else if settings.is_strict()
-            && removed.iter().any(is_missed)
-            && acknowledging + added <= needed
-        {
-            MembershipRefusal::TooFewStandbys { needed }
-        } else if let Some(leader) = leaves.filter(|_| state.pause_wanted) {
-            MembershipRefusal::LeaderInMaintenanceMode(leader.clone())
-        } else {
-            let lacks_successor = leaves.is_some() && added == 0 && !servers.clone().any(may_lead);
-            let lacks_leader = self.leader().is_none() && state.system_identifier().is_some();
-            let no_candidate = lacks_successor.then_some(OperationError::NoCandidate);
-            return no_candidate.or(lacks_leader.then_some(OperationError::NoLeader));
-        };
-        Some(OperationError::Membership(refusal))
+    ) -> Vec<Check> {
+        let (state, removed) = (self.state, &changes.removed);
+        if removed.is_empty() {
+            return Vec::new();
+        }
+        let (after, mut checks) = (self.state_after(changes), Vec::new());
+        let server = removed.iter().rfind(|name| state.members.contains_key(name));
+        let last = server.filter(|name| after.is_last_server(name)).cloned();
+        checks.extend(last.is_none().then(|| self.majority_remains(&after, changes)));
+        if server.is_some() {
+            checks.push(unless(
+                Precondition::ServerRemains,
+                Found::Nothing,
+                last.map(MembershipRefusal::LastServer),
+            ));
+            checks.extend(self.leader_checks(&after, changes));
+            checks.extend(self.standbys_remain(&after, changes));
+            checks.extend(backup_host.map(|host| {
+                let refusal = removed.get(host).cloned().map(MembershipRefusal::HostsBackups);
+                unless(Precondition::BackupsRemain, Found::Nothing, refusal)
+            }));
+        }
+        let requests = removed.iter().map(|name| Request::for_removal(state, name));
+        checks.extend(requests.flat_map(|request| state.admission_checks(request, &[])));
+        checks
     }
 
-    /// How many voters are reachable, and how many there are, in a group of these members and of `added` reachable ones.
-    fn voters_among(&self, members: &[&MemberName], added: usize) -> (usize, usize) {
-        let may_vote = |name: &&MemberName| {
-            self.state.voting_site().is_none_or(|site| self.state.site_of(name) == Some(site))
-        };
-        let members: Vec<&MemberName> = members.iter().copied().filter(may_vote).collect();
-        let is_reachable = |name: &&&MemberName| self.recent_status(name).is_some();
-        let votes = |name: &&&MemberName| self.raft.voters.iter().any(|it| it.member == name.0);
-        let voters = members.iter().filter(|name| is_reachable(name) || votes(name)).count();
-        let voters = voters_for(voters + added);
-        ((members.iter().filter(is_reachable).count() + added).min(voters), voters)
+    /// The state in which all the removals have begun. A new member is taken for a server at the leader's site.
+    fn state_after(&self, changes: &Changes) -> ClusterState {
+        let mut after = self.state.clone();
+        let site = after.active_site().map(|site| (SITE.to_owned(), site.to_owned()));
+        for name in &changes.added {
+            let tags = Tags { other: site.clone().into_iter().collect(), ..Tags::default() };
+            after.membership.leaving.remove(name);
+            if !after.is_witness(name) {
+                after.members.insert(name.clone(), Member { tags, ..Member::default() });
+            }
+        }
+        after.membership.leaving.extend(changes.removed.iter().cloned());
+        after.settings = changes.settings.as_ref().map_or(after.settings, |it| it.settings.clone());
+        after
     }
 
     /// Whether this member leads, or can be a synchronous standby now.
@@ -144,43 +134,56 @@ impl ClusterView<'_> {
             && self.state.members.get(name).is_some_and(|member| !member.tags.nosync)
     }
 
-    fn majority_remains(&self, name: &MemberName) -> Check {
-        let nodes = self.raft.voters.iter().chain(&self.raft.learners);
-        let others = nodes.map(|node| MemberName::from(node.member.as_str()));
-        let others: Vec<_> = others.filter(|it| it != name && !self.state.is_leaving(it)).collect();
-        let (reachable, voters) = self.voters_among(&others.iter().collect::<Vec<_>>(), 0);
-        let refusal = MembershipRefusal::NoMajorityAfter { reachable, voters };
-        let found = Found::Voters { reachable, total: voters };
-        unless(Precondition::MajorityRemains, found, (reachable * 2 <= voters).then_some(refusal))
+    fn will_respond(&self, name: &MemberName, changes: &Changes) -> bool {
+        changes.added.contains(name) || self.recent_status(name).is_some()
     }
 
-    /// The cluster needs a leader, and if that is the member, it must be able to hand over.
-    fn leader_checks(&self, name: &MemberName) -> Vec<Check> {
+    fn majority_remains(&self, after: &ClusterState, changes: &Changes) -> Check {
+        let facts = |name: &MemberName| {
+            let votes = self.raft.voters.iter().any(|node| node.member == name.0);
+            (votes, self.will_respond(name, changes))
+        };
+        let voters = voters::forecast(after, facts);
+        let reachable = voters.iter().filter(|name| self.will_respond(name, changes)).count();
+        let total = voters.len().max(1);
+        let refusal = (reachable * 2 <= total)
+            .then_some(MembershipRefusal::NoMajorityAfter { reachable, voters: total });
+        unless(Precondition::MajorityRemains, Found::Voters { reachable, total }, refusal)
+    }
+
+    /// The cluster needs a leader. If the leader is removed, it must be able to hand over.
+    fn leader_checks(&self, after: &ClusterState, changes: &Changes) -> Vec<Check> {
         let (leader, has_data) = (self.leader(), self.state.system_identifier().is_some());
         let no_leader = (leader.is_none() && has_data).then_some(OperationError::NoLeader);
         let found = Found::Members(leader.into_iter().cloned().collect());
         let mut checks = vec![check(Precondition::HasLeader, found, no_leader)];
-        if leader == Some(name) {
-            let paused = MembershipRefusal::LeaderInMaintenanceMode(name.clone());
+        if let Some(leader) = leader.filter(|name| changes.removed.contains(*name)) {
+            let paused = MembershipRefusal::LeaderInMaintenanceMode(leader.clone());
             let paused = self.state.pause_wanted.then_some(paused);
             checks.push(unless(Precondition::NotInMaintenanceMode, Found::Nothing, paused));
-            let (of_switchover, candidate) = self.switchover_checks(None, None);
-            let found = Found::Members(candidate.into_iter().collect());
-            checks.push(check(Precondition::HasCandidate, found, first_unmet(&of_switchover)));
+            let can_lead = |name: &MemberName| {
+                !after.is_leaving(name) && after.may_lead(name) && self.will_respond(name, changes)
+            };
+            let unmet =
+                (!after.members.keys().any(can_lead)).then_some(OperationError::NoCandidate);
+            checks.push(check(Precondition::HasCandidate, Found::Nothing, unmet));
         }
         checks
     }
 
     /// A member for which no commit waits, and which does not stream, is not missed.
-    fn standbys_remain(&self, name: &MemberName) -> Option<Check> {
-        let (state, settings) = (self.state, &self.state.settings);
-        let may_acknowledge = |other: &MemberName| self.may_acknowledge(other);
-        if !settings.is_strict() || !(may_acknowledge(name) || state.must_keep(name)) {
+    fn standbys_remain(&self, after: &ClusterState, changes: &Changes) -> Option<Check> {
+        let is_missed =
+            |name: &MemberName| self.may_acknowledge(name) || self.state.must_keep(name);
+        if !after.settings.is_strict() || !changes.removed.iter().any(is_missed) {
             return None;
         }
-        let others = state.members.keys().filter(|it| *it != name && may_acknowledge(it));
+        let staying = after.members.keys().filter(|name| !after.is_leaving(name));
+        let others =
+            staying.filter(|name| changes.added.contains(*name) || self.may_acknowledge(name));
         // One of them is the leader.
-        let (standbys, needed) = (others.count().saturating_sub(1), settings.sync_policy().count);
+        let (standbys, needed) =
+            (others.count().saturating_sub(1), after.settings.sync_policy().count);
         let refusal = (standbys < needed).then_some(MembershipRefusal::TooFewStandbys { needed });
         let found = Found::State(format!("{standbys}, and commits wait for {needed}"));
         Some(unless(Precondition::StandbysRemain, found, refusal))

@@ -1,8 +1,11 @@
 //! Which members could become the leader without an operator, if the leader's machine failed now.
+//!
+//! Each member that would remain gets the ballot that its status suggests, and the rules of a real election count these.
 
 use std::time::Duration;
 
 use crate::cluster::Ineligible;
+use crate::cluster::election::{Count, count};
 use crate::cluster::eligibility::{Evidence, why_ineligible};
 use crate::cluster::protection::Protection;
 use crate::cluster::sync::Standby;
@@ -22,15 +25,16 @@ pub enum Obstacle {
 impl ClusterView<'_> {
     /// The members that could take over. There are none if there is no leader.
     pub fn failover_candidates(&self) -> Vec<MemberName> {
-        if self.leader().is_none() || self.obstacle_for_all().is_some() {
-            return Vec::new();
-        }
-        let is_eligible = |name: &&MemberName| {
-            self.remains(name)
-                && !self.has_stalled_stream(name)
-                && self.why_no_replacement(name).is_none()
+        let could = |name: &&MemberName| {
+            self.remains(name) && !self.has_stalled_stream(name) && self.obstacle(name).is_none()
         };
-        self.state.members.keys().filter(is_eligible).cloned().collect()
+        self.state
+            .members
+            .keys()
+            .filter(|_| self.leader().is_some())
+            .filter(could)
+            .cloned()
+            .collect()
     }
 
     /// For how long the leader can be silent before an early election opens; `None` if none can open.
@@ -42,9 +46,38 @@ impl ClusterView<'_> {
 
     /// Why this standby could not take over; `None` if it could.
     pub fn obstacle(&self, standby: &MemberName) -> Option<Obstacle> {
-        self.why_no_replacement(standby)
-            .map(Obstacle::Ineligible)
-            .or_else(|| self.obstacle_for_all())
+        if let Some(why) = self.why_not_ready(standby) {
+            return Some(Obstacle::Ineligible(why));
+        }
+        let voters = &self.raft.voters;
+        let remaining = voters.iter().filter(|node| self.remains(&node.member.as_str().into()));
+        if remaining.count() * 2 <= voters.len() {
+            return Some(Obstacle::NoMajority);
+        }
+        let mut election = Election::after(self.state.held()?, OpenReason::LeaseRanOut, None);
+        election.ballots = self
+            .state
+            .members
+            .keys()
+            .filter_map(|name| Some((name.clone(), self.ballot_of(name)?)))
+            .collect();
+        // Which standby has the most WAL at the moment of the failure is a matter of chance. Here, it is this one.
+        let received = election.ballots.values().map(|ballot| ballot.position.lsn);
+        let end =
+            received.chain(self.state.acknowledged.map(|it| it.lsn)).max().unwrap_or_default();
+        election.ballots.entry(standby.clone()).and_modify(|ballot| ballot.position.lsn = end);
+        election.preferred = Some(standby.clone());
+        let Count { winner, verdicts, .. } = count(self.state, &election);
+        let why =
+            verdicts.into_iter().find(|it| it.member == *standby).and_then(|it| it.ineligible);
+        (winner.as_ref() != Ok(standby))
+            .then(|| why.map_or(Obstacle::MayLackCommits, Obstacle::Ineligible))
+    }
+
+    /// Whether commits would wait after this member has taken over, because strict mode would find no standby.
+    pub fn lacks_standby_for(&self, successor: &MemberName) -> bool {
+        let others = self.state.members.keys().filter(|name| self.remains(name));
+        self.state.would_block_commits(successor, others)
     }
 
     /// Whether this member would still be reachable after the leader has failed.
@@ -52,17 +85,15 @@ impl ClusterView<'_> {
         self.leader() != Some(name) && self.recent_status(name).is_some()
     }
 
-    /// A member that lacks an extension replaces the leader only if no other can.
-    fn why_no_replacement(&self, name: &MemberName) -> Option<Ineligible> {
-        let is_better = |other: &MemberName| {
-            self.remains(other)
-                && !self.state.lacks_extension(other)
-                && self.why_not_ready(other).is_none()
-        };
-        self.why_not_ready(name).or_else(|| {
-            let is_passed_over =
-                self.state.lacks_extension(name) && self.state.members.keys().any(is_better);
-            is_passed_over.then_some(Ineligible::LacksExtension)
+    fn ballot_of(&self, name: &MemberName) -> Option<Ballot> {
+        let status = self.recent_status(name).filter(|_| self.remains(name))?;
+        let has_data = !matches!(status.data, Some(PeerData::Empty | PeerData::Unusable));
+        has_data.then(|| Ballot {
+            data_id: status.data_id,
+            position: self.recent_peer(name).map_or(status.position, |peer| peer.position),
+            ineligible: self.why_not_ready(name),
+            lacks_extension: self.state.lacks_extension(name),
+            ..Ballot::default()
         })
     }
 
@@ -80,27 +111,5 @@ impl ClusterView<'_> {
             &Evidence::Replacement { status: status.as_ref(), written },
         )
         .or(is_stranded.then_some(Ineligible::NotStreaming))
-    }
-
-    /// Why no election could be closed, whichever member is the candidate.
-    fn obstacle_for_all(&self) -> Option<Obstacle> {
-        let voters = &self.raft.voters;
-        let remaining = voters.iter().filter(|node| self.remains(&node.member.as_str().into()));
-        if remaining.count() * 2 <= voters.len() {
-            return Some(Obstacle::NoMajority);
-        }
-        let can_cast_ballot = |Standby { member, data_id }: &&Standby| {
-            self.remains(member)
-                && !self.state.fenced.contains(member)
-                && self.recent_status(member).is_some_and(|status| status.data_id == *data_id)
-        };
-        let has_ballots = match self.state.protection() {
-            Protection::None => true,
-            Protection::LeaderOnly => false,
-            Protection::Quorum(sync) => {
-                sync.elections.voters.iter().filter(can_cast_ballot).count() >= sync.elections.votes
-            }
-        };
-        (!has_ballots).then_some(Obstacle::MayLackCommits)
     }
 }

@@ -166,9 +166,11 @@ impl Display for Prospect {
             Takeover::NoStandby => f.write_str(
                 "no member can take over. Add a server with `howdah member add NAME=HOST`.",
             ),
-            Takeover::TwoMembers => f.write_str(
+            Takeover::NoMajority { site } => write!(
+                f,
                 "the standby takes over only after `howdah recover`. Add a third member, at least \
-                 a witness: `howdah member add NAME=HOST --witness`.",
+                 a witness: `howdah member add NAME=HOST --witness{}`.",
+                site.as_ref().map(|site| format!(" --site {site}")).unwrap_or_default()
             ),
             Takeover::By { standbys, is_synchronous } => {
                 let who = self.leader.as_ref().map(|_| joined(standbys, "or"));

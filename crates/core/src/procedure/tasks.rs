@@ -130,9 +130,7 @@ impl Turn<'_> {
             return Verdict::Blocked(why);
         }
         let (checks, candidate) = view.switchover_checks(None, takes_over.then_some(member));
-        let may_lead = |name: &MemberName| {
-            name != leader && state.restrictions(name).permit_leading() && state.site_may_lead(name)
-        };
+        let may_lead = |name: &MemberName| name != leader && state.may_lead(name);
         let can_succeed =
             if takes_over { may_lead(member) } else { state.members.keys().any(may_lead) };
         let lost_slots = || uncopied_slots(&checks).map(OperationError::MayLoseSlots);

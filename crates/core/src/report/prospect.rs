@@ -1,55 +1,80 @@
 //! The forecast for a change of the members, as a client calculates it from a report.
 
 use super::ClusterReport;
+use crate::cluster::sites::{SITE, Sites};
+use crate::cluster::sync::choose::Mode;
+use crate::cluster::{ClusterState, LeaderRecord, LeaseState, Member, Tags};
 use crate::forecast::{Prospect, Takeover};
 use crate::ids::MemberName;
 
 impl ClusterReport {
-    /// `added` has the name of each new member, and whether it is a witness.
-    pub fn prospect(&self, added: &[(MemberName, bool)], removed: &[String]) -> Prospect {
-        let stays = |name: &MemberName| !removed.contains(&name.0);
-        let new = added.iter().filter(|(name, _)| self.any_member(name.as_str()).is_none());
-        let count =
-            self.all_members().filter(|member| stays(&member.name)).count() + new.clone().count();
-        let may_lead = self.members.iter().filter(|member| {
-            stays(&member.name)
-                && member.restrictions().permit_leading()
-                && self.is_at_leaders_site(member)
-        });
-        let new_servers = new.filter(|(_, is_witness)| !is_witness).map(|(name, _)| name);
-        let mut standbys: Vec<_> =
-            may_lead.map(|member| &member.name).chain(new_servers).cloned().collect();
-        let leader = self.leader.clone().filter(stays);
-        standbys.retain(|name| Some(name) != leader.as_ref());
-        let takeover = match standbys.len().saturating_sub(usize::from(leader.is_none())) {
-            0 => Takeover::NoStandby,
-            _ if count < 3 => Takeover::TwoMembers,
-            _ => Takeover::By { standbys, is_synchronous: self.synchrony.is_some() },
-        };
-        Prospect { leader, takeover }
+    /// `added` has the name of a new member, whether it is a witness, and its tag `site`.
+    pub fn prospect(
+        &self,
+        added: Option<(&str, bool, Option<&str>)>,
+        removed: &[String],
+    ) -> Prospect {
+        let new = added.filter(|(name, ..)| self.any_member(name).is_none()).map(
+            |(name, is_witness, site)| MemberReport {
+                name: name.into(),
+                role: if is_witness { MemberRole::Witness } else { MemberRole::Replica },
+                tags: site.map(|site| (SITE.to_owned(), site.to_owned())).into_iter().collect(),
+                ..MemberReport::default()
+            },
+        );
+        self.state_with(self.all_members().filter(|it| !removed.contains(&it.name.0)).chain(&new))
+            .prospect()
+    }
+
+    /// A client does not have the replicated state. This is the part of it that decides who votes and who may lead.
+    fn state_with<'a>(&self, members: impl Iterator<Item = &'a MemberReport>) -> ClusterState {
+        let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
+        for member in members {
+            let tags = Tags {
+                nofailover: member.has_tag("nofailover"),
+                other: member.tags.clone(),
+                ..Tags::default()
+            };
+            let list = if member.is_witness() {
+                &mut state.membership.witnesses
+            } else {
+                &mut state.members
+            };
+            list.insert(member.name.clone(), Member { tags, ..Member::default() });
+            state.fenced.extend(member.fenced.then(|| member.name.clone()));
+        }
+        let lease =
+            |holder| LeaderRecord { holder, state: LeaseState::Held, ..LeaderRecord::default() };
+        state.leader = self.leader.clone().map(lease);
+        let leader = self.members.iter().find(|member| member.leads());
+        let active = leader.map(|member| self.site_of(&member.tags).to_owned());
+        state.sites = (!self.ignores_site_tag).then_some(Sites { active, next: None });
+        state.settings.synchronous_mode =
+            if self.synchrony.is_some() { Mode::Quorum } else { Mode::Off };
+        state
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::MemberReport;
 
     #[test]
-    fn each_step_of_a_growing_cluster_names_the_next_one() {
-        let member = |name: &str| MemberReport { name: name.into(), ..MemberReport::default() };
-        let members = vec![member("n1"), member("n2")];
+    fn each_layout_names_the_next_step() {
+        let member =
+            |name: &str, role| MemberReport { name: name.into(), role, ..Default::default() };
+        let members = vec![member("n1", MemberRole::Leader), member("n2", MemberRole::Replica)];
         let report = ClusterReport { leader: Some("n1".into()), members, ..Default::default() };
-        let text = |added: &[(MemberName, bool)], removed: &[String]| {
-            report.prospect(added, removed).to_string()
-        };
-        assert!(text(&[], &["n2".into()]).ends_with("`howdah member add NAME=HOST`."));
-        assert!(text(&[], &[]).ends_with("`howdah member add NAME=HOST --witness`."));
-        let three = text(&[("w".into(), true)], &[]);
-        assert!(
-            three
-                .starts_with("If n1 fails now, n2 takes over; the most recent writes may be lost.")
-        );
-        assert!(three.ends_with("`howdah edit-config -s synchronous_mode=quorum`."));
+        for (added, removed, part) in [
+            (None, "n2", "`howdah member add NAME=HOST`."),
+            (None, "", "`howdah member add NAME=HOST --witness`."),
+            (Some(("w", true, None)), "", "n2 takes over; the most recent writes may be lost."),
+            (Some(("w", true, None)), "", "`howdah edit-config -s synchronous_mode=quorum`."),
+            (Some(("d1", false, Some("dr"))), "", "NAME=HOST --witness --site main`."),
+            (Some(("d1", false, Some("dr"))), "n2", "no member can take over"),
+        ] {
+            let text = report.prospect(added, &[removed.to_owned()]).to_string();
+            assert!(text.contains(part), "{added:?}, {removed}: {text}");
+        }
     }
 }

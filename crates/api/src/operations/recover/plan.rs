@@ -57,16 +57,19 @@ pub(super) fn describe(
             Loss::NotReceivedBy(plan.candidates(state).into_iter().map(|it| it.member).collect())
         }
     };
-    let commits_wait = commits_wait(state, plan) && !request.allow_async;
+    let end_of = |it: &Answering| Some((it.survivor.name.clone(), it.with_data()?.position));
+    let (after, leader) =
+        state.after_recovery(plan, &members.iter().filter_map(end_of).collect::<Vec<_>>());
+    let of_strict_mode =
+        leader.filter(|_| !request.allow_async).and_then(|it| of_strict_mode(&after, plan, &it));
+    let commits_wait = of_strict_mode.is_some();
     let mut warnings =
         if plan.overrules.is_none() { of_lost_members(state, plan) } else { Vec::new() };
     warnings.extend(
-        members.iter().filter_map(|it| of_survivor(state, it)).chain(archive.warning.clone()),
+        members.iter().filter_map(|it| of_survivor(&after, it)).chain(archive.warning.clone()),
     );
-    if commits_wait {
-        let text = "with synchronous_mode_strict, commits wait until a standby has joined; --allow-async turns that setting off";
-        warnings.push(text.to_owned());
-    }
+    let ended = state.activities().filter(|activity| activity.ends_without(&plan.lost));
+    warnings.extend(ended.map(|activity| format!("{activity} is cancelled")).chain(of_strict_mode));
     RecoverResponse {
         survivors: members
             .iter()
@@ -95,9 +98,19 @@ fn shown(name: String, (end, last_commit): (Position, Option<WallTime>)) -> cont
     control::Survivor { name, timeline: end.timeline.0, lsn: end.lsn.0, last_commit_ms }
 }
 
-fn commits_wait(state: &ClusterState, plan: &Plan) -> bool {
-    let servers = plan.survivors.iter().filter(|it| state.members.contains_key(&it.name));
-    state.settings.is_strict() && servers.count() < 2
+/// The warning if commits will wait after the recovery. `state` is the state after it.
+fn of_strict_mode(state: &ClusterState, plan: &Plan, leader: &MemberName) -> Option<String> {
+    let survivors =
+        plan.survivors.iter().map(|it| &it.name).filter(|it| state.members.contains_key(it));
+    let blocks = |leader: &MemberName| state.would_block_commits(leader, survivors.clone());
+    let other_site = survivors
+        .clone()
+        .filter(|it| !state.are_at_same_site(it, leader) && !blocks(it))
+        .find_map(|it| state.site_of(it));
+    let or_move = other_site
+        .map(|site| format!(" at the site of {leader}, or until `howdah switchover --site {site}`"))
+        .unwrap_or_default();
+    blocks(leader).then(|| format!("with synchronous_mode_strict, commits wait until a standby has joined{or_move}; --allow-async turns that setting off"))
 }
 
 fn of_lost_members(state: &ClusterState, plan: &Plan) -> Vec<String> {
@@ -125,7 +138,7 @@ fn of_survivor(state: &ClusterState, member: &Answering) -> Option<String> {
         Some(format!(
             "{name} cannot use its data now, so commits that only it has are lost; see `howdah doctor`"
         ))
-    } else if is_candidate && state.fenced.contains(name) {
+    } else if is_candidate && state.fenced.contains(name) && !state.awaits_other_data() {
         Some(format!(
             "{name} is fenced; if it has the most WAL, the election waits for `howdah unfence {name}`"
         ))

@@ -55,19 +55,11 @@ impl Apply for OpenElection {
             return Err(Rejection::Paused);
         }
         record.state = LeaseState::Revoked;
-        let (former, wal_lsn, epoch) = (record.holder.clone(), record.wal_lsn, record.epoch.next());
         let request = state.failover.take().filter(|request| request.epoch == observed_epoch);
         state.election = Some(Election {
-            epoch,
-            reason,
             opened_by: by.clone(),
-            former: Some(former),
-            wal_lsn,
-            preferred: request.as_ref().and_then(|request| request.candidate.clone()),
-            allow_data_loss: request.is_some_and(|request| request.allow_data_loss),
-            is_requested: false,
-            ballots: std::collections::BTreeMap::new(),
             opened_at: at,
+            ..Election::after(record, reason, request.as_ref())
         });
         state.switchover = None;
         state.transfer = None;

@@ -29,6 +29,28 @@ pub struct Count {
     pub winner: Result<MemberName, Rejection>,
 }
 
+impl Election {
+    /// The election that follows this lease, before its first ballot.
+    pub fn after(
+        record: &LeaderRecord,
+        reason: OpenReason,
+        request: Option<&FailoverRequest>,
+    ) -> Self {
+        Self {
+            epoch: record.epoch.next(),
+            reason,
+            opened_by: MemberName::default(),
+            former: Some(record.holder.clone()),
+            wal_lsn: record.wal_lsn,
+            preferred: request.and_then(|request| request.candidate.clone()),
+            allow_data_loss: request.is_some_and(|request| request.allow_data_loss),
+            is_requested: false,
+            ballots: BTreeMap::new(),
+            opened_at: WallTime::default(),
+        }
+    }
+}
+
 /// Evaluates a ballot: its position in terms of the recorded timelines, and whether the member may lead.
 /// The former leader has written WAL up to `written`; `None` means that the lag is not limited.
 pub fn judge(

@@ -416,9 +416,10 @@ fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Ca
     Candidate {
         streaming: true,
         may_lead: view.state.restrictions(&standby.member).permit_leading(),
-        nosync: tags.nosync
-            || tags.nostream()
-            || !view.state.is_at_leaders_site(&standby.member) && safety_rules().site_commits,
+        nosync: !view.state.may_confirm_for(
+            view.state.leader.as_ref().map_or(&view.me, |it| &it.holder),
+            &standby.member,
+        ),
         is_in_leaders_zone: view.state.is_in_leaders_zone(&standby.member),
         priority: tags.sync_priority,
         is_incomplete: view.recent_peer(&standby.member).is_some_and(|peer| peer.facts.lacks_slot)

@@ -62,8 +62,11 @@ impl Writer<'_> {
             }
             None => String::new(),
         };
+        let would_wait = candidates.iter().all(|name| self.view.lacks_standby_for(name));
+        let then =
+            if would_wait { " In strict mode, commits then wait for a standby." } else { "" };
         format!(
-            "If {leader} fails now, {} takes over within about {time}{cause}; {loss}.",
+            "If {leader} fails now, {} takes over within about {time}{cause}; {loss}.{then}",
             joined(candidates, "or")
         )
     }
