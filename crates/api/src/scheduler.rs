@@ -74,8 +74,7 @@ pub(crate) async fn run_drills((node, postgres): (Arc<NodeHandle>, Arc<LocalPost
         let state = node.state();
         let leads = state.held().is_some_and(|record| record.holder == node.me);
         // The previous leader may have begun this drill, if its clock is ahead.
-        let has_begun =
-            state.audits.iter().any(|it| it.operation == Operation::Drill(kind) && it.at >= due);
+        let has_begun = state.requested.drill_at >= Some(due);
         if leads && !has_begun && clock::wall().0.saturating_sub(due.0) <= MAX_DELAY_MS {
             let drill = RunDrill { kind, allow_data_loss: false, postgres: postgres.clone() };
             runner::ending(runner::start(&node, &scheduled_caller(&node), drill)).await;

@@ -12,16 +12,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_config::desired::Desired;
+use howdah_core::cluster::applying::Stage;
 use howdah_core::status::{ClusterView, Detector, FileFacts};
 use howdah_core::text::{Diagnostic, clip};
-use howdah_core::{MemberName, Problem, WallTime};
+use howdah_core::{Problem, WallTime};
 use howdah_node::{NodeHandle, clock};
 use plan::Obstacle;
 pub use source::{CHART_FILE, Source};
 use steps::Steps;
 use tokio::time::Instant;
 
-use crate::kubernetes::{self, release::Release};
+use crate::kubernetes;
+use crate::kubernetes::release::{Release, WantedVersion};
 
 /// How often the file is read.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -32,12 +34,16 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(120);
 /// Kubernetes forgets an event after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(1800);
 
+type Outcome = Result<(), Obstacle>;
+
 /// What a member remembers while it is in charge of one version of the file.
 #[derive(Default)]
 struct Memory {
     source: Option<Source>,
-    /// When the next full comparison is due, and the result of the last one.
-    contents: Option<(Instant, Result<(), Obstacle>)>,
+    /// For each stage: when it is due again, and its last result.
+    results: [Option<(Instant, Outcome)>; Stage::ORDER.len()],
+    /// The same for a major upgrade that was refused.
+    refused_upgrade: Option<(Instant, Obstacle)>,
     /// When this version has replaced the previous one; zero if the member has seen no other one.
     changed_at: WallTime,
     obstructed_since: Option<Instant>,
@@ -86,22 +92,22 @@ pub(crate) async fn run((local, path): (crate::Local, PathBuf)) {
 }
 
 /// The obstacle that an operator should hear of first.
-fn worst<const N: usize>(results: [Result<(), Obstacle>; N]) -> Result<(), Obstacle> {
+fn worst(results: Vec<Outcome>) -> Outcome {
     let obstacles = results.into_iter().filter_map(Result::err);
     let patience = |obstacle: &Obstacle| obstacle.problem().map_or(Duration::MAX, |(_, time)| time);
     obstacles.min_by_key(patience).map_or(Ok(()), Err)
 }
 
+/// Whether restarts and upgrades are up to the operator.
+fn is_left_to_operator(release: &Release) -> bool {
+    release.supervised || release.hibernates
+}
+
 impl Memory {
-    async fn round(
-        &mut self,
-        local: &crate::Local,
-        source: &Source,
-        checksum: u16,
-    ) -> Result<(), Obstacle> {
+    async fn round(&mut self, local: &crate::Local, source: &Source, checksum: u16) -> Outcome {
         let node = &local.node;
         if !node.with_view(plan::accepts_changes) {
-            self.contents = None;
+            self.results = Default::default();
             return Err(Obstacle::Passing);
         }
         let mut release = source.release().map_err(Obstacle::Failed)?;
@@ -117,49 +123,72 @@ impl Memory {
         let steps =
             Steps { node, postgres: local.postgres.as_ref(), source, release: release.as_ref() };
         if node.with_view(|view| plan::may_differ(view, self.changed_at, clock::wall())) {
-            self.contents = None;
+            self.results = Default::default();
             // Kubernetes deletes surplus pods nevertheless, and they may be the majority.
-            let _ = steps.members(desired.members.as_ref().filter(|_| release.is_some())).await;
+            if release.is_some() {
+                let _ = steps.carry_out(&Stage::Removal, &desired).await;
+            }
             return Err(Obstacle::Passing);
         }
-        let contents = self.compare_contents(&steps, &desired).await;
-        let members = steps.members(desired.members.as_ref()).await;
-        let pods = match &release {
-            Some(release) if release.supervised || release.hibernates => {
-                return worst([contents, members]);
-            }
-            Some(release) => steps.pods(release).await,
+        Box::pin(self.run_stages(&steps, &desired)).await?;
+        match release.as_ref().filter(|release| !is_left_to_operator(release)) {
+            Some(release) => Box::pin(self.upgrade(&steps, &release.postgres)).await,
             None => Ok(()),
-        };
-        let may_restart = desired.settings.is_some() && members.is_ok() && pods.is_ok();
-        let result = worst([
-            contents,
-            members,
-            pods,
-            if may_restart { steps.restart().await } else { Ok(()) },
-        ]);
-        match release.as_ref().filter(|_| result.is_ok()) {
-            Some(release) => Box::pin(steps.upgrade(&release.postgres, self.changed_at)).await,
-            None => result,
         }
     }
 
-    /// The settings, the roles and databases, and the admission of members. A failure of one does not delay the others.
-    async fn compare_contents(
+    /// A stage that fails delays no other one, except that the restarts wait for the members and their pods.
+    async fn run_stages(&mut self, steps: &Steps<'_>, desired: &Desired) -> Outcome {
+        let mut results: Vec<Outcome> = Vec::new();
+        for (nth, stage) in Stage::ORDER.iter().enumerate() {
+            let previous = results.last().cloned().unwrap_or(Ok(()));
+            let result = match (stage, steps.release) {
+                (Stage::Removal, _) => steps.carry_out(stage, desired).await,
+                (Stage::Restart, Some(release)) if is_left_to_operator(release) => Ok(()),
+                (Stage::Restart, release) => {
+                    let pods = if let Some(release) = release {
+                        steps.pods(release).await
+                    } else {
+                        Ok(())
+                    };
+                    if pods.is_ok() && previous.is_ok() {
+                        steps.carry_out(stage, desired).await
+                    } else {
+                        pods.and(previous)
+                    }
+                }
+                (Stage::Extensions, _) if steps.node.state().running_sequence().is_some() => {
+                    self.results[nth] = None;
+                    Err(Obstacle::Passing)
+                }
+                _ => self.carry_out_if_due(nth, steps, desired).await,
+            };
+            results.push(match result {
+                // The extension may need the restart that has not begun yet.
+                Err(Obstacle::Failed(why))
+                    if *stage == Stage::Extensions
+                        && results.last().is_some_and(Result::is_err) =>
+                {
+                    Err(Obstacle::Waiting(why))
+                }
+                result => result,
+            });
+        }
+        worst(results)
+    }
+
+    async fn carry_out_if_due(
         &mut self,
+        nth: usize,
         steps: &Steps<'_>,
         desired: &Desired,
-    ) -> Result<(), Obstacle> {
-        if let Some((_, result)) = self.contents.as_ref().filter(|(due, _)| Instant::now() < *due) {
-            return result.clone();
+    ) -> Outcome {
+        if let Some((_, result)) =
+            self.results[nth].clone().filter(|(due, _)| Instant::now() < *due)
+        {
+            return result;
         }
-        let admission =
-            steps.admit(desired.members.iter().flatten().cloned().map(MemberName)).await;
-        let settings = match desired.settings.clone() {
-            Some(document) => steps.settings(document).await,
-            None => Ok(()),
-        };
-        let result = worst([settings, steps.objects(desired.objects.clone()).await, admission]);
+        let result = steps.carry_out(&Stage::ORDER[nth], desired).await;
         let pause = match &result {
             Ok(()) => FULL_INTERVAL,
             Err(Obstacle::Passing) => Duration::ZERO,
@@ -168,7 +197,21 @@ impl Memory {
                 .map_or(INTERVAL, |since| since.elapsed() / 2)
                 .min(LONGEST_PAUSE),
         };
-        self.contents = Some((Instant::now() + pause, result.clone()));
+        self.results[nth] = Some((Instant::now() + pause, result.clone()));
+        result
+    }
+
+    async fn upgrade(&mut self, steps: &Steps<'_>, wanted: &WantedVersion) -> Outcome {
+        let due = steps.node.with_view(|view| plan::upgrade(view, wanted.major, self.changed_at));
+        let Some(to) = due? else { return Ok(()) };
+        if let Some((_, why)) =
+            self.refused_upgrade.clone().filter(|(due, _)| Instant::now() < *due)
+        {
+            return Err(why);
+        }
+        let result = steps.upgrade(wanted, to).await;
+        self.refused_upgrade =
+            result.clone().err().map(|why| (Instant::now() + plan::RESTART_PAUSE, why));
         result
     }
 

@@ -3,17 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_config::desired::Desired;
 use howdah_core::cluster::activity::{Answer, Request};
-use howdah_core::cluster::sequence::Sequence;
-use howdah_core::cluster::upgrade::{UpgradeEvent, WayBack};
+use howdah_core::cluster::applying::{Changes, Stage};
+use howdah_core::cluster::sequence::Kind;
+use howdah_core::cluster::upgrade::WayBack;
 use howdah_core::forecast::first_unmet;
 use howdah_core::message::ProblemCode;
-use howdah_core::report::ClusterReport;
+use howdah_core::procedure::Work;
 use howdah_core::status::ClusterView;
-use howdah_core::{
-    Audit, EventDetail, MemberName, Operation, OperationError, Settings, WallTime, level,
-};
-use howdah_rpc::access::AuthMethod;
+use howdah_core::{MemberName, OperationError, Settings, WallTime, level};
 
 use crate::kubernetes::is_of_own_release;
 
@@ -22,9 +21,8 @@ const FAILURE_PATIENCE: Duration = Duration::from_secs(5);
 /// Kubernetes needs up to 90 s to update a mounted file, and longer to provide a node.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// A rolling restart that has failed, or an upgrade that was refused, is repeated after this time.
-const RESTART_PAUSE: Duration = Duration::from_secs(300);
-/// How the audit log names the chart's Job, and for how long its changes stay if the file does not follow.
-const JOB: &str = "admin helm ";
+pub(super) const RESTART_PAUSE: Duration = Duration::from_secs(300);
+/// For how long the changes of the chart's Job stay if the file does not follow.
 const JOB_PATIENCE: Duration = Duration::from_secs(120);
 
 /// Why the cluster still differs from the file.
@@ -69,12 +67,8 @@ pub(super) fn accepts_changes(view: &ClusterView<'_>) -> bool {
 /// Whether the cluster differs from the file on purpose: in maintenance mode, or because the chart's Job removes members before
 /// the file changes, and can need new settings for that. `changed_at` is when this member saw the file change.
 pub(super) fn may_differ(view: &ClusterView<'_>, changed_at: WallTime, now: WallTime) -> bool {
-    let of_job = view.state.audits.iter().rfind(|audit| audit.who.starts_with(JOB));
-    let is_ahead_of_file = |audit: &Audit| {
-        matches!(audit.operation, Operation::EditConfig | Operation::RemoveMember { .. })
-            && audit.at > changed_at
-            && now.since(audit.at) < JOB_PATIENCE
-    };
+    let of_job = view.state.last_change_by_chart();
+    let is_ahead_of_file = |at| at > changed_at && now.since(at) < JOB_PATIENCE;
     !view.state.permits(Request::Unattended) || of_job.is_some_and(is_ahead_of_file)
 }
 
@@ -105,8 +99,44 @@ pub(super) fn would_block_commits(view: &ClusterView<'_>, new: &Settings) -> boo
     blocks(new) && !blocks(&view.state.settings)
 }
 
+/// What `howdah apply` would do in this stage, with the precautions for a cluster that no operator watches.
+pub(super) fn work(
+    view: &ClusterView<'_>,
+    stage: &Stage,
+    (desired, is_of_chart): (&Desired, bool),
+    backup_host: Option<&MemberName>,
+    now: WallTime,
+) -> Result<Work, Obstacle> {
+    let mut changes = Changes::default();
+    match (stage, &desired.members) {
+        (Stage::Objects | Stage::Extensions, _) => changes.objects = desired.objects.clone(),
+        (Stage::Restart, _) => {
+            changes.restart = desired.settings.is_some() && must_restart(view, now)?
+        }
+        (Stage::Removal, Some(wanted)) => {
+            changes.removed = surplus(view, wanted, is_of_chart);
+            let missing = wanted
+                .iter()
+                .cloned()
+                .map(MemberName)
+                .find(|name| view.state.any_member(name).is_none());
+            let blocked =
+                first_unmet(&view.checks_without(&changes, backup_host)).map(Work::Blocked);
+            // A surplus leader hands over first, because Kubernetes may have deleted its address already.
+            let leader = view.leader().filter(|leader| changes.removed.contains(*leader)).cloned();
+            if let Some(first) =
+                missing.map(Work::AwaitJoin).or(blocked).or(leader.map(Work::Remove))
+            {
+                return Ok(first);
+            }
+        }
+        _ => {}
+    }
+    Ok(changes.work(stage, view, backup_host))
+}
+
 /// The members that the file does not name. That of the chart describes only one site.
-pub(super) fn surplus(
+fn surplus(
     view: &ClusterView<'_>,
     wanted: &BTreeSet<String>,
     is_of_chart: bool,
@@ -125,7 +155,6 @@ pub(super) fn upgrade(
     view: &ClusterView<'_>,
     wanted: Option<u32>,
     changed_at: WallTime,
-    now: WallTime,
 ) -> Result<Option<u32>, Obstacle> {
     let state = view.state;
     let Some(to) = wanted.filter(|to| state.postgres_major().is_some_and(|major| major < *to))
@@ -143,33 +172,22 @@ pub(super) fn upgrade(
     {
         return failed(&"was undone; remove postgres.major, or run `howdah upgrade`");
     }
-    let last = state
-        .audits
-        .iter()
-        .rfind(|audit| audit.operation == Operation::Upgrade { to } && audit.at > changed_at);
-    let has_stopped_writes = state.events.iter().any(|event| {
-        event.at >= changed_at && matches!(&event.detail, EventDetail::Upgrade(UpgradeEvent::Requested(plan)) if plan.to == to)
-    });
-    match last.and_then(|audit| audit.end.as_ref()) {
-        _ if has_stopped_writes => {
-            failed(&"was cancelled; see `howdah events`, and run `howdah upgrade`")
-        }
-        Some(end) if now.since(end.at) < RESTART_PAUSE => {
-            failed(&format_args!("was {}", end.result))
-        }
-        _ => first_unmet(&view.health_checks(Request::Upgrade)).map_or(Ok(Some(to)), |why| {
-            Err(Obstacle::Waiting(format!("the upgrade waits: {why}")))
-        }),
+    let was_cancelled =
+        state.upgrades.begun > state.upgrades.last.as_ref().map_or(0, |last| last.id);
+    // Below feature level 5, the time of the attempt is not known.
+    let is_of_this_file =
+        state.feature_level < level::V0_5_0 || state.requested.upgrade_at >= Some(changed_at);
+    if was_cancelled && is_of_this_file {
+        return failed(&"was cancelled; see `howdah events`, and run `howdah upgrade`");
     }
+    first_unmet(&view.health_checks(Request::Upgrade))
+        .map_or(Ok(Some(to)), |why| Err(Obstacle::Waiting(format!("the upgrade waits: {why}"))))
 }
 
-/// The rolling restart that the settings need; `None` if they need none. A restart that is pending for another reason, such as
-/// `ALTER SYSTEM`, is left to the operator.
-pub(super) fn restart(
-    view: &ClusterView<'_>,
-    report: &ClusterReport,
-    now: WallTime,
-) -> Result<Option<Sequence>, Obstacle> {
+/// Whether the settings need a rolling restart now. A restart that is pending for another reason, such as `ALTER SYSTEM`, is left
+/// to the operator.
+fn must_restart(view: &ClusterView<'_>, now: WallTime) -> Result<bool, Obstacle> {
+    let report = view.report();
     let versions = view.state.settings_history.all(&view.state.settings);
     let is_of_settings = |name: &String| {
         name == "synchronous_commit"
@@ -179,7 +197,7 @@ pub(super) fn restart(
         return Err(Obstacle::Passing);
     }
     let mut pending = report.members.iter().flat_map(|member| member.pending_restart.keys());
-    let Some(name) = pending.find(|name| is_of_settings(name)) else { return Ok(None) };
+    let Some(name) = pending.find(|name| is_of_settings(name)) else { return Ok(false) };
     // Each further server would fail its start, too.
     if let Some(problem) =
         report.problems.iter().find(|it| it.code == ProblemCode::EarlierParameters)
@@ -187,11 +205,14 @@ pub(super) fn restart(
         return Err(Obstacle::Failed(problem.what.clone()));
     }
     let changed_at = versions.last().map(|version| version.at).unwrap_or_default();
-    let own = report.sequence.as_ref().filter(|sequence| {
-        let audit = sequence.audit.as_ref().filter(|audit| audit.at >= changed_at);
-        audit.is_some_and(|audit| audit.who.ends_with(&format!("({})", AuthMethod::File)))
+    // A rolling restart of the same members may have been tried since the last change.
+    let tried = report.sequence.as_ref().filter(|sequence| {
+        let mut pending = report.members.iter().filter(|it| !it.pending_restart.is_empty());
+        sequence.kind == Kind::RollingRestart
+            && sequence.audit.as_ref().is_some_and(|began| began.at >= changed_at)
+            && pending.all(|member| sequence.steps.iter().any(|step| step.member == member.name))
     });
-    match own.map(|sequence| (sequence.failure(), now.since(sequence.progressed_at))) {
+    match tried.map(|sequence| (sequence.failure(), now.since(sequence.progressed_at))) {
         Some((None | Some(OperationError::Cancelled), _)) => Err(Obstacle::Waiting(format!(
             "{name} still needs a restart; run `howdah restart --pending --rolling`"
         ))),
@@ -199,7 +220,7 @@ pub(super) fn restart(
             Err(Obstacle::Failed(format!("the restart for {name} has failed: {why}")))
         }
         _ if report.all_members().any(|member| !member.is_ready) => Err(Obstacle::Passing),
-        _ => Ok(Sequence::for_pending_restarts(view)),
+        _ => Ok(true),
     }
 }
 
@@ -232,9 +253,8 @@ mod tests {
 
         let mut it = Situation::healthy();
         let (from, at) = (it.state.postgres_major().unwrap(), it.ago(5000));
-        let due = |it: &Situation, wanted, changed_at| {
-            upgrade(&it.view(), Some(wanted), changed_at, it.wall)
-        };
+        let due =
+            |it: &Situation, wanted, changed_at| upgrade(&it.view(), Some(wanted), changed_at);
         assert_eq!((due(&it, from, at), due(&it, from + 1, at)), (Ok(None), Ok(Some(from + 1))));
         let (epoch, plan) =
             (it.state.epoch(), UpgradePlan { from, to: from + 1, ..Default::default() });
@@ -268,9 +288,7 @@ mod tests {
     #[test]
     fn only_parameters_of_the_settings_restart_and_only_while_all_members_are_ready() {
         let mut it = Situation::healthy();
-        let planned = |it: &Situation| {
-            restart(&it.view(), &it.view().report(), it.wall).map(|it| it.is_some())
-        };
+        let planned = |it: &Situation| must_restart(&it.view(), it.wall);
         for name in ["n1", "n2", "n3"] {
             it.status(name, |status| {
                 (status.facts.settings_version, status.readiness) = (1, Some(Readiness::Ready));

@@ -1,13 +1,17 @@
 //! The steps towards the file. Each is an operation that an operator could request, and has its entry in the audit log.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use howdah_config::cluster::{self, Change};
-use howdah_core::forecast::{Removal, first_unmet};
+use howdah_config::desired::Desired;
+use howdah_core::cluster::applying::Stage;
+use howdah_core::cluster::operation::OperationError;
+use howdah_core::cluster::upgrade::UpgradeConflict;
+use howdah_core::forecast::first_unmet;
+use howdah_core::procedure::Work;
 use howdah_core::progress::Progress;
 use howdah_core::provision::{self, Objects};
-use howdah_core::{MemberName, WallTime, level};
+use howdah_core::{MemberName, Rejection, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::access::{AuthMethod, Caller};
 use howdah_rpc::control::SwitchoverRequest;
@@ -15,12 +19,11 @@ use serde_json::Value;
 
 use super::Source;
 use super::plan::{self, Obstacle};
-use crate::kubernetes::release::WantedVersion;
-use crate::kubernetes::{self, release::Release};
+use crate::kubernetes::release::{Release, WantedVersion};
+use crate::operations::provision::Provision;
 use crate::operations::settings::{self, EditError};
-use crate::operations::upgrade;
-use crate::operations::{members, procedure, provision::Provision};
-use crate::runner;
+use crate::operations::{members, procedure, upgrade};
+use crate::{kubernetes, runner};
 use futures::StreamExt as _;
 use howdah_rpc::control::UpgradeRequest;
 use howdah_rpc::control::upgrade_request::Action;
@@ -51,7 +54,46 @@ impl Steps<'_> {
         }
     }
 
-    pub async fn settings(&self, mut document: Value) -> Result<(), Obstacle> {
+    /// Does what the stage requires now, but does not wait for its end.
+    pub async fn carry_out(&self, stage: &Stage, desired: &Desired) -> Result<(), Obstacle> {
+        match (stage, &desired.settings) {
+            (Stage::Join, _) => {
+                return self.admit(desired.members.iter().flatten().cloned().map(MemberName)).await;
+            }
+            (Stage::Settings, Some(document)) => return self.settings(document.clone()).await,
+            (Stage::Settings, None) => return Ok(()),
+            _ => {}
+        }
+        let (node, host, is_of_chart) =
+            (self.node, members::backup_host(self.node), self.release.is_some());
+        let work = node.with_view(|view| {
+            plan::work(view, stage, (desired, is_of_chart), host.as_ref(), clock::wall())
+        });
+        let waiting = match work? {
+            Work::Done => return Ok(()),
+            Work::Provision(objects) => return self.objects(objects).await,
+            Work::Wait => None,
+            Work::AwaitJoin(name) => Some(format!("{name} has not joined")),
+            Work::AwaitRemoval(name) => Some(format!("the cluster still needs {name}")),
+            // Kubernetes deletes the keeper's pod in any case, and the surplus pods may be the majority.
+            Work::Blocked(OperationError::Rejected(Rejection::Upgrade(
+                UpgradeConflict::WayBackOpen,
+            ))) if is_of_chart => {
+                runner::run(node, &self.caller(), upgrade::Finish).await.map(|_| None)?
+            }
+            Work::Blocked(why) => Some(format!("cannot remove a member: {why}")),
+            Work::Remove(name) => self.remove(&name, desired).await.map(|()| None)?,
+            Work::Restart(_) if node.state().feature_level < level::V0_4_0 => None,
+            Work::Restart(sequence) => {
+                runner::run(node, &self.caller(), procedure::Begin(*sequence)).await?;
+                self.announce("began a rolling restart", &[]).await;
+                None
+            }
+        };
+        Err(waiting.map_or(Obstacle::Passing, Obstacle::Waiting))
+    }
+
+    async fn settings(&self, mut document: Value) -> Result<(), Obstacle> {
         let (node, caller, mut result) = (self.node, self.caller(), Ok(()));
         let request = |document: &Value, seen| settings::replacement(document.to_string(), seen);
         let mut change = settings::checked(node, &request(&document, 0), &caller).await?.1;
@@ -77,14 +119,8 @@ impl Steps<'_> {
     }
 
     /// A role whose Secret is missing keeps its password, and delays no other role.
-    pub async fn objects(&self, mut objects: Objects) -> Result<(), Obstacle> {
+    async fn objects(&self, mut objects: Objects) -> Result<(), Obstacle> {
         let (node, mut result) = (self.node, Ok(()));
-        // Until its promotion, a standby cluster has the roles and databases of its source.
-        if objects.is_empty() || node.state().is_standby_cluster() {
-            return Ok(());
-        } else if node.with_view(|view| view.why_not_serving().is_some()) {
-            return Err(Obstacle::Passing);
-        }
         for (name, role) in &mut objects.roles {
             let Some(release) = self.release else { break };
             let Some(source) = release.passwords.get(name) else { continue };
@@ -104,7 +140,7 @@ impl Steps<'_> {
     }
 
     /// Lets the members of the file return that were removed earlier.
-    pub async fn admit(&self, names: impl Iterator<Item = MemberName>) -> Result<(), Obstacle> {
+    async fn admit(&self, names: impl Iterator<Item = MemberName>) -> Result<(), Obstacle> {
         let state = self.node.state();
         for name in
             names.filter(|name| state.membership.removed.contains(name) || state.is_leaving(name))
@@ -114,57 +150,28 @@ impl Steps<'_> {
         Ok(())
     }
 
-    /// Removes at most one member.
-    pub async fn members(&self, wanted: Option<&BTreeSet<String>>) -> Result<(), Obstacle> {
-        let (Some(wanted), report) = (wanted, self.node.report()) else { return Ok(()) };
-        if let Some(name) = wanted.iter().find(|name| report.any_member(name).is_none()) {
-            return Err(Obstacle::Waiting(format!("{name} has not joined")));
+    /// A leader only hands over. Its successor then removes it.
+    async fn remove(&self, name: &MemberName, desired: &Desired) -> Result<(), Obstacle> {
+        let (node, caller) = (self.node, self.caller());
+        if node.with_view(|view| view.leader() == Some(name)) {
+            let can_lead = |name: &&String| {
+                let name = MemberName::from(name.as_str());
+                node.with_view(|view| first_unmet(&view.switchover_checks(None, Some(&name)).0))
+                    .is_none()
+            };
+            let missing =
+                || Obstacle::Waiting(format!("no member that stays can take over from {name}"));
+            let candidate =
+                desired.members.iter().flatten().find(can_lead).ok_or_else(missing)?.clone();
+            runner::run(node, &caller, SwitchoverRequest { candidate, ..Default::default() })
+                .await?;
+        } else {
+            // The proxy of a removed member ends at once, so the clients of a former leader must have left it.
+            tokio::time::sleep(node.config.proxy.stop_delay).await;
+            runner::run(node, &caller, members::Remove::new(node, name.as_str())).await?;
+            self.announce(&format!("removed {name}"), &[]).await;
         }
-        let (node, host) = (self.node, members::backup_host(self.node));
-        let next = node.with_view(|view| {
-            let surplus = plan::surplus(view, wanted, self.release.is_some());
-            let obstacle = first_unmet(&view.checks_without(
-                &Changes { removed: surplus.clone(), ..Changes::default() },
-                host.as_ref(),
-            ));
-            // A surplus leader hands over first, because Kubernetes may have deleted its address already.
-            let leader = view.leader().filter(|leader| surplus.contains(*leader)).cloned();
-            let first = obstacle.map(Removal::Blocked).or(leader.map(Removal::Begin));
-            first.unwrap_or_else(|| view.next_removal(&surplus, host.as_ref()))
-        });
-        match next {
-            Removal::Done => return Ok(()),
-            Removal::Leaving(name) => {
-                return Err(Obstacle::Waiting(format!("the cluster still needs {name}")));
-            }
-            Removal::Blocked(why) => {
-                return Err(Obstacle::Waiting(format!("cannot remove a member: {why}")));
-            }
-            Removal::Begin(name) if report.is_leader(name.as_str()) => {
-                let can_lead = |name: &&String| {
-                    let checks = node.with_view(|view| {
-                        view.switchover_checks(None, Some(&name.as_str().into())).0
-                    });
-                    first_unmet(&checks).is_none()
-                };
-                let candidate = wanted.iter().find(can_lead).cloned();
-                let missing =
-                    || Obstacle::Waiting(format!("no member that stays can take over from {name}"));
-                let request = SwitchoverRequest {
-                    candidate: candidate.ok_or_else(missing)?,
-                    ..Default::default()
-                };
-                runner::run(node, &self.caller(), request).await?;
-            }
-            Removal::Begin(name) => {
-                // The proxy of a removed member ends at once, so the clients of a former leader must have left it.
-                tokio::time::sleep(node.config.proxy.stop_delay).await;
-                runner::run(node, &self.caller(), members::Remove::new(node, name.as_str()))
-                    .await?;
-                self.announce(&format!("removed {name}"), &[]).await;
-            }
-        }
-        Err(Obstacle::Passing)
+        Ok(())
     }
 
     /// Waits until Kubernetes has replaced the pods of the servers. It would replace that of the witness at the same time,
@@ -197,16 +204,7 @@ impl Steps<'_> {
         Err(Obstacle::Passing)
     }
 
-    /// `changed_at` is when this member saw the file change.
-    pub async fn upgrade(
-        &self,
-        wanted: &WantedVersion,
-        changed_at: WallTime,
-    ) -> Result<(), Obstacle> {
-        let due = self
-            .node
-            .with_view(|view| plan::upgrade(view, wanted.major, changed_at, clock::wall()));
-        let Some(to) = due? else { return Ok(()) };
+    pub async fn upgrade(&self, wanted: &WantedVersion, to: u32) -> Result<(), Obstacle> {
         let request = UpgradeRequest {
             action: Some(Action::To(to)),
             max_pause_ms: howdah_config::parse_duration(&wanted.max_pause)
@@ -223,22 +221,15 @@ impl Steps<'_> {
         while let Some(step) = steps.next().await {
             match step {
                 Progress::Step(step) => remarks.push(step.to_string()),
-                Progress::Ended(ending) => remarks.insert(0, ending.result?.to_string()),
+                Progress::Ended(ending) => {
+                    let failed =
+                        |why| Obstacle::Failed(format!("the upgrade to PostgreSQL {to}: {why}"));
+                    remarks.insert(0, ending.result.map_err(failed)?.to_string());
+                }
                 Progress::Event(_) | Progress::Checks(_) => {}
             }
         }
         self.announce(&remarks.join("; "), &[]).await;
         Ok(())
-    }
-
-    pub async fn restart(&self) -> Result<(), Obstacle> {
-        let report = self.node.report();
-        let planned = self.node.with_view(|view| plan::restart(view, &report, clock::wall()));
-        let Some(sequence) = planned? else { return Ok(()) };
-        if report.feature_level >= level::V0_4_0 {
-            runner::run(self.node, &self.caller(), procedure::Begin(sequence)).await?;
-            self.announce("began a rolling restart", &[]).await;
-        }
-        Err(Obstacle::Passing)
     }
 }

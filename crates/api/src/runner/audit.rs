@@ -7,9 +7,12 @@
 use howdah_consensus::ProposeError;
 use howdah_core::cluster::command::{BeginAudit, EndAudit};
 use howdah_core::cluster::operation::{AuditEnd, Operation, OperationError, Success};
+use howdah_core::cluster::requested::CHART_USER;
 use howdah_core::{Audit, Command};
 use howdah_node::{NodeHandle, NotApplied, Proposer, clock};
+use howdah_pki::Role;
 use howdah_rpc::access::Caller;
+use howdah_rpc::access::Principal;
 use tokio::time::Instant;
 
 /// The entry of a command that has not ended.
@@ -32,8 +35,9 @@ impl Entry {
         tracing::info!(%who, %from, "received command: {operation}");
         let (id, at, through) = (rand::random(), clock::wall(), node.me.clone());
         let audit = Audit { id, at, who, from, through, operation, end: None };
+        let is_of_chart = matches!(&caller.principal, Principal::Authenticated(it) if it.role == Role::Admin && it.name == CHART_USER);
         let result = if needs_majority || node.log.status().quorum {
-            record(node, BeginAudit { audit }).await
+            record(node, BeginAudit { audit, is_of_chart }).await
         } else {
             Err(ProposeError::Refused("no majority of members is reachable".to_owned()).into())
         };

@@ -12,6 +12,7 @@ use std::time::Duration;
 use howdah_config::cluster::Change;
 use howdah_config::desired::Desired;
 use howdah_core::level::V0_4_0;
+use howdah_core::provision::Objects;
 use howdah_core::report::ClusterReport;
 use howdah_core::text::plain;
 use howdah_core::{OperationError, millis};
@@ -128,8 +129,17 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
     Ok(DONE)
 }
 
+/// A member of version 0.4.0 reports only that some procedure is in progress.
+fn may_be_applying(status: &ClusterReport) -> bool {
+    status.is_applying || status.feature_level == V0_4_0 && !status.steps_in_progress.is_empty()
+}
+
 fn has_pending_restart(status: &ClusterReport) -> bool {
     status.members.iter().any(|member| !member.pending_restart.is_empty())
+}
+
+fn objects_json(objects: &Objects) -> Result<String, Failure> {
+    serde_json::to_string(objects).map_err(|why| Failure::Error(why.to_string()))
 }
 
 impl Apply<'_> {
@@ -155,7 +165,8 @@ impl Apply<'_> {
             view.removed_members =
                 present.filter(|name| !wanted.contains(*name)).cloned().collect();
         }
-        let (settings, objects) = (self.edit_settings(None).await?, self.provision(true).await?);
+        let (settings, objects) =
+            (self.edit_settings(None).await?, self.provision(&self.desired.objects, true).await?);
         let risk = |change: &SettingChange| {
             let SettingChange { key, old, new, needs_restart } = change.clone();
             Change { key, old, new, needs_restart }.risk()
@@ -190,15 +201,15 @@ impl Apply<'_> {
         Ok(self.reach().await?.client.edit_config(request).await?.into_inner())
     }
 
-    fn objects_json(&self) -> Result<String, Failure> {
-        serde_json::to_string(&self.desired.objects).map_err(|why| Failure::Error(why.to_string()))
-    }
-
-    async fn provision(&self, dry_run: bool) -> Result<ProvisionResponse, Failure> {
-        if self.desired.objects.is_empty() {
+    async fn provision(
+        &self,
+        objects: &Objects,
+        dry_run: bool,
+    ) -> Result<ProvisionResponse, Failure> {
+        if objects.is_empty() {
             return Ok(ProvisionResponse::default());
         }
-        let request = ProvisionRequest { json: self.objects_json()?, dry_run };
+        let request = ProvisionRequest { json: objects_json(objects)?, dry_run };
         Ok(self.reach().await?.client.provision(request).await?.into_inner())
     }
 
@@ -212,7 +223,7 @@ impl Apply<'_> {
             objects_json: if view.objects.is_empty() {
                 String::new()
             } else {
-                self.objects_json()?
+                objects_json(&self.desired.objects)?
             },
             removed_members: view.removed_members.clone(),
             restart: self.may_restart(),
@@ -250,7 +261,7 @@ impl Apply<'_> {
         while heard.elapsed() < SILENCE_LIMIT {
             sleep(PAUSE).await;
             match self.reach().await.map(|it| it.status) {
-                Ok(status) if status.voters.has_quorum && status.is_applying() => {
+                Ok(status) if status.voters.has_quorum && may_be_applying(&status) => {
                     heard = Instant::now()
                 }
                 Ok(status) if status.voters.has_quorum => return Ok(true),

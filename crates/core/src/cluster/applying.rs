@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::command::ChangeSettings;
 use crate::cluster::{Audit, ClusterState, OperationError};
 use crate::ids::{MemberName, WallTime};
+use crate::level::Versioned;
 use crate::level::levels;
 use crate::provision::Objects;
 
@@ -35,12 +36,39 @@ pub enum Stage {
     Restart,
     /// The sequence with this id has begun.
     Restarting(u64),
+    Extensions,
     Ended(Result<(), OperationError>),
 }
 
 levels!(enum Stage {
     V0_4_0: [Join, Settings, Objects, Removal, Restart, Restarting, Ended(result)],
+    V0_5_0: [Extensions],
 });
+
+impl Stage {
+    /// The settings and the removals can need the new members. An extension can need a library that only a restart loads.
+    pub const ORDER: [Self; 6] =
+        [Self::Join, Self::Settings, Self::Objects, Self::Removal, Self::Restart, Self::Extensions];
+
+    /// The next stage that members of this feature level know.
+    pub fn successor(&self, level: u32) -> Self {
+        let present = if matches!(self, Self::Restarting(_)) { &Self::Restart } else { self };
+        let mut later = Self::ORDER.into_iter().skip_while(|it| it != present).skip(1);
+        later.find(|it| it.level() <= level).unwrap_or(Self::Ended(Ok(())))
+    }
+
+    /// The part of the roles and databases that this stage creates.
+    pub fn part_of(&self, objects: &Objects) -> Objects {
+        let mut part = objects.clone();
+        if *self == Self::Extensions {
+            part.roles.clear();
+            part.databases.retain(|_, database| !database.extensions.is_empty());
+        } else {
+            part.databases.values_mut().for_each(|database| database.extensions.clear());
+        }
+        part
+    }
+}
 
 /// The state keeps it after its end, without the changes, so that a client can read the result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

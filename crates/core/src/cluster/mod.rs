@@ -20,6 +20,7 @@ pub mod peer;
 pub mod protection;
 pub mod record;
 pub mod recovery;
+pub mod requested;
 pub mod schedule;
 pub mod sequence;
 pub mod settings;

@@ -17,6 +17,7 @@ use crate::cluster::format1::{self, TYPED_FACTS};
 use crate::cluster::journal::Journal;
 use crate::cluster::membership::Membership;
 use crate::cluster::recovery::Recovery;
+use crate::cluster::requested::Requested;
 use crate::cluster::schedule::Scheduled;
 use crate::cluster::sequence::Sequence;
 use crate::cluster::settings_history::SettingsHistory;
@@ -166,6 +167,8 @@ pub struct ClusterState {
     pub fenced: BTreeSet<MemberName>,
     /// Oldest first.
     pub changes: VecDeque<Change>,
+    #[serde(skip_serializing_if = "Requested::is_empty")]
+    pub requested: Requested,
     pub tokens: BTreeMap<String, Token>,
     /// Oldest first.
     pub audits: VecDeque<Audit>,

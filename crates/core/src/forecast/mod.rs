@@ -12,5 +12,4 @@ mod takeover;
 pub use check::{Check, Found, PossibleLoss, Precondition};
 pub use preconditions::{first_unmet, uncopied_slots};
 pub use prospect::{Prospect, Takeover};
-pub use removal::Removal;
 pub use takeover::Obstacle;

@@ -18,15 +18,6 @@ fn unless(precondition: Precondition, found: Found, refusal: Option<MembershipRe
     check(precondition, found, refusal.map(OperationError::Membership))
 }
 
-/// What comes next if several members are to be removed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Removal {
-    Done,
-    Begin(MemberName),
-    Leaving(MemberName),
-    Blocked(OperationError),
-}
-
 impl ClusterView<'_> {
     /// `backup_host` is the member that has the directory of the backups.
     pub fn removal_checks(
@@ -51,29 +42,6 @@ impl ClusterView<'_> {
             successor.unmet = first_unmet(&of_switchover);
         }
         checks
-    }
-
-    /// Members that are unreachable go first, and the leader goes last, so that it hands over only once.
-    pub fn next_removal(
-        &self,
-        names: &BTreeSet<MemberName>,
-        backup_host: Option<&MemberName>,
-    ) -> Removal {
-        let nodes = self.raft.voters.iter().chain(&self.raft.learners);
-        let is_leaving = |name: &&MemberName| {
-            let is_removed = self.state.any_member(name).is_none();
-            self.state.is_leaving(name)
-                || is_removed && nodes.clone().any(|node| node.member == name.0)
-        };
-        if let Some(name) = names.iter().find(is_leaving) {
-            return Removal::Leaving(name.clone());
-        }
-        let remaining = names.iter().filter(|name| self.state.any_member(name).is_some());
-        let rank =
-            |name: &&MemberName| (self.recent_status(name).is_some(), self.leader() == Some(name));
-        let Some(name) = remaining.min_by_key(rank) else { return Removal::Done };
-        first_unmet(&self.removal_checks(name, backup_host))
-            .map_or_else(|| Removal::Begin(name.clone()), Removal::Blocked)
     }
 
     /// Whether the cluster can do without the members that these changes remove, once the other changes are made.

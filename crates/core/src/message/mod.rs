@@ -25,7 +25,7 @@ mod upgrade;
 
 pub use problem::{DEFINITIONS, Definition, ProblemCode, SeverityRule};
 pub(crate) use problem::{Description, describe};
-pub(crate) use procedure::{APPLYING, steps_in_progress};
+pub(crate) use procedure::steps_in_progress;
 pub(crate) use standby_cluster::for_standby_leader;
 pub use status::postgres_version;
 pub(crate) use status::{answers_as_other_node, no_status_for, without_last_standby};

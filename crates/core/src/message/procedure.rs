@@ -33,9 +33,6 @@ impl Display for Step {
     }
 }
 
-/// The beginning of the line about `howdah apply`.
-pub(crate) const APPLYING: &str = "howdah apply: ";
-
 impl Applying {
     /// What happens in the present stage; `None` if this stage has nothing to do.
     pub fn stage_text(&self) -> Option<String> {
@@ -50,6 +47,9 @@ impl Applying {
             }
             Stage::Removal if !removed.is_empty() => {
                 Some(format!("removing {}", super::list(removed)))
+            }
+            Stage::Extensions if !self.stage.part_of(&self.changes.objects).is_empty() => {
+                Some("creating extensions".to_owned())
             }
             Stage::Restarting(_) => Some("restarting PostgreSQL, one member at a time".to_owned()),
             _ => None,
@@ -76,7 +76,7 @@ pub(crate) fn steps_in_progress(state: &ClusterState) -> Vec<String> {
         line(&"restore", index, 3, &step)
     });
     let applying = state.running_apply().map(|applying| {
-        format!("{APPLYING}{}", applying.stage_text().as_deref().unwrap_or("in progress"))
+        format!("howdah apply: {}", applying.stage_text().as_deref().unwrap_or("in progress"))
     });
     applying
         .into_iter()

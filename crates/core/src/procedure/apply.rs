@@ -1,16 +1,17 @@
-//! `howdah apply`: new members join, the settings change, then the roles and databases; members leave, and servers restart.
+//! Makes the cluster equal to a file, in the stages of [`Stage::ORDER`]. [`Changes::work`] says what a stage still requires.
 //!
-//! The Raft leader carries out the stages, because the settings must also change while the cluster has no leader.
+//! For `howdah apply`, the log stores the stage, and each stage waits for the one before. The Raft leader carries them out,
+//! because the settings must also change while the cluster has no leader. `apply_file` asks for the work of all stages in each round.
 
 use std::time::Duration;
 
 use super::{Memory, Next, Procedure};
 use crate::cluster::ClusterState;
-use crate::cluster::applying::{Applying, Stage};
+use crate::cluster::activity::Request;
+use crate::cluster::applying::{Applying, Changes, Stage};
 use crate::cluster::command::{AdvanceApply, BeginRemoval};
 use crate::cluster::operation::{OperationError, WaitingFor};
 use crate::cluster::sequence::Sequence;
-use crate::forecast::Removal;
 use crate::ids::{MemberName, WallTime};
 use crate::provision::Objects;
 use crate::status::{ClusterView, Readiness};
@@ -24,97 +25,109 @@ const IN_FORCE_LIMIT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Provision(pub Objects);
 
-impl Applying {
-    fn advance(&self, next: Stage, sequence: Option<Sequence>) -> Next<Self> {
-        let (id, seen, at) = (self.audit.id, self.stage.clone(), WallTime::default());
-        Next::propose(AdvanceApply { id, seen, next, sequence: sequence.map(Box::new), at })
-    }
+/// What a stage requires now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Work {
+    Done,
+    /// This ends by itself, or is a problem of its own.
+    Wait,
+    AwaitJoin(MemberName),
+    AwaitRemoval(MemberName),
+    Blocked(OperationError),
+    Provision(Objects),
+    Remove(MemberName),
+    Restart(Box<Sequence>),
+}
 
-    fn proceed(&self, next: Stage) -> Option<Next<Self>> {
-        Some(self.advance(next, None))
-    }
-
-    fn fail_if(&self, is_late: bool, why: OperationError) -> Option<Next<Self>> {
-        is_late.then(|| self.advance(Stage::Ended(Err(why)), None))
-    }
-
-    fn join(&self, view: &ClusterView<'_>, waited: Duration) -> Option<Next<Self>> {
-        let is_ready = |name: &&MemberName| {
-            view.recent_status(name).is_some_and(|it| it.readiness == Some(Readiness::Ready))
-        };
-        let Some(member) = self.changes.added.iter().find(|name| !is_ready(name)).cloned() else {
-            return self.proceed(Stage::Settings);
-        };
-        let limit = Duration::from_millis(self.changes.wait_ms);
-        self.fail_if(waited > limit, timed_out(WaitingFor::Join { member }, limit))
-    }
-
-    fn provision(
+impl Changes {
+    /// `backup_host` is the member that has the directory of the backups.
+    pub fn work(
         &self,
+        stage: &Stage,
         view: &ClusterView<'_>,
-        waited: Duration,
-        answer: Option<&Result<(), OperationError>>,
-    ) -> Option<Next<Self>> {
-        match answer {
-            _ if self.changes.objects.is_empty() => self.proceed(Stage::Removal),
-            Some(Ok(())) => self.proceed(Stage::Removal),
-            _ if view.why_not_serving().is_some() => {
-                self.fail_if(waited > PATIENCE, OperationError::NoLeader)
+        backup_host: Option<&MemberName>,
+    ) -> Work {
+        match stage {
+            Stage::Join => {
+                let is_ready = |name: &&MemberName| {
+                    view.recent_status(name)
+                        .is_some_and(|it| it.readiness == Some(Readiness::Ready))
+                };
+                self.added
+                    .iter()
+                    .find(|name| !is_ready(name))
+                    .cloned()
+                    .map_or(Work::Done, Work::AwaitJoin)
             }
-            // After a failover, the next leader gets the request.
-            Some(Err(why @ OperationError::FailedOn { member, .. }))
-                if view.leader() == Some(member) =>
-            {
-                self.fail_if(true, why.clone())
+            Stage::Settings if view.awaits_settings() => Work::Wait,
+            Stage::Objects | Stage::Extensions => match stage.part_of(&self.objects) {
+                // Older members know no separate stage for the extensions.
+                _ if view.state.feature_level < V0_5_0 => provision(view, self.objects.clone()),
+                part => provision(view, part),
+            },
+            Stage::Removal => self.removal(view, backup_host),
+            Stage::Restart if !self.restart => Work::Done,
+            Stage::Restart if !view.state.permits(Request::Restart) => Work::Wait,
+            Stage::Restart => {
+                Sequence::for_pending_restarts(view).map(Box::new).map_or(Work::Done, Work::Restart)
             }
-            Some(Err(why)) if waited > PATIENCE => self.fail_if(true, why.clone()),
-            _ => Some(Next::Perform(Provision(self.changes.objects.clone()))),
+            Stage::Restarting(id) => match view.state.sequence.as_ref().filter(|it| it.id == *id) {
+                Some(sequence) if sequence.position().is_some() => Work::Wait,
+                ended => {
+                    ended.and_then(Sequence::failure).cloned().map_or(Work::Done, Work::Blocked)
+                }
+            },
+            Stage::Settings | Stage::Ended(_) => Work::Done,
         }
     }
 
-    fn remove(&self, view: &ClusterView<'_>, waited: Duration) -> Option<Next<Self>> {
-        let count = u32::try_from(self.changes.removed.len()).unwrap_or(u32::MAX);
-        let limit = PATIENCE.saturating_mul(count);
-        match view.next_removal(&self.changes.removed, None) {
-            Removal::Done => self.proceed(Stage::Restart),
-            Removal::Blocked(why) => self.fail_if(waited > limit, why),
-            Removal::Begin(member) | Removal::Leaving(member) if waited > limit => {
-                self.fail_if(true, timed_out(WaitingFor::Removal { member }, limit))
-            }
-            Removal::Begin(member) => {
-                Some(Next::propose(BeginRemoval { member, at: WallTime::default() }))
-            }
-            Removal::Leaving(_) => None,
+    /// Members that are unreachable go first, and the leader goes last, so that it hands over only once.
+    fn removal(&self, view: &ClusterView<'_>, backup_host: Option<&MemberName>) -> Work {
+        let nodes = view.raft.voters.iter().chain(&view.raft.learners);
+        let is_leaving = |name: &&MemberName| {
+            let is_removed = view.state.any_member(name).is_none();
+            view.state.is_leaving(name)
+                || is_removed && nodes.clone().any(|node| node.member == name.0)
+        };
+        if let Some(name) = self.removed.iter().find(is_leaving) {
+            return Work::AwaitRemoval(name.clone());
         }
-    }
-
-    fn restart(&self, view: &ClusterView<'_>) -> Option<Next<Self>> {
-        if !self.changes.restart {
-            return self.proceed(Stage::Ended(Ok(())));
-        }
-        // Each step of that sequence has a time limit.
-        if view.state.running_sequence().is_some() {
-            return None;
-        }
-        match Sequence::for_pending_restarts(view) {
-            Some(sequence) => Some(self.advance(Stage::Restarting(sequence.id), Some(sequence))),
-            None => self.proceed(Stage::Ended(Ok(()))),
-        }
-    }
-
-    fn follow_restarts(&self, state: &ClusterState, id: u64) -> Option<Next<Self>> {
-        let sequence = state.sequence.as_ref().filter(|sequence| sequence.id == id);
-        if sequence.is_some_and(|sequence| sequence.position().is_some()) {
-            return None;
-        }
-        self.proceed(Stage::Ended(
-            sequence.and_then(Sequence::failure).cloned().map_or(Ok(()), Err),
-        ))
+        let remaining = self.removed.iter().filter(|name| view.state.any_member(name).is_some());
+        let rank =
+            |name: &&MemberName| (view.recent_status(name).is_some(), view.leader() == Some(name));
+        let Some(name) = remaining.min_by_key(rank) else { return Work::Done };
+        first_unmet(&view.removal_checks(name, backup_host))
+            .map_or_else(|| Work::Remove(name.clone()), Work::Blocked)
     }
 }
 
-fn timed_out(waiting_for: WaitingFor, limit: Duration) -> OperationError {
-    OperationError::TimedOut { waiting_for, seconds: limit.as_secs() }
+fn provision(view: &ClusterView<'_>, objects: Objects) -> Work {
+    match view.why_not_serving() {
+        // Until its promotion, a standby cluster has the roles and databases of its source.
+        _ if objects.is_empty() || !view.state.permits(Request::Provision) => Work::Done,
+        Some(_) => Work::Wait,
+        None => Work::Provision(objects),
+    }
+}
+
+impl Applying {
+    fn advance(&self, next: Stage, sequence: Option<Box<Sequence>>) -> Next<Self> {
+        let (id, seen, at) = (self.audit.id, self.stage.clone(), WallTime::default());
+        Next::propose(AdvanceApply { id, seen, next, sequence, at })
+    }
+
+    /// For how long the present stage may make no progress.
+    fn limit(&self) -> Duration {
+        match self.stage {
+            Stage::Join => Duration::from_millis(self.changes.wait_ms),
+            Stage::Settings => IN_FORCE_LIMIT,
+            Stage::Objects | Stage::Extensions => PATIENCE,
+            Stage::Removal => PATIENCE
+                .saturating_mul(u32::try_from(self.changes.removed.len()).unwrap_or(u32::MAX)),
+            // Each step of a sequence has its own limit.
+            Stage::Restart | Stage::Restarting(_) | Stage::Ended(_) => Duration::MAX,
+        }
+    }
 }
 
 impl Procedure for Applying {
@@ -122,7 +135,7 @@ impl Procedure for Applying {
     type Answer = Result<(), OperationError>;
 
     fn is_progressing(&self, view: &ClusterView<'_>) -> bool {
-        matches!(self.stage, Stage::Objects | Stage::Removal)
+        matches!(self.stage, Stage::Objects | Stage::Removal | Stage::Extensions)
             && view.works_on(&WaitingFor::NewLeader)
     }
 
@@ -130,17 +143,34 @@ impl Procedure for Applying {
         if view.raft.leader_name.as_ref() != Some(&view.me.0) || !view.voters().has_quorum {
             return None;
         }
-        let waited = view.now.since(memory.progressed);
-        match &self.stage {
-            Stage::Join => self.join(view, waited),
-            Stage::Settings if view.awaits_settings() && waited < IN_FORCE_LIMIT => None,
-            Stage::Settings => self.proceed(Stage::Objects),
-            Stage::Objects => self.provision(view, waited, memory.answer.as_ref()),
-            Stage::Removal => self.remove(view, waited),
-            Stage::Restart => self.restart(view),
-            Stage::Restarting(id) => self.follow_restarts(view.state, *id),
-            Stage::Ended(_) => None,
-        }
+        let (stage, limit) = (&self.stage, self.limit());
+        let is_late = view.now.since(memory.progressed) > limit;
+        let proceed = || self.advance(stage.successor(view.state.feature_level), None);
+        let fail = |why| self.advance(Stage::Ended(Err(why)), None);
+        let time_out =
+            |waiting_for| fail(OperationError::TimedOut { waiting_for, seconds: limit.as_secs() });
+        // If a former leader has failed, the present one gets the request.
+        let is_final = |why: &OperationError| matches!(why, OperationError::FailedOn { member, .. } if view.leader() == Some(member));
+        Some(match (self.changes.work(stage, view, None), &memory.answer) {
+            (Work::Done, _) | (_, Some(Ok(()))) => proceed(),
+            (Work::Provision(_), Some(Err(why))) if is_late || is_final(why) => fail(why.clone()),
+            (Work::Provision(objects), _) => Next::Perform(Provision(objects)),
+            (Work::Restart(sequence), _) => {
+                self.advance(Stage::Restarting(sequence.id), Some(sequence))
+            }
+            (Work::Remove(member), _) if !is_late => {
+                Next::propose(BeginRemoval { member, at: WallTime::default() })
+            }
+            (Work::Blocked(why), _) if matches!(stage, Stage::Restarting(_)) => fail(why),
+            _ if !is_late => return None,
+            (Work::Blocked(why), _) => fail(why),
+            (Work::Wait, _) if *stage == Stage::Settings => proceed(),
+            (Work::Wait, _) => fail(OperationError::NoLeader),
+            (Work::AwaitJoin(member), _) => time_out(WaitingFor::Join { member }),
+            (Work::Remove(member) | Work::AwaitRemoval(member), _) => {
+                time_out(WaitingFor::Removal { member })
+            }
+        })
     }
 }
 

@@ -17,7 +17,7 @@ mod withdrawal;
 use std::fmt::Debug;
 use std::time::Duration;
 
-pub use apply::Provision;
+pub use apply::{Provision, Work};
 pub use restore::{Restore, RestoreAction, RestoreAnswer};
 pub use sequence::CurrentStep;
 pub use tasks::TaskAction;

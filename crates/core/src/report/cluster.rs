@@ -46,6 +46,8 @@ pub struct ClusterReport {
     pub sequence: Option<Sequence>,
     /// One line for each procedure of an operator that is in progress.
     pub steps_in_progress: Vec<String>,
+    /// A `howdah apply` is in progress. Always false before version 0.5.0.
+    pub is_applying: bool,
     /// The level that all members support; 0 if the member that answers is older than version 0.4.0.
     pub feature_level: u32,
     /// The members' tag `site` is the user's own, and names no site.
@@ -140,11 +142,6 @@ impl ClusterReport {
         self.standby_leader().is_some()
     }
 
-    /// Whether a `howdah apply` is in progress.
-    pub fn is_applying(&self) -> bool {
-        self.steps_in_progress.iter().any(|line| line.starts_with(crate::message::APPLYING))
-    }
-
     pub fn is_leader(&self, name: &str) -> bool {
         self.leader.as_ref().is_some_and(|leader| leader.0 == name)
     }
@@ -182,6 +179,7 @@ impl ClusterView<'_> {
             sequence: state.sequence.clone(),
             ignores_site_tag: state.ignores_site_tag(),
             steps_in_progress: crate::message::steps_in_progress(state),
+            is_applying: state.running_apply().is_some(),
             feature_level: state.feature_level,
             synchrony: self.synchrony().map(Reported::Known),
             paused: record.is_some_and(|record| record.paused),

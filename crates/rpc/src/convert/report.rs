@@ -59,6 +59,7 @@ impl From<ClusterReport> for ClusterStatus {
             scheduled: report.scheduled.into_iter().map(Into::into).collect(),
             feature_level: report.feature_level,
             ignores_site_tag: report.ignores_site_tag,
+            is_applying: report.is_applying,
             steps_in_progress: report.steps_in_progress,
             procedure_json: report
                 .sequence
@@ -111,6 +112,7 @@ impl From<ClusterStatus> for ClusterReport {
             scheduled: status.scheduled.into_iter().map(Into::into).collect(),
             feature_level: status.feature_level,
             ignores_site_tag: status.ignores_site_tag,
+            is_applying: status.is_applying,
             steps_in_progress: status.steps_in_progress,
             sequence: serde_json::from_slice(status.procedure_json.as_bytes()).ok(),
             synchrony: synchrony.map(Reported::Text),
@@ -351,6 +353,7 @@ mod tests {
             left_behind: vec!["e".into()],
             feature_level: 4,
             ignores_site_tag: true,
+            is_applying: true,
 steps_in_progress: vec!["restore, step 1 of 3".into()],
             procedure_json: r#"{"id":1,"kind":"Restart","steps":[{"member":"n1","task":"CatchUp","result":{"Ok":null}}],"progressed_at":7}"#.into(),
             problems: vec![control::Problem {

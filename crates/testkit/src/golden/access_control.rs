@@ -42,7 +42,7 @@ impl World {
                 let (from, through) = ("10.0.0.9:1".to_owned(), "n1".into());
                 let operation = Operation::Format1(Format1Text(text));
                 let audit = Audit { id, at, who, from, through, operation, end: None };
-                Command::from(BeginAudit { audit })
+                Command::from(BeginAudit { audit, is_of_chart: false })
             }
             "operation-ended" => {
                 let id = word("an id")?.parse()?;

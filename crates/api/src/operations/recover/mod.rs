@@ -184,7 +184,7 @@ fn first_commands(
     let (id, who, from) = (rand::random(), run.caller.name(), run.caller.address());
     let (through, operation) = (run.node.me.clone(), Operation::Recover);
     let audit = Audit { id, at, who: who.clone(), from, through, operation, end: None };
-    let mut commands = vec![BeginAudit { audit }.into()];
+    let mut commands = vec![BeginAudit { audit, is_of_chart: false }.into()];
     if allow_async && state.settings.is_strict() {
         let settings = Settings { synchronous_mode_strict: false, ..state.settings.clone() };
         let (seen, keys) = (state.settings_history.version(), "synchronous_mode_strict".to_owned());

@@ -33,7 +33,8 @@ use tonic::Status;
 use super::leader_change::EventReporter;
 use crate::Local;
 use crate::runner::{self, Outcome, Perform, Run};
-use way_back::{Finish, Undo};
+pub(crate) use way_back::Finish;
+use way_back::Undo;
 
 /// How long a leader may take to accept writes after the attempt has ended.
 const OPEN_LIMIT: Duration = Duration::from_secs(120);

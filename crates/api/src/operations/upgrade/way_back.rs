@@ -85,7 +85,7 @@ impl Perform for Undo {
     }
 }
 
-pub(super) struct Finish;
+pub(crate) struct Finish;
 
 impl Finish {
     pub fn checks(view: &ClusterView<'_>) -> Vec<Check> {

@@ -10,35 +10,49 @@ use crate::commands::act::say;
 use crate::commands::member;
 use crate::commands::restart::{self, RestartArgs};
 use crate::failure::{DONE, Failure};
+use howdah_core::cluster::applying::Stage;
 
 const PAUSE: Duration = Duration::from_millis(500);
 
 impl Apply<'_> {
-    /// New members come before the settings and the removals, both of which can need them.
     pub(super) async fn carry_out_here(&self, view: &ApplyView) -> Result<u8, Failure> {
-        for name in &view.added_members {
-            member::admit(&mut self.reach().await?, name).await?;
+        for stage in Stage::ORDER {
+            let (status, mut code) = (self.reach().await?.status, DONE);
+            match stage {
+                Stage::Join => self.admit(&view.added_members).await?,
+                Stage::Settings if !view.settings.is_empty() => {
+                    _ = self.edit_settings(Some(view.version)).await?
+                }
+                Stage::Objects | Stage::Extensions if !view.objects.is_empty() => {
+                    _ = self.provision(&stage.part_of(&self.desired.objects), false).await?
+                }
+                Stage::Removal => {
+                    let (global, removed) = (self.global, &view.removed_members);
+                    code = member::remove_all(global, &self.endpoints, &status, removed, false)
+                        .await?;
+                }
+                Stage::Restart if self.may_restart() && has_pending_restart(&status) => {
+                    let rolling = RestartArgs {
+                        pending: true,
+                        rolling: true,
+                        yes: true,
+                        ..Default::default()
+                    };
+                    code = restart::run(self.global, &rolling).await?;
+                }
+                _ => {}
+            }
+            if code != DONE {
+                return Ok(code);
+            }
         }
-        self.wait_for(&view.added_members).await?;
-        if !view.settings.is_empty() {
-            self.edit_settings(Some(view.version)).await?;
-        }
-        if !view.objects.is_empty() {
-            self.provision(false).await?;
-        }
-        let (status, removed) = (self.reach().await?.status, &view.removed_members);
-        let code =
-            member::remove_all(self.global, &self.endpoints, &status, removed, false).await?;
-        if code != DONE || !self.may_restart() || !has_pending_restart(&self.reach().await?.status)
-        {
-            return Ok(code);
-        }
-        let rolling =
-            RestartArgs { pending: true, rolling: true, yes: true, ..RestartArgs::default() };
-        restart::run(self.global, &rolling).await
+        Ok(DONE)
     }
 
-    async fn wait_for(&self, names: &[String]) -> Result<(), Failure> {
+    async fn admit(&self, names: &[String]) -> Result<(), Failure> {
+        for name in names {
+            member::admit(&mut self.reach().await?, name).await?;
+        }
         let deadline = Instant::now().checked_add(self.args.wait);
         for name in names {
             say(

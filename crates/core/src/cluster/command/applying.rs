@@ -76,6 +76,9 @@ impl Apply for AdvanceApply {
         let running = state.running_apply().filter(|it| it.audit.id == id && it.stage == seen);
         let Applying { audit, mut changes, progressed_at, .. } =
             running.ok_or(Rejection::SequenceChanged)?.clone();
+        // The restarts of a large cluster can take hours.
+        let restarts = state.sequence.as_ref().filter(|it| seen == Stage::Restarting(it.id));
+        let progressed_at = restarts.map_or(progressed_at, |sequence| sequence.progressed_at);
         let patience = EXPIRES_AFTER.saturating_add(Duration::from_millis(changes.wait_ms));
         if !matches!(next, Stage::Ended(_)) && at.since(progressed_at) > patience {
             next = Stage::Ended(Err(OperationError::Expired));

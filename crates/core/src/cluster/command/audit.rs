@@ -18,12 +18,18 @@ use crate::level::{V0_1_0, Versioned};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginAudit {
     pub audit: Audit,
+    /// The caller is the Job of the Helm chart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_chart: bool,
 }
 
 impl Apply for BeginAudit {
     const LEVEL: u32 = V0_1_0;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        if state.feature_level >= V0_5_0 {
+            state.requested.note(&self.audit, self.is_of_chart);
+        }
         begin(state, self.audit.clipped());
         Ok(())
     }
@@ -34,6 +40,7 @@ impl Apply for BeginAudit {
 
     fn convert_for(&mut self, level: u32) {
         self.audit.operation.convert_for(level);
+        self.is_of_chart &= level >= V0_5_0;
     }
 
     fn stamp(&mut self, now: WallTime) {

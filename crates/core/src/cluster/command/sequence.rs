@@ -118,7 +118,7 @@ impl Apply for EndStep {
         let first = state.sequence.as_ref().and_then(|sequence| sequence.audit.clone());
         if let Some((first, result)) = first.zip(result.transpose()) {
             let id = first.id.wrapping_add(index as u64);
-            BeginAudit { audit: Audit { id, at: began, operation, ..first } }
+            BeginAudit { audit: Audit { id, at: began, operation, ..first }, is_of_chart: false }
                 .apply(state, entry)?;
             // If the audit log is full of unfinished commands, it may have dropped the entry again.
             let _ = EndAudit { id, end: AuditEnd::new(at, result) }.apply(state, entry);

@@ -81,7 +81,11 @@ impl Apply for AdvanceUpgrade {
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, change, at } = self;
         let (member, event) = match change {
-            UpgradeChange::Request { epoch, plan } => request(state, id, epoch, plan)?,
+            UpgradeChange::Request { epoch, plan } => {
+                let requested = request(state, id, epoch, plan)?;
+                state.requested.upgrade_at = (state.feature_level >= V0_5_0).then_some(at);
+                requested
+            }
             UpgradeChange::Converted(bundle) => {
                 let attempt = attempt(state, id).ok().filter(|it| it.bundle.is_none());
                 let end = attempt.ok_or(OUTDATED)?.bundle.insert(bundle).old_end;
