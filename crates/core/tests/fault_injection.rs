@@ -139,32 +139,18 @@ fn mistakes() {
 
 #[test]
 fn upgrades() {
-    use crate::upgrades::{outcomes, upgrade};
-    use howdah_testkit::sim::upgrade_trials::{Disturbance, UpgradeTrial, Victim};
+    use crate::upgrades::{LEADER_IS_LOST, STANDBY_LAGS, outcomes, undo, upgrade};
+    use howdah_testkit::sim::Fault;
+    use howdah_testkit::sim::trial::{DOWNTIME, Disturbance};
 
-    let upgrade = upgrade();
-    let asynchronous = UpgradeTrial::upgrade(settings(Mode::Off, false)).unwrap();
-    let undo = asynchronous.undo().unwrap();
+    let (quorum, off, undo) = (&upgrade(Mode::Quorum), &upgrade(Mode::Off), &undo(Mode::Off));
+    let standby_crashes = Disturbance(Fault::MachineCrash, "n2", DOWNTIME);
+    let leader_is_cut_off = Disturbance(Fault::Isolation, "n1", DOWNTIME);
     for (name, trial, disturbance, message) in [
-        (
-            "upgrade_checkpoint",
-            &upgrade,
-            Disturbance::StandbyLags,
-            "from other data than the leader",
-        ),
-        (
-            "upgrade_stops_leader",
-            &asynchronous,
-            Disturbance::MachineCrashes(Victim::Standby),
-            "uses files with WAL up to",
-        ),
-        ("upgrade_quorum", &upgrade, Disturbance::LeaderIsLost, "did not recover"),
-        (
-            "undo_after_release",
-            &undo,
-            Disturbance::Isolation(Victim::Leader),
-            "more than one primary",
-        ),
+        ("upgrade_checkpoint", quorum, STANDBY_LAGS, "from other data than the leader"),
+        ("upgrade_stops_leader", off, standby_crashes, "uses files with WAL up to"),
+        ("upgrade_quorum", quorum, LEADER_IS_LOST, "did not recover"),
+        ("undo_after_release", undo, leader_is_cut_off, "more than one primary"),
     ] {
         let rules = SafetyRules::all_but(name).expect("the rule exists");
         let error = with_rules(rules, || outcomes(trial, disturbance)).expect_err(name);
@@ -268,8 +254,7 @@ fn the_first_seeds_pass_with_all_rules() {
 
 #[test]
 fn sites() {
-    use crate::sites::trial;
-    use howdah_testkit::sim::sites::Disturbance;
+    use crate::sites::{NEIGHBORS_ARE_LOST, SITE_RESTARTS, moving, trial, without_link};
 
     for name in ["active_site_votes", "active_site_leads", "site_commits"] {
         assert_seed_detects(name, |seed| {
@@ -277,12 +262,16 @@ fn sites() {
         });
     }
     let (trial, without) = (trial(Mode::Quorum, true), |name| SafetyRules::all_but(name).unwrap());
-    let restarted = with_rules(without("restarted_site_waits"), || trial.fail_without_link(true));
+    let restarted =
+        with_rules(without("restarted_site_waits"), || without_link(&trial, SITE_RESTARTS));
     assert_eq!(restarted, Ok(Some("main")));
     let able = with_rules(without("recovery_moves_site"), || trial.may_lead_after_recovery());
     assert!(able.contains(&"n1".into()));
     let moved = with_rules(without("site_moves_last"), || {
-        trial.switch_over(Some((0, Disturbance::NeighborsAreLost)))
+        moving(&trial)
+            .disturbed(0, NEIGHBORS_ARE_LOST)?
+            .writable_site()?
+            .ok_or("no site accepts writes".to_owned())
     });
     assert!(moved.is_err_and(|trace| trace.contains("no site accepts writes")));
 }

@@ -1,5 +1,6 @@
 //! The tests of the rules. They are one program, because each would compile the same generic code again.
 
+mod activities;
 mod apply;
 mod closed_loop;
 #[cfg(feature = "fault-injection")]

@@ -8,21 +8,23 @@ use howdah_core::status::CopyProgress;
 use howdah_core::{
     ClusterState, Command, Member, OperationError, Outcome, Rejection, Settings, WallTime,
 };
-use howdah_testkit::sim::interruptions::{Interruption, Subject, Trial};
+use howdah_testkit::sim::Sim;
+use howdah_testkit::sim::interruptions::{Interruption, Subject};
 use howdah_testkit::situations::Situation;
 
 #[test]
 fn each_procedure_ends_as_done_or_undone_after_any_interruption() {
     let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+    let cluster = Sim::settled(settings, "n1 n2 n3").unwrap();
     for subject in Subject::all() {
-        let trial = Trial::new(subject, settings.clone()).unwrap();
-        let usual = trial.run(None).unwrap_or_else(|trace| panic!("{subject:?}: {trace}"));
+        let usual =
+            subject.run(&cluster, None).unwrap_or_else(|trace| panic!("{subject:?}: {trace}"));
         assert!(usual.is_done && usual.moves >= 4, "{subject:?}: {usual:?}");
         for interruption in Interruption::ALL {
             let mut undone = Vec::new();
             for number in 1..=usual.moves {
                 let case = format!("{subject:?}, {interruption:?} at move {number}");
-                let result = trial.run(Some((number, interruption)));
+                let result = subject.run(&cluster, Some((number, interruption)));
                 let ending = result.unwrap_or_else(|trace| panic!("{case}: {trace}"));
                 undone.extend((!ending.is_done).then_some(number));
                 if matches!(interruption, Interruption::AgentEnds(_) | Interruption::Repeated) {
@@ -77,6 +79,9 @@ fn check_undone(subject: Subject, interruption: Interruption, undone: usize, mov
         (Subject::Sequence(Kind::ScheduledRestart), Interruption::LeaderCrashes) => 1..=1,
         // Each of the two switchovers can fail.
         (Subject::Sequence(Kind::RollingRestart), _) => 0..=2,
+        // The operator cancels only the restarts, and the one switchover can fail.
+        (Subject::Apply, Interruption::Cancelled(_)) => 1..=moves - 6,
+        (Subject::Apply, _) => 0..=1,
         (Subject::Restore | Subject::Sequence(_), _) => 0..=0,
     };
     assert!(permitted.contains(&undone), "{subject:?}, {interruption:?}: {undone} were undone");

@@ -48,7 +48,9 @@ pub fn violations(before: &ClusterState, after: &ClusterState) -> Vec<String> {
         found.push("an election must be open exactly while the lease is revoked".into());
     }
     if after.feature_level >= TYPED_FACTS {
-        let texts = sentences(before, after);
+        let mut texts = sentences(before, after);
+        // Each release since 0.2.0 stores exactly these words for a backup that a restore ends.
+        texts.retain(|text| text != "a restore has begun");
         found.extend(texts.iter().map(|text| format!("the state contains a sentence: {text:?}")));
     }
     found

@@ -17,7 +17,7 @@ const FIRST_REQUEST: u64 = 13;
 
 /// What can happen to a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// All its processes end, and it starts again later.
     MachineCrash,
     AgentCrash,

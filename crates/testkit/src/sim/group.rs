@@ -82,6 +82,12 @@ impl Sim {
         }
     }
 
+    pub(super) fn running_witness(&self) -> Option<(MemberName, NodeId)> {
+        let (group, name) = (self.group.as_ref()?, MemberName::from(WITNESS));
+        let id = *group.hosts.get(&name).filter(|_| self.is_up(group, &name))?;
+        Some((name, id))
+    }
+
     fn is_up(&self, group: &Group, name: &MemberName) -> bool {
         let as_witness = || self.now >= group.witness_down_until && !group.witness_is_apart;
         self.machines.get(name).map_or_else(as_witness, |machine| machine.is_up(self.now))

@@ -262,6 +262,8 @@ pub(super) struct Machine {
     /// The number of log entries that the member has applied.
     pub applied: usize,
     pub servers_started: i32,
+    /// The libraries that its last server has loaded.
+    pub libraries: Option<String>,
     /// The epoch for which the last rewind was prepared.
     pub rewinds_in: Epoch,
     /// Its next start of PostgreSQL takes this much longer.

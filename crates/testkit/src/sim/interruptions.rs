@@ -5,22 +5,19 @@
 
 use std::time::Duration;
 
+use super::trial::DOWNTIME;
+use howdah_core::MemberName;
+use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::operation::Success;
 use howdah_core::cluster::sequence::{Kind, Task};
-use howdah_core::{MemberName, Settings};
 
-use super::chance::{Deviation, Source};
 use super::faults::Fault;
 use super::{Sim, sequences};
-
-/// All time limits of the steps expire within this time.
-const LIMIT: Duration = Duration::from_secs(600);
-/// A machine that has crashed returns after this time, which is long enough for a failover.
-const DOWNTIME: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     Restore,
+    Apply,
     /// The leader's machine crashes, so that its supporters withdraw.
     Withdrawal,
     Sequence(Kind),
@@ -77,75 +74,55 @@ pub(super) struct Interruptions {
     planned: Option<(usize, Interruption)>,
 }
 
-/// A healthy cluster in which a procedure has just been requested.
-#[derive(Clone)]
-pub struct Trial {
-    sim: Sim,
-    subject: Subject,
-}
-
 impl Subject {
     pub fn all() -> Vec<Self> {
-        [&[Self::Restore, Self::Withdrawal][..], &sequences::KINDS.map(Self::Sequence)].concat()
+        [&[Self::Restore, Self::Apply, Self::Withdrawal][..], &sequences::KINDS.map(Self::Sequence)]
+            .concat()
     }
-}
 
-impl Trial {
-    /// # Errors
-    /// The trace, if the cluster does not become healthy.
-    pub fn new(subject: Subject, settings: Settings) -> Result<Self, String> {
-        let members = ["n1", "n2", "n3"].map(MemberName::from);
-        let mut sim = Sim::scripted(settings, &members, 0).with_support();
-        sim.chance.source = Source::Exploration(Deviation::default());
-        sim.run_until_healthy()?;
-        sim.run_for(Duration::from_secs(15))?;
-        match subject {
-            Subject::Restore => {
-                let target = sim.archive_wal().ok_or("no leader is open for writes")?;
+    /// Runs the procedure in a copy of a settled cluster, with an interruption at the move with this number.
+    pub fn run(
+        self,
+        before: &Sim,
+        planned: Option<(usize, Interruption)>,
+    ) -> Result<Ending, String> {
+        let mut sim = before.clone();
+        match self {
+            Self::Restore => {
+                sim.archive_wal();
                 sim.run_for(Duration::from_secs(1))?;
-                sim.begin_restore("n2".into(), target);
+                sim.request(Request::Restore);
             }
-            Subject::Withdrawal => sim.crash_leader(),
-            Subject::Sequence(kind) => sim.begin_sequence(kind).ok_or("there is no leader")?,
+            Self::Apply => _ = sim.request(Request::Apply),
+            Self::Withdrawal => sim.crash_leader(),
+            Self::Sequence(kind) => sim.begin_sequence(kind).ok_or("there is no leader")?,
         }
-        Ok(Self { sim, subject })
-    }
-
-    /// Runs the procedure to its end, with an interruption at the move with this number.
-    ///
-    /// # Errors
-    /// The trace, if a check fails, or if the procedure does not end.
-    pub fn run(&self, planned: Option<(usize, Interruption)>) -> Result<Ending, String> {
-        let (before, mut sim) = (&self.sim, self.sim.clone());
         sim.interruptions = Interruptions { moves: 0, planned };
-        let has_ended = |sim: &Sim| match self.subject {
-            Subject::Restore => sim.state.backups.running.is_none(),
-            Subject::Withdrawal => sim.state.epoch() > before.state.epoch(),
-            Subject::Sequence(_) => sim.state.running_sequence().is_none(),
-        };
-        while !has_ended(&sim) {
-            sim.step();
-            if sim.failure.is_some() || sim.now.since(before.now) > LIMIT {
-                let failure = sim.failure.as_deref().unwrap_or("the procedure did not end");
-                return Err(sim.error_report(failure));
-            }
-        }
+        sim.run_until(|sim| match self {
+            Self::Withdrawal => sim.state.epoch() > before.state.epoch(),
+            _ => sim.state.activities().next().is_none(),
+        })?;
         let moves = sim.interruptions.moves;
         // A late copy of a proposal arrives within this time.
         sim.run_for(DOWNTIME)?;
         sim.run_until_healthy()?;
         let starts = |sim: &Sim| sim.machines.values().map(|one| one.servers_started).sum::<i32>();
-        Ok(Ending { is_done: self.is_done(&sim)?, starts: starts(&sim) - starts(before), moves })
+        Ok(Ending {
+            is_done: self.is_done(before, &sim)?,
+            starts: starts(&sim) - starts(before),
+            moves,
+        })
     }
 
-    fn is_done(&self, sim: &Sim) -> Result<bool, String> {
-        let sequence = match (self.subject, &sim.state.sequence) {
+    fn is_done(self, before: &Sim, sim: &Sim) -> Result<bool, String> {
+        let sequence = match (self, &sim.state.sequence) {
             (Subject::Restore, _) => return Ok(sim.report.changes.contains_key("restore")),
+            (Subject::Apply, _) => return sim.has_applied(),
             (Subject::Sequence(_), Some(sequence)) => sequence,
             _ => return Ok(sim.report.situations.contains_key("it opens an early election")),
         };
         for step in &sequence.steps {
-            let (old, new) = (&self.sim.machines[&step.member], &sim.machines[&step.member]);
+            let (old, new) = (&before.machines[&step.member], &sim.machines[&step.member]);
             let agent = |machine: &super::Machine| machine.agent.as_ref().map(|one| one.started_at);
             let is_true = match (&step.task, &step.result) {
                 (Task::RestartPostgres { .. }, Some(Ok(result))) => {
@@ -192,7 +169,7 @@ impl Sim {
         (number == self.interruptions.moves).then_some(interruption)
     }
 
-    fn crash_leader(&mut self) {
+    pub(super) fn crash_leader(&mut self) {
         if let Some(leader) = self.state.held().map(|record| record.holder.clone()) {
             self.inject(&leader, Fault::MachineCrash, DOWNTIME);
         }

@@ -132,7 +132,7 @@ impl Sim {
 
     /// Like `try_commit`, for a proposer that does not wait for the result.
     pub(super) fn commit(&mut self, command: Command) {
-        _ = self.try_commit(command);
+        self.was_accepted = self.try_commit(command).is_ok();
     }
 
     /// Appends the command to the log, in the form in which a real member would propose it, and applies it.

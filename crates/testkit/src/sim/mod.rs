@@ -8,6 +8,7 @@
 //! `check`, `durability` and `evidence` contain what must be true after each step, and `availability` when the cluster
 //! may need an operator.
 
+mod apply;
 mod availability;
 mod careless;
 mod chance;
@@ -17,12 +18,14 @@ mod evidence;
 pub mod explore;
 pub(crate) mod faults;
 mod fetch;
+mod forecast;
 mod group;
 mod host;
 pub mod interruptions;
 mod lasting;
 mod log;
 mod membership;
+mod operator;
 mod outsiders;
 mod postgres;
 mod procedures;
@@ -32,18 +35,19 @@ mod restore;
 pub(crate) mod script;
 mod sequences;
 mod settings;
-pub mod sites;
+mod sites;
 pub mod standby_cluster;
 mod support;
 mod take_over;
+pub mod trial;
 mod upgrade;
 mod upgrade_steps;
-pub mod upgrade_trials;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::cluster::applying::Applying;
 use howdah_core::cluster::command::{FoundGroup, UpsertMember};
 use howdah_core::member::cascade::WalSource;
 use howdah_core::member::host::{Event, PeerReport};
@@ -57,6 +61,7 @@ use howdah_core::{
 
 pub use availability::Exception;
 use chance::{Chance, Source};
+pub use faults::Fault;
 use host::{Agent, Machine, Server, reading};
 use log::Proposal;
 
@@ -113,6 +118,8 @@ pub struct Sim {
     trace: VecDeque<String>,
     failure: Option<String>,
     report: Report,
+    /// Whether the log has accepted an operator's last command.
+    was_accepted: bool,
     script: script::Script,
     /// `None` unless an operator changes the settings.
     first_settings: Option<Settings>,
@@ -159,6 +166,7 @@ impl Sim {
             trace: VecDeque::new(),
             failure: None,
             report: Report::default(),
+            was_accepted: false,
             script: script::Script::default(),
             first_settings: None,
             changes_tags: false,
@@ -235,14 +243,13 @@ impl Sim {
                 self.give_up_damaged_survivors();
             }
             self.checked_step()?;
-            let is_healthy_now = self.is_healthy()
-                && self.state.running_sequence().is_none()
-                && !self.state.upgrades.is_running();
+            let is_healthy_now = self.is_healthy() && !self.has_work();
             healthy_since =
                 if is_healthy_now { Some(healthy_since.unwrap_or(self.now)) } else { None };
             if let Some(since) = healthy_since.filter(|since| self.now.since(*since) >= STABLE_FOR)
             {
                 self.report.recovered_after = since.since(faults_ended);
+                self.check_takeover()?;
                 return Ok(self.report);
             }
         }
@@ -324,6 +331,7 @@ impl Sim {
                 self.run_agent(name);
                 self.run_procedure::<Restore>(name);
                 self.run_procedure::<CurrentStep>(name);
+                self.run_procedure::<Applying>(name);
             }
         }
         self.exchange_status();

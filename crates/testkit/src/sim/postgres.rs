@@ -25,6 +25,7 @@ impl Sim {
     }
 
     pub(super) fn start(&mut self, name: &MemberName, start: &Start) -> Result {
+        let libraries = self.libraries_for(name).cloned();
         let (now, off) = (self.now, !self.state.may_be_synchronous());
         let Some(machine) = self.machines.get_mut(name) else { return Ok(Answer::Done) };
         if machine.server.is_some() {
@@ -46,6 +47,7 @@ impl Sim {
         } else if let Some(armed) = lease.armed().filter(|_| !start.holds_lease) {
             lease.disarm(armed.epoch, armed.renewals, reading(now)).map_err(refused)?;
         }
+        machine.libraries = libraries;
         machine.servers_started += 1;
         (machine.disk.shut_down, machine.disk.is_clean) = (false, false);
         machine.disk.was_writable = start.primary_epoch.is_some();

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_core::cluster::applying::Applying;
 use howdah_core::procedure::{CurrentStep, Next, Procedure, Restore, Runner, Withdrawal};
 use howdah_core::status::{
-    AgentFacts, ClusterView, GroupNode, MemberState, MemberStatus, RaftStatus, ReadinessHistory,
-    ReceivedStatus,
+    AgentFacts, ClusterView, GroupNode, MemberState, MemberStatus, PendingChange, RaftStatus,
+    ReadinessHistory, ReceivedStatus,
 };
 use howdah_core::{BootInstant, MemberName, WallTime};
 
@@ -34,6 +35,7 @@ pub(super) trait Simulated: Procedure {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Runners {
     pub restore: Option<Running<Restore>>,
+    pub apply: Option<Running<Applying>>,
     pub step: Option<Running<CurrentStep>>,
     pub withdrawal: Option<Running<Withdrawal>>,
 }
@@ -104,21 +106,36 @@ impl Sim {
     ) -> Option<T> {
         let (state, agent) = (self.applied_by(me)?, self.machines[me].agent.as_ref()?);
         let received = agent.peers.iter().map(|(name, report)| {
-            let (member, node_id, state) = (name.clone(), report.node_id, MemberState::Running);
+            let streams = report.status.streaming_epoch.0 > 0;
+            let state = if streams { MemberState::Streaming } else { MemberState::Running };
+            let (member, node_id) = (name.clone(), report.node_id);
             let mut status =
                 MemberStatus { member, node_id, state, ..MemberStatus::of(report.status.clone()) };
-            let agent = self.machines.get(name).and_then(|machine| machine.agent.as_ref());
-            status.facts.is_working = agent.is_some_and(|agent| agent.member.is_working());
+            self.add_facts(&mut status);
             (name.clone(), ReceivedStatus { status: Arc::new(status), at: report.received_at })
         });
-        let peers = &received.collect::<BTreeMap<_, _>>();
-        let voter = |name: &MemberName| {
+        let witness = self.running_witness().map(|(member, node_id)| {
+            let status = Arc::new(MemberStatus { node_id, ..MemberStatus::default() });
+            (member, ReceivedStatus { status, at: self.now })
+        });
+        let peers = &received.chain(witness).collect::<BTreeMap<_, _>>();
+        let node = |name: &MemberName| {
             let (member, address) = (name.0.clone(), String::new());
             Some(GroupNode { node_id: self.node_of(name)?, member, address })
         };
+        let nodes = state.all_members().filter_map(|(name, _)| node(name));
+        let (voters, learners) = nodes.partition(|node| {
+            self.group.as_ref().is_none_or(|group| group.voters.contains(&node.node_id))
+        });
         let raft = &RaftStatus {
             node_id: self.node_of(me)?,
-            voters: self.names.iter().filter_map(voter).collect(),
+            voters,
+            learners,
+            leader_name: self
+                .names
+                .iter()
+                .find(|it| self.machines[*it].connected(self.now))
+                .map(|it| it.0.clone()),
             quorum: self.quorum(me),
             ..RaftStatus::default()
         };
@@ -126,6 +143,15 @@ impl Sim {
         let view = ClusterView { state, me, own: &own, peers, raft, now: self.now };
         own.readiness = Some(ReadinessHistory::default().observe(&view));
         Some(read(&ClusterView { state, me, own: &own, peers, raft, now: self.now }))
+    }
+
+    fn add_facts(&self, status: &mut MemberStatus) -> Option<()> {
+        let name = &status.member;
+        status.facts.is_working = self.machines.get(name)?.agent.as_ref()?.member.is_working();
+        status.facts.settings_version = self.applied_by(name)?.settings_history.version();
+        let pending = || (super::apply::LIBRARIES.to_owned(), PendingChange::parse("old->new"));
+        status.pending_restart.extend(self.needs_restart(name).then(pending));
+        Some(())
     }
 
     fn own_status(&self, name: &MemberName) -> Option<MemberStatus> {
@@ -142,7 +168,7 @@ impl Sim {
             replay_lsn: seen.map(|server| server.replayed),
             ..own
         };
-        status.facts.is_working = agent.member.is_working();
+        self.add_facts(&mut status);
         status.facts.agent =
             Some(AgentFacts { version: String::new(), started_at: WallTime(agent.started_at.0) });
         Some(status)

@@ -80,7 +80,7 @@ impl Sim {
             if self.chance.once_in(200) {
                 self.cancel_restore();
             } else if self.is_lost_and_dispensable(&runner) && self.chance.once_in(40) {
-                self.abandon_restore();
+                self.abandon_task();
             }
         } else if !self.restores.archive.is_empty() && self.chance.once_in(400) {
             let nth = self.chance.between(0, self.restores.archive.len() as u64 - 1);
@@ -113,13 +113,23 @@ impl Sim {
             timeline: wal.end.timeline,
             must_reach: Lsn(0),
         };
+        self.begin_task(runner, Task::Restore(plan));
+        self.restores.targets.resize(self.state.backups.begun as usize, wal);
+    }
+
+    /// Begins a restore to the last target that was noted, or a backup.
+    pub(super) fn begin_on_standby(&mut self, is_restore: bool) {
+        let target = self.restores.archive.len().checked_sub(1).or_else(|| self.archive_wal());
+        match target.filter(|_| is_restore) {
+            Some(target) => self.begin_restore("n2".into(), target),
+            None => self.begin_task("n2".into(), Task::Backup { full: true }),
+        }
+    }
+
+    fn begin_task(&mut self, runner: MemberName, task: Task) {
         let (id, epoch) = (self.state.backups.begun + 1, self.state.epoch());
-        let task = Task::Restore(plan);
         let run = Run { id, task, runner, epoch, at: WallTime(0), slot: None, attempt: 0 };
         self.commit(Command::Backup(BackupCommand::Begin(run)));
-        if self.state.backups.begun == id {
-            self.restores.targets.push(wal);
-        }
     }
 
     pub(crate) fn cancel_restore(&mut self) {
@@ -127,8 +137,8 @@ impl Sim {
         self.commit(Command::Backup(BackupCommand::CancelRestore { id, cause, at: WallTime(0) }));
     }
 
-    /// Cancels a restore whose runner is unreachable, even if it is decided.
-    fn abandon_restore(&mut self) {
+    /// Ends the running task, even a restore that is decided.
+    pub(super) fn abandon_task(&mut self) {
         let (id, result) = (self.state.backups.begun, Err(Diagnostic("abandoned".to_owned())));
         let end = BackupCommand::End { id, result, recoverable_since: None, at: WallTime(0) };
         self.commit(Command::Backup(end));

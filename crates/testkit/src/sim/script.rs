@@ -96,7 +96,7 @@ impl Sim {
     }
 
     /// Lets time pass, and returns what has happened.
-    pub(crate) fn run_for(&mut self, time: Duration) -> Result<String, String> {
+    pub fn run_for(&mut self, time: Duration) -> Result<String, String> {
         let end = self.now + time;
         while self.now < end && self.failure.is_none() {
             self.step();
@@ -279,7 +279,7 @@ impl Sim {
     }
 
     /// The tags of a member are changed in its configuration.
-    pub(crate) fn tag(&mut self, name: &MemberName, change: impl FnOnce(&mut howdah_core::Tags)) {
+    pub fn tag(&mut self, name: &MemberName, change: impl FnOnce(&mut howdah_core::Tags)) {
         let Some(mut member) = self.state.members.get(name).cloned() else { return };
         change(&mut member.tags);
         self.commit(Command::from(UpsertMember { name: name.clone(), member, at: WallTime(0) }));

@@ -39,7 +39,7 @@ impl Simulated for CurrentStep {
 }
 
 impl Sim {
-    /// Lets an operator begin restarts of all members during the faults, and cancel some of them.
+    /// Lets an operator begin restarts of all members and `howdah apply` during the faults, and cancel some of them.
     #[must_use]
     pub fn with_sequences(mut self) -> Self {
         self.begins_sequences = true;
@@ -54,6 +54,8 @@ impl Sim {
             if self.chance.once_in(600) {
                 self.cancel_sequence();
             }
+        } else if self.chance.once_in(400) {
+            self.begin_apply();
         } else if self.chance.once_in(100) {
             let nth = self.chance.between(0, KINDS.len() as u64 - 1);
             self.begin_sequence(KINDS[usize::try_from(nth).unwrap_or(0)]);
@@ -62,7 +64,7 @@ impl Sim {
 
     /// Begins a sequence for all members, as `howdah restart` plans it.
     pub(super) fn begin_sequence(&mut self, kind: Kind) -> Option<()> {
-        let leader = self.state.held()?.holder.clone();
+        let leader = self.state.first_upstream()?.clone();
         let report = self.with_view(&leader, |view| view.report())?;
         let mut order = RestartOrder::of(&report.members.iter().collect::<Vec<_>>());
         let restart = |_: &MemberName| Task::RestartPostgres { timeout_ms: 0, only: None };

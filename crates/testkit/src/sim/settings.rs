@@ -2,7 +2,7 @@
 
 use howdah_core::cluster::command::ChangeSettings;
 use howdah_core::cluster::sync::choose::Mode;
-use howdah_core::{Command, Settings, WallTime};
+use howdah_core::{Settings, WallTime};
 
 use super::Sim;
 
@@ -29,7 +29,7 @@ impl Sim {
             5 => settings.ttl_ms = self.chance.between(6_000, 20_000),
             _ => settings.ttl_ms = 5_000,
         }
-        let (name, command) = (self.any_member(), self.change_to(settings));
+        let (name, command) = (self.any_member(), self.change_to(settings).into());
         self.propose(&name, None, command);
     }
 
@@ -56,16 +56,16 @@ impl Sim {
     /// After the faults, the operator returns to the first settings.
     pub(super) fn restore_settings(&mut self) {
         if let Some(first) = self.first_settings.clone().filter(|it| *it != self.state.settings) {
-            self.commit(self.change_to(first));
+            self.commit(self.change_to(first).into());
         }
     }
 
-    fn change_to(&self, settings: Settings) -> Command {
+    pub(super) fn change_to(&self, settings: Settings) -> ChangeSettings {
         let (seen, by) = (self.state.settings_history.version(), "an operator".to_owned());
         let Settings { ttl_ms, synchronous_mode, synchronous_mode_strict, .. } = &settings;
         let count = settings.synchronous_node_count;
         let keys =
             format!("ttl {ttl_ms}, {synchronous_mode} {count}, strict {synchronous_mode_strict}");
-        Command::from(ChangeSettings { seen, settings, keys, by, at: WallTime(0) })
+        ChangeSettings { seen, settings, keys, by, at: WallTime(0) }
     }
 }

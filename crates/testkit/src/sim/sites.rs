@@ -1,25 +1,19 @@
-//! Clusters with several sites: their faults, what must hold for them, and trials of a switchover between them.
+//! Clusters with several sites: their faults, and what must hold for them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::cluster::command::{Failover, RequestSwitchover};
+use howdah_core::cluster::command::Failover;
 use howdah_core::cluster::election;
 use howdah_core::cluster::eligibility::Ineligible;
-use howdah_core::cluster::recovery::{Plan, Survivor};
 use howdah_core::cluster::sites::{DEFAULT_SITE, SITE};
-use howdah_core::{
-    ClusterId, ClusterState, Command, MemberName, Rejection, Settings, Tags, WallTime,
-};
+use howdah_core::{ClusterState, Command, MemberName, Rejection, Tags, WallTime};
 
-use super::chance::{Deviation, Source};
+use super::Sim;
 use super::faults::Fault;
 use super::group::WITNESS;
 use super::recovery::is_first_of_recovery;
-use super::{RECOVERY_LIMIT, STEP, Sim};
 
-/// Without a disturbance, a switchover and the move of the voters are over within this number of steps of time.
-pub const STEPS: u32 = 60;
 const SECOND: &str = "dr";
 
 #[derive(Clone, Debug, Default)]
@@ -34,7 +28,7 @@ impl Sites {
         self.count > 1
     }
 
-    fn of(&self, host: &MemberName) -> &'static str {
+    pub fn of(&self, host: &MemberName) -> &'static str {
         match host.as_str() {
             WITNESS if self.count == 3 => "third",
             name if name.starts_with('d') && self.exist() => SECOND,
@@ -163,119 +157,5 @@ impl Sim {
         {
             self.fail(format!("commits wait for {}, which is at another site", far.member));
         }
-    }
-
-    /// The site of the primary that admits clients.
-    fn writable_site(&self) -> Option<&'static str> {
-        let mut open = self.machines.iter().filter(|(_, it)| {
-            it.is_primary() && it.server.as_ref().is_some_and(|it| it.admits_clients())
-        });
-        open.next().map(|(name, _)| self.sites.of(name))
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disturbance {
-    /// The old leader's machine crashes, and does not return.
-    SourceIsLost,
-    TargetIsLost,
-    /// The other members at the target's site crash, and do not return.
-    NeighborsAreLost,
-    /// The second site is cut off for some seconds.
-    LinkBreaks,
-}
-
-/// A healthy cluster with n1, n2 and n3 at the first site, where n1 leads, and d1, d2 and d3 at the second.
-#[derive(Clone)]
-pub struct SiteTrial(Sim);
-
-impl SiteTrial {
-    /// # Errors
-    /// The trace, if the cluster does not become healthy.
-    pub fn new(settings: Settings) -> Result<Self, String> {
-        let members = ["n1", "n2", "n3"].map(MemberName::from);
-        let mut sim = Sim::scripted(settings, &members, 0).with_support().with_sites(2);
-        sim.add(&"d3".into());
-        sim.chance.source = Source::Exploration(Deviation::default());
-        sim.run_until_healthy()?;
-        sim.run_for(Duration::from_secs(45))?;
-        Ok(Self(sim))
-    }
-
-    /// Switches over to d1, and disturbs the cluster after this number of steps. Returns the site that accepts writes a minute
-    /// later, without the help of an operator.
-    ///
-    /// # Errors
-    /// The trace, if a check fails, or if no site accepts writes.
-    pub fn switch_over(&self, planned: Option<(u32, Disturbance)>) -> Result<&'static str, String> {
-        let mut sim = self.0.clone();
-        let (epoch, from, to) = (sim.state.epoch(), MemberName::from("n1"), MemberName::from("d1"));
-        sim.commit(
-            RequestSwitchover { epoch, from: from.clone(), to: to.clone(), at: WallTime(0) }.into(),
-        );
-        if let Some((steps, disturbance)) = planned {
-            sim.run_for(STEP * steps)?;
-            match disturbance {
-                Disturbance::SourceIsLost => {
-                    sim.inject(&from, Fault::MachineCrash, RECOVERY_LIMIT * 10)
-                }
-                Disturbance::TargetIsLost => {
-                    sim.inject(&to, Fault::MachineCrash, RECOVERY_LIMIT * 10)
-                }
-                Disturbance::NeighborsAreLost => {
-                    for name in ["d2", "d3"] {
-                        sim.inject(&name.into(), Fault::MachineCrash, RECOVERY_LIMIT * 10);
-                    }
-                }
-                Disturbance::LinkBreaks => {
-                    sim.inject_at(SECOND, Fault::Isolation, Duration::from_secs(20))
-                }
-            }
-        }
-        sim.run_for(Duration::from_secs(60))?;
-        sim.writable_site().ok_or_else(|| sim.error_report("no site accepts writes"))
-    }
-
-    /// The members that may lead after d1 and d2 have recovered the cluster.
-    pub fn may_lead_after_recovery(&self) -> Vec<MemberName> {
-        let sim = &self.0;
-        let survivor = |name: &str| {
-            let data_id = Some(sim.machines[&name.into()].disk.identity.data_id);
-            Survivor { name: name.into(), data_id, has_log: true }
-        };
-        let plan = Plan { survivors: ["d1", "d2"].map(survivor).into(), ..Plan::default() };
-        let plan = Plan { lost: plan.silent(&sim.state), ..plan };
-        let state = sim.state.recovered(&plan, &sim.new_group(&"d1".into(), ClusterId(2)));
-        state.members.keys().filter(|name| state.site_may_lead(name)).cloned().collect()
-    }
-
-    /// All machines crash, and all but d1 return. Returns the site that accepts writes a minute later.
-    ///
-    /// # Errors
-    /// The trace, if a check fails.
-    pub fn restart_without_d1(&self) -> Result<Option<&'static str>, String> {
-        let mut sim = self.0.clone();
-        sim.inject(&"d1".into(), Fault::MachineCrash, RECOVERY_LIMIT);
-        for site in [DEFAULT_SITE, SECOND] {
-            sim.inject_at(site, Fault::MachineCrash, Duration::from_secs(5));
-        }
-        sim.run_for(Duration::from_secs(60))?;
-        Ok(sim.writable_site())
-    }
-
-    /// The second site is cut off. Then the leader's machine crashes, or all machines of the first site restart. Returns the site
-    /// that accepts writes a minute later.
-    ///
-    /// # Errors
-    /// The trace, if a check fails.
-    pub fn fail_without_link(&self, whole_site: bool) -> Result<Option<&'static str>, String> {
-        let mut sim = self.0.clone();
-        sim.inject_at(SECOND, Fault::Isolation, RECOVERY_LIMIT);
-        match whole_site {
-            true => sim.inject_at(DEFAULT_SITE, Fault::MachineCrash, Duration::from_secs(5)),
-            false => sim.inject(&"n1".into(), Fault::MachineCrash, RECOVERY_LIMIT),
-        }
-        sim.run_for(Duration::from_secs(60))?;
-        Ok(sim.writable_site())
     }
 }

@@ -208,7 +208,7 @@ impl Sim {
             self.foreign.as_mut()?.streams_since = None;
         } else if source.phase != Phase::Runs
             || leader.disk.wal != source.wal
-            || !self.names.iter().all(is_current)
+            || !self.state.members.keys().all(is_current)
         {
             self.foreign.as_mut()?.streams_since = None;
         } else if self.now.since(*self.foreign.as_mut()?.streams_since.get_or_insert(self.now))
