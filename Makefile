@@ -99,7 +99,7 @@ compare: ## measure outages beside Patroni and pg_auto_failover, as root on an i
 idle: ## measure an idle cluster beside etcd and Patroni; IDLE_SECONDS (600), BINARY
 	@tools/long idle
 
-jepsen: ## run the chaos test; MINUTES (10), MODE, SEED, ROUNDS, THROUGH=proxy, AGAINST=patroni|postgres
+jepsen: ## run the chaos test; MINUTES (10), MODE, SEED, ROUNDS, THROUGH=proxy, AGAINST=postgres
 	@tools/long jepsen $(ARGS)
 
 takeover: ## take over a cluster of Patroni and hand it back, while clients write; as root

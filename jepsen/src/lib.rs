@@ -9,8 +9,7 @@
 //! - [`consistency`] and [`replicated_state`]: checks of the servers after the last fault
 //! - [`run`], [`campaign`] and [`shrink`]: one run, many runs, and the reduction of a schedule that
 //!   fails
-//! - [`patroni`] and [`plain`]: the same test with Patroni, and with one PostgreSQL server as a
-//!   control
+//! - [`plain`]: the same test with one PostgreSQL server, as a control
 
 mod backups;
 pub mod campaign;
@@ -22,7 +21,6 @@ mod consumer;
 pub mod diagnostics;
 pub mod history;
 pub mod nemesis;
-pub mod patroni;
 pub mod plain;
 pub mod progress;
 pub mod record;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use howdah_jepsen::check::Verdict;
 use howdah_jepsen::run::{Plan, WITHOUT, default_dir, run};
-use howdah_jepsen::{campaign, clients::Histories, patroni, plain, report, shrink};
+use howdah_jepsen::{campaign, clients::Histories, plain, report, shrink};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Injects faults into a cluster of the built program, and checks the histories of its clients.
@@ -47,9 +47,8 @@ enum Command {
         /// Use 2,000 tables, a slow fsync, and a client that also creates and drops databases
         #[arg(long)]
         heavy: bool,
-        /// System under test: a Howdah cluster, a cluster of Patroni and etcd (see tools/needs
-        /// patroni), or, as a control in which no anomaly may be found, one PostgreSQL server
-        #[arg(long, default_value = "howdah", env = "AGAINST", value_parser = ["howdah", "patroni", "postgres"])]
+        /// System under test: a Howdah cluster or, as a control in which no anomaly may be found, one PostgreSQL server
+        #[arg(long, default_value = "howdah", env = "AGAINST", value_parser = ["howdah", "postgres"])]
         against: String,
         /// How clients connect: in several ways, or all of them through Howdah's proxy
         #[arg(long, default_value = "direct", env = "THROUGH", value_parser = ["direct", "proxy"])]
@@ -177,7 +176,6 @@ fn run_once(plan: Plan, dir: &Path) -> Result<Vec<(String, Verdict)>> {
         let mut terminate = signal(SignalKind::terminate())?;
         let running = async {
             match plan.against.as_str() {
-                "patroni" => patroni::run(plan, dir).await,
                 "postgres" => plain::run(plan, dir).await,
                 _ => run(plan, dir).await,
             }

@@ -54,7 +54,7 @@ pub struct Plan {
     /// See [`heavy`].
     #[serde(default)]
     pub heavy: bool,
-    /// The system under test: howdah, patroni or postgres.
+    /// The system under test: howdah or postgres.
     #[serde(default = "howdah")]
     pub against: String,
     /// Negative control: the protections that are switched off, see [`WITHOUT`].

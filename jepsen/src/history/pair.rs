@@ -164,7 +164,11 @@ mod tests {
             ]
         );
         assert_eq!(History::parse(&history.to_json()).unwrap(), history);
-        assert_eq!(edn::parse(&edn::print(&history)).unwrap(), history);
+        let edn = edn::print(&history);
+        assert!(
+            edn.starts_with("{:index 0 :time 0 :process 0 :type :invoke :f :add :value 1}\n"),
+            "{edn}"
+        );
     }
 
     #[test]

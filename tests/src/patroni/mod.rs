@@ -2,7 +2,7 @@
 
 mod node;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -123,14 +123,4 @@ impl Patroni {
     pub fn patronictl(&self, args: &[&str]) -> Result<String> {
         printed(&mut self.patronictl_command(args)?)
     }
-}
-
-/// The versions of Patroni, etcd and the PostgreSQL in `bin_dir`.
-pub fn versions(bin_dir: &Path) -> Result<String> {
-    let mut versions = Vec::new();
-    for program in [program("patroni")?, program("etcd")?, bin_dir.join("postgres")] {
-        let text = printed(Command::new(program).arg("--version"))?;
-        versions.extend(text.lines().next().map(str::to_owned));
-    }
-    Ok(versions.join(", "))
 }

@@ -17,7 +17,7 @@ use super::{RECOVERY_LIMIT, program};
 use crate::cluster::printed;
 use crate::member::Member;
 use crate::net;
-use crate::process::{KillOnDrop, Process, all_processes, tree_pids};
+use crate::process::{KillOnDrop, all_processes, tree_pids};
 use crate::rest::{self, Request};
 use crate::test_env::TestEnv;
 
@@ -160,11 +160,6 @@ postgresql:
         let found =
             all_processes().into_iter().find(|one| one.is_postmaster() && one.has_argument(&data));
         Ok(found.with_context(|| format!("{} has no postmaster", self.name))?.pid)
-    }
-
-    pub fn backends(&self) -> Result<Vec<Process>> {
-        let postmaster = self.postmaster()?;
-        Ok(all_processes().into_iter().filter(|process| process.parent == postmaster).collect())
     }
 
     /// Process ids of etcd, Patroni, PostgreSQL and all their children.

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
-use howdah_core::cluster::standby_cluster::StandbyRefusal;
 use howdah_core::progress::{Ending, Progress, Step};
 use howdah_core::status::ClusterView;
 use howdah_core::{Audit, Command, level};

@@ -12,6 +12,7 @@ use crate::cluster::sync::choose::Mode;
 use crate::cluster::{Ballot, ClusterState};
 use crate::ids::{Epoch, Lsn, MemberName, Position, Timeline};
 use crate::level::{V0_4_0, levels};
+use crate::safety_rules::safety_rules;
 
 /// Why a member may not lead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,10 @@ use super::preconditions::check;
 use super::{Check, Found, Precondition};
 use crate::cluster::activity::{Activity, Answer, Request};
 use crate::cluster::operation::Unhealthy;
+use crate::cluster::standby_cluster::StandbyRefusal;
+use crate::cluster::{ClusterState, OperationError};
+use crate::level::V0_5_0;
+use crate::text::Diagnostic;
 
 impl ClusterState {
     /// # Errors

@@ -1,6 +1,8 @@
 //! The preconditions of an operation, as `--dry-run` lists them.
 
 use crate::cluster::OperationError;
+use crate::cluster::activity::Activity;
+use crate::cluster::command::Rejection;
 use crate::cluster::eligibility::{Ineligible, Requirement};
 use crate::ids::MemberName;
 use crate::status::LeftBehind;

@@ -2,7 +2,7 @@
 
 use crate::cluster::recovery::{NewGroup, Plan};
 use crate::cluster::{Ballot, ClusterState, Election, OpenReason, election, voters};
-use crate::ids::MemberName;
+use crate::ids::{MemberName, Position};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prospect {

@@ -1,16 +1,12 @@
 //! The preconditions of the removal of a member, as `--dry-run` lists them.
 
-use std::collections::BTreeSet;
-
 use super::preconditions::{check, first_unmet};
 use super::{Check, Found, Precondition};
-use crate::cluster::Member;
 use crate::cluster::activity::Request;
 use crate::cluster::applying::Changes;
 use crate::cluster::membership::MembershipRefusal;
-use crate::cluster::voters;
-use crate::cluster::voters::voters_for;
-use crate::cluster::{OperationError, Settings};
+use crate::cluster::sites::SITE;
+use crate::cluster::{ClusterState, Member, OperationError, Tags, voters};
 use crate::ids::MemberName;
 use crate::status::ClusterView;
 

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use crate::cluster::Ineligible;
 use crate::cluster::election::{Count, count};
 use crate::cluster::eligibility::{Evidence, why_ineligible};
+use crate::cluster::peer::PeerData;
 use crate::cluster::protection::Protection;
-use crate::cluster::sync::Standby;
+use crate::cluster::{Ballot, Election, Ineligible, OpenReason};
 use crate::ids::MemberName;
 use crate::status::ClusterView;
 
@@ -61,11 +61,12 @@ impl ClusterView<'_> {
             .keys()
             .filter_map(|name| Some((name.clone(), self.ballot_of(name)?)))
             .collect();
-        // Which standby has the most WAL at the moment of the failure is a matter of chance. Here, it is this one.
+        // The statuses are from different moments, and a candidate fetches what it lacks. All candidates therefore count as equal.
         let received = election.ballots.values().map(|ballot| ballot.position.lsn);
         let end =
             received.chain(self.state.acknowledged.map(|it| it.lsn)).max().unwrap_or_default();
-        election.ballots.entry(standby.clone()).and_modify(|ballot| ballot.position.lsn = end);
+        let ready = election.ballots.values_mut().filter(|ballot| ballot.ineligible.is_none());
+        ready.for_each(|ballot| ballot.position.lsn = end);
         election.preferred = Some(standby.clone());
         let Count { winner, verdicts, .. } = count(self.state, &election);
         let why =

@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use super::{Memory, Next, Procedure};
-use crate::cluster::ClusterState;
 use crate::cluster::activity::Request;
 use crate::cluster::applying::{Applying, Changes, Stage};
 use crate::cluster::command::{AdvanceApply, BeginRemoval};
 use crate::cluster::operation::{OperationError, WaitingFor};
 use crate::cluster::sequence::Sequence;
+use crate::forecast::first_unmet;
 use crate::ids::{MemberName, WallTime};
+use crate::level::V0_5_0;
 use crate::provision::Objects;
 use crate::status::{ClusterView, Readiness};
 
@@ -144,6 +145,16 @@ impl Procedure for Applying {
             return None;
         }
         let (stage, limit) = (&self.stage, self.limit());
+        // A new agent has no status of the others yet, and would overlook the restarts that they need.
+        let lacks_status = view.awaits_settings()
+            || view.state.members.keys().any(|name| view.status_of(name).is_none());
+        if *stage == Stage::Restart
+            && self.changes.restart
+            && lacks_status
+            && view.now.since(memory.since) < IN_FORCE_LIMIT
+        {
+            return None;
+        }
         let is_late = view.now.since(memory.progressed) > limit;
         let proceed = || self.advance(stage.successor(view.state.feature_level), None);
         let fail = |why| self.advance(Stage::Ended(Err(why)), None);

@@ -4,8 +4,9 @@ use super::ClusterReport;
 use crate::cluster::sites::{SITE, Sites};
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{ClusterState, LeaderRecord, LeaseState, Member, Tags};
-use crate::forecast::{Prospect, Takeover};
-use crate::ids::MemberName;
+use crate::forecast::Prospect;
+use crate::level::FEATURE_LEVEL;
+use crate::status::{MemberReport, MemberRole};
 
 impl ClusterReport {
     /// `added` has the name of a new member, whether it is a witness, and its tag `site`.

@@ -6,13 +6,17 @@ mod table;
 
 pub use table::{Answer, Conflict};
 
+use std::collections::BTreeSet;
+
+use super::apply::Entry;
 use super::applying::{Changes, Stage};
 use super::backup::{BackupConflict, Run, Task};
 use super::command::{EndStep, end_backup_task};
 use super::sequence::{Kind, Sequence};
 use super::upgrade::{UpgradeConflict, UpgradeFailure};
-use super::{ClusterState, Command, OperationError, Rejection, Switchover, apply::Entry};
+use super::{ClusterState, Command, OperationError, Rejection, Switchover};
 use crate::ids::{MemberName, WallTime};
+use crate::level::{V0_4_0, V0_5_0};
 use crate::text::Diagnostic;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use super::{AdmitMember, Apply, BeginSequence, Rejection};
 use crate::cluster::activity::Request;
 use crate::cluster::apply::Entry;
 use crate::cluster::applying::{Applying, Changes, Stage};
+use crate::cluster::command::Command;
 use crate::cluster::sequence::Sequence;
 use crate::cluster::{Audit, ClusterState, OperationError};
 use crate::ids::WallTime;

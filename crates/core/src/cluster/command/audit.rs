@@ -12,7 +12,7 @@ use crate::cluster::apply::Entry;
 use crate::cluster::format1::HasTextForm;
 use crate::cluster::{AuditEnd, ClusterState, EventDetail};
 use crate::ids::WallTime;
-use crate::level::{V0_1_0, Versioned};
+use crate::level::{V0_1_0, V0_5_0, Versioned};
 
 /// An operator's command is about to be carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

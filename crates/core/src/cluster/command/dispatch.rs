@@ -1,6 +1,6 @@
 //! What each command must define, and the macro that passes calls from `Command` to the struct of a command.
 
-use super::{Command, Rejection, backup};
+use super::{Command, Rejection};
 use crate::cluster::ClusterState;
 use crate::cluster::activity::Request;
 use crate::cluster::apply::Entry;

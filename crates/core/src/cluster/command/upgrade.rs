@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::Rejection;
 use super::dispatch::{Apply, ProposalKind};
-use super::{Rejection, backup};
 use crate::cluster::activity::Request;
 use crate::cluster::apply::{Entry, change_of, grant, held_record};
 use crate::cluster::backup::{Archive, BackupConflict, Backups};
@@ -20,7 +20,7 @@ use crate::cluster::{
     Bootstrap, ChangeKind, ClusterState, EventDetail, SyncRecord, SyncState, Timelines,
 };
 use crate::ids::{DataId, Epoch, Incarnation, MemberName, WallTime};
-use crate::level::{V0_4_0, Versioned};
+use crate::level::{V0_4_0, V0_5_0, Versioned};
 use crate::safety_rules::safety_rules;
 use crate::text::{Diagnostic, clip};
 

@@ -7,12 +7,15 @@ pub mod fetch;
 mod required;
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use crate::cluster::command::{Candidates, Rejection};
 use crate::cluster::eligibility::{Evidence, Ineligible, why_ineligible};
 use crate::cluster::protection::Protection;
-use crate::cluster::{Ballot, ClusterState, Election, LogPosition, OpenReason, Verdict};
-use crate::ids::{Lsn, MemberName, Position, Timeline};
+use crate::cluster::{
+    Ballot, ClusterState, Election, FailoverRequest, LeaderRecord, LogPosition, OpenReason, Verdict,
+};
+use crate::ids::{Lsn, MemberName, Position, Timeline, WallTime};
 use crate::level::{V0_2_0, V0_3_0, V0_4_0, V0_5_0};
 use crate::safety_rules::safety_rules;
 

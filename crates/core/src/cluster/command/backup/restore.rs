@@ -7,6 +7,7 @@ use crate::cluster::event::ChangeReason;
 use crate::cluster::lineage::{HistoryConflict, TimelineRecord};
 use crate::cluster::{ChangeKind, ClusterState, Rejection, SyncState};
 use crate::ids::{HistoryEntry, Incarnation, Lsn, MemberName, Position, WallTime};
+use crate::level::V0_5_0;
 use crate::safety_rules::safety_rules;
 
 pub(super) fn begin(state: &mut ClusterState) {
