@@ -1,5 +1,5 @@
 //! Failpoints, at which a test can kill the agent: between a decision and its effect, and between
-//! the effect and its report. `tests/tests/deaths.rs` lists them.
+//! the effect and its report. `tests/tests/interrupted_agents.rs` lists them.
 //!
 //! Only builds with the feature `fault-injection` contain them; releases are built without it. The
 //! environment variable `HOWDAH_TEST_DIE_AT` names a file that contains a failpoint, for example
