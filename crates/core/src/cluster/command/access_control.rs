@@ -30,10 +30,6 @@ impl Apply for SetSecrets {
     fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        "set-secrets".to_owned()
-    }
 }
 
 /// Replaces the secrets of version `seen`.
@@ -63,10 +59,6 @@ impl Apply for RotateSecrets {
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("rotate-secrets seen={}", self.seen)
     }
 }
 
@@ -102,10 +94,6 @@ impl Apply for GrantToken {
     fn stamp(&mut self, now: WallTime) {
         self.token.made = now;
     }
-
-    fn brief(&self) -> String {
-        format!("grant-token {}", self.name)
-    }
 }
 
 /// Removes a bearer token.
@@ -132,9 +120,5 @@ impl Apply for RevokeToken {
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("revoke-token {}", self.name)
     }
 }

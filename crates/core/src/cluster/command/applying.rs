@@ -52,10 +52,6 @@ impl Apply for BeginApply {
     fn stamp(&mut self, now: WallTime) {
         self.audit.at = now;
     }
-
-    fn brief(&self) -> String {
-        format!("begin-apply {}", self.audit.id)
-    }
 }
 
 /// The stage `seen` has ended. What the next one changes in the state is a part of this command, and thus happens only once.
@@ -110,9 +106,5 @@ impl Apply for AdvanceApply {
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("advance-apply {}", self.id)
     }
 }

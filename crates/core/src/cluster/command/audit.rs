@@ -46,10 +46,6 @@ impl Apply for BeginAudit {
     fn stamp(&mut self, now: WallTime) {
         self.audit.at = now;
     }
-
-    fn brief(&self) -> String {
-        format!("begin-audit {}", self.audit.operation)
-    }
 }
 
 /// Records how an operator's command has ended.
@@ -89,10 +85,6 @@ impl Apply for EndAudit {
 
     fn stamp(&mut self, now: WallTime) {
         self.end.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("end-audit done={}", self.end.done)
     }
 }
 

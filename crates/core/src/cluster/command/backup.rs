@@ -101,10 +101,6 @@ impl Apply for BackupCommand {
             *at = now;
         }
     }
-
-    fn brief(&self) -> String {
-        "backup".to_owned()
-    }
 }
 
 fn opened(destination: String, segment_size: u64, from: Position, at: WallTime) -> Archive {

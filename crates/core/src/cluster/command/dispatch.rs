@@ -33,8 +33,11 @@ pub(super) trait Apply {
     /// Sets the time at which the command is proposed, if it contains this time.
     fn stamp(&mut self, now: WallTime);
 
-    /// The command in a few words and without secrets, for logs and golden scripts.
-    fn brief(&self) -> String;
+    /// The command in a few words and without secrets, for logs and golden scripts. Matters only for commands that `decide`
+    /// proposes.
+    fn brief(&self) -> String {
+        std::any::type_name::<Self>().to_owned()
+    }
 }
 
 /// A member has at most one pending proposal of each kind.

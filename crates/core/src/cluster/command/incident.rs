@@ -35,8 +35,4 @@ impl Apply for RecordIncident {
     }
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        format!("incident of {}", self.member)
-    }
 }

@@ -82,10 +82,6 @@ impl Apply for RecordOutage {
     }
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        format!("outage of {} ms", self.duration_ms)
-    }
 }
 
 fn last_writer(state: &ClusterState, before: Epoch) -> Option<Term> {
@@ -209,10 +205,6 @@ impl Apply for RecordDrill {
     }
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        format!("{} drill", self.0.kind.name())
-    }
 }
 
 /// The leader has lost contact with a member, or has it again.
@@ -244,8 +236,4 @@ impl Apply for RecordPresence {
     fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        format!("presence of {}", self.member)
-    }
 }

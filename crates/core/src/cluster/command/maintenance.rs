@@ -51,10 +51,6 @@ impl Apply for SetPause {
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
-
-    fn brief(&self) -> String {
-        format!("set-pause {}", self.paused)
-    }
 }
 
 /// Fences a member, so that its PostgreSQL stays stopped, or unfences it.
@@ -92,9 +88,5 @@ impl Apply for SetFence {
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("set-fence {} {}", self.member, self.fenced)
     }
 }

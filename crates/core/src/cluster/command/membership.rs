@@ -34,10 +34,6 @@ impl Apply for FoundGroup {
     fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        "found-group".to_owned()
-    }
 }
 
 /// Removes a Raft node from the group. Its id is never used again.
@@ -57,10 +53,6 @@ impl Apply for RetireNode {
     fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        format!("retire-node {}", self.node_id)
-    }
 }
 
 /// An operator has chosen this group, and gives up the writes that only the other one has.
@@ -82,10 +74,6 @@ impl Apply for Overrule {
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("overrule {}", self.group)
     }
 }
 
@@ -139,10 +127,6 @@ impl Apply for UpsertMember {
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
-
-    fn brief(&self) -> String {
-        format!("member {}", self.name)
-    }
 }
 
 /// A witness joined or changed.
@@ -179,10 +163,6 @@ impl Apply for UpsertWitness {
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("witness {}", self.name)
     }
 }
 

@@ -45,8 +45,4 @@ impl Apply for RecordNotification {
     fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        format!("notification of {}", self.key)
-    }
 }

@@ -48,10 +48,6 @@ impl Apply for BeginRemoval {
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
-
-    fn brief(&self) -> String {
-        format!("begin-removal {}", self.member)
-    }
 }
 
 /// Removes a member that leaves, and retires its node.
@@ -90,10 +86,6 @@ impl Apply for RemoveMember {
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
-
-    fn brief(&self) -> String {
-        format!("remove-member {}", self.member)
-    }
 }
 
 /// Lets a member with this name join again, or cancels its removal.
@@ -118,10 +110,6 @@ impl Apply for AdmitMember {
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("admit-member {}", self.member)
     }
 }
 
@@ -150,9 +138,5 @@ impl Apply for RecordVoters {
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("record-voters {}", crate::text::list(&self.voters))
     }
 }

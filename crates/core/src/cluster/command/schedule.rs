@@ -42,10 +42,6 @@ impl Apply for Schedule {
     }
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        format!("schedule {}", self.0.operation())
-    }
 }
 
 /// Cancels a scheduled operation, or claims it to carry it out.
@@ -66,10 +62,6 @@ impl Apply for Unschedule {
     }
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        format!("unschedule {}", self.0.operation())
-    }
 }
 
 #[cfg(test)]

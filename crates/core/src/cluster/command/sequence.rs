@@ -46,10 +46,6 @@ impl Apply for BeginSequence {
     fn stamp(&mut self, now: WallTime) {
         self.0.progressed_at = now;
     }
-
-    fn brief(&self) -> String {
-        format!("begin-sequence {} {}", self.0.id, self.0.kind)
-    }
 }
 
 /// The member of a step is about to act. A later agent of the member repeats this, which changes only `start.agent`.
@@ -85,10 +81,6 @@ impl Apply for BeginStep {
 
     fn stamp(&mut self, now: WallTime) {
         self.start.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("begin-step {} {}", self.id, self.index)
     }
 }
 
@@ -135,10 +127,6 @@ impl Apply for EndStep {
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
-
-    fn brief(&self) -> String {
-        format!("end-step {} done={}", self.id, self.result.is_ok())
-    }
 }
 
 /// A long step makes progress, so the sequence must not expire.
@@ -163,10 +151,6 @@ impl Apply for ExtendSequence {
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
-    }
-
-    fn brief(&self) -> String {
-        format!("extend-sequence {}", self.id)
     }
 }
 

@@ -72,10 +72,6 @@ impl Apply for ChangeSettings {
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
-
-    fn brief(&self) -> String {
-        format!("change-settings {}", self.seen)
-    }
 }
 
 #[cfg(test)]

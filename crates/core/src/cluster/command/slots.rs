@@ -65,10 +65,6 @@ impl Apply for RecordSlot {
     fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
-
-    fn brief(&self) -> String {
-        format!("slot {} on {}", self.slot, self.member)
-    }
 }
 
 #[cfg(test)]

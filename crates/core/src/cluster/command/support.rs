@@ -64,8 +64,4 @@ impl Apply for Withdraw {
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
-
-    fn brief(&self) -> String {
-        format!("withdraw epoch={} renewals={} by {}", self.epoch, self.renewals, self.member)
-    }
 }
