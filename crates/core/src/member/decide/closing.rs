@@ -98,8 +98,9 @@ fn silent_partner<'a>(view: &View<'a>) -> Option<&'a MemberName> {
     partners(view).next().filter(|_| is_alone && is_silent)
 }
 
-/// The same for a site that has a majority, and may have been down while the other one was recovered. An agent that has had all
-/// WAL of a leader has seen the cluster since then. Without one at either site, each server there could be a survivor (rule T5).
+/// A site with the majority may have been down while an operator recovered the cluster at the other site (rule T5). An agent
+/// that has caught up with a leader since its start rules this out. If neither this agent nor one at the other site has done so,
+/// the election waits until each server at the other site has answered, because any of them could lead the recovered cluster.
 fn silent_site<'a>(view: &View<'a>) -> Option<&'a MemberName> {
     let (state, voters) = (view.state, &view.state.membership.voters);
     let has_majority_at = |member: &&MemberName| {
