@@ -31,6 +31,9 @@ pub struct Findings {
     pub missing: Vec<String>,
     /// The parameters that the new version refuses, each with its remedy.
     pub refused: Vec<String>,
+    /// What the upgrade would damage or lose on this member, each with its remedy.
+    #[serde(default)]
+    pub obstacles: Vec<String>,
     /// For each database, the extensions of which the new version has a newer one.
     pub updates: BTreeMap<String, Vec<String>>,
     pub data_bytes: u64,
@@ -47,9 +50,10 @@ pub async fn findings(
     to: u32,
     needs: Needs,
 ) -> Result<Findings, RequestError> {
-    let postgres = postgres.clone();
+    let (obstacles, postgres) =
+        (super::obstacles::of_member(postgres, &needs).await?, postgres.clone());
     crate::spawn_blocking(move || {
-        let mut findings = Findings::default();
+        let mut findings = Findings { obstacles, ..Findings::default() };
         findings.measure(&postgres.data_dir())?;
         match postgres.context.programs.find(to) {
             Ok(new) => findings.examine(&postgres, new, &needs)?,

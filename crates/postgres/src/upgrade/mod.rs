@@ -9,6 +9,7 @@ mod checks;
 mod inventory;
 mod kept;
 mod leader;
+mod obstacles;
 mod rehearsal;
 mod skeleton;
 mod stage;

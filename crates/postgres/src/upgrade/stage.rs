@@ -63,7 +63,7 @@ pub async fn link(postgres: &LocalPostgres, id: u64) -> Result<(), RequestError>
     let (attempt, bundle) = attempt
         .and_then(|it| Some((it, it.bundle.as_ref()?)))
         .ok_or_else(|| failed("the upgrade has ended"))?;
-    postgres.context.programs.find(attempt.plan.to).map_err(failed)?;
+    let install = postgres.context.programs.find(attempt.plan.to).map_err(failed)?;
     let (hash, is_keeper) = (bundle.hash.clone(), attempt.is_keeper(me));
     let is_leader = state.held().is_some_and(|record| record.holder == *me);
     exclusively(postgres, move |data_dir| {
@@ -78,7 +78,17 @@ pub async fn link(postgres: &LocalPostgres, id: u64) -> Result<(), RequestError>
             complete(data_dir, &new, &|from, to| fs::hard_link(from, to))
         }
     })
-    .await
+    .await?;
+    // The bundle has the leader's control file, which says how the pages must be read (rule U1).
+    let (old, new) = (postgres.data_dir(), stage_of(&postgres.data_dir(), Stage::Upgraded, id)?);
+    let (old, new) = tokio::try_join!(
+        ControlData::read(postgres.install(), &old),
+        ControlData::read(install, &new)
+    )?;
+    if old.data_checksums != new.data_checksums {
+        return Err(failed("its setting of data checksums differs from the leader's"));
+    }
+    Ok(())
 }
 
 /// Completes the keeper's new data. It ends soon after the future is dropped.

@@ -34,6 +34,8 @@ pub struct Needs {
     pub libraries: BTreeSet<String>,
     /// The number of replication origins.
     pub origins: u32,
+    /// `None` if the leader runs version 0.4.0.
+    pub has_checksums: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -105,6 +107,8 @@ pub async fn survey(postgres: &LocalPostgres, to: u32) -> Result<Survey, Request
     for slot in session.probe().await?.slots {
         survey.obstacles.extend(slot_obstacle(postgres, &session, &slot, to).await?);
     }
+    let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
+    survey.needs.has_checksums = Some(control.data_checksums);
     survey.needs.origins =
         session.row("SELECT count(*) FROM pg_replication_origin").await?.value(0, "origins")?;
     for database in databases(&session).await? {

@@ -68,6 +68,7 @@ impl Examined {
 
         let mut obstacles = survey.obstacles.clone();
         obstacles.extend(local.node.with_view(archive_obstacle));
+        obstacles.extend(by_member(&all, |it| &it.obstacles));
         let keeper = keeper(&state, &all, &request.keep_old);
         self.plan.keeper = keeper.clone().ok().flatten();
         self.add([
