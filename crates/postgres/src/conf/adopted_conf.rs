@@ -69,6 +69,18 @@ fn find(data_dir: &Path, debian: &Path) -> Result<Option<PathBuf>, FileError> {
     if let Some(main) = named.chain(in_dir).find(|path| path.is_absolute() && path.exists()) {
         return Ok(Some(main));
     }
+    naming(data_dir, debian)
+}
+
+/// The version and the main file of a cluster of Debian that has this data directory. `pg_dropcluster` would delete the data.
+pub fn debian_cluster(data_dir: &Path) -> Option<(u32, PathBuf)> {
+    entries(Path::new(DEBIAN)).ok()?.into_iter().find_map(|dir| {
+        Some((dir.file_name()?.to_str()?.parse().ok()?, naming(data_dir, &dir).ok()??))
+    })
+}
+
+/// The main file below `debian` that names this data directory.
+fn naming(data_dir: &Path, debian: &Path) -> Result<Option<PathBuf>, FileError> {
     let is_ours = |main: &PathBuf| {
         let dir =
             with_includes(main, 0).ok().and_then(|lines| last_value(&lines, "data_directory"));

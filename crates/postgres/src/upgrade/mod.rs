@@ -33,6 +33,7 @@ pub(crate) use bundle::parse_links;
 pub use checks::{Findings, findings};
 pub use kept::{find_old, swap, swap_back, tidy};
 pub use leader::{analyze, convert, prepare, stop};
+pub use obstacles::outdated_debian_cluster;
 pub use rehearsal::{Rehearsal, rehearse, with_empty_cluster};
 pub use stage::{add_files, last_checkpoint, link};
 pub use survey::{Needs, Survey, survey};

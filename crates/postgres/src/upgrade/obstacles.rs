@@ -1,5 +1,9 @@
 //! What an upgrade would damage or lose, although `pg_upgrade` accepts it. Each text includes its remedy.
 
+use std::path::Path;
+
+use howdah_core::Problem;
+
 use super::survey::Needs;
 use crate::data::control::ControlData;
 use crate::server::local::{LocalPostgres, RequestError};
@@ -20,5 +24,19 @@ pub(super) async fn of_member(
             data_dir.display()
         ));
     }
+    found.extend(of_debian(&data_dir).map(|(_, problem)| problem.to_string()));
     Ok(found)
+}
+
+fn of_debian(data_dir: &Path) -> Option<(u32, Problem)> {
+    let (major, file) = crate::conf::adopted_conf::debian_cluster(data_dir)?;
+    Some((major, Problem::DebianCluster { major, file: file.display().to_string() }))
+}
+
+/// The problem of a machine on which Debian lists the data under a version that it no longer has.
+pub async fn outdated_debian_cluster(postgres: &LocalPostgres) -> Option<Problem> {
+    let data_dir = postgres.data_dir();
+    let find = move || of_debian(&data_dir).zip(crate::install::data_major(&data_dir));
+    let ((listed, problem), major) = crate::spawn_blocking(find).await.ok()??;
+    (listed != major).then_some(problem)
 }

@@ -265,6 +265,12 @@ problems! {
             "it has kept the data of PostgreSQL {major} for {days} days since the upgrade",
             "if you do not want to return to it, run `howdah upgrade --finish`, which deletes it"
         }
+        /// Howdah has taken over one of Debian's clusters, and has upgraded it. `pg_lsclusters` shows that cluster as down.
+        DebianCluster = "debian_cluster", Warning, Problem::DebianCluster { major, file } => {
+            "Debian lists its data as a cluster of PostgreSQL {major}, so `pg_dropcluster` or the purge of that version would \
+             delete the data",
+            "run `mv {file} {file}.unused` there; Howdah does not use that file"
+        }
         /// Vacuum has not frozen the rows of a database for a billion transactions, or for 100 million more than
         /// `autovacuum_freeze_max_age` if that is higher. This concerns transaction IDs and multixact IDs. If a slot, a
         /// prepared transaction or a session prevents vacuum, the remedy names it.

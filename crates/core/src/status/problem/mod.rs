@@ -100,6 +100,10 @@ pub enum Problem {
         major: u32,
         days: u64,
     },
+    DebianCluster {
+        major: u32,
+        file: String,
+    },
     CommandRefused(Diagnostic),
     ArchiveFails {
         count: i64,
@@ -391,6 +395,7 @@ pub enum Detector {
     RoomForCopy,
     LostWal,
     OldVersion,
+    DebianCluster,
     /// Whether the member has no Raft group, or the cluster has two.
     Group,
     Handshake,
