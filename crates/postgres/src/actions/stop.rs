@@ -85,6 +85,10 @@ pub async fn stop(
                 let _ = postgres.server.signal(*sender, libc::SIGTERM, None).await;
             }
             if has_written_and_sent_all_wal(postgres).await {
+                if needs_archiver(postgres) {
+                    due = Instant::now() + INTERVAL;
+                    continue;
+                }
                 tracing::info!("PostgreSQL is shut down; not waiting for its archiver");
                 return postgres.server.kill().await.map(|()| None);
             }
@@ -103,6 +107,13 @@ pub async fn stop(
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(None)
+}
+
+/// A major upgrade deletes the old WAL, so the user's `archive_command` cannot catch up later. The attempt has its own time limit.
+fn needs_archiver(postgres: &LocalPostgres) -> bool {
+    let state = postgres.state();
+    let leads = state.held().is_some_and(|record| record.holder == postgres.context.config.name);
+    leads && state.upgrades.attempt.is_some() && !postgres.context.cluster.has_own_archive()
 }
 
 /// Names a session that keeps the shutdown from beginning. A kill would lose the WAL that is not sent yet, so the session is

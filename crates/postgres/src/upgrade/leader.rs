@@ -103,6 +103,9 @@ pub async fn convert(
     let prepared = postgres.upgrade.prepared.lock().await.take_if(|it| it.id == id);
     let Prepared { shop, linked, .. } =
         prepared.ok_or_else(|| failed("the upgrade was not prepared"))?;
+    if shop.source.uses_archiver && super::obstacles::unarchived(&postgres.data_dir())? > 0 {
+        return Err(failed("archive_command has not archived the last WAL; see PostgreSQL's log"));
+    }
     let control = ControlData::read(&shop.from, &postgres.data_dir()).await?;
     let checkpoint = control.scan_start();
     let (old, major) = (shop.old(), shop.from.major);

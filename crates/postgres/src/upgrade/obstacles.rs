@@ -4,9 +4,15 @@ use std::path::Path;
 
 use howdah_core::Problem;
 
-use super::survey::Needs;
+use super::file_name;
+use super::survey::{LIMIT, Needs, Survey, texts};
 use crate::data::control::ControlData;
+use crate::data::layout::entries;
 use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::session::{Session, SessionError};
+
+/// The segments that wait for the archiver are archived while clients wait.
+const MAX_UNARCHIVED: usize = 8;
 
 /// Each member asks this of its own machine and server.
 pub(super) async fn of_member(
@@ -39,4 +45,43 @@ pub async fn outdated_debian_cluster(postgres: &LocalPostgres) -> Option<Problem
     let find = move || of_debian(&data_dir).zip(crate::install::data_major(&data_dir));
     let ((listed, problem), major) = crate::spawn_blocking(find).await.ok()??;
     (listed != major).then_some(problem)
+}
+
+/// Whether the user's own command or library archives the WAL.
+pub(super) async fn uses_archiver(
+    postgres: &LocalPostgres,
+    session: &Session,
+) -> Result<bool, SessionError> {
+    let sql = "SELECT current_setting('archive_mode') <> 'off'
+        AND concat(current_setting('archive_command'), current_setting('archive_library', true)) <> ''";
+    Ok(!postgres.context.cluster.has_own_archive()
+        && session.row(sql).await?.flag(0, "archiving")?)
+}
+
+/// The number of files that wait for PostgreSQL's archiver.
+pub(super) fn unarchived(data_dir: &Path) -> Result<usize, RequestError> {
+    let marks = entries(&data_dir.join("pg_wal/archive_status"))?;
+    Ok(marks.iter().filter(|path| file_name(path).ends_with(".ready")).count())
+}
+
+impl Survey {
+    pub(super) async fn add_archive(
+        &mut self,
+        postgres: &LocalPostgres,
+        session: &Session,
+    ) -> Result<(), RequestError> {
+        if !uses_archiver(postgres, session).await? {
+            return Ok(());
+        }
+        let sql = "SELECT coalesce(last_failed_time > coalesce(last_archived_time, '-infinity'), false) FROM pg_stat_archiver";
+        let (fails, waiting) =
+            (session.row(sql).await?.flag(0, "a failure")?, unarchived(&postgres.data_dir())?);
+        if waiting > if fails { 0 } else { MAX_UNARCHIVED } {
+            self.obstacles.push(format!("{waiting} WAL files wait for archive_command; let it catch up, and see PostgreSQL's log if it fails"));
+        }
+        let note = "the new version begins again with timeline 1, so the names of its WAL files can collide with old ones; \
+                    after the upgrade, give archive_command a new archive, and take a backup";
+        self.notes.push(note.to_owned());
+        Ok(())
+    }
 }

@@ -13,7 +13,7 @@ use crate::server::session::{Session, SessionError, Slot, TextRow, identifier, l
 use crate::server::slots;
 use crate::versions;
 
-const LIMIT: Duration = Duration::from_secs(30);
+pub(super) const LIMIT: Duration = Duration::from_secs(30);
 
 /// The relations whose files `pg_upgrade` links without reading them. It reads sequences.
 const LINKED: &str = "FROM pg_class WHERE relkind IN ('r', 'm', 't', 'i') AND relpersistence <> 't'
@@ -43,6 +43,9 @@ pub struct Survey {
     pub needs: Needs,
     /// What prevents the upgrade, each with its remedy.
     pub obstacles: Vec<String>,
+    /// What the operator must know before the upgrade.
+    #[serde(default)]
+    pub notes: Vec<String>,
     pub databases: usize,
     pub relations: u64,
     pub large_objects: u64,
@@ -55,11 +58,11 @@ async fn rows(session: &Session, sql: &str) -> Result<Vec<TextRow>, SessionError
 }
 
 /// The first column.
-async fn texts(session: &Session, sql: &str) -> Result<Vec<String>, SessionError> {
+pub(super) async fn texts(session: &Session, sql: &str) -> Result<Vec<String>, SessionError> {
     rows(session, sql).await?.iter().map(|row| row.value(0, "a name")).collect()
 }
 
-async fn databases(session: &Session) -> Result<Vec<String>, SessionError> {
+pub(super) async fn databases(session: &Session) -> Result<Vec<String>, SessionError> {
     texts(
         session,
         "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1",
@@ -83,6 +86,7 @@ pub(super) async fn source(postgres: &LocalPostgres) -> Result<Source, RequestEr
             .iter()
             .map(pair)
             .collect::<Result<_, SessionError>>()?,
+        uses_archiver: super::obstacles::uses_archiver(postgres, &session).await?,
         control: ControlData::read(postgres.install(), &postgres.data_dir()).await?,
     })
 }
@@ -109,6 +113,7 @@ pub async fn survey(postgres: &LocalPostgres, to: u32) -> Result<Survey, Request
     }
     let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
     survey.needs.has_checksums = Some(control.data_checksums);
+    survey.add_archive(postgres, &session).await?;
     survey.needs.origins =
         session.row("SELECT count(*) FROM pg_replication_origin").await?.value(0, "origins")?;
     for database in databases(&session).await? {

@@ -47,6 +47,8 @@ pub(super) struct Source {
     pub collate: String,
     pub ctype: String,
     pub parameters: BTreeMap<String, String>,
+    /// The user's own command or library archives the WAL.
+    pub uses_archiver: bool,
     pub control: ControlData,
 }
 

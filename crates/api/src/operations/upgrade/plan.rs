@@ -80,7 +80,7 @@ impl Examined {
                 Precondition::ParametersAccepted,
                 unless_any(by_member(&all, |it| &it.refused), String::new()),
             ),
-            verdict(Precondition::AllIsCarriedOver, unless_any(obstacles, String::new())),
+            verdict(Precondition::AllIsCarriedOver, unless_any(obstacles, survey.notes.join("\n"))),
             verdict(
                 Precondition::WayBack,
                 keeper.map(|keeper| way_back(&state, &all, keeper.as_ref())),
