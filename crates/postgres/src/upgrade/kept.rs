@@ -8,7 +8,7 @@ use howdah_core::cluster::upgrade::Upgrades;
 use super::stage::{MARKER, attempt_of, stage_of};
 use super::{exclusively, failed, file_name, inventory, rehearsal, workshop};
 use crate::data::control::ControlData;
-use crate::data::layout::{Place, Stage, entries, remove_stage};
+use crate::data::layout::{Layout, Place, Stage, entries, remove_stage, tablespace_links};
 use crate::data::swap;
 use crate::files;
 use crate::install::data_major;
@@ -38,7 +38,11 @@ pub async fn swap_back(postgres: &LocalPostgres, id: u64) -> Result<(), RequestE
 }
 
 pub(super) fn use_old(data_dir: &Path, id: u64) -> Result<(), RequestError> {
-    stage_of(data_dir, Stage::Previous, id)?;
+    let old = stage_of(data_dir, Stage::Previous, id)?;
+    // The WAL position moves back. A consumer would ask its slot for the position that it has reached, and skip all commits before it.
+    for slot in entries(&old.join("pg_replslot"))? {
+        files::remove_tree(&slot)?;
+    }
     exchange(data_dir, Stage::Previous, Stage::Diverged)
 }
 
@@ -144,4 +148,15 @@ pub(super) fn remove_if_empty(dir: &Path) {
     if std::fs::remove_dir(dir).is_ok() {
         let _ = remove_stage(dir);
     }
+}
+
+/// Whether `pg_rewind` would delete a part of the old version's data, because that part lies in a tablespace or a mount point.
+pub(crate) fn rewind_would_delete_old_data(data_dir: &Path) -> bool {
+    let Ok(layout) = Layout::of(data_dir) else { return false };
+    let tablespaces = tablespace_links(data_dir)
+        .unwrap_or_default()
+        .into_iter()
+        .map(|(_, it)| Place::of_tablespace(it));
+    let has_old = |place: Place| place.stays && place.stage(Stage::Previous).exists();
+    tablespaces.chain([layout.data]).chain(layout.wal).any(has_old)
 }

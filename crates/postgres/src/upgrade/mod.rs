@@ -31,6 +31,7 @@ use crate::server::local::{LocalPostgres, RequestError};
 
 pub(crate) use bundle::parse_links;
 pub use checks::{Findings, findings};
+pub(crate) use kept::rewind_would_delete_old_data;
 pub use kept::{find_old, swap, swap_back, tidy};
 pub use leader::{analyze, convert, prepare, stop};
 pub use obstacles::outdated_debian_cluster;

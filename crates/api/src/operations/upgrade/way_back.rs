@@ -1,5 +1,7 @@
 //! Returns to the data from before an upgrade, or deletes it.
 
+use std::collections::BTreeSet;
+
 use howdah_backup::worker::store;
 use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
@@ -62,8 +64,17 @@ fn discarded(view: &ClusterView<'_>, last: &Upgraded, keeper: &MemberName) -> St
         size(end.bytes_since(last.bundle.new_end)),
         list(state.members.keys().filter(|name| *name != keeper)),
     );
+    let of_leader = view.last_status_of_leader().into_iter().flat_map(|it| &it.facts.logical_slots);
+    let slots: BTreeSet<&str> =
+        state.settings.slots.keys().chain(of_leader).map(String::as_str).collect();
+    let slots = match Vec::from_iter(slots).join(", ") {
+        names if names.is_empty() => names,
+        names => {
+            format!("\nthe replication slots, whose consumers need a new copy of the data: {names}")
+        }
+    };
     format!(
-        "all commits of the last {age} ({wal} of WAL), and the rows of unlogged tables\nthese members copy the data of {keeper}: {others}"
+        "all commits of the last {age} ({wal} of WAL), and the rows of unlogged tables{slots}\nthese members copy the data of {keeper}: {others}"
     )
 }
 
