@@ -24,6 +24,8 @@ const FETCH_LIMIT: Duration = Duration::from_secs(10);
 const RESTARTPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// Work that has failed is repeated at this interval, and files that an interruption has left are removed.
 const INTERVAL: Duration = Duration::from_secs(60);
+/// Tables that cannot be analyzed are tried again at this interval.
+const ANALYZE_INTERVAL: Duration = Duration::from_secs(600);
 /// An operator is reminded of the old data after this many days.
 const REMINDER_DAYS: u64 = 7;
 
@@ -173,7 +175,10 @@ async fn analyze(context: &Context) {
     loop {
         let id = context.node.until(due).await;
         let work = async {
-            upgrade::analyze(&context.postgres).await?;
+            while let Some(problem) = upgrade::analyze(&context.postgres).await? {
+                context.node.problems.set(Detector::Statistics, Some(problem));
+                sleep(ANALYZE_INTERVAL).await;
+            }
             let command = AdvanceUpgrade::new(id, UpgradeChange::Analyzed);
             context.node.apply(command, Proposer::Member).await.map_err(failed)
         };
@@ -187,5 +192,6 @@ async fn analyze(context: &Context) {
             () = repeated => {}
             () = context.node.until(|view| (due(view) != Some(id)).then_some(())) => {}
         }
+        context.node.problems.set(Detector::Statistics, None);
     }
 }

@@ -74,11 +74,6 @@ pub fn upgrades_logical_replication(major: u32) -> bool {
     major >= 17
 }
 
-/// Whether `pg_upgrade` to this version keeps most statistics, and `vacuumdb` has `--missing-stats-only`.
-pub fn upgrade_keeps_statistics(major: u32) -> bool {
-    major >= 18
-}
-
 /// Whether `max_active_replication_origins` exists. In earlier versions, `max_replication_slots` is the limit.
 pub fn limits_origins(major: u32) -> bool {
     major >= 18

@@ -1,4 +1,4 @@
-//! The leader's steps: it prepares, stops PostgreSQL, and creates the bundle. Afterwards, it collects statistics.
+//! The leader's steps: it prepares, stops PostgreSQL, and creates the bundle.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,10 +13,9 @@ use super::{attempt_dir, bundle, bundle_file, exclusively, failed, survey};
 use crate::actions::{checkpoint, stop};
 use crate::data::control::{ClusterControlState, ControlData};
 use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::{Session, options_for_program};
-use crate::tool::Tool;
+use crate::server::session::Session;
 use crate::wal::walscan::WalScan;
-use crate::{failpoint, files, versions};
+use crate::{failpoint, files};
 
 const PORT: u16 = 1;
 /// The shutdown waits this long for the consumers of logical slots. `pg_upgrade` refuses a slot that is behind.
@@ -140,19 +139,4 @@ pub async fn convert(
         })
     })
     .await
-}
-
-/// Collects the statistics that `pg_upgrade` has not carried over, first with a small sample.
-pub async fn analyze(postgres: &LocalPostgres) -> Result<(), RequestError> {
-    let (install, config) = (postgres.install(), &postgres.context.config);
-    let tool = Tool::new(install, "vacuumdb")
-        .env("PGOPTIONS", options_for_program(install.major))
-        .path_arg("--host", &config.socket_dir)
-        .arg(format!("--port={}", config.port))
-        .arg(format!("--username={}", config.superuser));
-    let only_missing =
-        versions::upgrade_keeps_statistics(install.major).then_some("--missing-stats-only");
-    let options = ["--no-password", "--all", "--analyze-in-stages"].into_iter().chain(only_missing);
-    options.fold(tool, Tool::arg).run(|_| ()).await?;
-    Ok(())
 }

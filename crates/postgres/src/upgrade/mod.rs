@@ -13,6 +13,7 @@ mod obstacles;
 mod rehearsal;
 mod skeleton;
 mod stage;
+mod statistics;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -33,10 +34,11 @@ pub(crate) use bundle::parse_links;
 pub use checks::{Findings, findings};
 pub(crate) use kept::rewind_would_delete_old_data;
 pub use kept::{find_old, swap, swap_back, tidy};
-pub use leader::{analyze, convert, prepare, stop};
+pub use leader::{convert, prepare, stop};
 pub use obstacles::outdated_debian_cluster;
 pub use rehearsal::{Rehearsal, rehearse, with_empty_cluster};
 pub use stage::{add_files, last_checkpoint, link};
+pub use statistics::analyze;
 pub use survey::{Needs, Survey, survey};
 
 /// What a member's steps share.

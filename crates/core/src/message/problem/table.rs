@@ -271,6 +271,11 @@ problems! {
              delete the data",
             "run `mv {file} {file}.unused` there; Howdah does not use that file"
         }
+        /// After a major upgrade, `ANALYZE` has failed for some tables, so queries on them can be slow. The log names each one.
+        NotAnalyzed = "not_analyzed", Warning, Problem::NotAnalyzed { count, first: table } => {
+            "since the upgrade, it cannot collect the statistics of {table}; tables without statistics: {count}",
+            "correct that error, for example with ALTER FUNCTION ... SET search_path; Howdah tries again every ten minutes"
+        }
         /// Vacuum has not frozen the rows of a database for a billion transactions, or for 100 million more than
         /// `autovacuum_freeze_max_age` if that is higher. This concerns transaction IDs and multixact IDs. If a slot, a
         /// prepared transaction or a session prevents vacuum, the remedy names it.

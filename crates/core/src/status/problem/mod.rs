@@ -104,6 +104,10 @@ pub enum Problem {
         major: u32,
         file: String,
     },
+    NotAnalyzed {
+        count: usize,
+        first: Diagnostic,
+    },
     CommandRefused(Diagnostic),
     ArchiveFails {
         count: i64,
@@ -395,6 +399,7 @@ pub enum Detector {
     RoomForCopy,
     LostWal,
     OldVersion,
+    Statistics,
     DebianCluster,
     /// Whether the member has no Raft group, or the cluster has two.
     Group,
