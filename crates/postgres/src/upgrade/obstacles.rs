@@ -9,7 +9,8 @@ use super::survey::{LIMIT, Needs, Survey, texts};
 use crate::data::control::ControlData;
 use crate::data::layout::entries;
 use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::{Session, SessionError};
+use crate::server::session::{Session, SessionError, Slot};
+use crate::server::slots;
 
 /// The segments that wait for the archiver are archived while clients wait.
 const MAX_UNARCHIVED: usize = 8;
@@ -31,6 +32,21 @@ pub(super) async fn of_member(
         ));
     }
     found.extend(of_debian(&data_dir).map(|(_, problem)| problem.to_string()));
+    let (state, session) = (postgres.state(), postgres.sessions.session(LIMIT).await?);
+    if state.first_upstream() != Some(me) {
+        let is_lost = |slot: &Slot| {
+            !slot.synced
+                && !slots::is_of_member(slot)
+                && !state.settings.slots.contains_key(&slot.name)
+        };
+        found.extend(session.probe().await?.slots.into_iter().filter(is_lost).map(|Slot { name, .. }| {
+format!("a standby loses its slot {name}; stop the consumer, and run SELECT pg_drop_replication_slot('{name}') there")
+}));
+    } else if state.leader_has_other_collation() {
+        let text = "a collation has changed since the indexes were built, and the upgrade would erase the record of this; \
+                    first do what `howdah doctor` advises";
+        found.push(text.to_owned());
+    }
     Ok(found)
 }
 
@@ -65,6 +81,29 @@ pub(super) fn unarchived(data_dir: &Path) -> Result<usize, RequestError> {
 }
 
 impl Survey {
+    /// What `pg_upgrade` does not carry over.
+    pub(super) async fn add_losses(&mut self, session: &Session) -> Result<(), SessionError> {
+        let sql = "SELECT format('the replication origin %s is lost; note its position, and create it again', roname)
+            FROM pg_replication_origin WHERE roname !~ '^pg_[0-9]+(_[0-9]+)?$'
+            UNION ALL SELECT 'the timestamps of earlier commits are lost' WHERE current_setting('track_commit_timestamp')::bool";
+        self.notes.extend(texts(session, sql).await?);
+        Ok(())
+    }
+
+    /// A dump would grant rights to a role that no longer exists. The rehearsal does not find this, because its copy has new catalogs.
+    pub(super) async fn add_dropped_roles(
+        &mut self,
+        session: &Session,
+    ) -> Result<(), SessionError> {
+        let sql = "SELECT DISTINCT format('the extension %I in the database %s has privileges of a role that was dropped; '
+                'drop the extension, and create it again', extname, current_database())
+            FROM pg_init_privs p, aclexplode(nullif(initprivs, '{}')) a, pg_depend d JOIN pg_extension e ON e.oid = d.refobjid
+            WHERE (d.classid, d.objid, d.deptype) = (p.classoid, p.objoid, 'e')
+                AND NOT ARRAY[a.grantor, a.grantee] <@ ARRAY(SELECT oid FROM pg_roles UNION SELECT 0)";
+        self.obstacles.extend(texts(session, sql).await?);
+        Ok(())
+    }
+
     pub(super) async fn add_archive(
         &mut self,
         postgres: &LocalPostgres,

@@ -23,14 +23,14 @@ const LINKED: &str = "FROM pg_class WHERE relkind IN ('r', 'm', 't', 'i') AND re
 const PARAMETERS: &str = "SELECT name, setting FROM pg_settings WHERE name IN ('max_connections',
     'max_locks_per_transaction', 'max_prepared_transactions', 'max_replication_slots', 'max_wal_senders', 'wal_level',
     'track_commit_timestamp', 'shared_preload_libraries', 'max_stack_depth')
-    OR source = 'configuration file' AND (name LIKE '%.%' OR name = 'dynamic_library_path')";
+    OR source = 'configuration file' AND (name LIKE '%.%' OR name IN ('dynamic_library_path', 'output_plugin_libraries'))";
 
 /// What the databases need on each machine.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Needs {
     /// For each extension, the databases that have it, with its version there.
     pub extensions: BTreeMap<String, BTreeMap<String, String>>,
-    /// Those of C functions.
+    /// Those of C functions, and the plugins of logical slots.
     pub libraries: BTreeSet<String>,
     /// The number of replication origins.
     pub origins: u32,
@@ -110,14 +110,17 @@ pub async fn survey(postgres: &LocalPostgres, to: u32) -> Result<Survey, Request
     let mut survey = Survey { obstacles: obstacles(&session).await?, ..Survey::default() };
     for slot in session.probe().await?.slots {
         survey.obstacles.extend(slot_obstacle(postgres, &session, &slot, to).await?);
+        survey.needs.libraries.extend(slot.source.map(|(_, plugin)| plugin));
     }
     let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
     survey.needs.has_checksums = Some(control.data_checksums);
     survey.add_archive(postgres, &session).await?;
+    survey.add_losses(&session).await?;
     survey.needs.origins =
         session.row("SELECT count(*) FROM pg_replication_origin").await?.value(0, "origins")?;
     for database in databases(&session).await? {
         let session = postgres.sessions.session_in(&database, LIMIT).await?.for_long_work().await?;
+        survey.add_dropped_roles(&session).await?;
         survey.add_database(&session, &database, from).await?;
     }
     for dir in ["pg_xact", "pg_multixact"] {
