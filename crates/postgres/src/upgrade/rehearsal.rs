@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::survey::{LIMIT, databases};
 use super::workshop::{self, Workshop};
 use super::{failed, leader};
 use crate::data::layout::{Place, Stage};
@@ -24,9 +25,12 @@ pub struct Rehearsal {
     pub pg_upgrade_ms: u64,
     /// The first error while the schema was copied. The rehearsal says nothing about that object.
     pub left_out: Option<String>,
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 pub async fn rehearse(postgres: &LocalPostgres, to: u32) -> Result<Rehearsal, RequestError> {
+    check_lock_table(postgres).await?;
     in_private_dir(postgres, async |dir| {
         run(postgres, &leader::workshop(postgres, to, dir, PORT).await?).await
     })
@@ -104,7 +108,14 @@ async fn run(postgres: &LocalPostgres, shop: &Workshop) -> Result<Rehearsal, Req
         || Tool::new(&shop.from, "pg_ctl").in_dir(&shop.dir).env("PGDATA", "old").arg("--silent");
     let private =
         format!("--options=-p {PORT} -c listen_addresses= -k '{}'", shop.socket_dir.display());
-    pg_ctl().arg("start").arg("--log=old.log").arg(private).run(|_| ()).await?;
+    if let Err(why) = pg_ctl().arg("start").arg("--log=old.log").arg(private).run(|_| ()).await {
+        let log = tokio::fs::read_to_string(shop.dir.join("old.log")).await.unwrap_or_default();
+        tracing::warn!(log, "the server of the rehearsal does not start");
+        let error = log.rsplit_once("FATAL:").and_then(|(_, rest)| rest.trim().lines().next());
+        return Err(error.map_or(why.into(), |it| {
+            failed(format!("the server of the rehearsal does not start: {it}"))
+        }));
+    }
     let mut left_out = None;
     let load = client("psql", PORT, &shop.source.owner)
         .arg("--no-psqlrc")
@@ -125,6 +136,34 @@ async fn run(postgres: &LocalPostgres, shop: &Workshop) -> Result<Rehearsal, Req
     pg_ctl().arg("stop").arg("--timeout=600").run(|_| ()).await?;
 
     let began = Instant::now();
-    shop.pg_upgrade().await?;
-    Ok(Rehearsal { pg_upgrade_ms: howdah_core::millis(began.elapsed()), left_out })
+    let warnings = shop.pg_upgrade().await?;
+    Ok(Rehearsal { pg_upgrade_ms: howdah_core::millis(began.elapsed()), left_out, warnings })
+}
+
+/// The dump locks all tables of a database at once. If that fills the lock table, the statements of clients fail.
+async fn check_lock_table(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    let sql = "SELECT count(*), current_setting('max_locks_per_transaction'),
+            current_setting('max_connections')::int + current_setting('max_prepared_transactions')::int
+        FROM pg_class WHERE relkind IN ('r', 'p') AND oid >= 16384";
+    let all = databases(&postgres.sessions.session(LIMIT).await?).await?;
+    for database in all {
+        let row = postgres
+            .sessions
+            .session_in(&database, LIMIT)
+            .await?
+            .for_long_work()
+            .await?
+            .row(sql)
+            .await?;
+        let (tables, locks, sessions): (u64, u64, u64) =
+            (row.value(0, "tables")?, row.value(1, "locks")?, row.value(2, "sessions")?);
+        if tables > locks * sessions {
+            return Err(failed(format!(
+                "a dump of the {tables} tables in the database {database} would leave no locks for clients; run \
+                 `howdah edit-config -p max_locks_per_transaction={}` and `howdah restart --pending --rolling`",
+                locks + tables.div_ceil(sessions.max(1))
+            )));
+        }
+    }
+    Ok(())
 }

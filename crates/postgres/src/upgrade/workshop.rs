@@ -138,6 +138,10 @@ impl Workshop {
         {
             let _ = writeln!(text, "max_active_replication_origins = {slots}");
         }
+        // The defaults are too low for large segments.
+        let segment_mb = self.source.control.wal_segment_size >> 20;
+        let _ = writeln!(text, "min_wal_size = {}MB", 2 * segment_mb);
+        let _ = writeln!(text, "max_wal_size = {}MB", (4 * segment_mb).max(1024));
         // A login trigger would write to the tables.
         if versions::has_login_triggers(install.major) {
             text += "event_triggers = off\n";
@@ -153,7 +157,8 @@ impl Workshop {
         Ok(())
     }
 
-    pub async fn pg_upgrade(&self) -> Result<(), RequestError> {
+    /// Returns its warnings.
+    pub async fn pg_upgrade(&self) -> Result<Vec<String>, RequestError> {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_JOBS);
         let tool = Tool::new(&self.to, "pg_upgrade")
             .urgent()
@@ -169,18 +174,23 @@ impl Workshop {
             .arg(format!("--username={}", self.source.owner))
             .arg(format!("--jobs={jobs}"))
             .arg("--link")
+            .arg("--retain")
             .arg("--no-sync");
         let finished = tool.run_unchecked(|_| ()).await?;
+        let reports = || reports(&self.new_data().join("pg_upgrade_output.d"));
         if finished.status.success() {
-            return Ok(());
+            let mut warnings = warnings(&finished.stdout);
+            if !warnings.is_empty() {
+                warnings.extend(reports());
+            }
+            return Ok(warnings);
         }
         tracing::warn!(
             output = finished.stdout,
             errors = finished.message,
             "pg_upgrade has failed"
         );
-        let reports = reports(&self.new_data().join("pg_upgrade_output.d"));
-        let cause = cause(&finished.stdout, &reports).unwrap_or(finished.message);
+        let cause = cause(&finished.stdout, &reports()).unwrap_or(finished.message);
         Err(failed(format!("pg_upgrade failed ({}): {cause}", finished.status)))
     }
 }
@@ -225,4 +235,16 @@ pub(super) fn cause(output: &str, reports: &[String]) -> Option<String> {
     let parts: Vec<&str> =
         reports.iter().map(String::as_str).chain([&*advice]).filter(|it| !it.is_empty()).collect();
     (!parts.is_empty()).then(|| parts.join(" | "))
+}
+
+/// The text after each check whose result is a warning, without the names of files.
+fn warnings(output: &str) -> Vec<String> {
+    let text = |rest: &str| {
+        let lines = rest
+            .lines()
+            .take_while(|line| !line.starts_with("Checking ") && !line.contains("    "));
+        let text = lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ");
+        format!("pg_upgrade warns: {}", text.split(" A list of ").next().unwrap_or_default())
+    };
+    output.split(" warning\n").skip(1).map(text).collect()
 }

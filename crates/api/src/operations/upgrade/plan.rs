@@ -244,12 +244,13 @@ fn way_back(state: &ClusterState, all: &AllFindings, keeper: Option<&MemberName>
 fn rehearsed(survey: &Survey, rehearsal: &Rehearsal) -> String {
     let (Survey { databases, relations, .. }, took) =
         (survey, precise_duration(rehearsal.pg_upgrade_ms));
+    let warnings: String = rehearsal.warnings.iter().flat_map(|it| ["\n", it]).collect();
     let left_out = rehearsal
         .left_out
         .as_ref()
         .map(|error| format!("\nnot all objects could be copied: {error}"));
     format!(
-        "{took} for {databases} databases with {relations} relations{}",
+        "{took} for {databases} databases with {relations} relations{}{warnings}",
         left_out.unwrap_or_default()
     )
 }
