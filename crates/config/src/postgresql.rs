@@ -256,9 +256,9 @@ fn find_bin_dir(of_data: Option<u32>) -> Option<PathBuf> {
             }
         }
     }
-    if let Some((_, bin)) =
-        found.into_iter().max_by_key(|(major, _)| (Some(*major) == of_data, *major))
-    {
+    if let Some((_, bin)) = found.into_iter().max_by_key(|(major, _)| {
+        (Some(*major) == of_data, howdah_postgres::versions::supported(*major), *major)
+    }) {
         return Some(bin);
     }
     let search = std::env::var_os("PATH")?;
