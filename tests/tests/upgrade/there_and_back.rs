@@ -48,6 +48,12 @@ async fn obstacles_are_named(cluster: &mut Cluster) -> Result<()> {
         leader,
         "CREATE EXTENSION adminpack; SELECT pg_create_physical_replication_slot('theirs'); ALTER SYSTEM SET trace_recovery_messages = log; SELECT pg_reload_conf();",
     )?;
+    let standby = &cluster.members[(cluster.leader().await? + 1) % 3];
+    standby.psql("SELECT pg_create_physical_replication_slot('behind')")?;
+    script(
+        leader,
+        "CREATE ROLE gone SUPERUSER; SET ROLE gone; CREATE EXTENSION pg_buffercache; RESET ROLE; REASSIGN OWNED BY gone TO CURRENT_USER; DROP OWNED BY gone; DROP ROLE gone;",
+    )?;
     let output = cluster
         .howdah(&["upgrade", "--to", "18", "--dry-run"])
         .err()
@@ -56,14 +62,17 @@ async fn obstacles_are_named(cluster: &mut Cluster) -> Result<()> {
     for text in [
         "the extension adminpack is not installed",
         "the physical slot theirs",
+        "a standby loses its slot behind",
+        "has privileges of a role that was dropped",
         "ALTER SYSTEM RESET trace_recovery_messages",
     ] {
         ensure!(output.contains(text), "{output}");
     }
     script(
         leader,
-        "DROP EXTENSION adminpack; SELECT pg_drop_replication_slot('theirs'); ALTER SYSTEM RESET trace_recovery_messages;",
+        "DROP EXTENSION adminpack, pg_buffercache; SELECT pg_drop_replication_slot('theirs'); ALTER SYSTEM RESET trace_recovery_messages;",
     )?;
+    standby.psql("SELECT pg_drop_replication_slot('behind')")?;
     leader.psql("CREATE VIEW outdated AS SELECT checkpoints_timed FROM pg_stat_bgwriter")?;
     expect(cluster, &["--to", "18"], 1, "checkpoints_timed")
 }

@@ -108,7 +108,10 @@ fn new_data_has_the_bundle_and_the_own_files_and_the_old_data_can_return() {
     );
 
     fs::write(data.join(NEW_TABLE), "changed").unwrap();
+    let old = Place::of(&data).unwrap().stage(Stage::Previous);
+    fs::create_dir_all(old.join("pg_replslot/cdc")).unwrap();
     kept::use_old(&data, 7).unwrap();
+    assert!(!data.join("pg_replslot/cdc").exists(), "its consumer would skip commits");
     assert_eq!(
         ["PG_VERSION", TABLE, "pg_wal/old"].map(|name| read(data.join(name))),
         ["16", "rows", ""]
@@ -207,4 +210,11 @@ async fn a_directory_can_be_created_in_the_workshop_while_the_empty_workshop_is_
         tokio::try_join!(tidy, work.create_in_workshop(dir.clone())).unwrap();
         fs::remove_dir(dir).unwrap();
     }
+}
+
+#[test]
+fn the_warning_of_a_check_is_kept() {
+    let output = "Checking for objects affected by Unicode update   warning\n\nSome might be affected.\n\
+                  A list of relations is in the file:\n    /x/rels.txt\nChecking for more   ok\n";
+    assert_eq!(workshop::warnings(output), ["pg_upgrade warns: Some might be affected."]);
 }

@@ -238,7 +238,7 @@ pub(super) fn cause(output: &str, reports: &[String]) -> Option<String> {
 }
 
 /// The text after each check whose result is a warning, without the names of files.
-fn warnings(output: &str) -> Vec<String> {
+pub(super) fn warnings(output: &str) -> Vec<String> {
     let text = |rest: &str| {
         let lines = rest
             .lines()
