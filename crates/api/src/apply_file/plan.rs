@@ -172,12 +172,13 @@ pub(super) fn upgrade(
     {
         return failed(&"was undone; remove postgres.major, or run `howdah upgrade`");
     }
-    let was_cancelled =
-        state.upgrades.begun > state.upgrades.last.as_ref().map_or(0, |last| last.id);
-    // Below feature level 5, the time of the attempt is not known.
-    let is_of_this_file =
-        state.feature_level < level::V0_5_0 || state.requested.upgrade_at >= Some(changed_at);
-    if was_cancelled && is_of_this_file {
+    // Below feature level 5, the log does not say for which file an earlier attempt was made.
+    if state.feature_level < level::V0_5_0 && !state.upgrades.is_unused() {
+        return Err(Obstacle::Waiting(
+            "the upgrade waits until all members run this version of Howdah".to_owned(),
+        ));
+    }
+    if state.requested.upgrade.is_some_and(|(tried, at)| tried == to && at >= changed_at) {
         return failed(&"was cancelled; see `howdah events`, and run `howdah upgrade`");
     }
     first_unmet(&view.health_checks(Request::Upgrade))
@@ -266,6 +267,7 @@ mod tests {
         }
         assert!(matches!(due(&it, from + 1, at), Err(Obstacle::Failed(_))));
         assert_eq!(due(&it, from + 1, it.ago(1000)), Ok(Some(from + 1)));
+        assert_eq!(due(&it, from + 2, at), Ok(Some(from + 2)));
         it.silence("n3", 60_000);
         assert!(matches!(due(&it, from + 1, it.ago(1000)), Err(Obstacle::Waiting(_))));
     }

@@ -14,8 +14,8 @@ pub const CHART_USER: &str = "helm";
 #[serde(default)]
 pub struct Requested {
     pub drill_at: Option<WallTime>,
-    /// When the last attempt of a major upgrade began.
-    pub upgrade_at: Option<WallTime>,
+    /// The target version of the last attempt to upgrade, and when it began; `None` if it has succeeded.
+    pub upgrade: Option<(u32, WallTime)>,
     by_chart_at: Option<WallTime>,
 }
 

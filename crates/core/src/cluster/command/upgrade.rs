@@ -82,8 +82,8 @@ impl Apply for AdvanceUpgrade {
         let Self { id, change, at } = self;
         let (member, event) = match change {
             UpgradeChange::Request { epoch, plan } => {
-                let requested = request(state, id, epoch, plan)?;
-                state.requested.upgrade_at = (state.feature_level >= V0_5_0).then_some(at);
+                let (to, requested) = (plan.to, request(state, id, epoch, plan)?);
+                state.requested.upgrade = (state.feature_level >= V0_5_0).then_some((to, at));
                 requested
             }
             UpgradeChange::Converted(bundle) => {
@@ -229,7 +229,7 @@ fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
 
     let way_back = if attempt.plan.keeper.is_some() { WayBack::Open } else { WayBack::Closed };
     let (plan, is_analyzed) = (attempt.plan, false);
-    state.upgrades.attempt = None;
+    (state.upgrades.attempt, state.requested.upgrade) = (None, None);
     state.upgrades.last =
         Some(Upgraded { id, plan, at, bundle, ready, previous, way_back, is_analyzed });
     Ok((record.holder, UpgradeEvent::Completed { from, to }))
