@@ -138,7 +138,6 @@ pub(crate) async fn checked(
     caller: &Caller,
 ) -> Result<(EditConfigResponse, Option<ChangeSettings>), EditError> {
     let (state, config) = (node.state(), node.configured());
-    state.admit(Request::Settings)?;
     let seen = state.settings_history.version();
     if ![0, seen].contains(&request.expected_version) {
         return Err(OperationError::Rejected(Rejection::OtherSettings(seen)).into());
@@ -151,6 +150,9 @@ pub(crate) async fn checked(
     let checked = howdah_postgres::spawn_blocking(check).await;
     let edited = checked.map_err(|_| OperationError::Interrupted)?.map_err(EditError::Invalid)?;
     let changes = cluster::changes(&state.settings, &edited.settings);
+    if !changes.is_empty() {
+        state.admit(Request::Settings)?;
+    }
     let mut response = EditConfigResponse {
         version: seen,
         changes: changes.iter().cloned().map(shown).collect(),

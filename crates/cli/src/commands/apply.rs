@@ -110,7 +110,8 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
         output::print(&for_people(&view))?;
     }
     let has_procedure = status.feature_level >= V0_4_0;
-    if has_procedure && view.changed {
+    // The chart's Job has no file. It only validates its values, which the leader applies when the activities permit this.
+    if has_procedure && (view.changed && args.file.is_some() || !view.removed_members.is_empty()) {
         apply.check(&view).await?;
     }
     if view.changed && !args.dry_run {
