@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use howdah_core::level::V0_5_0;
 use howdah_rpc::control::restore_request::Action;
 use howdah_rpc::control::{BackupsRequest, RestoreRequest};
 use tokio::time::Instant;
@@ -48,6 +49,10 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
         let view = PlanView::from(plan.unwrap_or_default());
         if args.dry_run || global.output == Format::Table {
             output::print(&render(global.output, &view, || view.text())?)?;
+        }
+        // A procedure that does not refuse a restore is cancelled by it.
+        for step in status.steps_in_progress.iter().filter(|_| status.feature_level >= V0_5_0) {
+            super::act::say(global.output, &format!("This is cancelled: {step}"))?;
         }
         if args.dry_run {
             return Ok(DONE);

@@ -70,6 +70,9 @@ pub(super) fn describe(
     );
     let ended = state.activities().filter(|activity| activity.ends_without(&plan.lost));
     warnings.extend(ended.map(|activity| format!("{activity} is cancelled")).chain(of_strict_mode));
+    warnings.extend(after.backups.restore().map(|run| {
+format!("the restore on {} continues, and replaces the data; `howdah restore --cancel` ends it after the recovery", run.runner)
+}));
     RecoverResponse {
         survivors: members
             .iter()
