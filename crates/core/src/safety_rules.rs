@@ -197,7 +197,7 @@ pub use switched::{safety_rules, switch_to, with_rules};
 mod switched {
     use std::cell::Cell;
 
-    use super::{ALL, SafetyRules};
+    use crate::safety_rules::{ALL, SafetyRules};
 
     thread_local! {
         static RULES: Cell<SafetyRules> = const { Cell::new(ALL) };

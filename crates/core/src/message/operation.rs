@@ -11,7 +11,6 @@ use crate::forecast::{Check, Found, PossibleLoss, Precondition};
 use crate::progress::Step;
 
 /// Programs compare these texts: the field `what` of `howdah audit -o json`.
-
 impl Display for Operation {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let best = |candidate: &Option<String>| candidate.clone().unwrap_or("the best".to_owned());

@@ -30,18 +30,11 @@ impl Display for Rejection {
                 f.write_str("such an operation is already scheduled; `howdah flush` cancels it")
             }
             Self::NotScheduled => f.write_str("no such operation is scheduled"),
-            Self::NeedsPrimary => StandbyRefusal::NeedsPrimary.fmt(f),
-            Self::Applying => {
-                f.write_str("a `howdah apply` is in progress; `howdah list` shows its step")
-            }
-            Self::Leaving(name) => write!(
-                f,
-                "{name} is being removed; wait for this, or keep it with `howdah member add {name}`"
-            ),
-            Self::SequenceRunning(kind) => write!(
-                f,
-                "a {kind} is in progress; `howdah list` shows its step, and `howdah restart --cancel` ends it"
-            ),
+            Self::NeedsPrimary
+            | Self::Applying
+            | Self::Leaving(_)
+            | Self::SequenceRunning(_)
+            | Self::Paused => activity(self, f),
             Self::SequenceChanged => {
                 f.write_str("a procedure has begun or ended meanwhile; see `howdah events`")
             }
@@ -59,9 +52,6 @@ impl Display for Rejection {
                 write!(f, "the cluster already has {TOKENS_MAX} tokens; revoke unused ones")
             }
             Self::NoSuchAudit => f.write_str("the audit log has no such entry"),
-            Self::Paused => {
-                f.write_str("the cluster is in maintenance mode; `howdah resume` ends it")
-            }
             Self::CounterExhausted(counter) => write!(f, "the counter of {counter} is exhausted"),
             Self::UnknownMember(member) => write!(f, "member {member} does not exist"),
             Self::Bootstrap(why) => write!(f, "the cluster's first data: {why}"),
@@ -88,6 +78,27 @@ impl Display for Rejection {
             | Self::NoSwitchover
             | Self::Behind { .. } => election(self, f),
         }
+    }
+}
+
+fn activity(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
+    match rejection {
+        Rejection::NeedsPrimary => StandbyRefusal::NeedsPrimary.fmt(f),
+        Rejection::Applying => {
+            f.write_str("a `howdah apply` is in progress; `howdah list` shows its step")
+        }
+        Rejection::Leaving(name) => write!(
+            f,
+            "{name} is being removed; wait for this, or keep it with `howdah member add {name}`"
+        ),
+        Rejection::SequenceRunning(kind) => write!(
+            f,
+            "a {kind} is in progress; `howdah list` shows its step, and `howdah restart --cancel` ends it"
+        ),
+        Rejection::Paused => {
+            f.write_str("the cluster is in maintenance mode; `howdah resume` ends it")
+        }
+        _ => Ok(()),
     }
 }
 

@@ -30,7 +30,7 @@ pub struct Provision(pub Objects);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
     Done,
-    /// This ends by itself, or is a problem of its own.
+    /// The obstacle will pass, or is reported elsewhere.
     Wait,
     AwaitJoin(MemberName),
     AwaitRemoval(MemberName),

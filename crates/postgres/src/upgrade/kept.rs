@@ -150,7 +150,7 @@ pub(super) fn remove_if_empty(dir: &Path) {
     }
 }
 
-/// Whether `pg_rewind` would delete a part of the old version's data, because that part lies in a tablespace or a mount point.
+/// Whether `pg_rewind` would delete a part of the old version's data, because that part is in a tablespace or a mount point.
 pub(crate) fn rewind_would_delete_old_data(data_dir: &Path) -> bool {
     let Ok(layout) = Layout::of(data_dir) else { return false };
     let tablespaces = tablespace_links(data_dir)
