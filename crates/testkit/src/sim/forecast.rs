@@ -15,10 +15,17 @@ impl Sim {
     /// Returns the members that the summary names. One of them must take over, and no member may if it names none.
     pub fn check_takeover(&self) -> Result<Vec<MemberName>, String> {
         let record = self.state.held().ok_or("there is no leader")?;
-        let report =
-            self.with_view(&record.holder, |view| view.report()).ok_or("no agent leads")?;
-        let named = report.candidates.clone().unwrap_or_default();
+        // Statuses travel at random moments, and a cluster is settled only if those of the leader are recent.
         let mut copy = self.clone();
+        copy.run_until(|sim| {
+            let mut peers =
+                sim.machines[&record.holder].agent.iter().flat_map(|it| it.peers.values());
+            peers.any(|report| report.received_at == sim.now)
+                || sim.now > self.now + sim.timings.ttl
+        })?;
+        let report =
+            copy.with_view(&record.holder, |view| view.report()).ok_or("no agent leads")?;
+        let named = report.candidates.clone().unwrap_or_default();
         copy.inject(&record.holder, Fault::MachineCrash, FOR_GOOD);
         let successor = |sim: &Self| {
             Some(sim.state.followable().filter(|it| it.epoch > record.epoch)?.holder.clone())
