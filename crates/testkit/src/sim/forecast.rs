@@ -26,6 +26,8 @@ impl Sim {
         let report =
             copy.with_view(&record.holder, |view| view.report()).ok_or("no agent leads")?;
         let named = report.candidates.clone().unwrap_or_default();
+        // The forecast is about this one failure. A stray group that came in reach would make the operator recover the cluster.
+        copy.careless = None;
         copy.inject(&record.holder, Fault::MachineCrash, FOR_GOOD);
         let successor = |sim: &Self| {
             Some(sim.state.followable().filter(|it| it.epoch > record.epoch)?.holder.clone())
