@@ -113,8 +113,10 @@ async fn closed_connections_free_all_descriptors() {
             _ => {}
         }
     }
+    // The last clients have waited for no answer, so their connections can still be in the kernel's queue.
+    until("all connections to be accepted", || proxy.status()[0].counts.accepted == count as u64)
+        .await;
     until("the end of all connections", || proxy.status()[0].connections == 0).await;
     until("all descriptors to be closed", || open_files() <= before + 5).await;
-    assert_eq!(proxy.status()[0].counts.accepted, count as u64);
     assert_eq!((proxy.status()[0].sessions, proxy.has_old_sessions()), (0, false));
 }
