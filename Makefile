@@ -37,7 +37,7 @@ image: release ## build the container image howdah:PG; PG (17), PG_OLD, BASE (de
 # The image of each version, as a file for `docker load`.
 images: release
 	mkdir -p target/images
-	set -eo pipefail; for major in $(or $(PG),14 15 16 17 18); do \
+	set -eo pipefail; for major in $(or $(PG),$$(tools/versions)); do \
 	  PG=$$major IMAGE=howdah:$$major tools/image target/release/howdah; \
 	  docker save howdah:$$major | gzip >target/images/howdah-$$major-$$(uname -m).tar.gz; \
 	done

@@ -7,8 +7,6 @@ on:
   workflow_dispatch:
 permissions:
   contents: read
-env:
-  MAJORS: 14 15 16 17 18
 jobs:
   check:
     runs-on: ubuntu-24.04
@@ -51,7 +49,7 @@ jobs:
           SUFFIX: ${{ needs.check.outputs.version }}-${{ matrix.arch }}
         run: |
           images=()
-          for major in $MAJORS; do
+          for major in $(tools/versions); do
             images+=("$IMAGE_NAME:$major-$SUFFIX")
             PG=$major IMAGE=${images[-1]} tools/image target/release/howdah \
               --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
@@ -89,7 +87,7 @@ jobs:
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           for file in target/images-*.tar.gz; do docker load --input "$file"; done
-          for major in $MAJORS; do
+          for major in $(tools/versions); do
             image=$IMAGE_NAME:$major-$VERSION
             for arch in amd64 arm64; do docker push "$image-$arch"; done
             docker buildx imagetools create --tag "$image" --tag "$IMAGE_NAME:$major" "$image"-{amd64,arm64}

@@ -37,12 +37,14 @@ RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
     getent passwd postgres || useradd --system --uid 999 --gid 999 --home-dir /var/lib/postgresql --shell /bin/bash postgres; \
     mkdir -p /etc/postgresql-common/createcluster.d; \
     echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/howdah.conf; \
-    if ! apt-get satisfy --simulate "postgresql-$PG_MAJOR, ${PG_OLD:+postgresql-$PG_OLD,} pgbackrest (>= 2.55)" >/dev/null 2>&1; then \
+    pgbackrest="pgbackrest (>= $([ "$PG_MAJOR" -lt 19 ] && echo 2.55 || echo 2.60))"; \
+    if ! apt-get satisfy --simulate "postgresql-$PG_MAJOR, ${PG_OLD:+postgresql-$PG_OLD,} $pgbackrest" >/dev/null 2>&1; then \
         add ca-certificates gnupg postgresql-common; \
         /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y; \
     fi; \
     add "postgresql-$PG_MAJOR" ${PG_OLD:+"postgresql-$PG_OLD"} \
         pgbackrest pgbouncer ca-certificates libnss-wrapper locales tzdata xz-utils zstd; \
+    apt-get satisfy --simulate "$pgbackrest" >/dev/null; \
     localedef --inputfile en_US --charmap UTF-8 en_US.UTF-8; \
     apt-get clean; \
     rm -rf /var/lib/apt/lists/* /etc/ssl/private/ssl-cert-snakeoil.key; \

@@ -91,14 +91,28 @@ unpack_containerd() {
   mv "$1.new" "$1"
 }
 
-# unpack_pgbackrest DIRECTORY MIRROR: the pgBackRest of Debian 13 with its own libraries, for older systems.
-unpack_pgbackrest() {
-  local home=$1 libraries closure
+# enter_suites MIRROR SUITE...: like enter_private_apt, with these suites of Debian. The newest version of a package wins, but
+# that of experimental only if no other suite has one.
+enter_suites() {
+  local suite
   enter_private_apt
-  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $2 trixie main" >sources.list
+  for suite in "${@:2}"; do
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $1 $suite main"
+  done >sources.list
   apt_options+=(-o "Dir::Etc::sourcelist=$scratch/sources.list" -o Dir::Etc::sourceparts=-)
   private apt-get update
-  mapfile -t closure < <(private apt-cache depends --recurse --important pgbackrest | grep -E '^(lib|zlib)[^:]*$')
+}
+
+# Prints the packages of the libraries that these packages need, except those of Perl and LLVM.
+libraries_of() {
+  private apt-cache depends --recurse --important "$@" | grep -E '^(lib|zlib)[^:]*$' | grep -vE 'perl|llvm|libz3'
+}
+
+# unpack_pgbackrest DIRECTORY MIRROR SUITE: the pgBackRest of this suite, with its own libraries.
+unpack_pgbackrest() {
+  local home=$1 libraries closure
+  enter_suites "$2" "$3"
+  mapfile -t closure < <(libraries_of pgbackrest)
   unpack "$home" pgbackrest "${closure[@]}"
   libraries=$(echo "$home"/usr/lib/*-linux-gnu)
   # It can be a link to the system's program.
@@ -106,4 +120,21 @@ unpack_pgbackrest() {
   printf '#!/bin/sh\nexec %s --library-path %s --argv0 %s %s "$@"\n' "$(echo "$libraries"/ld-linux-*.so.?)" \
     "$libraries" "$home/pgbackrest" "$home/usr/bin/pgbackrest" >"$home/pgbackrest"
   chmod 0755 "$home/pgbackrest"
+}
+
+# unpack_postgresql DIRECTORY MAJOR MIRROR SUITE...: a version that conda-forge lacks, with its own libraries. The programs find
+# each other and their files by their real paths, so a script cannot start them with another loader.
+unpack_postgresql() {
+  local home=$1 major=$2 version libraries closure program
+  enter_suites "${@:3}"
+  version=$(private apt-cache show --no-all-versions "postgresql-$major" | sed -n 's/^Version: //p')
+  mapfile -t closure < <(libraries_of "postgresql-$major" "libpq5=$version" | grep -vx libpq5)
+  rm -rf "$home"
+  unpack "$home" "postgresql-$major" "postgresql-client-$major" "libpq5=$version" "${closure[@]}"
+  libraries=$(echo "$home"/usr/lib/*-linux-gnu)
+  for program in "$home/usr/lib/postgresql/$major"/bin/*; do
+    patchelf --set-interpreter "$libraries"/ld-linux-*.so.? "$program"
+    patchelf --force-rpath --set-rpath "$libraries" "$program"
+  done
+  ln -s "usr/lib/postgresql/$major/bin" "$home/bin"
 }

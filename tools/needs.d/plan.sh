@@ -67,7 +67,7 @@ is_empty_plan() { [ $((${#packages[@]} + ${#destinations[@]} + ${#obstacles[@]})
 package_list() {
   local name list=
   for name in "${packages[@]}"; do
-    [ "$name" != postgresql ] || name+=" (a server of version 14 to 18)"
+    [ "$name" != postgresql ] || name+=" (the newest supported server)"
     list+=${list:+, }$name
   done
   echo "$list"

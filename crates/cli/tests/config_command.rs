@@ -265,7 +265,7 @@ fn unsuitable_programs_and_parameters_are_reported() {
     for program in PROGRAMS {
         machine.program(program, "13.1");
     }
-    check("install one of the versions 14 to 18");
+    check("install one of the versions 14 to 19");
     for program in PROGRAMS {
         machine.program(program, "18beta1");
     }

@@ -13,13 +13,10 @@ use howdah_core::Settings;
 use howdah_pki::{Paths, TlsStore};
 use howdah_postgres::settings::replaces_tls;
 use howdah_postgres::trial::{RefusedChange, Trial};
-use howdah_postgres::{datadir, judge};
+use howdah_postgres::{datadir, judge, versions};
 use nix::unistd::{Uid, User};
 
 use super::{Config, Finding, Place, Warning, network, parameters, paths};
-
-/// Supported major versions of PostgreSQL.
-const VERSIONS: std::ops::RangeInclusive<u32> = 14..=18;
 
 const PROGRAMS: &[&str] = &["postgres", "initdb", "pg_basebackup", "pg_rewind", "pg_controldata"];
 
@@ -287,10 +284,10 @@ impl Checker<'_> {
             self.add(KEY, what, "write the directory of one version".to_owned());
             return None;
         }
-        if !VERSIONS.contains(&major) {
+        if !versions::supported(major) {
             let what =
                 format!("{} contains PostgreSQL {major}, which is not supported", dir.display());
-            let (first, last) = (VERSIONS.start(), VERSIONS.end());
+            let (first, last) = (versions::OLDEST, versions::NEWEST);
             self.add(KEY, what, format!("install one of the versions {first} to {last}"));
             return None;
         }

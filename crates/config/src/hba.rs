@@ -160,8 +160,8 @@ fn ident_line(line: &str) -> Result<(), Mistake> {
 /// What a line for pg_hba.conf or pg_ident.conf needs on the member's machine.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Needs {
-    /// A keyword, and the first version of PostgreSQL that has it.
-    pub(super) version: Option<(String, u32)>,
+    /// The method or the directive. Some of them exist only in some versions of PostgreSQL.
+    pub(super) keyword: String,
     /// Files or directories that must exist.
     pub(super) files: Vec<String>,
 }
@@ -173,7 +173,7 @@ pub(super) fn needs(line: &str) -> Needs {
         && INCLUDES.contains(&kind.as_str())
     {
         let files = (kind != "include_if_exists").then(|| path.clone());
-        return Needs { version: Some((kind.clone(), 16)), files: files.into_iter().collect() };
+        return Needs { keyword: kind.clone(), files: files.into_iter().collect() };
     }
     let unquoted = fields.iter().flatten().filter(|token| !token.quoted);
     let files =
@@ -181,7 +181,7 @@ pub(super) fn needs(line: &str) -> Needs {
     // The method is the last field that is not an option.
     let method = words.iter().skip(3).rfind(|word| !word.contains('='));
     Needs {
-        version: method.filter(|method| *method == "oauth").map(|method| (method.clone(), 18)),
+        keyword: method.cloned().unwrap_or_default(),
         files: files.map(str::to_owned).collect(),
     }
 }

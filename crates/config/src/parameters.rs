@@ -10,6 +10,7 @@ mod table;
 use std::collections::BTreeMap;
 
 use howdah_postgres::settings::AT_LEAST;
+use howdah_postgres::versions::{NEWEST, OLDEST};
 
 use super::reader::{Origin, Section, nearest};
 use super::value::{Entry, Place, Value};
@@ -63,7 +64,7 @@ const REQUIRED_VALUES: &[(&str, bool, &str)] = &[
 ];
 
 /// Parameters that only newer minor releases have. They are accepted if the installed server cannot be asked.
-const ADDED_BY_MINOR_RELEASES: &[&str] = &["output_plugin_libraries"];
+const ADDED_BY_MINOR_RELEASES: &[&str] = &["composite_type_mismatch", "output_plugin_libraries"];
 
 /// Reads a section `parameters`.
 pub(super) fn read(section: &Section<'_>) -> BTreeMap<String, String> {
@@ -126,6 +127,19 @@ fn read_one(section: &Section<'_>, entry: &Entry) -> Option<(String, String)> {
         return convert_wal_keep_segments(section, place, &path, &value);
     }
     let value = checked_value(section, entry, &name, value)?;
+    let has_certificate =
+        || section.entries.iter().any(|other| other.key.eq_ignore_ascii_case("ssl_cert_file"));
+    if name == "ssl_sni"
+        && howdah_postgres::settings::boolean(&value) == Some(true)
+        && !has_certificate()
+    {
+        report.warn(
+            place,
+            &path,
+            "has no effect with Howdah's certificate",
+            "set ssl_cert_file and ssl_key_file, too",
+        );
+    }
     Some((name, value))
 }
 
@@ -247,7 +261,7 @@ fn unknown_parameter(name: &str) -> check::Mistake {
                 .to_owned()
         }
     };
-    ("this parameter does not exist in PostgreSQL 14 to 18".to_owned(), remedy)
+    (format!("this parameter does not exist in PostgreSQL {OLDEST} to {NEWEST}"), remedy)
 }
 
 fn newest_row(name: &str) -> Option<&'static table::Row> {

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use howdah_core::cluster::settings::STANDBY_LIMITS;
 use howdah_postgres::SideFile;
-use howdah_postgres::install::data_major;
+use howdah_postgres::install::{Search, data_major, search};
 use howdah_postgres::settings::max_socket_dir;
+use howdah_postgres::versions::{NEWEST, OLDEST};
 
 use super::addresses::{self, HostList, host_port, parse_connect_address};
 use super::keys;
@@ -14,7 +15,6 @@ use super::{
     Authentication, Config, HostPort, PostgresqlConfig, RaftConfig, Role, hba, hooks, options,
     parameters, password,
 };
-use howdah_postgres::install::Search;
 
 const PORT: u16 = 5432;
 
@@ -29,9 +29,10 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
     let data_dir: PathBuf = section.value("data_dir");
     let (listen_hosts, port) = parse_listen_address(&section);
     let (programs, major) = (Search::of(section.get("bin_dir")), data_major(&data_dir));
+    let installed = || search(major).or_else(|_| search(None)).ok();
     let bin_dir =
-        programs.configured_dir(major).or_else(|| find_bin_dir(major)).unwrap_or_else(|| {
-            let remedy = "install it, or write the directory that contains `postgres`";
+        programs.configured_dir(major).or_else(installed).unwrap_or_else(|| {
+            let remedy = &format!("install one of the versions {OLDEST} to {NEWEST}, or write the directory that contains `postgres`");
             section.error("bin_dir", "cannot find PostgreSQL on this machine", remedy);
             PathBuf::new()
         });
@@ -237,30 +238,4 @@ pub(super) fn read_role(section: &Section<'_>) -> Role {
         section.error("username", format!("invalid user name `{username}`"), remedy);
     }
     Role { username, password: password::read(section) }
-}
-
-/// Finds PostgreSQL in the directories of Debian and Red Hat, or else in PATH: the version of the data, or the newest.
-fn find_bin_dir(of_data: Option<u32>) -> Option<PathBuf> {
-    let versioned = [("/usr/lib/postgresql", ""), ("/usr", "pgsql-")];
-    let mut found: Vec<(u32, PathBuf)> = Vec::new();
-    for (parent, prefix) in versioned {
-        let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
-        for entry in entries {
-            let name = entry.file_name();
-            let version = name.to_str().and_then(|name| name.strip_prefix(prefix)?.parse().ok());
-            let bin = entry.path().join("bin");
-            if let Some(version) = version
-                && bin.join("postgres").is_file()
-            {
-                found.push((version, bin));
-            }
-        }
-    }
-    if let Some((_, bin)) = found.into_iter().max_by_key(|(major, _)| {
-        (Some(*major) == of_data, howdah_postgres::versions::supported(*major), *major)
-    }) {
-        return Some(bin);
-    }
-    let search = std::env::var_os("PATH")?;
-    std::env::split_paths(&search).find(|dir| dir.is_absolute() && dir.join("postgres").is_file())
 }

@@ -154,7 +154,8 @@ pub fn data_major(data_dir: &Path) -> Option<u32> {
     versions::major_of(&std::fs::read_to_string(data_dir.join("PG_VERSION")).ok()?)
 }
 
-fn search(data: Option<u32>) -> Result<PathBuf, InstallError> {
+/// Searches the directories of packages for the version of the data, or for the newest supported one, and then PATH.
+pub fn search(data: Option<u32>) -> Result<PathBuf, InstallError> {
     let majors: Vec<u32> = match data {
         Some(major) => vec![major],
         None => (versions::OLDEST..=versions::NEWEST).rev().collect(),
@@ -164,7 +165,7 @@ fn search(data: Option<u32>) -> Result<PathBuf, InstallError> {
         .flat_map(|major| HOMES.map(|(before, after)| format!("{before}{major}{after}")));
     let mut candidates: Vec<PathBuf> = homes.map(PathBuf::from).collect();
     candidates.extend(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
-    let found = candidates.iter().find(|dir| dir.join("postgres").is_file());
+    let found = candidates.iter().find(|dir| dir.is_absolute() && dir.join("postgres").is_file());
     found.cloned().ok_or_else(|| InstallError::NotFound {
         searched: candidates.iter().map(|d| d.display().to_string()).collect::<Vec<_>>().join(", "),
     })

@@ -1,12 +1,22 @@
 //! Differences between the supported major versions of PostgreSQL.
 //!
-//! In this crate, only this file decides what depends on the version.
+//! Only this file compares version numbers. tools/versions reads the range from it, for the scripts.
 
 pub const OLDEST: u32 = 14;
-pub const NEWEST: u32 = 18;
+pub const NEWEST: u32 = 19;
 
 pub fn supported(major: u32) -> bool {
     (OLDEST..=NEWEST).contains(&major)
+}
+
+/// The versions that have this method or directive of `pg_hba.conf`.
+pub fn with_hba_keyword(keyword: &str) -> std::ops::RangeInclusive<u32> {
+    match keyword {
+        "include" | "include_if_exists" | "include_dir" => 16..=NEWEST,
+        "oauth" => 18..=NEWEST,
+        "radius" => OLDEST..=18,
+        _ => OLDEST..=NEWEST,
+    }
 }
 
 /// Whether the role `pg_checkpoint` exists, which lets pg_rewind's role request a checkpoint.
@@ -79,6 +89,47 @@ pub fn limits_origins(major: u32) -> bool {
     major >= 18
 }
 
+/// Whether a database records the version of its default collation.
+pub fn records_default_collation(major: u32) -> bool {
+    major >= 15
+}
+
+/// Whether `pg_stat_checkpointer` exists.
+pub fn has_checkpointer_view(major: u32) -> bool {
+    major >= 17
+}
+
+/// Whether `pg_upgrade` carries over the statistics of tables to this version.
+pub fn upgrades_statistics(major: u32) -> bool {
+    major >= 18
+}
+
+/// Whether logical slots work with `wal_level = replica`. The first one then raises `effective_wal_level`.
+pub fn decodes_on_demand(major: u32) -> bool {
+    major >= 19
+}
+
+/// Whether `ssl_sni` exists, with which `pg_hosts.conf` replaces the server's certificates.
+pub fn has_sni(major: u32) -> bool {
+    major >= 19
+}
+
+/// Whether `wal_sender_shutdown_timeout` exists, which lets a primary stop before it has sent all WAL.
+pub fn has_sender_shutdown_timeout(major: u32) -> bool {
+    major >= 19
+}
+
+/// The default of `max_locks_per_transaction`. It gives the lock table about the same capacity in each version.
+pub fn default_locks(major: u32) -> u32 {
+    if major >= 19 { 128 } else { 64 }
+}
+
+/// `XLP_FIRST_IS_OVERWRITE_CONTRECORD` in WAL pages with this `XLOG_PAGE_MAGIC`. It is the highest flag of a page.
+pub fn overwritten_record_flag(magic: u16) -> u16 {
+    const MAGIC_OF_18: u16 = 0xD118;
+    if magic > MAGIC_OF_18 { 4 } else { 8 }
+}
+
 /// Major version in the output of `postgres --version` or in a `PG_VERSION` file.
 pub fn major_of(text: &str) -> Option<u32> {
     let word = text.split_whitespace().find(|w| w.starts_with(|c: char| c.is_ascii_digit()))?;
@@ -102,6 +153,6 @@ mod tests {
         ] {
             assert_eq!(major_of(text), major, "{text:?}");
         }
-        assert!(!supported(13) && supported(14) && supported(18) && !supported(19));
+        assert!(!supported(13) && supported(14) && supported(19) && !supported(20));
     }
 }

@@ -95,7 +95,7 @@ fn servers_and_standbys_verify_certificates() {
 
 #[test]
 fn conf_for_each_version() {
-    for major in 14..=18 {
+    for major in howdah_postgres::versions::OLDEST..=howdah_postgres::versions::NEWEST {
         let settings = PgSettings { major, ..settings() };
         let rendered = render_conf(&settings, &follow()).unwrap();
         assert_eq!(rendered.warnings, [""; 0]);

@@ -114,7 +114,8 @@ fn verification(
     let ca_file = args.sslrootcert.clone().or_else(of_cluster).filter(|_| !args.no_verify)?;
     // Before version 15, libpq does not compare IP addresses. The server's version is the best guess of the client's.
     let is_comparable = |it: &&MemberReport| {
-        it.server_version >= Some(150_000)
+        it.server_version
+            .is_some_and(|number| howdah_postgres::versions::compares_ip_addresses(number / 10_000))
             || dsn::host_and_port(&it.host).0.parse::<IpAddr>().is_err()
     };
     // A proxy forwards to the server of another member, whose certificate names only its own host.

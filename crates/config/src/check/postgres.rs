@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use howdah_pki::check::pem_format;
 use howdah_postgres::judge::{Judge, Parameters};
 use howdah_postgres::settings::replaces_tls;
+use howdah_postgres::versions;
 use nix::unistd::User;
 
 use super::Checker;
@@ -200,15 +201,21 @@ impl<'a> Checker<'a> {
         };
         for (key, lines) in [hba, ("postgresql.pg_ident", &pg.pg_ident)] {
             for needs in lines.iter().map(|line| hba::needs(line)) {
-                match needs.version {
-                    Some((word, first)) if major < first => {
-                        let what = format!(
-                            "PostgreSQL {major} has no `{word}`; version {first} introduced it"
-                        );
-                        self.add(key, what, "remove the line".to_owned());
-                    }
-                    _ => needs.files.iter().for_each(|file| drop(self.existing(key, file))),
-                }
+                let (word, (first, last)) =
+                    (&needs.keyword, versions::with_hba_keyword(&needs.keyword).into_inner());
+                let cause = if major < first {
+                    format!("version {first} introduced it")
+                } else if major > last {
+                    format!("version {} removed it", last + 1)
+                } else {
+                    needs.files.iter().for_each(|file| drop(self.existing(key, file)));
+                    continue;
+                };
+                self.add(
+                    key,
+                    format!("PostgreSQL {major} has no `{word}`; {cause}"),
+                    "remove the line".to_owned(),
+                );
             }
         }
     }

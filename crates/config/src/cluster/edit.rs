@@ -87,7 +87,11 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
     let settings = bootstrap::read_settings(&section.section("dcs"), current.profile);
     bootstrap::check_size(&section, &settings);
     section.report_unknown_keys();
-    check_rules(&settings, current, &report);
+    check_rules(&settings, &report);
+    let major = config.and_then(|it| howdah_postgres::install::data_major(&it.postgresql.data_dir));
+    if !major.is_some_and(howdah_postgres::versions::decodes_on_demand) {
+        check_wal_level(&settings, current, &report);
+    }
     check_source(&settings, current, config, &report);
     let of_archive = crate::backup::PARAMETERS
         .into_iter()
@@ -125,7 +129,7 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
 }
 
 /// Rules that concern several keys, or only changes.
-fn check_rules(settings: &Settings, current: &Settings, report: &Report) {
+fn check_rules(settings: &Settings, report: &Report) {
     let error = |key: &str, what: String, remedy: &str| {
         report.error(&Place::Whole, &format!("{PREFIX}{key}"), what, remedy)
     };
@@ -141,6 +145,9 @@ fn check_rules(settings: &Settings, current: &Settings, report: &Report) {
     for (key, _) in parameters.chain(lines).filter(|(_, value)| value.contains(NOT_SHOWN)) {
         error(&key, format!("contains `{NOT_SHOWN}`, but was changed"), "write the whole value");
     }
+}
+
+fn check_wal_level(settings: &Settings, current: &Settings, report: &Report) {
     let is_logical = |it: &Settings| {
         it.parameters.get("wal_level").is_some_and(|it| it.eq_ignore_ascii_case("logical"))
     };
@@ -148,8 +155,9 @@ fn check_rules(settings: &Settings, current: &Settings, report: &Report) {
         settings.slots.iter().find(|(_, it)| it.is_logical() && !is_logical(settings));
     if let Some((name, _)) = unsupported.filter(|_| is_logical(current)) {
         let what = format!("PostgreSQL would not start, because the slot {name} needs `logical`");
-        error(
-            &format!("{PARAMETERS}wal_level"),
+        report.error(
+            &Place::Whole,
+            &format!("{PREFIX}{PARAMETERS}wal_level"),
             what,
             &format!("remove the slot, too, with `--set slots.{name}=null`"),
         );

@@ -146,7 +146,7 @@ pub const KEYS: &[Key] = &[
     own("backup.archive_timeout", Millis(2000, 86_400_000), Fixed("60s"), Restart, "A commit is archived within this time, while the store works."),
     own("backup.use_for_copies", Choice(&["auto", "always", "never"]), Fixed("auto"), Restart, "Whether a member that needs new data restores a backup instead of copying the leader. `auto`: if the data has at least 1 GB, and is larger than the WAL since the backup."),
     own("backup.port", Number(1, 65_535), Fixed("8432"), Restart, "Port on which the leader serves a standby's backup, and `host` serves its directory."),
-    own("backup.program", Text("path or name"), Fixed("pgbackrest"), Restart, "pgBackRest, version 2.55 or later."),
+    own("backup.program", Text("path or name"), Fixed("pgbackrest"), Restart, "pgBackRest, version 2.55 or later; 2.60 for PostgreSQL 19."),
     own("backup.options.NAME", Text("as in pgbackrest.conf"), Nothing, Restart, "Any other [option of pgBackRest](backup-stores.md#other-options)."),
     own("backup.bootstrap.archive", Text("name"), Derived("the only one in the destination"), NewCluster, "If this section exists, the first data is [restored from this archive](restore.md#create-a-cluster-from-a-backup)."),
     own("backup.bootstrap.time", Text("time with an offset, or `latest`"), Fixed("latest"), NewCluster, "The last moment whose commits are restored."),

@@ -1,4 +1,4 @@
-//! The parameters of PostgreSQL 14 to 18, from `table.tsv`, which tools/parameter-table generates.
+//! The parameters of the supported versions of PostgreSQL, from `table.tsv`, which tools/parameter-table generates.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

@@ -11,6 +11,8 @@ use super::prepare::{bytes_of, read_text};
 use super::settings::{AT_LEAST, RESERVED, is_patronis};
 use crate::data::control::ControlData;
 use crate::files::{self, FileError};
+use crate::install::data_major;
+use crate::versions;
 
 pub(super) const HOWDAH_CONF: &str = "howdah.conf";
 /// Howdah has a default for these parameters, but works with any value.
@@ -63,12 +65,13 @@ pub fn record(
     control: &ControlData,
     configured: &Values,
 ) -> Result<(), FileError> {
+    let locks = versions::default_locks(data_major(data_dir).unwrap_or(versions::OLDEST));
     let limits = [
         ("max_connections", control.max_connections, 100),
         ("max_worker_processes", control.max_worker_processes, 8),
         ("max_wal_senders", control.max_wal_senders, 10),
         ("max_prepared_transactions", control.max_prepared_transactions, 0),
-        ("max_locks_per_transaction", control.max_locks_per_transaction, 64),
+        ("max_locks_per_transaction", control.max_locks_per_transaction, locks),
     ];
     let raised = limits.into_iter().filter(|(_, used, default)| used > default);
     let mut used: Values = raised.map(|(name, used, _)| (name.into(), used.to_string())).collect();

@@ -18,7 +18,7 @@ pub struct Need {
 }
 
 /// What the data needs beyond the `configured` parameters. If a file cannot be read, the start reports this.
-pub fn unmet(data_dir: &Path, configured: &BTreeMap<String, String>) -> Vec<Need> {
+pub fn unmet(data_dir: &Path, major: u32, configured: &BTreeMap<String, String>) -> Vec<Need> {
     let list = |name| entries(&data_dir.join(name)).unwrap_or_default();
     let mut slots = list("pg_replslot");
     slots.retain(|dir| dir.extension().is_none());
@@ -27,7 +27,8 @@ pub fn unmet(data_dir: &Path, configured: &BTreeMap<String, String>) -> Vec<Need
             .is_ok_and(|it| it.get(DATABASE_OID).is_some_and(|oid| oid != [0; 4]))
     };
     let mut needs = Vec::new();
-    if !configured.get("wal_level").is_some_and(|it| it.eq_ignore_ascii_case("logical"))
+    if !crate::versions::decodes_on_demand(major)
+        && !configured.get("wal_level").is_some_and(|it| it.eq_ignore_ascii_case("logical"))
         && let Some(slot) = slots.iter().find(is_logical).and_then(|dir| dir.file_name())
     {
         let cause = format!("it stays `logical` until the slot {} is dropped", slot.display());
@@ -62,7 +63,7 @@ mod tests {
             let values =
                 [("max_replication_slots", slots), ("max_prepared_transactions", prepared)];
             let configured = values.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            unmet(data.path(), &configured.into())
+            unmet(data.path(), 15, &configured.into())
                 .into_iter()
                 .map(|it| it.value)
                 .collect::<Vec<_>>()

@@ -31,7 +31,7 @@ pub enum Kind {
 }
 
 /// Title prefixes of processes that serve no client.
-const AUXILIARY: [&str; 20] = [
+const AUXILIARY: [&str; 22] = [
     "background writer",
     "bgwriter",
     "walwriter",
@@ -46,6 +46,8 @@ const AUXILIARY: [&str; 20] = [
     "logical replication apply worker",
     "logical replication parallel apply worker",
     "logical replication tablesync worker",
+    "logical replication sequencesync worker",
+    "REPACK decoding worker",
     "slotsync worker",
     "io worker",
     "parallel worker",

@@ -30,7 +30,7 @@ const OF_SESSIONS: [&str; 13] = [
     "streaming replication receiver",
 ];
 /// Errors that show that the data is damaged.
-const DAMAGE: [&str; 24] = [
+const DAMAGE: [&str; 30] = [
     "could not locate a valid checkpoint record",
     "could not locate required checkpoint record",
     "could not find redo location",
@@ -55,6 +55,13 @@ const DAMAGE: [&str; 24] = [
     "could not open directory \"pg_",
     "could not open file \"global/",
     "could not open file \"base/",
+    // Since version 19, these replace "could not access status of transaction".
+    "could not open file \"pg_xact/",
+    "could not read from file \"pg_xact/",
+    "could not open file \"pg_multixact/",
+    "could not read from file \"pg_multixact/",
+    "could not open file \"pg_commit_ts/",
+    "could not read from file \"pg_commit_ts/",
 ];
 /// If an error contains one of these, its cause is outside the data.
 const OUTSIDE: [&str; 9] = [

@@ -193,8 +193,11 @@ fn numbers<const N: usize>(rows: &[TextRow]) -> Result<[u64; N], SessionError> {
 }
 
 async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), SessionError> {
-    let checkpoints =
-        if postgres.install().major >= 17 { CHECKPOINTS } else { CHECKPOINTS_BEFORE_17 };
+    let checkpoints = if crate::versions::has_checkpointer_view(postgres.install().major) {
+        CHECKPOINTS
+    } else {
+        CHECKPOINTS_BEFORE_17
+    };
     let now = "SELECT (extract(epoch FROM now()) * 1000)::int8";
     require_own_server(postgres).await?;
     let (session, slots) =

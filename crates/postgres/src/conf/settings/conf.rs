@@ -215,6 +215,8 @@ fn forced(
     let mut forced = settings.pinned();
     if let Some(tls) = &settings.tls {
         forced.extend(tls::parameters(tls)?);
+        // The other members accept only this certificate.
+        forced.extend(versions::has_sni(settings.major).then(|| ("ssl_sni", "off".to_owned())));
     }
     let logical = user.get("wal_level").is_some_and(|l| l.eq_ignore_ascii_case("logical"));
     forced.push(("wal_level", if logical { "logical" } else { "replica" }.to_owned()));
@@ -280,10 +282,13 @@ fn conninfo(follow: &Follow, settings: &PgSettings) -> Result<String, SettingsEr
         })?;
         parts.insert(2, ("passfile", path.to_owned()));
     }
-    parts.push((
-        "options",
-        format!("-c wal_sender_timeout={}", member_timeout(settings, "wal_sender_timeout")),
-    ));
+    let mut of_sender =
+        format!("-c wal_sender_timeout={}", member_timeout(settings, "wal_sender_timeout"));
+    if versions::has_sender_shutdown_timeout(settings.major) {
+        // A switchover needs the leader's last WAL.
+        of_sender += " -c wal_sender_shutdown_timeout=-1";
+    }
+    parts.push(("options", of_sender));
     if versions::has_slot_sync(settings.major) {
         // Only `sync_replication_slots` uses it.
         parts.push(("dbname", "postgres".to_owned()));

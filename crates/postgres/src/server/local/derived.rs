@@ -58,7 +58,8 @@ impl Configuration {
             .chain(&derived)
             .map(|(name, it)| (name.clone(), it.clone()))
             .collect();
-        let needs = needs::unmet(&self.context.config.data_dir, &wanted).into_iter();
+        let major = self.context.install().major;
+        let needs = needs::unmet(&self.context.config.data_dir, major, &wanted).into_iter();
         derived.extend(needs.map(|it| (it.name.to_owned(), it.value)));
         // Otherwise, vacuum would remove rows of the catalog that the copies need.
         if may_have_copies(&self.context.state()) {
@@ -66,7 +67,8 @@ impl Configuration {
         }
         // With a lower `wal_level`, now or after the next start, some minor releases end the postmaster of a standby.
         let level = derived.get("wal_level").or(configured.get("wal_level"));
-        let is_logical = level.is_some_and(|it| it.eq_ignore_ascii_case("logical"))
+        let is_logical = (versions::decodes_on_demand(major)
+            || level.is_some_and(|it| it.eq_ignore_ascii_case("logical")))
             && self.has_logical_wal.load(Ordering::Relaxed);
         if is_logical && self.syncs_slots(configured) && !configured.contains_key(SYNC) {
             derived.insert(SYNC.to_owned(), "on".to_owned());

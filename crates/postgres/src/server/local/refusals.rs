@@ -151,7 +151,12 @@ impl Configuration {
             self.context.config.port,
         )
         .1;
-        let needs = crate::data::needs::unmet(&self.context.data_dir(), &parameters).into_iter();
+        let needs = crate::data::needs::unmet(
+            &self.context.data_dir(),
+            self.context.install().major,
+            &parameters,
+        )
+        .into_iter();
         let unreadable = tls::unreadable_files(&parameters, &self.context.data_dir());
         let lacks_certificate = unreadable.iter().any(|(name, _)| CERTIFICATE.contains(name));
         // A running server keeps the certificate that it has loaded.

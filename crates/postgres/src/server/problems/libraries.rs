@@ -141,7 +141,8 @@ async fn other_collation(
     database: &str,
     major: u32,
 ) -> Result<Option<Problem>, RequestError> {
-    let default = if major >= 15 { DEFAULT } else { DEFAULT_IN_14 };
+    let default =
+        if crate::versions::records_default_collation(major) { DEFAULT } else { DEFAULT_IN_14 };
     let sql = format!(
         "SELECT * FROM ({default} UNION ALL {OF_INDEXES}) c (name, recorded, actual) \
          WHERE recorded <> actual ORDER BY name NULLS FIRST LIMIT 1"

@@ -115,3 +115,15 @@ fn messages_of_earlier_servers_are_not_read() {
     fs::write(data.join("elsewhere.log"), format!("{old}FATAL:  out of memory\n")).unwrap();
     assert!(found(end.later_messages(data).cause_of_end(false), Some(("out of memory", false))));
 }
+
+#[test]
+fn version_19_names_the_file_with_the_status_of_transactions() {
+    for (error, is_in_data) in [
+        ("could not open file \"pg_xact/0000\": No such file or directory", true),
+        ("could not open file \"pg_xact/0000\": Permission denied", false),
+        ("could not read from file \"pg_xact/0000\" at offset 0: read too few bytes", true),
+    ] {
+        let cause = Messages::parse(&format!("FATAL:  {error}")).cause_of_end(false);
+        assert!(found(cause, Some(("pg_xact", is_in_data))), "{error}");
+    }
+}

@@ -26,7 +26,7 @@ FROM pg_stat_activity s JOIN pg_stat_activity a ON a.backend_type = 'client back
 WHERE s.backend_type = 'startup' AND CASE WHEN s.wait_event_type = 'Lock'
   THEN a.pid IN (SELECT held.pid FROM pg_locks wanted JOIN pg_locks held USING (database, relation)
                  WHERE wanted.pid = s.pid AND NOT wanted.granted AND held.granted)
-  ELSE s.wait_event IN ('RecoveryConflictSnapshot', 'RecoveryConflictTablespace', 'BufferPin')
+  ELSE s.wait_event IN ('RecoveryConflictSnapshot', 'RecoveryConflictTablespace', 'BufferPin', 'BufferCleanup')
        AND (a.xact_start IS NOT NULL OR a.backend_xmin IS NOT NULL) END
 ORDER BY CASE WHEN s.wait_event = 'RecoveryConflictSnapshot' THEN age(a.backend_xmin) END DESC NULLS LAST, a.xact_start";
 

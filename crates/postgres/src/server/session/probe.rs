@@ -45,7 +45,7 @@ pub struct Probe {
     pub server_version: u32,
     /// The parameter as the postmaster last read it.
     pub synchronous_standby_names: String,
-    /// `wal_level` is `logical`.
+    /// The effective `wal_level` is `logical`.
     pub has_logical_wal: bool,
 }
 
@@ -145,7 +145,8 @@ const SERVER: &str = "SELECT r, (SELECT system_identifier FROM pg_control_system
   current_setting('synchronous_standby_names'), (extract(epoch FROM now()) * 1000)::int8,
   CASE WHEN r AND current_setting('recovery_min_apply_delay') <> '0'
        THEN EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay') ELSE false END,
-  r AND current_setting('recovery_min_apply_delay') <> '0', current_setting('wal_level') = 'logical'
+  r AND current_setting('recovery_min_apply_delay') <> '0',
+  coalesce(current_setting('effective_wal_level', true), current_setting('wal_level')) = 'logical'
 FROM (SELECT pg_is_in_recovery() AS r) AS role";
 
 // Until a WAL receiver gets its first message, the times of the last message are both the time of its start.

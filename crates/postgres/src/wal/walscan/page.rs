@@ -9,13 +9,11 @@ use std::path::PathBuf;
 use howdah_core::{Lsn, Timeline};
 
 use super::{WalScan, WalScanError};
+use crate::versions::overwritten_record_flag;
 
 /// The page starts with the rest of a record.
 pub(super) const FIRST_IS_CONTRECORD: u16 = 1;
 const LONG_HEADER: u16 = 2;
-/// The record that reached the previous page's end was aborted and will never be completed.
-pub(super) const FIRST_IS_OVERWRITE_CONTRECORD: u16 = 8;
-const ALL_FLAGS: u16 = 15;
 pub(super) const SHORT_LEN: usize = 24;
 pub(super) const LONG_LEN: usize = 40;
 
@@ -106,6 +104,11 @@ impl<'a> Reader<'a> {
     /// Flags of the loaded page.
     pub(super) fn info(&self) -> u16 {
         u16_at(&self.page, 2)
+    }
+
+    /// Whether the record that reached the previous page's end was aborted, and will never be completed.
+    pub(super) fn overwrites_record(&self) -> bool {
+        self.info() & overwritten_record_flag(u16_at(&self.page, 0)) != 0
     }
 
     /// Remaining length of the record that continues on this page.
@@ -227,7 +230,7 @@ impl<'a> Reader<'a> {
         if magic == 0 || self.magic.is_some_and(|m| m != magic) {
             return end(format!("the page at {at} contains no WAL of this version"));
         }
-        if info & !ALL_FLAGS != 0 {
+        if info >= 2 * overwritten_record_flag(magic) {
             return end(format!("the page at {at} has unknown flags {info:#x}"));
         }
         if (info & LONG_HEADER != 0) != address.is_multiple_of(self.scan.segment_size) {

@@ -2,9 +2,7 @@
 
 use howdah_core::Lsn;
 
-use super::page::{
-    FIRST_IS_CONTRECORD, FIRST_IS_OVERWRITE_CONTRECORD, Reader, Stop, end, u32_at, u64_at,
-};
+use super::page::{FIRST_IS_CONTRECORD, Reader, Stop, end, u32_at, u64_at};
 
 pub(super) const HEADER: usize = 24;
 /// Offset of the checksum in the header. The checksum covers the header only up to here.
@@ -169,7 +167,7 @@ impl Reader<'_> {
                 cursor.page = page;
                 self.load(cursor.page)?;
                 let info = self.info();
-                if info & FIRST_IS_OVERWRITE_CONTRECORD != 0 {
+                if self.overwrites_record() {
                     return Ok(Some(Aborted { resume: cursor.page }));
                 }
                 let rest = self.remaining_length() as usize;

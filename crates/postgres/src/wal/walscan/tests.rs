@@ -15,6 +15,7 @@ const OVERWRITE_CONTRECORD: u8 = 0xD0;
 
 /// Writes records in PostgreSQL's format, starting in segment 1.
 struct Writer {
+    magic: u16,
     timeline: u32,
     bytes: Vec<u8>,
     at: u64,
@@ -23,7 +24,7 @@ struct Writer {
 
 impl Writer {
     fn new(timeline: u32) -> Self {
-        Self { timeline, bytes: Vec::new(), at: SEGMENT, prev: 0 }
+        Self { magic: 0xD110, timeline, bytes: Vec::new(), at: SEGMENT, prev: 0 }
     }
 
     fn put(&mut self, bytes: &[u8]) {
@@ -39,7 +40,7 @@ impl Writer {
     fn page(&mut self, flags: u16, rest: u32) {
         let long = self.at.is_multiple_of(SEGMENT);
         let mut header = Vec::new();
-        header.extend_from_slice(&0xD110_u16.to_le_bytes());
+        header.extend_from_slice(&self.magic.to_le_bytes());
         header.extend_from_slice(&(flags | if long { 2 } else { 0 }).to_le_bytes());
         header.extend_from_slice(&self.timeline.to_le_bytes());
         header.extend_from_slice(&self.at.to_le_bytes());
@@ -213,14 +214,20 @@ fn rest_of_a_segment_after_a_switch_is_skipped() {
 
 #[test]
 fn continues_after_an_aborted_record() {
+    // From xlog_internal.h of the versions 15, 18 and 19.
+    for (magic, flag) in [(0xD110, 8), (0xD118, 8), (0xD122, 4)] {
+        abort_and_continue(Writer { magic, ..Writer::new(1) }, flag);
+    }
+}
+
+fn abort_and_continue(mut writer: Writer, flag: u16) {
     let dir = tempfile::tempdir().unwrap();
-    let mut writer = Writer::new(1);
     let first = writer.record(&[1; 100], HEAP, 0);
     let aborted = writer.record_cut(&[2; 9_000], HEAP, 0, 5_000);
     writer.save(dir.path());
     assert_eq!(end_of(dir.path(), first).position.lsn, Lsn(aborted));
     writer.at = SEGMENT + PAGE;
-    writer.page(page::FIRST_IS_OVERWRITE_CONTRECORD, 0);
+    writer.page(flag, 0);
     writer.save(dir.path());
     assert_eq!(end_of(dir.path(), first).position.lsn, Lsn(aborted), "no record follows yet");
     let last = writer.record(&[3; 40], XLOG, OVERWRITE_CONTRECORD);
