@@ -42,7 +42,9 @@ pub fn due(backups: &Backups, slots: Slots, now: WallTime) -> Option<Due> {
     let has_waited = |ms: u64| last.is_none_or(|it| now.0.abs_diff(it.at.0) >= ms);
     match last.map(|it| &it.run) {
         Some(run) if (1..ATTEMPTS).contains(&run.attempt) => {
-            again(run.task.clone(), run.attempt + 1).filter(|_| has_waited(RETRY_PAUSE_MS))
+            // A flaw of an earlier backup can make each incremental one fail.
+            let task = if run.attempt + 1 == ATTEMPTS { BACKUP } else { run.task.clone() };
+            again(task, run.attempt + 1).filter(|_| has_waited(RETRY_PAUSE_MS))
         }
         failed if archive.needs_backup => {
             let is_exhausted = failed.is_some_and(|run| run.attempt > 0);

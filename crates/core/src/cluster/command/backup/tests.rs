@@ -85,8 +85,8 @@ fn each_slot_has_one_runner_and_a_failed_backup_is_repeated_twice() {
         (slots(0, 0, 0), 2, true, None),
         (slots(0, 10, 0), 10, false, Some((incremental.clone(), 1))),
         (slots(0, 10, 0), 11, false, None),
-        (slots(0, 10, 0), 6000, false, Some((incremental.clone(), 2))),
-        (slots(0, 10, 0), 12_000, false, Some((incremental, 3))),
+        (slots(0, 10, 0), 6000, false, Some((incremental, 2))),
+        (slots(0, 10, 0), 12_000, false, Some((BACKUP, 3))),
         (slots(0, 10, 0), 18_000, true, None),
         // Several slots were missed.
         (slots(20_000, 30_000, 25_000), 31_000, true, Some((BACKUP, 1))),
