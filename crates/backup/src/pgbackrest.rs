@@ -120,6 +120,14 @@ impl PgBackRest {
         self.tool().arg(format!("--stanza={}", self.stanza)).arg(name)
     }
 
+    /// Since version 2.60, some commands refuse a backup with an invalid page checksum, even in a file that is no relation.
+    /// Howdah decides itself whether such a backup is used.
+    async fn accepting_page_errors(&self, name: &str) -> Result<Tool> {
+        let help = self.output(self.tool().arg("help").arg(name).with_stall_limit(STALL)).await?;
+        let option = help.contains("--checksum-page-error").then_some("--no-checksum-page-error");
+        Ok(option.into_iter().fold(self.command(name), Tool::arg))
+    }
+
     /// pgBackRest's sessions reset none of the user's time limits.
     fn with_sessions(&self, tool: Tool) -> Result<Tool> {
         Ok(tool.env("PGOPTIONS", session::options_for_program(self.local()?.major)))
@@ -307,7 +315,10 @@ impl Engine for PgBackRest {
     }
 
     async fn expire(&self, keep_full: usize) -> Result<()> {
-        let tool = self.command("expire").arg(format!("--repo1-retention-full={keep_full}"));
+        let tool = self
+            .accepting_page_errors("expire")
+            .await?
+            .arg(format!("--repo1-retention-full={keep_full}"));
         self.output(tool).await.map(drop)
     }
 
@@ -323,7 +334,8 @@ impl Engine for PgBackRest {
     ) -> Result<()> {
         // Otherwise, it refuses a backup that is not in the history of the newest timeline.
         let tool = self
-            .command("restore")
+            .accepting_page_errors("restore")
+            .await?
             .arg(format!("--set={label}"))
             .arg("--target-timeline=current")
             .path_arg("--pg1-path", to);
