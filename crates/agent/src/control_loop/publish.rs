@@ -99,6 +99,9 @@ impl ControlLoop {
                 .checks
                 .with_statistics(|statistics| statistics.last_sync_ms)
                 .filter(|_| is_primary),
+            has_checksums: postgres
+                .checks
+                .with_statistics(|statistics| Some(statistics.server.as_ref()?.has_checksums)),
             delays: None,
             clients: postgres
                 .checks

@@ -208,6 +208,10 @@ impl ClusterReport {
         if let Some(lag) = lag.filter(|lag| lag.replay_bytes > MAX_REPLAY_LAG_BYTES) {
             found.push(Problem::ReplayBehind { bytes: lag.replay_bytes });
         }
+        if member.facts.has_checksums == Some(false) {
+            let other = self.members.iter().find(|other| other.facts.has_checksums == Some(true));
+            found.extend(other.map(|other| Problem::NoChecksums(other.name.clone())));
+        }
         found
     }
 

@@ -35,6 +35,9 @@ pub struct MemberFacts {
     /// On a primary: how long its last checkpoint needed to flush the files to disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint_sync_ms: Option<u64>,
+    /// Whether data checksums are on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_checksums: Option<bool>,
     /// On a primary, the standbys that are behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delays: Option<BTreeMap<MemberName, Delay>>,

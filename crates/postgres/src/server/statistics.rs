@@ -69,6 +69,7 @@ pub struct ServerStatistics {
     pub requested_checkpoints: u64,
     pub checkpoint_write_ms: u64,
     pub checkpoint_sync_ms: u64,
+    pub has_checksums: bool,
     /// Those that retain the most WAL.
     pub slots: Vec<SlotStatistics>,
 }
@@ -198,7 +199,7 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
     } else {
         CHECKPOINTS_BEFORE_17
     };
-    let now = "SELECT (extract(epoch FROM now()) * 1000)::int8";
+    let now = "SELECT (extract(epoch FROM now()) * 1000)::int8, (current_setting('data_checksums') = 'on')::int";
     require_own_server(postgres).await?;
     let (session, slots) =
         (postgres.sessions.for_checks(QUERY_LIMIT).await?, format!("{SLOTS} LIMIT {MAX_LISTED}"));
@@ -241,7 +242,8 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
         it.checkpoint_write_ms,
         it.checkpoint_sync_ms,
     ] = numbers(checkpoints)?;
-    let [now] = numbers(now)?;
+    let [now, checksums] = numbers(now)?;
+    it.has_checksums = checksums == 1;
     Ok((it, WallTime(now)))
 }
 

@@ -271,6 +271,12 @@ problems! {
              delete the data",
             "run `mv {file} {file}.unused` there; Howdah does not use that file"
         }
+        /// A [major upgrade](major-upgrade.md) needs the same setting on all members.
+        NoChecksums = "no_checksums", Advice, Problem::NoChecksums(other) => {
+            "its data checksums are off, unlike those of {other}",
+            "while it is a standby, run `howdah fence {member}`, `pg_checksums --enable` on its data directory, and \
+             `howdah unfence {member}`"
+        }
         /// After a major upgrade, `ANALYZE` has failed for some tables, so queries on them can be slow. The log names each one.
         NotAnalyzed = "not_analyzed", Warning, Problem::NotAnalyzed { count, first: table } => {
             "since the upgrade, it cannot collect the statistics of {table}; tables without statistics: {count}",

@@ -278,6 +278,8 @@ pub enum Problem {
     },
     /// The oldest and the newest version of PostgreSQL, each with a member that runs it.
     DifferentVersions([(u32, MemberName); 2]),
+    /// Data checksums are off on this member, but on for another one.
+    NoChecksums(MemberName),
     Unreachable(String),
     Fenced,
     Stopped,
