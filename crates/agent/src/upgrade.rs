@@ -137,12 +137,8 @@ async fn tidy(context: &Context) {
                     .then_some(Problem::OldVersionKept { major: last.plan.from, days })
             });
         node.problems.set(Detector::OldVersion, reminder);
-        if seen.last.is_some() {
-            node.problems.set(
-                Detector::DebianCluster,
-                upgrade::outdated_debian_cluster(&context.postgres).await,
-            );
-        }
+        node.problems
+            .set(Detector::DebianCluster, upgrade::debian_cluster(&context.postgres).await);
         tokio::select! {
             true = async { applied.wait_for(|it| it.state.upgrades != seen).await.is_ok() } => {}
             () = context.upgrade_step_ended.notified() => {}

@@ -13,6 +13,8 @@ use crate::files::{self, FileError};
 
 /// Debian's packages keep the configuration in `VERSION/NAME` below this directory.
 const DEBIAN: &str = "/etc/postgresql";
+/// The commands of `howdah init` give the main file this name, so that Debian's tools ignore the cluster.
+const UNUSED: &str = "postgresql.conf.unused";
 /// PostgreSQL's limit for nested files.
 const MAX_DEPTH: u32 = 10;
 /// These parameters name files and directories of the previous installation, which other members do not have.
@@ -29,7 +31,7 @@ pub fn take_over(
     if files::exists(&own)? || files::exists(&data_dir.join(HBA_FILE))? {
         return Ok(None);
     }
-    let main = match config_dir.map(|dir| dir.join("postgresql.conf")).filter(|it| it.exists()) {
+    let main = match config_dir.and_then(main_file) {
         Some(main) => Some(main),
         None => find(data_dir, &Path::new(DEBIAN).join(major.to_string()))?,
     };
@@ -75,7 +77,10 @@ fn find(data_dir: &Path, debian: &Path) -> Result<Option<PathBuf>, FileError> {
 /// The version and the main file of a cluster of Debian that has this data directory. `pg_dropcluster` would delete the data.
 pub fn debian_cluster(data_dir: &Path) -> Option<(u32, PathBuf)> {
     entries(Path::new(DEBIAN)).ok()?.into_iter().find_map(|dir| {
-        Some((dir.file_name()?.to_str()?.parse().ok()?, naming(data_dir, &dir).ok()??))
+        Some((
+            dir.file_name()?.to_str()?.parse().ok()?,
+            naming(data_dir, &dir).ok()?.filter(|main| !main.ends_with(UNUSED))?,
+        ))
     })
 }
 
@@ -87,7 +92,15 @@ fn naming(data_dir: &Path, debian: &Path) -> Result<Option<PathBuf>, FileError> 
         dir.and_then(|dir| fs::canonicalize(dir).ok())
             .is_some_and(|dir| Some(dir) == fs::canonicalize(data_dir).ok())
     };
-    Ok(entries(debian)?.into_iter().map(|dir| dir.join("postgresql.conf")).find(is_ours))
+    Ok(entries(debian)?
+        .iter()
+        .filter_map(|dir| main_file(dir))
+        .filter(is_ours)
+        .min_by_key(|main| main.ends_with(UNUSED)))
+}
+
+fn main_file(dir: &Path) -> Option<PathBuf> {
+    ["postgresql.conf", UNUSED].into_iter().map(|name| dir.join(name)).find(|main| main.exists())
 }
 
 /// The lines of a file, with the lines of each included file, except Howdah's, in the place of its directive.

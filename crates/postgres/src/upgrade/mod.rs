@@ -35,7 +35,7 @@ pub use checks::{Findings, findings};
 pub(crate) use kept::rewind_would_delete_old_data;
 pub use kept::{find_old, swap, swap_back, tidy};
 pub use leader::{convert, prepare, stop};
-pub use obstacles::outdated_debian_cluster;
+pub use obstacles::debian_cluster;
 pub use rehearsal::{Rehearsal, rehearse, with_empty_cluster};
 pub use stage::{add_files, last_checkpoint, link};
 pub use statistics::analyze;

@@ -31,7 +31,7 @@ pub(super) async fn of_member(
             data_dir.display()
         ));
     }
-    found.extend(of_debian(&data_dir).map(|(_, problem)| problem.to_string()));
+    found.extend(of_debian(&data_dir).map(|problem| problem.to_string()));
     let (state, session) = (postgres.state(), postgres.sessions.session(LIMIT).await?);
     if state.first_upstream() != Some(me) {
         let is_lost = |slot: &Slot| {
@@ -50,17 +50,16 @@ format!("a standby loses its slot {name}; stop the consumer, and run SELECT pg_d
     Ok(found)
 }
 
-fn of_debian(data_dir: &Path) -> Option<(u32, Problem)> {
+fn of_debian(data_dir: &Path) -> Option<Problem> {
     let (major, file) = crate::conf::adopted_conf::debian_cluster(data_dir)?;
-    Some((major, Problem::DebianCluster { major, file: file.display().to_string() }))
+    let is_upgraded = crate::install::data_major(data_dir)? != major;
+    Some(Problem::DebianCluster { major, file: file.display().to_string(), is_upgraded })
 }
 
-/// The problem of a machine on which Debian lists the data under a version that it no longer has.
-pub async fn outdated_debian_cluster(postgres: &LocalPostgres) -> Option<Problem> {
+/// The problem of a machine on which Debian lists the data as a cluster of its own.
+pub async fn debian_cluster(postgres: &LocalPostgres) -> Option<Problem> {
     let data_dir = postgres.data_dir();
-    let find = move || of_debian(&data_dir).zip(crate::install::data_major(&data_dir));
-    let ((listed, problem), major) = crate::spawn_blocking(find).await.ok()??;
-    (listed != major).then_some(problem)
+    crate::spawn_blocking(move || of_debian(&data_dir)).await.ok()?
 }
 
 /// Whether the user's own command or library archives the WAL.

@@ -70,9 +70,12 @@ impl Installation<'_> {
         }
         steps.extend(port_to_free.map(|port| format!("sh -c {} - {port}", quoted(STOP_UNUSED))));
         steps.push("howdah config check".to_owned());
-        // Each upgrade of PostgreSQL's package would otherwise start a second server on adopted data.
-        for file in self.created_later.iter().filter_map(|dir| debian_start_file(dir)) {
-            steps.push(format!("[ ! -f {file} ] || echo disabled >{file}"));
+        // Each upgrade of PostgreSQL's package would otherwise start a second server on adopted data, and its purge would
+        // delete the data.
+        for dir in self.created_later.iter().filter_map(|dir| debian_config_dir(dir)) {
+            let (start, main) = (format!("{dir}/start.conf"), format!("{dir}/postgresql.conf"));
+            steps.push(format!("[ ! -f {main} ] || mv {main} {main}.unused"));
+            steps.push(format!("[ ! -f {start} ] || echo disabled >{start}"));
         }
         written.extend(self.backups.map(PathBuf::from).filter(|it| it.is_absolute()));
         let lines: Vec<String> = drop_in(&written).iter().map(|line| quoted(line)).collect();
@@ -115,13 +118,11 @@ fn drop_in(dirs: &[PathBuf]) -> Vec<String> {
     lines
 }
 
-/// The quoted path of `start.conf`, if this can be the data directory of one of Debian's clusters.
-fn debian_start_file(dir: &Path) -> Option<String> {
+/// The quoted directory of the configuration, if this can be the data directory of one of Debian's clusters.
+fn debian_config_dir(dir: &Path) -> Option<String> {
     let cluster =
         dir.strip_prefix("/var/lib/postgresql").ok().filter(|it| it.iter().count() == 2)?;
-    Some(quoted(
-        &Path::new("/etc/postgresql").join(cluster).join("start.conf").display().to_string(),
-    ))
+    Some(quoted(&Path::new("/etc/postgresql").join(cluster).display().to_string()))
 }
 
 /// Returns the parent directories, without duplicates and without `/`.

@@ -266,9 +266,14 @@ problems! {
             "if you do not want to return to it, run `howdah upgrade --finish`, which deletes it"
         }
         /// Howdah has taken over one of Debian's clusters, and has upgraded it. `pg_lsclusters` shows that cluster as down.
-        DebianCluster = "debian_cluster", Warning, Problem::DebianCluster { major, file } => {
+        DebianCluster = "debian_cluster", Warning, Problem::DebianCluster { major, file, is_upgraded: true } => {
             "Debian lists its data as a cluster of PostgreSQL {major}, so `pg_dropcluster` or the purge of that version would \
              delete the data",
+            "run `mv {file} {file}.unused` there; Howdah does not use that file"
+        }
+        /// Howdah has taken over one of Debian's clusters. Keep the file as long as you may [return to Patroni](coming-from-patroni.md).
+        ListedByDebian = "listed_by_debian", Advice, Problem::DebianCluster { major, file, is_upgraded: false } => {
+            "Debian lists its data as a cluster of PostgreSQL {major}, so `pg_dropcluster` would delete the data",
             "run `mv {file} {file}.unused` there; Howdah does not use that file"
         }
         /// A [major upgrade](major-upgrade.md) needs the same setting on all members.

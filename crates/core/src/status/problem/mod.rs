@@ -103,6 +103,8 @@ pub enum Problem {
     DebianCluster {
         major: u32,
         file: String,
+        /// The data has another version by now.
+        is_upgraded: bool,
     },
     NotAnalyzed {
         count: usize,
