@@ -78,7 +78,7 @@ pub async fn run(context: &Context, id: u64, step: UpgradeStep) -> Result<Answer
         }
         UpgradeStep::AddFiles { as_links } => upgrade::add_files(postgres, id, as_links).await?,
         UpgradeStep::Swap { keep_old } => upgrade::swap(postgres, id, keep_old).await?,
-        UpgradeStep::FindOld => upgrade::find_old(postgres).await?,
+        UpgradeStep::FindOld => upgrade::prepare_undo(postgres).await?,
         UpgradeStep::SwapBack => upgrade::swap_back(postgres, id).await?,
     }
     Ok(Answer::Done)

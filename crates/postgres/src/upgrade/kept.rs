@@ -10,7 +10,7 @@ use super::{exclusively, failed, file_name, inventory, rehearsal, workshop};
 use crate::data::control::ControlData;
 use crate::data::layout::{Layout, Place, Stage, entries, remove_stage, tablespace_links};
 use crate::data::swap;
-use crate::files;
+use crate::files::{self, IoContext as _};
 use crate::install::data_major;
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::wal::history;
@@ -38,12 +38,32 @@ pub async fn swap_back(postgres: &LocalPostgres, id: u64) -> Result<(), RequestE
 }
 
 pub(super) fn use_old(data_dir: &Path, id: u64) -> Result<(), RequestError> {
-    let old = stage_of(data_dir, Stage::Previous, id)?;
-    // The WAL position moves back. A consumer would ask its slot for the position that it has reached, and skip all commits before it.
-    for slot in entries(&old.join("pg_replslot"))? {
-        files::remove_tree(&slot)?;
-    }
+    drop_slots(&stage_of(data_dir, Stage::Previous, id)?)?;
     exchange(data_dir, Stage::Previous, Stage::Diverged)
+}
+
+/// An undo moves the WAL position back. A consumer would ask its slot for the position that it has reached, and skip all
+/// commits before it.
+fn drop_slots(old: &Path) -> Result<(), RequestError> {
+    for slot in entries(&old.join("pg_replslot"))? {
+        // PostgreSQL removes a directory with this suffix, but does not start with a part of a slot.
+        let dropped = files::beside(&slot, ".undone.tmp");
+        std::fs::rename(&slot, &dropped).context("rename", &slot)?;
+        files::sync_parent(&dropped)?;
+        files::remove_tree(&dropped)?;
+    }
+    Ok(())
+}
+
+/// Like [`find_old`]. A keeper that still has the old data in place does not call [`swap_back`], so it drops its slots now.
+pub async fn prepare_undo(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    find_old(postgres).await?;
+    let from = postgres.state().upgrades.in_force().map(|last| last.plan.from);
+    exclusively(
+        postgres,
+        move |data_dir| if data_major(data_dir) == from { drop_slots(data_dir) } else { Ok(()) },
+    )
+    .await
 }
 
 fn exchange(data_dir: &Path, from: Stage, old: Stage) -> Result<(), RequestError> {

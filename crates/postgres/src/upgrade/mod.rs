@@ -33,7 +33,7 @@ use crate::server::local::{LocalPostgres, RequestError};
 pub(crate) use bundle::parse_links;
 pub use checks::{Findings, findings};
 pub(crate) use kept::rewind_would_delete_old_data;
-pub use kept::{find_old, swap, swap_back, tidy};
+pub use kept::{find_old, prepare_undo, swap, swap_back, tidy};
 pub use leader::{convert, prepare, stop};
 pub use obstacles::debian_cluster;
 pub use rehearsal::{Rehearsal, rehearse, with_empty_cluster};
