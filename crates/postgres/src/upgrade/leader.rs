@@ -1,13 +1,12 @@
 //! The leader's steps: it prepares, stops PostgreSQL, and creates the bundle.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_core::cluster::upgrade::{Bundle, FIRST_TIMELINE};
 use howdah_core::{Lsn, Position};
 
-use super::skeleton::Skeleton;
+use super::skeleton::{Relations, Skeleton};
 use super::workshop::{self, Workshop};
 use super::{attempt_dir, bundle, bundle_file, exclusively, failed, survey};
 use crate::actions::{checkpoint, stop};
@@ -24,7 +23,7 @@ const CONSUMERS_LIMIT: Duration = Duration::from_secs(5);
 pub(super) struct Prepared {
     id: u64,
     shop: Workshop,
-    linked: BTreeSet<PathBuf>,
+    relations: Relations,
 }
 
 /// An empty workshop for the running server.
@@ -56,8 +55,8 @@ pub async fn prepare(postgres: &LocalPostgres, id: u64, to: u32) -> Result<(), R
     for _ in 0..2 {
         checkpoint::complete(postgres).await?;
     }
-    let linked = survey::linked_relations(postgres).await?;
-    *postgres.upgrade.prepared.lock().await = Some(Prepared { id, shop, linked });
+    let relations = survey::relations(postgres).await?;
+    *postgres.upgrade.prepared.lock().await = Some(Prepared { id, shop, relations });
     Ok(())
 }
 
@@ -100,7 +99,7 @@ pub async fn convert(
     old_end: Lsn,
 ) -> Result<Bundle, RequestError> {
     let prepared = postgres.upgrade.prepared.lock().await.take_if(|it| it.id == id);
-    let Prepared { shop, linked, .. } =
+    let Prepared { shop, relations, .. } =
         prepared.ok_or_else(|| failed("the upgrade was not prepared"))?;
     if shop.source.uses_archiver && super::obstacles::unarchived(&postgres.data_dir())? > 0 {
         return Err(failed("archive_command has not archived the last WAL; see PostgreSQL's log"));
@@ -109,7 +108,8 @@ pub async fn convert(
     let checkpoint = control.scan_start();
     let (old, major) = (shop.old(), shop.from.major);
     let placeholders = exclusively(postgres, move |data_dir| {
-        Skeleton { data_dir, major, control: &control, end: old_end, linked: &linked }.create(&old)
+        Skeleton { data_dir, major, control: &control, end: old_end, relations: &relations }
+            .create(&old)
     })
     .await?;
     shop.configure(&shop.from, &shop.old())?;

@@ -16,22 +16,57 @@ use crate::wal::saved_wal::segment_of;
 /// For each empty file, by its inode: the path of the relation for which it stands.
 pub(super) type Placeholders = BTreeMap<u64, PathBuf>;
 
+/// A sequence has one page, and no page is larger than this.
+const MAX_SEQUENCE_BYTES: u64 = 32 << 10;
+
+/// The first files of the relations, relative to the data directory. They are listed while clients write.
+#[derive(Default)]
+pub(super) struct Relations {
+    /// `pg_upgrade` links these without reading them.
+    pub linked: BTreeSet<PathBuf>,
+    pub catalogs: BTreeSet<PathBuf>,
+}
+
+impl Relations {
+    /// Returns a test for whether `pg_upgrade` does not read a relation. Among the files that are not listed, this holds for
+    /// a new table, and for a file that a crash has left, but not for a sequence or for a catalog that was rewritten.
+    pub fn unread_in<'a>(&'a self, data_dir: &'a Path) -> impl Fn(&Path) -> bool {
+        // After a rewrite, the shutdown checkpoint has removed the catalog's former file.
+        let mut has_same_catalogs = BTreeMap::new();
+        for path in &self.catalogs {
+            *has_same_catalogs.entry(database_of(path)).or_insert(true) &=
+                data_dir.join(path).exists();
+        }
+        move |path| {
+            self.linked.contains(path)
+                || has_same_catalogs.get(database_of(path)) == Some(&true)
+                    && !self.catalogs.contains(path)
+                    && fs::metadata(data_dir.join(path))
+                        .is_ok_and(|meta| meta.len() > MAX_SEQUENCE_BYTES)
+        }
+    }
+}
+
+/// A database's directory has the same name in each tablespace.
+fn database_of(relation: &Path) -> &str {
+    relation.parent().map_or("", file_name)
+}
+
 pub(super) struct Skeleton<'a> {
     pub data_dir: &'a Path,
     pub major: u32,
     pub control: &'a ControlData,
     /// The end of the shutdown checkpoint.
     pub end: Lsn,
-    /// The relations that become empty files. Any other file is copied, so a relation that was created after this list
-    /// does no harm.
-    pub linked: &'a BTreeSet<PathBuf>,
+    pub relations: &'a Relations,
 }
 
 impl Skeleton<'_> {
     /// Writes the skeleton to `to`, and its tablespaces beside it.
     pub fn create(&self, to: &Path) -> Result<Placeholders, RequestError> {
         create_dir(to)?;
-        let mut placeholders = Placeholders::new();
+        let (mut placeholders, is_unread) =
+            (Placeholders::new(), self.relations.unread_in(self.data_dir));
         walk(self.data_dir, Path::new(""), &mut |path, is_dir| {
             let (from, target) = (self.data_dir.join(path), to.join(path));
             let (number, fork) = split_relation(file_name(path));
@@ -46,7 +81,7 @@ impl Skeleton<'_> {
                 return Ok(path.parent() != Some(Path::new("pg_wal")));
             } else if path.starts_with("pg_wal") {
                 self.add_wal(&from, &target)?;
-            } else if number.is_empty() || !self.linked.contains(&path.with_file_name(number)) {
+            } else if number.is_empty() || !is_unread(&path.with_file_name(number)) {
                 // A temporary relation can be large, and is of no use.
                 if !is_temporary(path) {
                     fs::copy(&from, &target).context("copy", &from)?;

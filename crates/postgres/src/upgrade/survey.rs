@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::skeleton::Relations;
 use super::workshop::Source;
 use crate::data::control::ControlData;
 use crate::server::local::{LocalPostgres, RequestError};
@@ -91,18 +92,17 @@ pub(super) async fn source(postgres: &LocalPostgres) -> Result<Source, RequestEr
     })
 }
 
-/// The first file of each relation that `pg_upgrade` links, relative to the data directory.
-pub(super) async fn linked_relations(
-    postgres: &LocalPostgres,
-) -> Result<BTreeSet<PathBuf>, RequestError> {
-    let mut paths = BTreeSet::new();
+pub(super) async fn relations(postgres: &LocalPostgres) -> Result<Relations, RequestError> {
+    let mut relations = Relations::default();
     for database in databases(&postgres.sessions.session(LIMIT).await?).await? {
         let session = postgres.sessions.session_in(&database, LIMIT).await?.for_long_work().await?;
         // A relation can be dropped during the query.
         let sql = format!("SELECT coalesce(pg_relation_filepath(oid), '') {LINKED}");
-        paths.extend(texts(&session, &sql).await?.into_iter().map(PathBuf::from));
+        relations.linked.extend(texts(&session, &sql).await?.into_iter().map(PathBuf::from));
+        let sql = "SELECT path FROM pg_class, pg_relation_filepath(oid) path WHERE oid < 16384 AND path IS NOT NULL";
+        relations.catalogs.extend(texts(&session, sql).await?.into_iter().map(PathBuf::from));
     }
-    Ok(paths)
+    Ok(relations)
 }
 
 pub async fn survey(postgres: &LocalPostgres, to: u32) -> Result<Survey, RequestError> {

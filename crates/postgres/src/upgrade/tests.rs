@@ -218,3 +218,28 @@ fn the_warning_of_a_check_is_kept() {
                   A list of relations is in the file:\n    /x/rels.txt\nChecking for more   ok\n";
     assert_eq!(workshop::warnings(output), ["pg_upgrade warns: Some might be affected."]);
 }
+
+#[test]
+fn a_large_file_that_is_not_listed_is_copied_only_if_it_can_be_a_catalog() {
+    let (data, large) = (tempfile::tempdir().unwrap(), "x".repeat(40_000));
+    let relations = skeleton::Relations {
+        linked: ["base/5/16400".into()].into(),
+        catalogs: ["base/5/1259", "base/6/1259", "base/6/2609"].map(PathBuf::from).into(),
+    };
+    let files = [
+        ("a table", "base/5/16400", "", true),
+        ("a catalog", "base/5/1259", &*large, false),
+        ("an orphan", "base/5/17000", &large, true),
+        ("an orphan in a tablespace", "pg_tblspc/9/PG_16_1/5/17001", &large, true),
+        ("a sequence", "base/5/17002", &large[..8192], false),
+        ("a catalog", "base/6/2609", &large, false),
+        ("a rewritten catalog", "base/6/17003", &large, false),
+        ("a catalog of a new database", "base/7/1259", &large, false),
+        ("no relation", "pg_xact/0000", &large, false),
+    ];
+    put(data.path(), &files.map(|(_, path, text, _)| (path, text)));
+    let is_unread = relations.unread_in(data.path());
+    for (what, path, _, expected) in files {
+        assert_eq!(is_unread(Path::new(path)), expected, "{what}");
+    }
+}
