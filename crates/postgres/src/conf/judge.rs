@@ -101,6 +101,13 @@ impl Judge<'_> {
         Ok(if output.status.success() { Ok(value) } else { Err(messages(&log)) })
     }
 
+    /// The plugins that logical slots may use. `None` if this release permits all.
+    pub(crate) fn permitted_plugins(&self, parameters: &Parameters<'_>) -> Option<Vec<String>> {
+        let name = "output_plugin_libraries";
+        let configured = parameters.get(name).map(|value| (name, *value));
+        Some(list(&self.value(name, configured.as_slice()).ok()?.ok()?))
+    }
+
     /// The parameters with which the kernel would not give the server its shared memory.
     pub fn without_memory(&self, parameters: &Parameters<'_>) -> Vec<LeftOut> {
         let in_base_unit = |name: &str| {

@@ -16,10 +16,24 @@ use crate::data::layout::{Layout, entries, tablespace_links};
 use crate::data::swap;
 use crate::install::Install;
 use crate::server::local::{LocalPostgres, RequestError};
+use crate::tool::Tool;
 use crate::versions;
 
 const PROGRAMS: [&str; 8] =
     ["initdb", "pg_ctl", "pg_dump", "pg_dumpall", "pg_restore", "pg_upgrade", "psql", "vacuumdb"];
+/// The lines of `pg_controldata` that PostgreSQL compares with its own build before it starts.
+const FORMAT: [&str; 10] = [
+    "pg_control version number",
+    "Catalog version number",
+    "Maximum data alignment",
+    "Database block size",
+    "Blocks per segment of large relation",
+    "Pages per SLRU segment",
+    "WAL block size",
+    "Maximum length of identifiers",
+    "Maximum columns in an index",
+    "Float8 argument passing",
+];
 /// The default of `max_active_replication_origins`.
 const ORIGINS: u32 = 10;
 
@@ -36,6 +50,9 @@ pub struct Findings {
     pub obstacles: Vec<String>,
     /// For each database, the extensions of which the new version has a newer one.
     pub updates: BTreeMap<String, Vec<String>>,
+    /// See [`format_of`]. It is empty if the member runs version 0.4.0.
+    #[serde(default)]
+    pub format: BTreeMap<String, String>,
     pub data_bytes: u64,
     /// On the volume of the data directory.
     pub free_bytes: u64,
@@ -51,7 +68,7 @@ pub async fn findings(
     needs: Needs,
 ) -> Result<Findings, RequestError> {
     let (obstacles, postgres) =
-        (super::obstacles::of_member(postgres, &needs).await?, postgres.clone());
+        (super::obstacles::of_member(postgres, to, &needs).await?, postgres.clone());
     crate::spawn_blocking(move || {
         let mut findings = Findings { obstacles, ..Findings::default() };
         findings.measure(&postgres.data_dir())?;
@@ -62,6 +79,21 @@ pub async fn findings(
         Ok(findings)
     })
     .await?
+}
+
+/// The format of the data that this machine's programs of the version `to` have created in `data_dir`.
+pub async fn format_of(
+    postgres: &LocalPostgres,
+    to: u32,
+    data_dir: &Path,
+) -> Result<BTreeMap<String, String>, RequestError> {
+    let install = postgres.context.programs.find(to).map_err(failed)?;
+    let printed = Tool::new(install, "pg_controldata").arg(data_dir).run(|_| ()).await?.stdout;
+    let lines = printed
+        .lines()
+        .filter_map(|line| line.split_once(':'))
+        .filter(|(label, _)| FORMAT.contains(label));
+    Ok(lines.map(|(label, value)| (label.to_owned(), value.trim().to_owned())).collect())
 }
 
 impl Findings {
@@ -86,13 +118,15 @@ impl Findings {
         self.missing
             .extend(swap::check_possible(&Layout::of(&data_dir)?).err().map(|why| why.to_string()));
 
-        let dir = extension_dir(new);
+        let (dir, sources) = (extension_dir(new), parameters(postgres, to)?);
+        let further =
+            sources.get("extension_control_path").into_iter().flat_map(|(path, _)| path.split(':'));
+        let dirs: Vec<PathBuf> =
+            further.map(|dir| Path::new(dir).join("extension")).chain(dir.clone()).collect();
         let mut lacks_extension = false;
         for (name, databases) in &needs.extensions {
-            let Some(control) = dir
-                .as_ref()
-                .map(|dir| dir.join(format!("{name}.control")))
-                .filter(|it| it.is_file())
+            let Some(control) =
+                dirs.iter().map(|dir| dir.join(format!("{name}.control"))).find(|it| it.is_file())
             else {
                 self.missing.push(lacks(format!("the extension {name}")) + ", or drop it");
                 lacks_extension = true;
@@ -105,7 +139,17 @@ impl Findings {
                 self.updates.entry(database.clone()).or_default().push(name.clone());
             }
         }
-        let sources = parameters(postgres, to)?;
+        if let Some(dir) =
+            dir.map(|dir| dir.with_file_name("tsearch_data")).filter(|_| !lacks_extension)
+        {
+            let absent = needs
+                .dictionary_files
+                .iter()
+                .map(|name| dir.join(name))
+                .filter(|file| !file.exists());
+            self.missing
+                .extend(absent.map(|file| lacks(format!("the dictionary {}", file.display()))));
+        }
         let all: Parameters<'_> =
             sources.iter().map(|(name, (value, _))| (&**name, &**value)).collect();
         let preloaded = judge.missing_libraries(&all, &data_dir).into_iter();
@@ -121,6 +165,25 @@ impl Findings {
         for one in judge.refused_values(&all).map_err(failed)? {
             self.refused.push(format!("{}; {}", one.cause, sources[&one.name].1));
         }
+        self.examine_replication(&judge, to, &all, needs);
+        Ok(())
+    }
+
+    fn examine_replication(
+        &mut self,
+        judge: &Judge<'_>,
+        to: u32,
+        all: &Parameters<'_>,
+        needs: &Needs,
+    ) {
+        if let Some(permitted) = judge.permitted_plugins(all) {
+            for plugin in needs.plugins.iter().filter(|plugin| !permitted.contains(plugin)) {
+                self.refused.push(format!(
+                    "PostgreSQL {to} does not permit the plugin {plugin}; update the present version to its newest minor \
+                     release, and add the plugin to output_plugin_libraries"
+                ));
+            }
+        }
         let name = "max_active_replication_origins";
         let limit = all.get(name).and_then(|it| it.parse().ok()).unwrap_or(ORIGINS);
         if versions::limits_origins(to) && needs.origins > limit {
@@ -129,7 +192,6 @@ impl Findings {
                 needs.origins
             ));
         }
-        Ok(())
     }
 
     fn measure(&mut self, data_dir: &Path) -> Result<(), RequestError> {

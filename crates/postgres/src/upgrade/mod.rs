@@ -31,7 +31,7 @@ use crate::files::{FileError, IoContext};
 use crate::server::local::{LocalPostgres, RequestError};
 
 pub(crate) use bundle::parse_links;
-pub use checks::{Findings, findings};
+pub use checks::{Findings, findings, format_of};
 pub(crate) use kept::rewind_would_delete_old_data;
 pub use kept::{find_old, prepare_undo, swap, swap_back, tidy};
 pub use leader::{convert, prepare, stop};

@@ -11,6 +11,7 @@ use crate::data::layout::entries;
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::session::{Session, SessionError, Slot};
 use crate::server::slots;
+use crate::versions;
 
 /// The segments that wait for the archiver are archived while clients wait.
 const MAX_UNARCHIVED: usize = 8;
@@ -18,6 +19,7 @@ const MAX_UNARCHIVED: usize = 8;
 /// Each member asks this of its own machine and server.
 pub(super) async fn of_member(
     postgres: &LocalPostgres,
+    to: u32,
     needs: &Needs,
 ) -> Result<Vec<String>, RequestError> {
     let (mut found, data_dir, me) =
@@ -39,13 +41,23 @@ pub(super) async fn of_member(
                 && !slots::is_of_member(slot)
                 && !state.settings.slots.contains_key(&slot.name)
         };
-        found.extend(session.probe().await?.slots.into_iter().filter(is_lost).map(|Slot { name, .. }| {
-format!("a standby loses its slot {name}; stop the consumer, and run SELECT pg_drop_replication_slot('{name}') there")
-}));
+        for Slot { name, .. } in session.probe().await?.slots.into_iter().filter(is_lost) {
+            found.push(format!(
+                "a standby loses its slot {name}; stop the consumer, and run SELECT pg_drop_replication_slot('{name}') there"
+            ));
+        }
     } else if state.leader_has_other_collation() {
         let text = "a collation has changed since the indexes were built, and the upgrade would erase the record of this; \
                     first do what `howdah doctor` advises";
         found.push(text.to_owned());
+    }
+    let sql = "SELECT DISTINCT auth_method FROM pg_hba_file_rules WHERE auth_method IS NOT NULL";
+    for method in texts(&session, sql).await? {
+        if !versions::with_hba_keyword(&method).contains(&to) {
+            found.push(format!(
+                "PostgreSQL {to} has no method {method}; replace its lines in postgresql.pg_hba"
+            ));
+        }
     }
     Ok(found)
 }
@@ -89,7 +101,40 @@ impl Survey {
         Ok(())
     }
 
-    /// A dump would grant rights to a role that no longer exists. The rehearsal does not find this, because its copy has new catalogs.
+    /// The same value of `max_locks_per_transaction` can mean fewer locks in the new version.
+    pub(super) async fn add_lock_table(
+        &mut self,
+        session: &Session,
+        from: u32,
+        to: u32,
+    ) -> Result<(), SessionError> {
+        let factor = versions::default_locks(to) / versions::default_locks(from);
+        let sql = format!(
+            "SELECT setting::int8 * {factor} FROM pg_settings
+            WHERE name = 'max_locks_per_transaction' AND source <> 'default' AND NOT pending_restart AND {factor} > 1"
+        );
+        for locks in texts(session, &sql).await? {
+            self.notes.push(format!(
+                "for as many locks as now, PostgreSQL {to} needs max_locks_per_transaction = {locks}; unless you have raised it for \
+                 this reason already, set it now, and leave the restart to the upgrade"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Howdah analyzes no foreign table, because that can read all rows of another server.
+    pub(super) async fn add_foreign_tables(
+        &mut self,
+        session: &Session,
+    ) -> Result<(), SessionError> {
+        let sql = "SELECT format('foreign tables lose their statistics; afterwards, run this in the database %s: ANALYZE %s',
+                current_database(), string_agg(format('%s.%I', relnamespace::regnamespace, relname), ', ' ORDER BY oid))
+            FROM pg_class WHERE relkind = 'f' AND oid IN (SELECT starelid FROM pg_statistic) HAVING count(*) > 0";
+        self.notes.extend(texts(session, sql).await?);
+        Ok(())
+    }
+
+    /// A dump would grant rights to a role that no longer exists. PostgreSQL's own error names neither the extension nor a remedy.
     pub(super) async fn add_dropped_roles(
         &mut self,
         session: &Session,

@@ -22,17 +22,37 @@ const LINKED: &str = "FROM pg_class WHERE relkind IN ('r', 'm', 't', 'i') AND re
 
 /// The parameters that `pg_upgrade` needs as the cluster has them, and those of extensions.
 const PARAMETERS: &str = "SELECT name, setting FROM pg_settings WHERE name IN ('max_connections',
-    'max_locks_per_transaction', 'max_prepared_transactions', 'max_replication_slots', 'max_wal_senders', 'wal_level',
+    'max_prepared_transactions', 'max_replication_slots', 'max_wal_senders', 'wal_level',
     'track_commit_timestamp', 'shared_preload_libraries', 'max_stack_depth')
-    OR source = 'configuration file' AND (name LIKE '%.%' OR name IN ('dynamic_library_path', 'output_plugin_libraries'))";
+    OR source <> 'default' AND name = 'max_locks_per_transaction'
+    OR source = 'configuration file' AND (name LIKE '%.%' OR name IN ('dynamic_library_path', 'extension_control_path', 'output_plugin_libraries'))";
+
+/// The libraries that the sessions of a role or of a database load. Without one of them, these sessions cannot begin.
+const SESSION_LIBRARIES: &str = r#"SELECT CASE WHEN setting ^@ 'local' AND library !~ '/' THEN '$libdir/plugins/' ELSE '' END || library
+    FROM pg_db_role_setting, unnest(setconfig) setting,
+        unnest(string_to_array(substring(setting FROM '=(.*)'), ',')) item, btrim(item, ' "') library
+    WHERE setting ~ '^(session|local)_preload_libraries=' AND library <> ''"#;
+
+/// The files of the dictionaries for text search.
+const DICTIONARY_FILES: &str = r"SELECT pair[2] || '.' || CASE WHEN tmplname = 'thesaurus' THEN 'ths' ELSE suffix END
+    FROM pg_ts_dict d JOIN pg_ts_template t ON t.oid = dicttemplate, regexp_matches(dictinitoption, '(\w+) = ''(\w+)''', 'g') pair,
+        (VALUES ('dictfile', 'dict'), ('afffile', 'affix'), ('stopwords', 'stop'), ('synonyms', 'syn'), ('rules', 'rules')) files (name, suffix)
+    WHERE d.oid >= 16384 AND pair[1] = name
+        AND tmplname IN ('simple', 'synonym', 'ispell', 'thesaurus', 'snowball', 'unaccent', 'xsyn_template')";
 
 /// What the databases need on each machine.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Needs {
     /// For each extension, the databases that have it, with its version there.
     pub extensions: BTreeMap<String, BTreeMap<String, String>>,
-    /// Those of C functions, and the plugins of logical slots.
+    /// Those of C functions and of sessions, and the plugins.
     pub libraries: BTreeSet<String>,
+    /// The output plugins of the logical slots.
+    #[serde(default)]
+    pub plugins: BTreeSet<String>,
+    /// In the directory `tsearch_data`.
+    #[serde(default)]
+    pub dictionary_files: BTreeSet<String>,
     /// The number of replication origins.
     pub origins: u32,
     /// `None` if the leader runs version 0.4.0.
@@ -110,8 +130,11 @@ pub async fn survey(postgres: &LocalPostgres, to: u32) -> Result<Survey, Request
     let mut survey = Survey { obstacles: obstacles(&session).await?, ..Survey::default() };
     for slot in session.probe().await?.slots {
         survey.obstacles.extend(slot_obstacle(postgres, &session, &slot, to).await?);
-        survey.needs.libraries.extend(slot.source.map(|(_, plugin)| plugin));
+        survey.needs.plugins.extend(slot.source.map(|(_, plugin)| plugin));
     }
+    survey.needs.libraries.extend(survey.needs.plugins.clone());
+    survey.needs.libraries.extend(texts(&session, SESSION_LIBRARIES).await?);
+    survey.add_lock_table(&session, from, to).await?;
     let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
     survey.needs.has_checksums = Some(control.data_checksums);
     survey.add_archive(postgres, &session).await?;
@@ -121,6 +144,9 @@ pub async fn survey(postgres: &LocalPostgres, to: u32) -> Result<Survey, Request
     for database in databases(&session).await? {
         let session = postgres.sessions.session_in(&database, LIMIT).await?.for_long_work().await?;
         survey.add_dropped_roles(&session).await?;
+        if !versions::upgrades_statistics(to) {
+            survey.add_foreign_tables(&session).await?;
+        }
         survey.add_database(&session, &database, from).await?;
     }
     for dir in ["pg_xact", "pg_multixact"] {
@@ -144,6 +170,7 @@ impl Survey {
         }
         let sql = "SELECT DISTINCT probin FROM pg_proc WHERE prolang = 13 AND probin IS NOT NULL AND oid >= 16384";
         self.needs.libraries.extend(texts(session, sql).await?);
+        self.needs.dictionary_files.extend(texts(session, DICTIONARY_FILES).await?);
         let sql = format!(
             "SELECT (SELECT count(*) {LINKED}), (SELECT count(*) FROM pg_largeobject_metadata),
                 (SELECT sum(pg_relation_size(oid))::bigint FROM pg_class
@@ -251,7 +278,7 @@ async fn has_unread_changes(
     )
     .await?;
     let Some(database) = database.first() else { return Ok(false) };
-    let session = postgres.sessions.session_in(database, LIMIT).await?;
+    let session = postgres.sessions.session_in(database, LIMIT).await?.for_long_work().await?;
     let peek = async {
         session
             .execute(&format!(

@@ -74,7 +74,10 @@ impl Examined {
         self.add([
             verdict(
                 Precondition::NewVersionInstalled,
-                unless_any(by_member(&all, |it| &it.missing), installed(&all, &survey)),
+                unless_any(
+                    [by_member(&all, |it| &it.missing), other_formats(&all, leader)].concat(),
+                    installed(&all, &survey),
+                ),
             ),
             verdict(
                 Precondition::ParametersAccepted,
@@ -133,6 +136,17 @@ fn by_member(all: &AllFindings, texts: impl Fn(&Findings) -> &Vec<String>) -> Ve
         texts(findings).iter().for_each(|text| members.entry(text).or_default().push(name));
     }
     members.into_iter().map(|(text, names)| format!("{}: {text}", list(names))).collect()
+}
+
+/// The members whose new programs could not read the leader's catalogs, for example those of a beta release.
+fn other_formats(all: &AllFindings, leader: &MemberName) -> Vec<String> {
+    let difference = |(name, findings): (&MemberName, &Findings)| {
+        all.get(leader)?.format.iter().find_map(|(label, wanted)| {
+            let found = findings.format.get(label).filter(|found| *found != wanted)?;
+            Some(format!("{name}: its new programs use another format ({label}: {found}, not {wanted}); install the same build as on {leader}"))
+        })
+    };
+    all.iter().filter_map(difference).collect()
 }
 
 fn installed(all: &AllFindings, survey: &Survey) -> String {

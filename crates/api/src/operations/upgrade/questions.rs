@@ -1,5 +1,6 @@
 //! What the member that carries out `howdah upgrade` asks the members before anything stops.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_backup::pgbackrest;
@@ -60,17 +61,23 @@ pub(crate) async fn answer(local: &Local, question: Question) -> Result<Vec<u8>,
         Question::Findings { to, needs } => {
             let mut findings: Findings =
                 upgrade::findings(postgres, to, needs).await.map_err(text)?;
-            if let Some(backup) =
-                local.node.config.backup.as_ref().filter(|_| findings.missing.is_empty())
-            {
-                let program = backup.program.clone();
-                let try_out = async move |data_dir: std::path::PathBuf,
-                                          empty: std::path::PathBuf| {
-                    pgbackrest::try_out(&program, &data_dir, &empty).await
+            if findings.missing.is_empty() {
+                let program =
+                    local.node.config.backup.as_ref().map(|backup| backup.program.clone());
+                let own = postgres.clone();
+                let try_out = async move |data_dir: PathBuf, empty: PathBuf| {
+                    let format = upgrade::format_of(&own, to, &data_dir).await;
+                    let Some(program) = program else { return (format, None) };
+                    (format, pgbackrest::try_out(&program, &data_dir, &empty).await.err())
                 };
-                let refusal =
-                    upgrade::with_empty_cluster(postgres, to, try_out).await.map_err(text)?.err();
-                findings.missing.extend(refusal.map(|why| format!("pgBackRest cannot back up PostgreSQL {to} ({why}); install a newer pgBackRest")));
+                let (format, refusal) =
+                    upgrade::with_empty_cluster(postgres, to, try_out).await.map_err(text)?;
+                findings.format = format.map_err(text)?;
+                if let Some(why) = refusal {
+                    findings.missing.push(format!(
+                        "pgBackRest cannot back up PostgreSQL {to} ({why}); install a newer pgBackRest"
+                    ));
+                }
             }
             serde_json::to_vec(&findings)
         }

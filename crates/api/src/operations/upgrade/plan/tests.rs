@@ -62,3 +62,18 @@ fn what_several_members_lack_is_said_once() {
     });
     assert_eq!(by_member(&all, |it| &it.missing), ["n1, n3: postgis is missing"]);
 }
+
+#[test]
+fn programs_with_another_format_are_named() {
+    let with = |(name, version): (&str, Option<&str>)| {
+        let format =
+            version.map(|version| ("Catalog version number".to_owned(), version.to_owned()));
+        (
+            MemberName::from(name),
+            Findings { format: format.into_iter().collect(), ..Findings::default() },
+        )
+    };
+    let all = [("n1", Some("2")), ("n2", Some("1")), ("n3", Some("2")), ("n4", None)].map(with);
+    let [text] = &*other_formats(&all.into(), &"n1".into()) else { panic!("only n2 differs") };
+    assert!(text.starts_with("n2:") && text.contains("1, not 2"), "{text}");
+}
