@@ -11,6 +11,7 @@ mod kept;
 mod leader;
 mod obstacles;
 mod rehearsal;
+mod schema;
 mod skeleton;
 mod stage;
 mod statistics;

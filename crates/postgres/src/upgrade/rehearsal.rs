@@ -1,29 +1,25 @@
 //! Upgrades a copy of the schema while clients write. `pg_upgrade --check` would accept, for example, a view on a column
 //! that the new version lacks.
 
-use std::time::Duration;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::survey::{LIMIT, databases};
 use super::workshop::{self, Workshop};
-use super::{failed, leader};
+use super::{failed, leader, schema};
 use crate::data::layout::{Place, Stage};
 use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::options_for_program;
 use crate::tool::Tool;
-use std::path::PathBuf;
 
 pub(super) const DIR: &str = "rehearsal";
 const PORT: u16 = 2;
-/// The dump waits this long for a table that a client has locked.
-const LOCK_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Rehearsal {
     pub pg_upgrade_ms: u64,
-    /// The first error while the schema was copied. The rehearsal says nothing about that object.
+    /// The first error while the schema was copied. The checks of `pg_upgrade` have not seen that object.
     pub left_out: Option<String>,
     #[serde(default)]
     pub warnings: Vec<String>,
@@ -84,43 +80,21 @@ async fn in_private_dir<T>(
 }
 
 async fn run(postgres: &LocalPostgres, shop: &Workshop) -> Result<Rehearsal, RequestError> {
-    let (config, old, new) = (&postgres.context.config, shop.old(), shop.new_data());
-    let (schema, options) = (shop.dir.join("schema.sql"), options_for_program(shop.from.major));
-    let client = |name, port: u16, user: &str| {
-        let tool = Tool::new(&shop.from, name)
-            .path_arg("--host", &shop.socket_dir)
-            .env("PGOPTIONS", &options);
-        tool.arg(format!("--port={port}"))
-            .arg(format!("--username={user}"))
-            .arg("--no-password")
-            .path_arg("--file", &schema)
-    };
-    let left_out =
-        ["--schema-only", "--no-tablespaces", "--no-subscriptions", "--no-role-passwords"];
-    let dump =
-        left_out.into_iter().fold(client("pg_dumpall", config.port, &config.superuser), Tool::arg);
-    dump.arg(format!("--lock-wait-timeout={}", LOCK_LIMIT.as_millis())).run(|_| ()).await?;
-    shop.initdb(&shop.from, &old).await?;
-    shop.initdb(&shop.to, &new).await?;
-
-    // pg_ctl passes its paths to a shell, so they are relative.
-    let pg_ctl =
-        || Tool::new(&shop.from, "pg_ctl").in_dir(&shop.dir).env("PGDATA", "old").arg("--silent");
-    let private =
-        format!("--options=-p {PORT} -c listen_addresses= -k '{}'", shop.socket_dir.display());
-    if let Err(why) = pg_ctl().arg("start").arg("--log=old.log").arg(private).run(|_| ()).await {
-        let log = tokio::fs::read_to_string(shop.dir.join("old.log")).await.unwrap_or_default();
-        tracing::warn!(log, "the server of the rehearsal does not start");
-        let error = log.rsplit_once("FATAL:").and_then(|(_, rest)| rest.trim().lines().next());
-        return Err(error.map_or(why.into(), |it| {
-            failed(format!("the server of the rehearsal does not start: {it}"))
-        }));
-    }
+    let schema = shop.dir.join("schema.sql");
+    schema::dump(postgres, shop, Tool::new(&shop.from, "pg_dumpall"), &schema)
+        .arg("--schema-only")
+        .arg("--no-role-passwords")
+        .run(|_| ())
+        .await?;
+    shop.initdb(&shop.from, &shop.old()).await?;
+    shop.initdb(&shop.to, &shop.new_data()).await?;
+    shop.start(&shop.from, "old", "").await?;
     let mut left_out = None;
-    let load = client("psql", PORT, &shop.source.owner)
-        .arg("--no-psqlrc")
-        .arg("--quiet")
-        .arg("--dbname=postgres");
+    let load = shop
+        .client(&shop.from, "psql")
+        .arg("-Xq")
+        .arg("--dbname=postgres")
+        .path_arg("--file", &schema);
     let loaded = load
         .run_unchecked(|line| {
             let error = line.split_once("ERROR: ").map(|(_, text)| text.trim().to_owned());
@@ -133,11 +107,14 @@ async fn run(postgres: &LocalPostgres, shop: &Workshop) -> Result<Rehearsal, Req
     if !loaded.status.success() {
         left_out = loaded.message.lines().last().map(str::to_owned).or(left_out);
     }
-    pg_ctl().arg("stop").arg("--timeout=600").run(|_| ()).await?;
+    shop.stop(&shop.from, "old").await?;
 
     let began = Instant::now();
-    let warnings = shop.pg_upgrade().await?;
-    Ok(Rehearsal { pg_upgrade_ms: howdah_core::millis(began.elapsed()), left_out, warnings })
+    let mut warnings = shop.pg_upgrade().await?;
+    let pg_upgrade_ms = howdah_core::millis(began.elapsed());
+    // An ordinary dump has tidied the catalogs of that copy, and has created its extensions anew.
+    warnings.extend(Box::pin(schema::restore(postgres, shop, left_out.is_some())).await?);
+    Ok(Rehearsal { pg_upgrade_ms, left_out, warnings })
 }
 
 /// The dump locks all tables of a database at once. If that fills the lock table, the statements of clients fail.

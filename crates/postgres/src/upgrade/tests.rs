@@ -243,3 +243,10 @@ fn a_large_file_that_is_not_listed_is_copied_only_if_it_can_be_a_catalog() {
         assert_eq!(is_unread(Path::new(path)), expected, "{what}");
     }
 }
+
+#[test]
+fn a_collation_has_changed_if_both_versions_are_known_and_differ() {
+    let before = ["153.120 \"en-x-icu\"", "2.36 \"en_US\""].map(String::from);
+    let after = "153.128 \"en-x-icu\"\n2.36 \"en_US\"\n2.36 \"default\"\n";
+    assert_eq!(schema::changed_collations(&before, after), ["\"en-x-icu\""]);
+}

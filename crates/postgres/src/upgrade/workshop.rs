@@ -12,6 +12,7 @@ use crate::data::layout::{Place, Stage};
 use crate::files::{self, FileError};
 use crate::install::Install;
 use crate::server::local::RequestError;
+use crate::server::session::options_for_program;
 use crate::tool::Tool;
 use crate::versions;
 
@@ -157,6 +158,55 @@ impl Workshop {
         Ok(())
     }
 
+    /// `data` is `old` or `new`. pg_ctl passes its paths to a shell, so they are relative.
+    fn pg_ctl(&self, install: &Install, data: &str) -> Tool {
+        Tool::new(install, "pg_ctl")
+            .in_dir(&self.dir)
+            .env("PGDATA", data)
+            .arg("--silent")
+            .arg("--timeout=600")
+    }
+
+    /// Starts a server for the rehearsal.
+    pub async fn start(
+        &self,
+        install: &Install,
+        data: &str,
+        options: &str,
+    ) -> Result<(), RequestError> {
+        let options = format!(
+            "--options=-p {} -c listen_addresses= -k '{}' {options}",
+            self.port,
+            self.socket_dir.display()
+        );
+        let start = self.pg_ctl(install, data).arg("start").arg("--log=server.log").arg(options);
+        let Err(why) = start.run(|_| ()).await else { return Ok(()) };
+        let log = tokio::fs::read_to_string(self.dir.join("server.log")).await.unwrap_or_default();
+        tracing::warn!(log, "the server of the rehearsal does not start");
+        let error = log.rsplit_once("FATAL:").and_then(|(_, rest)| rest.trim().lines().next());
+        Err(error.map_or(why.into(), |error| {
+            failed(format!("the server of the rehearsal does not start: {error}"))
+        }))
+    }
+
+    pub async fn stop(&self, install: &Install, data: &str) -> Result<(), RequestError> {
+        Ok(self.pg_ctl(install, data).arg("stop").run(|_| ()).await.map(drop)?)
+    }
+
+    /// A program that connects to the server of the rehearsal.
+    pub fn client(&self, install: &Install, name: &str) -> Tool {
+        self.connecting(Tool::new(install, name), (self.port, &self.source.owner), install.major)
+    }
+
+    /// A program that connects to the server with this port and version.
+    pub fn connecting(&self, tool: Tool, (port, user): (u16, &str), major: u32) -> Tool {
+        tool.path_arg("--host", &self.socket_dir)
+            .env("PGOPTIONS", options_for_program(major))
+            .arg(format!("--port={port}"))
+            .arg(format!("--username={user}"))
+            .arg("--no-password")
+    }
+
     /// Returns its warnings.
     pub async fn pg_upgrade(&self) -> Result<Vec<String>, RequestError> {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_JOBS);
@@ -207,8 +257,8 @@ fn reports(dir: &Path) -> Vec<String> {
                 ["pg_restore: error", "pg_restore: from TOC", "pg_dump: error", "psql:", "FATAL:"]
                     .iter()
                     .any(|it| line.contains(it))
-    // After an error, pg_upgrade stops its servers.
-    && !line.contains("due to administrator command")
+                    // After an error, pg_upgrade stops its servers.
+                    && !line.contains("due to administrator command")
             };
             let found = text.lines().filter(|line| name.ends_with(".txt") || is_error(line));
             lines.extend(found.take(REPORTED_LINES).map(|line| line.trim().to_owned()));
