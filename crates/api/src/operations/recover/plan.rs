@@ -70,9 +70,13 @@ pub(super) fn describe(
     );
     let ended = state.activities().filter(|activity| activity.ends_without(&plan.lost));
     warnings.extend(ended.map(|activity| format!("{activity} is cancelled")).chain(of_strict_mode));
-    warnings.extend(after.backups.restore().map(|run| {
-format!("the restore on {} continues, and replaces the data; `howdah restore --cancel` ends it after the recovery", run.runner)
-}));
+    if let Some(run) = after.backups.restore() {
+        warnings.push(format!(
+            "the restore on {} continues, and replaces the data; `howdah restore --cancel` ends it after the recovery",
+            run.runner
+        ));
+    }
+    warnings.extend(best.and_then(|(end, _)| of_slots(state, members, end)));
     RecoverResponse {
         survivors: members
             .iter()
@@ -114,6 +118,28 @@ fn of_strict_mode(state: &ClusterState, plan: &Plan, leader: &MemberName) -> Opt
         .map(|site| format!(" at the site of {leader}, or until `howdah switchover --site {site}`"))
         .unwrap_or_default();
     blocks(leader).then(|| format!("with synchronous_mode_strict, commits wait until a standby has joined{or_move}; --allow-async turns that setting off"))
+}
+
+/// A consumer asks its slot for the position that it has reached. If that is in lost WAL, it skips the new commits before it.
+fn of_slots(state: &ClusterState, members: &[Answering], end: Position) -> Option<String> {
+    let facts = members.iter().filter_map(|member| member.with_data()).map(|status| &status.facts);
+    let on_survivors =
+        facts.flat_map(|facts| facts.copied_slots.iter().flatten().chain(&facts.logical_slots));
+    let is_logical =
+        |name: &&String| state.settings.slots.get(*name).is_none_or(|slot| slot.is_logical());
+    let names: std::collections::BTreeSet<&str> = on_survivors
+        .chain(state.settings.slots.keys())
+        .filter(is_logical)
+        .map(String::as_str)
+        .collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "a consumer that has read beyond {} keeps lost commits, and would skip new ones; first stop the consumers of these \
+             logical slots, and give each one that is ahead a new copy of the data: {}",
+            end.lsn,
+            Vec::from_iter(names).join(", ")
+        )
+    })
 }
 
 fn of_lost_members(state: &ClusterState, plan: &Plan) -> Vec<String> {
