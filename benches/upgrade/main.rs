@@ -11,6 +11,8 @@ use howdah_tests::cluster::printed;
 use howdah_tests::{Cluster, Options, versions};
 
 const MAX_PAUSE_SECONDS: f64 = 8.0;
+/// Compared with `pg_upgrade --link` by hand.
+const MAX_PAUSE_RATIO: f64 = 1.5;
 /// What the data may add to the pause, whether its files are sparse or not.
 const MAX_SECONDS_FOR_DATA: f64 = 1.0;
 /// Of the agent's highest memory use with data, compared with that without.
@@ -181,8 +183,9 @@ async fn main() -> Result<ExitCode> {
             .await?;
     let filled =
         median(Case { name: "100 tables, 2 GB", data: Data::Pgbench(135), ..usual }, runs).await?;
-    median(Case { name: "2,000 tables", tables: 2000, ..usual }, 1).await?;
+    let many = median(Case { name: "2,000 tables", tables: 2000, ..usual }, 1).await?;
     let holds = small[0].max(older[0]) < MAX_PAUSE_SECONDS
+        && [small, older, filled, many].iter().all(|case| case[0] <= case[2] * MAX_PAUSE_RATIO)
         && huge[0].max(filled[0]) - small[0] < MAX_SECONDS_FOR_DATA
         && huge[4].max(filled[4]) / small[4] < MAX_MEMORY_RATIO;
     Ok(if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -12,7 +12,9 @@ use serde_json::Value;
 use crate::process::KillOnDrop;
 use crate::{Cluster, keys, wait_for};
 
+/// The oldest supported version.
 pub const PGBACKREST: &str = "/var/tmp/howdah-backups/pgbackrest";
+pub const NEW_PGBACKREST: &str = "/var/tmp/howdah-backups/newest/pgbackrest";
 pub const RCLONE: &str = "/var/tmp/howdah-backups/rclone/bin/rclone";
 /// In `Options::extra`, this stands for a port of each member.
 pub const BACKUP_PORT: &str = "BACKUP_PORT";
@@ -32,17 +34,30 @@ pub fn private_file(cluster: &Cluster, name: &str, text: &str, mode: u32) -> Res
     Ok(file)
 }
 
-/// Adds the section `backup` with these lines. Without a destination, [`directory`] is used.
-pub fn configure(cluster: &mut Cluster, lines: &[&str]) -> Result<()> {
+/// From now on, all members run this pgBackRest. Returns the value of `backup.program`.
+pub fn install(cluster: &Cluster, pgbackrest: &str) -> Result<PathBuf> {
     ensure!(
-        Path::new(PGBACKREST).exists(),
-        "{PGBACKREST} does not exist; run `tools/needs backups`"
+        Path::new(pgbackrest).exists(),
+        "{pgbackrest} does not exist; run `tools/needs backups new-pgbackrest`"
     );
     let script = format!(
-        "#!/bin/sh\nfor word; do\n  while [ -e \"{}/hold.$word\" ]; do sleep 0.05; done\ndone\nPGBACKREST_JOB_RETRY=0 exec {PGBACKREST} \"$@\"\n",
+        "#!/bin/sh\nfor word; do\n  while [ -e \"{}/hold.$word\" ]; do sleep 0.05; done\ndone\nPGBACKREST_JOB_RETRY=0 exec {pgbackrest} \"$@\"\n",
         cluster.test_env.dir.display()
     );
-    let program = private_file(cluster, "pgbackrest", &script, 0o700)?;
+    let program = cluster.test_env.dir.join("pgbackrest");
+    fs::rename(private_file(cluster, "pgbackrest.new", &script, 0o700)?, &program)?;
+    Ok(program)
+}
+
+/// The tests of the newest PostgreSQL use the newest pgBackRest.
+pub fn pgbackrest(cluster: &Cluster) -> Result<&'static str> {
+    let major = cluster.test_env.major()?;
+    Ok(if major == howdah_postgres::versions::NEWEST { NEW_PGBACKREST } else { PGBACKREST })
+}
+
+/// Adds the section `backup` with these lines. Without a destination, [`directory`] is used.
+pub fn configure(cluster: &mut Cluster, lines: &[&str]) -> Result<()> {
+    let program = install(cluster, pgbackrest(cluster)?)?;
     let destination = format!("destination_path: {}", directory(cluster).display());
     let default = Some(destination.as_str())
         .filter(|_| !lines.iter().any(|it| it.starts_with("destination_path")));

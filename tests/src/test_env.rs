@@ -43,6 +43,11 @@ pub struct TestEnv {
 }
 
 impl TestEnv {
+    /// The version of the programs in `bin_dir`.
+    pub fn major(&self) -> Result<u32> {
+        Ok(howdah_postgres::install::Install::at(&self.bin_dir)?.major)
+    }
+
     /// Creates an empty directory and reserves a block of ports.
     pub fn new(test: &str) -> Result<Self> {
         let root = std::env::var_os("HOWDAH_TEST_ROOT");

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::backups::{self, Hold, PGBACKREST};
+use howdah_tests::backups::{self, Hold};
 use howdah_tests::cluster::printed;
 use howdah_tests::{Cluster, Options, check_speed, wait_for};
 use nix::sys::signal::Signal;
@@ -168,7 +168,8 @@ async fn without_howdah_a_recovery_to_the_latest_timeline_passes_unused_numbers(
         &cluster.test_env,
         backups::list(&cluster)?["archive"].as_str().unwrap_or_default().to_owned(),
     );
-    let (data, mut command) = (env.dir.join("by-hand"), Command::new(PGBACKREST));
+    let (data, mut command) =
+        (env.dir.join("by-hand"), Command::new(backups::pgbackrest(&cluster)?));
     if let Some((uid, gid)) = env.user {
         command.uid(uid).gid(gid);
     }

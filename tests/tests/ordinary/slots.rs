@@ -52,10 +52,14 @@ async fn adopt_slot(cluster: &Cluster, leader: &Member) -> Result<Subscriber> {
 
 #[tokio::test]
 async fn permanent_slots_follow_the_leader() -> Result<()> {
-    let mut options = Options::synchronous("quorum", true);
-    options.dcs +=
-        ", slots: {backup: {type: physical}}, postgresql: {parameters: {wal_level: logical}}";
-    let mut cluster = Cluster::healthy("slots", options).await?;
+    let options = Options::synchronous("quorum", true).and(", slots: {backup: {type: physical}}");
+    let mut cluster = Cluster::new("slots", options)?;
+    let needs_level = !howdah_postgres::versions::decodes_on_demand(cluster.test_env.major()?);
+    if needs_level {
+        cluster.options.dcs += ", postgresql: {parameters: {wal_level: logical}}";
+    }
+    cluster.configure()?;
+    cluster.start_all().await?;
     let leader = cluster.leader().await?;
     let [old, new] = [0, 1].map(|nth| &cluster.members[(leader + nth) % 3]);
     superuser_gets(new, NAMES, &format!("backup {}", slots_except(&cluster, new))).await?;
@@ -65,8 +69,10 @@ async fn permanent_slots_follow_the_leader() -> Result<()> {
     slot_is_past(new, "backup", &position).await?;
     output_contains(&cluster, &["switchover", "--dry-run"], "unlogged table postgres.public.cache")
         .await?;
-    let text = refusal(&cluster, &["edit-config", "--yes", "-p", "wal_level=replica"])?;
-    ensure!(text.contains("the slot cdc needs"), "{text}");
+    if needs_level {
+        let text = refusal(&cluster, &["edit-config", "--yes", "-p", "wal_level=replica"])?;
+        ensure!(text.contains("the slot cdc needs"), "{text}");
+    }
 
     old.psql("INSERT INTO t VALUES (1)")?;
     cluster.make_leader((leader + 1) % 3).await?;

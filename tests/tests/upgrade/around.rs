@@ -84,16 +84,7 @@ fn consumer(
     leader: usize,
     file: &str,
 ) -> Result<howdah_tests::process::KillOnDrop> {
-    let member = &cluster.members[leader];
-    let mut command = cluster
-        .test_env
-        .postgres_command(&versions::programs(18)?.join("pg_recvlogical").to_string_lossy());
-    command.arg("-h").arg(member.data.with_extension("sock")).args([
-        "-U",
-        "postgres",
-        "-p",
-        &member.pg_port.to_string(),
-    ]);
+    let mut command = super::client(&cluster.members[leader], 18, "pg_recvlogical")?;
     command
         .args(["-d", "postgres", "--slot=cdc", "--start", "--no-loop", "--fsync-interval=1", "-f"])
         .arg(cluster.test_env.dir.join(file));

@@ -2,7 +2,9 @@
 
 mod around;
 mod deaths;
+mod newest;
 mod there_and_back;
+mod unusual;
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -25,6 +27,52 @@ fn script(member: &Member, sql: &str) -> Result<()> {
     psql.stdin.take().context("no input")?.write_all(sql.as_bytes())?;
     ensure!(psql.wait()?.success(), "the script has failed");
     Ok(())
+}
+
+fn make_dir(dir: &std::path::Path, user: Option<(u32, u32)>) -> std::io::Result<()> {
+    std::fs::create_dir(dir)?;
+    std::os::unix::fs::chown(dir, user.unzip().0, user.unzip().1)
+}
+
+/// Gives each member its own directory at the same path. Returns the statements that move a part of [`DATA`] there.
+fn prepare_tablespace(cluster: &mut Cluster) -> Result<String> {
+    let (user, location) = (cluster.test_env.user, cluster.test_env.dir.join("tablespace"));
+    make_dir(&location, user)?;
+    for member in &mut cluster.members {
+        make_dir(&member.dir.join("tablespace"), user)?;
+        member.private_mount = Some((member.dir.join("tablespace"), location.clone()));
+    }
+    Ok(format!(
+        "CREATE TABLESPACE other LOCATION '{}'; ALTER TABLE far SET TABLESPACE other; ALTER INDEX mixed_pkey SET TABLESPACE other;",
+        location.display()
+    ))
+}
+
+/// A client program of this version that connects to the member as the superuser.
+fn client(member: &Member, major: u32, name: &str) -> Result<std::process::Command> {
+    let mut command =
+        member.test_env.postgres_command(&versions::programs(major)?.join(name).to_string_lossy());
+    command.arg("-h").arg(member.data.with_extension("sock")).args([
+        "-U",
+        "postgres",
+        "-p",
+        &member.pg_port.to_string(),
+    ]);
+    Ok(command)
+}
+
+/// Runs `pg_checksums` while this standby is fenced.
+async fn pg_checksums(cluster: &Cluster, member: &Member, option: &str) -> Result<()> {
+    let program = versions::programs(versions::version(cluster)?)?.join("pg_checksums");
+    cluster.howdah(&["fence", "--yes", &member.name])?;
+    let mut command = member.test_env.postgres_command(&program.to_string_lossy());
+    if member.private_mount.is_some() {
+        command = std::process::Command::new("nsenter");
+        command.args(["--mount", "--target", &member.agent()?.to_string()]).arg(program);
+    }
+    printed(command.args([option, "--no-sync", "-D"]).arg(&member.data))?;
+    cluster.fence(&member.name, false).await?;
+    cluster.settle().await.map(drop)
 }
 
 async fn leader(cluster: &Cluster) -> Result<&Member> {
@@ -72,15 +120,7 @@ async fn no_stage_remains(cluster: &Cluster) -> Result<()> {
 
 /// Checks the heaps, the visibility maps and each kind of index.
 fn check_soundness(member: &Member, major: u32) -> Result<()> {
-    let mut amcheck = member
-        .test_env
-        .postgres_command(&versions::programs(major)?.join("pg_amcheck").to_string_lossy());
-    amcheck.arg("-h").arg(member.data.with_extension("sock")).args([
-        "-U",
-        "postgres",
-        "-p",
-        &member.pg_port.to_string(),
-    ]);
+    let mut amcheck = client(member, major, "pg_amcheck")?;
     let found = printed(amcheck.args(["--heapallindexed", "--parent-check", "postgres"]))?;
     ensure!(found.is_empty(), "pg_amcheck: {found}");
     let wrong = "SELECT count(*) FROM pg_class c, LATERAL (SELECT pg_check_frozen(c.oid) UNION ALL SELECT pg_check_visible(c.oid)) s

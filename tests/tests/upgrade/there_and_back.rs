@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use howdah_postgres::versions::NEWEST;
 use howdah_rpc::control::UpgradeRequest;
 use howdah_rpc::control::upgrade_request::Action;
 use howdah_tests::versions::{self, check_version, install, upgrade};
 use howdah_tests::{Cluster, Options, Volume, ask, check_speed, wait_for};
 
 use super::{
-    DATA, DIGEST, WORK, all_give, expect, fail_over_to_linked_standby, leader, no_stage_remains,
-    script,
+    DATA, DIGEST, WORK, all_give, expect, fail_over_to_linked_standby, leader, make_dir,
+    no_stage_remains, prepare_tablespace, script,
 };
 
 const MAX_PAUSE: Duration = Duration::from_secs(8);
@@ -37,8 +38,13 @@ async fn sixteen_to_eighteen() -> Result<()> {
 
 async fn obstacles_are_named(cluster: &mut Cluster) -> Result<()> {
     expect(cluster, &["--to", "16"], 0, "the cluster already runs PostgreSQL 16")?;
-    for wrong in ["15", "19", "18.2"] {
-        expect(cluster, &["--to", wrong], 64, "name a major version from 17 to 18")?;
+    for wrong in ["15", "99", "18.2"] {
+        expect(
+            cluster,
+            &["--to", wrong],
+            64,
+            &format!("name a major version from 17 to {NEWEST}"),
+        )?;
     }
     expect(cluster, &["--undo"], 1, "no member keeps the data")?;
     expect(cluster, &["--to", "18"], 1, "n1, n2, n3: PostgreSQL 18 is not installed")?;
@@ -73,7 +79,20 @@ async fn obstacles_are_named(cluster: &mut Cluster) -> Result<()> {
         "DROP EXTENSION adminpack, pg_buffercache; SELECT pg_drop_replication_slot('theirs'); ALTER SYSTEM RESET trace_recovery_messages;",
     )?;
     standby.psql("SELECT pg_drop_replication_slot('behind')")?;
-    leader.psql("CREATE VIEW outdated AS SELECT checkpoints_timed FROM pg_stat_bgwriter")?;
+    leader.psql("CREATE ROLE loads; ALTER ROLE loads SET session_preload_libraries = auto_explain, old_snapshot")?;
+    expect(cluster, &["--to", "18"], 1, "the library old_snapshot is not installed")?;
+    leader.psql(
+        "DROP ROLE loads; CREATE VIEW outdated AS SELECT checkpoints_timed FROM pg_stat_bgwriter",
+    )?;
+    // An ordinary dump omits the objects of extensions.
+    leader.psql("ALTER EXTENSION amcheck ADD VIEW outdated")?;
+    expect(
+        cluster,
+        &["--to", "18", "--dry-run"],
+        1,
+        "cannot restore the schema in the new version: column",
+    )?;
+    leader.psql("ALTER EXTENSION amcheck DROP VIEW outdated")?;
     expect(cluster, &["--to", "18"], 1, "checkpoints_timed")
 }
 
@@ -181,31 +200,20 @@ async fn fourteen_to_seventeen_on_several_volumes() -> Result<()> {
     let extra = "  initdb: [{ encoding: UTF8 }, { wal-segsize: 4 }]\n".to_owned();
     let mut cluster =
         versions::cluster("major-volumes", 14, Options { extra, ..Options::default() })?;
-    let (user, location) = (cluster.test_env.user, cluster.test_env.dir.join("tablespace"));
+    let user = cluster.test_env.user;
     let Some(_volume) = Volume::new(&cluster.members[0].data, 900, user)? else {
         return cluster.check_logs();
     };
-    let make_dir = |dir: &std::path::Path| {
-        std::fs::create_dir(dir)
-            .and_then(|()| std::os::unix::fs::chown(dir, user.unzip().0, user.unzip().1))
-    };
-    make_dir(&location)?;
-    for member in &mut cluster.members {
-        make_dir(&member.dir.join("tablespace"))?;
-        member.private_mount = Some((member.dir.join("tablespace"), location.clone()));
-    }
+    let tablespace = prepare_tablespace(&mut cluster)?;
     for member in &cluster.members[1..] {
-        [&member.data, &member.dir.join("wal")].into_iter().try_for_each(|dir| make_dir(dir))?;
+        [&member.data, &member.dir.join("wal")]
+            .into_iter()
+            .try_for_each(|dir| make_dir(dir, user))?;
         std::os::unix::fs::symlink(member.dir.join("wal"), member.data.join("pg_wal"))?;
     }
     cluster.start_all().await?;
     fill(&cluster).await?;
-    let moves =
-        "ALTER TABLE far SET TABLESPACE other; ALTER INDEX mixed_pkey SET TABLESPACE other;";
-    script(
-        leader(&cluster).await?,
-        &format!("CREATE TABLESPACE other LOCATION '{}'; {moves}", location.display()),
-    )?;
+    script(leader(&cluster).await?, &tablespace)?;
     install(&cluster, 17)?;
     ask!(
         cluster,

@@ -172,6 +172,9 @@ mod tests {
         fs::write(etc.join("pg_hba.conf"), "local all all peer\n").unwrap();
         assert_eq!(find(&data, &root.path().join("15")).unwrap(), Some(main.clone()));
         assert_eq!(find(root.path(), &root.path().join("15")).unwrap(), None);
+        fs::rename(&main, etc.join(UNUSED)).unwrap();
+        assert_eq!(find(&data, &root.path().join("15")).unwrap(), Some(etc.join(UNUSED)));
+        fs::rename(etc.join(UNUSED), &main).unwrap();
 
         let options =
             format!("postgres \"-D\" \"/gone\" \"-c\" \"config_file={}\"", main.display());
