@@ -13,7 +13,7 @@ use super::Shell;
 const DIST: &str = r#"COMPRESSION=0 "$CHECKOUT/tools/dist" "$PROGRAM""#;
 /// The file `root@HOST` contains the first process of that machine. `on N` is `ssh` to member N.
 const SSH: &str = r#"
-ssh() { nsenter --target "$(cat "$1")" --all env -i PATH=/usr/sbin:/usr/bin HOME=/root sh -ec "$2"; }
+ssh() { while [[ $1 = -* ]]; do shift; done; nsenter --target "$(cat "$1")" --all env -i PATH=/usr/sbin:/usr/bin HOME=/root sh -ec "$2"; }
 on() { ssh "root@10.77.$1.2" "$2"; }
 everywhere() { for n in 1 2 3; do on $n "$1"; done; }
 install_package() { for n in 1 2 3; do on $n 'cat >/tmp/howdah.deb; apt-get install -y /tmp/howdah.deb' <"$1"; done; }
@@ -72,10 +72,30 @@ fn install(shell: &mut Shell) -> Result<()> {
     // A cluster that has been used is not stopped.
     let init = "PATH=$PWD:$PATH howdah init --scope main --install --raft-dir /srv/howdah/raft n1=10.77.1.2 n2=10.77.2.2 n3=10.77.3.2";
     shell.run("printf '#!/bin/bash\\n%s\\nssh \"$@\"' \"$(declare -f ssh)\" >ssh; chmod +x ssh; rm -r main")?;
-    shell.run("on 1 'cd /; runuser -u postgres -- createdb used'")?;
-    shell.expect(&format!("! {init} 2>&1"), "n1 was not installed")?;
-    shell.run("on 1 'cd /; runuser -u postgres -- dropdb used'; rm -r main")?;
+    shell.run("on 2 'cd /; runuser -u postgres -- createdb used'")?;
+    let mistyped = init.replace("10.77.3.2", "10.77.3.22");
+    shell.expect(
+        &format!("! {mistyped} 2>&1"),
+        "n1: /etc/howdah has the files of another cluster",
+    )?;
+    shell.run("on 1 'rm -r /etc/howdah'")?;
+    shell.expect(&format!("! {mistyped} 2>&1"), "n2, n3 cannot be installed")?;
+    shell.run("everywhere '[ ! -e /etc/howdah/tls ] && pg_isready'; on 2 'cd /; runuser -u postgres -- dropdb used'")?;
     shell.expect(init, "The cluster is ready")?;
+    let state = || {
+        shell.run("everywhere 'cksum /etc/howdah/howdah.yml /etc/howdah/tls/*; systemctl show -p MainPID howdah'")
+    };
+    shell.run("on 1 'echo >>/etc/howdah/howdah.yml'")?;
+    let before = state()?;
+    shell.expect(init, "The cluster is ready")?;
+    shell.expect(&format!("! {init} --dir again 2>&1"), "n1, n2, n3 cannot be installed")?;
+    ensure!(state()? == before, "a repetition has changed a running member");
+    shell.run("on 3 'systemctl stop howdah; rm -r /etc/howdah /var/lib/howdah/* /srv/howdah'")?;
+    let howdah = "PATH=$PWD:$PATH howdah --keys main/admin --endpoint 10.77.1.2:7432";
+    shell.run(&format!(
+        "for _ in $(seq 100); do {howdah} member replace n3 --dry-run && break; sleep 0.5; done"
+    ))?;
+    shell.expect(&format!("{howdah} member replace n3 --install"), "n3 is installed and ready")?;
     shell.run("everywhere 'howdah ready && systemctl reload howdah'")?;
     shell.run(r#"on 1 "runuser -u postgres -- psql -c \"CREATE ROLE app LOGIN PASSWORD 'for-tests'\" -c 'CREATE DATABASE app OWNER app'""#)?;
     for user in ["root", "postgres"] {

@@ -5,27 +5,27 @@
 //! when it is complete: after a crash, a hidden directory `.howdah-init-…` beside it remains, which can be deleted.
 
 mod configuration;
+mod directory;
 pub(super) mod install;
+pub(super) mod remote;
 mod source;
-mod start;
 
-use std::fs::{self, File, Permissions};
-use std::io::Write;
 use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use howdah_config::HostPort;
-use howdah_pki::ca::{CA_LIFETIME, LIFETIME, check_host};
+use howdah_pki::ca::{LIFETIME, check_host};
 use howdah_pki::files::{self, CA_KEY, CERT, KEY};
 use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role};
 use serde::Serialize;
 
 use crate::args::{Global, InitArgs};
+use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure};
 use crate::output;
 use configuration::configurations;
 pub(super) use configuration::{all_addresses_for, check_files};
+use directory::Directory;
 use install::{Installation, quoted};
 
 /// The directory of the CA.
@@ -149,19 +149,28 @@ fn error(why: impl std::fmt::Display) -> Failure {
 
 pub(super) async fn run(global: &Global, args: &InitArgs) -> Result<u8, Failure> {
     let members = members(args)?;
-    let files = configurations(args, &members, source::of(args)?);
+    let password = format!("{:032x}", rand::random::<u128>());
+    let files = configurations(args, &members, source::of(args)?, &password);
     let mut warnings = check_files(&members, &files)?;
     let dir = args.dir.clone().unwrap_or_else(|| PathBuf::from(&args.scope));
     let witnesses = members.iter().filter(|it| it.is_witness && !args.without_ca_key);
     warnings.extend(witnesses.map(|witness| renewal_by_hand(&dir, &witness.name)));
-    create(args, &dir, &members, &files)?;
-    for warning in &warnings {
-        // If stderr is closed, the warning is lost.
-        let _ = writeln!(std::io::stderr(), "howdah: warning: {warning}");
-    }
-    let view = view(args, dir, &members, warnings);
+    let hash = howdah_pki::token::hash(&files.concat().replace(&password, ""))[..16].to_owned();
+    let directory = Directory { path: &dir, args, members: &members, configurations: &files, hash };
+    let purpose = directory.create_or_continue()?;
+    warnings.iter().for_each(|warning| output::warn(warning));
+    let view = view(args, dir.clone(), &members, warnings);
     if args.install {
-        start::run(args, &view, &members).await?;
+        let all: Vec<_> = members.iter().map(|member| installation(args, &dir, member)).collect();
+        remote::check(&all, purpose)?;
+        remote::install(&all, purpose)?;
+        directory.mark_installed()?;
+        let addresses = view.endpoint.split(',').map(str::to_owned).collect();
+        remote::wait_until_ready(&Endpoints::new(
+            addresses,
+            client::access_in_dir(&view.keys, Some(&args.scope))?,
+        ))
+        .await?;
     }
     output::print(&output::render(global.output, &view, || {
         for_people(&view, args.install.then(|| &members[0]))
@@ -217,42 +226,6 @@ fn host_of(text: &str) -> Result<String, Failure> {
     Ok(text.to_ascii_lowercase())
 }
 
-/// Creates the files in a temporary directory, and then renames it to `dir`.
-fn create(
-    args: &InitArgs,
-    dir: &Path,
-    members: &[MemberArg],
-    files: &[String],
-) -> Result<(), Failure> {
-    if dir.symlink_metadata().is_ok() {
-        let name = dir.display();
-        let text =
-            format!("{name} already exists; move it away, or choose another directory with --dir");
-        return Err(Failure::Refused(text));
-    }
-    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let parent = parent.unwrap_or(Path::new("."));
-    let temporary = tempfile::Builder::new()
-        .prefix(".howdah-init-")
-        .permissions(Permissions::from_mode(0o700))
-        .tempdir_in(parent)
-        .map_err(Failure::io(format!("cannot create a directory in {}", parent.display())))?;
-    let at = |name: &str| temporary.path().join(name);
-    let ca = CertificateAuthority::create(&at(PKI), &args.scope, CA_LIFETIME).map_err(error)?;
-    let identity = Identity::new(&args.scope, Role::Admin, ADMIN).map_err(error)?;
-    let wanted = CertificateRequest { identity, hosts: Vec::new(), lifetime: LIFETIME };
-    ca.issue_into(&wanted, &Paths::in_dir(&at(ADMIN))).map_err(error)?;
-    for (member, text) in members.iter().zip(files) {
-        let home = at(&member.name);
-        member.issue(&args.scope, &at(PKI), &home, !args.without_ca_key && !member.is_witness)?;
-        files::write(&home.join(CONFIG), text, 0o600).map_err(error)?;
-    }
-    fs::rename(temporary.path(), dir).map_err(Failure::io(dir.display()))?;
-    // The temporary directory has another name now and must not be deleted.
-    let _ = temporary.keep();
-    File::open(parent).and_then(|dir| dir.sync_all()).map_err(Failure::io(parent.display()))
-}
-
 fn view(args: &InitArgs, dir: PathBuf, members: &[MemberArg], warnings: Vec<String>) -> InitView {
     let endpoint = |member: &MemberArg| {
         HostPort { host: member.host.clone(), port: args.control_port }.to_string()
@@ -263,7 +236,7 @@ fn view(args: &InitArgs, dir: PathBuf, members: &[MemberArg], warnings: Vec<Stri
     let member = |member: &MemberArg| MemberView {
         name: member.name.clone(),
         host: member.host.clone(),
-        install: with_installation(args, &dir, member, |it| it.command()),
+        install: installation(args, &dir, member).command(),
     };
     InitView {
         scope: args.scope.clone(),
@@ -277,20 +250,16 @@ fn view(args: &InitArgs, dir: PathBuf, members: &[MemberArg], warnings: Vec<Stri
     }
 }
 
-fn with_installation(
-    args: &InitArgs,
-    dir: &Path,
-    member: &MemberArg,
-    command: impl Fn(&Installation<'_>) -> String,
-) -> String {
-    let dirs = [args.data_dir.as_path(), args.raft_dir.as_path()];
-    let backups = args.from_backup.as_deref().filter(|_| !member.is_witness);
-    command(&Installation {
-        dir,
-        member,
-        created_later: &dirs[usize::from(member.is_witness)..],
-        backups,
-    })
+fn installation(args: &InitArgs, dir: &Path, member: &MemberArg) -> Installation {
+    let is_server = !member.is_witness;
+    Installation {
+        dir: dir.to_owned(),
+        member: member.clone(),
+        raft_dir: args.raft_dir.clone(),
+        data_dir: is_server.then(|| args.data_dir.clone()),
+        postgres_port: is_server.then_some(args.postgres_port),
+        backups: args.from_backup.clone().filter(|_| is_server),
+    }
 }
 
 /// `started` is a member with PostgreSQL, if the cluster has been installed.

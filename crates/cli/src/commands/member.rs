@@ -6,7 +6,7 @@ mod site;
 
 use std::path::PathBuf;
 
-use howdah_core::report::ClusterReport;
+use howdah_core::report::{ClusterReport, MemberReport};
 use howdah_core::status::MemberState;
 use howdah_rpc::control::{BackupSectionRequest, BackupsRequest, MemberRequest, Progress};
 use serde::Serialize;
@@ -14,6 +14,7 @@ use tonic::Streaming;
 
 use super::act::{Confirm, confirm, follow, say, show_cluster, unknown_member};
 use super::init::MemberArg;
+use super::init::remote::{self, Purpose};
 use crate::args::Global;
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
@@ -24,13 +25,13 @@ use files::NewMember;
 pub enum MemberCommand {
     /// Create the files of a new member, and print the command that installs it
     #[command(
-        after_long_help = "Examples:\n  howdah member add n4=10.0.0.4\n  howdah member add w=10.0.0.9 --witness\n  howdah member add d1=10.1.0.1 --site dr\n  \
+        after_long_help = "Examples:\n  howdah member add n4=admin@10.0.0.4 --install\n  howdah member add w=10.0.0.9 --witness\n  howdah member add d1=10.1.0.1 --site dr\n  \
                            howdah member add n4      # creates no files; lets a removed member return"
     )]
     Add(AddArgs),
     /// Create the files for a new machine of a member, and print the command that installs it
     #[command(
-        after_long_help = "Examples:\n  howdah member replace n2\n  howdah member replace n2=10.0.0.9"
+        after_long_help = "Examples:\n  howdah member replace n2\n  howdah member replace n2=admin@10.0.0.9 --install"
     )]
     Replace(ReplaceArgs),
     /// Remove members while clients write; a leader hands over first
@@ -78,6 +79,9 @@ pub struct FileArgs {
     /// Value of the tag `site` (default: that of the old machine, the cluster's only site, or main)
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub site: Option<String>,
+    /// Install and start the member through ssh, and wait until it is ready, instead of printing the command
+    #[arg(long, conflicts_with = "dry_run")]
+    pub install: bool,
     /// Check everything, and write nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -107,6 +111,8 @@ pub struct FilesView {
     pub like: Option<PathBuf>,
     /// The shell command that installs and starts the member.
     pub install: Option<String>,
+    /// The member was installed with `--install`, and is ready.
+    pub installed: bool,
     pub warnings: Vec<String>,
     /// What the failure of the leader will mean when the member has joined.
     pub outlook: Option<String>,
@@ -142,6 +148,12 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
         status.prospect(Some((name, is_witness, site)), &[]).to_string()
     };
     if !args.member.contains('=') {
+        if args.files.install {
+            return Err(Failure::Usage(format!(
+                "--install needs the machine; write {}=USER@HOST",
+                args.member
+            )));
+        }
         site::check(status, &args.member, args.files.site.as_deref())?;
         if !dry_run {
             admit(reached, &args.member).await?;
@@ -155,7 +167,15 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
         });
     }
     let member = MemberArg::parse(&status.scope, &args.member, args.witness)?;
-    if status.any_member(&member.name).is_some() {
+    if let Some(known) = status.any_member(&member.name) {
+        if args.files.install && runs_on(known, &member) {
+            return until_ready(
+                global,
+                &known.control_address,
+                FilesView { name: member.name, ..FilesView::default() },
+            )
+            .await;
+        }
         let name = member.name;
         let text = format!(
             "{name} is a member already; for a new machine, run `howdah member replace {}`",
@@ -169,7 +189,40 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
     if !dry_run {
         admit(reached, &new.view.name).await?;
     }
-    new.write()
+    carry_out(global, &args.files, new).await
+}
+
+/// Whether an earlier command has installed this machine.
+fn runs_on(known: &MemberReport, wanted: &MemberArg) -> bool {
+    known.state != MemberState::Unreachable && files::host_of(&known.control_address) == wanted.host
+}
+
+async fn carry_out(global: &Global, args: &FileArgs, new: NewMember) -> Result<FilesView, Failure> {
+    if !args.dry_run {
+        new.write()?;
+    }
+    if !args.install {
+        return Ok(new.view);
+    }
+    // They can explain why the check fails.
+    new.view.warnings.iter().for_each(|warning| output::warn(warning));
+    let machine = [new.installation];
+    remote::check(&machine, Purpose::NewMachine)?;
+    remote::install(&machine, Purpose::NewMachine)?;
+    until_ready(global, &new.address, new.view).await
+}
+
+async fn until_ready(
+    global: &Global,
+    address: &str,
+    view: FilesView,
+) -> Result<FilesView, Failure> {
+    remote::wait_until_ready(&Endpoints {
+        addresses: vec![address.to_owned()],
+        ..client::endpoints(global)?
+    })
+    .await?;
+    Ok(FilesView { installed: true, ..view })
 }
 
 /// The files of `howdah init` lack a section `backup` that was added on the members later.
@@ -220,20 +273,31 @@ async fn replace(
     let name = args.member.split('=').next().unwrap_or_default();
     let old = status.any_member(name).ok_or_else(|| unknown_member(name))?;
     require_majority(status)?;
-    if old.state != MemberState::Unreachable {
+    let same_host = || format!("{name}={}", files::host_of(&old.control_address));
+    let text = if args.member.contains('=') { args.member.clone() } else { same_host() };
+    let member = MemberArg::parse(&status.scope, &text, old.is_witness())?;
+    if args.files.install && runs_on(old, &member) {
+        return until_ready(
+            global,
+            &old.control_address,
+            FilesView { name: member.name, ..FilesView::default() },
+        )
+        .await;
+    } else if old.state != MemberState::Unreachable {
         return Err(Failure::Refused(format!(
             "{name} is still running; stop Howdah there first, or use `howdah member add` with another name and then \
              `howdah member remove {name}`"
         )));
     }
-    let same_host = || format!("{name}={}", files::host_of(&old.control_address));
-    let text = if args.member.contains('=') { args.member.clone() } else { same_host() };
-    let member = MemberArg::parse(&status.scope, &text, old.is_witness())?;
-    plan(global, &args.files, reached, member).await?.write()
+    let new = plan(global, &args.files, reached, member).await?;
+    carry_out(global, &args.files, new).await
 }
 
 fn for_people(view: &FilesView) -> String {
     let (name, verb) = (&view.name, if view.dry_run { "Would create" } else { "Created" });
+    if view.installed {
+        return format!("{name} is installed and ready.\n");
+    }
     let (Some(dir), Some(like), Some(install)) = (&view.dir, &view.like, &view.install) else {
         return match view.dry_run {
             true => format!("All preconditions are met; {name} was not added.\n"),

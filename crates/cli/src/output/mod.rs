@@ -39,6 +39,11 @@ pub fn print(text: &str) -> Result<(), Failure> {
     })
 }
 
+/// Prints a warning on stderr. If that is closed, the warning is lost.
+pub fn warn(text: &str) {
+    let _ = writeln!(std::io::stderr(), "howdah: warning: {text}");
+}
+
 /// Formats `value` as JSON or YAML, or calls `table` for the text format.
 ///
 /// # Errors

@@ -34,6 +34,7 @@ pub(super) fn configurations(
     args: &InitArgs,
     members: &[MemberArg],
     source: Option<source::Source>,
+    password: &str,
 ) -> Vec<String> {
     let mut tail = String::new();
     tail.extend(
@@ -45,8 +46,7 @@ pub(super) fn configurations(
     } else if args.from_backup.is_none() {
         tail += &format!(
             "  # The superuser of new data gets this password. `howdah psql` uses it to reach other members.\n  \
-             authentication: {{ superuser: {{ password: \"{:032x}\" }} }}\n",
-            rand::random::<u128>()
+             authentication: {{ superuser: {{ password: \"{password}\" }} }}\n"
         );
     }
     tail += TAIL;
@@ -176,7 +176,7 @@ mod tests {
     fn config(words: &str, index: usize) -> Config {
         let args = args(words);
         let members = members(&args).unwrap();
-        let text = configurations(&args, &members, None).swap_remove(index);
+        let text = configurations(&args, &members, None, "secret").swap_remove(index);
         let variables = BTreeMap::from([("HOWDAH_POSTGRESQL_BIN_DIR".into(), "/bin".into())]);
         let (config, warnings) =
             Config::from_text(Path::new("t.yml"), &text, 0o600, &variables).unwrap();
@@ -241,7 +241,7 @@ mod tests {
         ] {
             let args = args(words);
             let result = members(&args).and_then(|members| {
-                let files: Vec<_> = configurations(&args, &members, None);
+                let files: Vec<_> = configurations(&args, &members, None, "secret");
                 check_files(&members, &files)
             });
             let error = result.expect_err(words);
@@ -256,7 +256,7 @@ mod tests {
     fn two_members_cause_a_warning() {
         let args = args("--scope main n1=10.0.0.1 n2=10.0.0.2");
         let members = members(&args).unwrap();
-        let files: Vec<_> = configurations(&args, &members, None);
+        let files: Vec<_> = configurations(&args, &members, None, "secret");
         let all_warnings = check_files(&members, &files).unwrap();
         assert_eq!(all_warnings.len(), 1, "{all_warnings:?}");
         assert!(

@@ -11,31 +11,44 @@ pub(super) const HOME: &str = "/etc/howdah";
 /// The service unit can write below these directories.
 const WRITABLE: [&str; 3] = ["/var/lib/howdah", "/var/lib/postgresql", "/var/lib/pgsql"];
 const DROP_INS: &str = "/etc/systemd/system/howdah.service.d";
-const STOP_UNUSED: &str = include_str!("stop_unused.sh");
 
 /// The installation of one member.
-pub struct Installation<'a> {
+pub struct Installation {
     /// It contains the member's directory.
-    pub dir: &'a Path,
-    pub member: &'a MemberArg,
-    /// The agent creates these directories itself, so the command creates only their parents.
-    pub created_later: &'a [&'a Path],
+    pub dir: PathBuf,
+    pub member: MemberArg,
+    pub raft_dir: PathBuf,
+    /// `None` for a witness.
+    pub data_dir: Option<PathBuf>,
+    /// `None` for a witness.
+    pub postgres_port: Option<u16>,
     /// `backup.destination_path`, which can be a directory.
-    pub backups: Option<&'a str>,
+    pub backups: Option<String>,
 }
 
-impl Installation<'_> {
-    pub fn command(&self) -> String {
-        self.through_ssh(&self.steps(None))
-    }
+/// The commands that give the files in `home` their owners and modes.
+pub(super) fn set_owners(home: &str) -> [String; 3] {
+    [
+        // The agent must be able to read this file, but not to write it, because root runs `howdah run` with it.
+        format!("chown root:postgres {home}/{CONFIG}"),
+        format!("chmod 0640 {home}/{CONFIG}"),
+        // The agent writes renewed certificates to this directory.
+        format!("chown -R postgres: {home}/{TLS}"),
+    ]
+}
 
-    /// The same, but it first stops a cluster of Debian that has this port and has never been used.
-    pub fn command_that_frees(&self, port: u16) -> String {
-        self.through_ssh(&self.steps(Some(port).filter(|_| !self.member.is_witness)))
+impl Installation {
+    pub fn command(&self) -> String {
+        let unpack = format!(
+            "set -e; umask 022; mkdir -p {HOME}; tar -C {HOME} --strip-components=1 --no-same-owner -xf -"
+        );
+        self.through_ssh(
+            &[&[unpack][..], &set_owners(HOME), &self.prepare_and_start()].concat().join("; "),
+        )
     }
 
     fn through_ssh(&self, script: &str) -> String {
-        let MemberArg { name, host, login, .. } = self.member;
+        let MemberArg { name, host, login, .. } = &self.member;
         let files = format!("tar -C {} -cf - {name}", quoted(&self.dir.display().to_string()));
         if login == "root" {
             return format!("{files} | ssh root@{host} {}", quoted(script));
@@ -50,34 +63,27 @@ impl Installation<'_> {
         )
     }
 
-    fn steps(&self, port_to_free: Option<u16>) -> String {
-        let mut steps = vec![
-            "set -e".to_owned(),
-            format!("mkdir -p {HOME}"),
-            format!("tar -C {HOME} --strip-components=1 --no-same-owner -xf -"),
-            // The agent must be able to read this file, but not to write it, because root runs `howdah run` with it.
-            format!("chown root:postgres {HOME}/{CONFIG}"),
-            format!("chmod 0640 {HOME}/{CONFIG}"),
-            // The agent writes renewed certificates to this directory.
-            format!("chown -R postgres: {HOME}/{TLS}"),
-        ];
-        let mut written = parents(self.created_later);
+    /// The commands that follow when the files are in place.
+    pub(super) fn prepare_and_start(&self) -> Vec<String> {
+        // The agent creates these directories itself.
+        let dirs: Vec<&Path> =
+            self.data_dir.as_deref().into_iter().chain([&*self.raft_dir]).collect();
+        let (mut steps, mut written) = (Vec::new(), parents(&dirs));
         for parent in &written {
             let parent = quoted(&parent.display().to_string());
             steps.push(format!(
                 "[ -d {parent} ] || install -d -o postgres -g postgres -m 0700 {parent}"
             ));
         }
-        steps.extend(port_to_free.map(|port| format!("sh -c {} - {port}", quoted(STOP_UNUSED))));
         steps.push("howdah config check".to_owned());
         // Each upgrade of PostgreSQL's package would otherwise start a second server on adopted data, and its purge would
         // delete the data.
-        for dir in self.created_later.iter().filter_map(|dir| debian_config_dir(dir)) {
+        if let Some(dir) = self.data_dir.as_deref().and_then(debian_config_dir) {
             let (start, main) = (format!("{dir}/start.conf"), format!("{dir}/postgresql.conf"));
             steps.push(format!("[ ! -f {main} ] || mv {main} {main}.unused"));
             steps.push(format!("[ ! -f {start} ] || echo disabled >{start}"));
         }
-        written.extend(self.backups.map(PathBuf::from).filter(|it| it.is_absolute()));
+        written.extend(self.backups.as_ref().map(PathBuf::from).filter(|it| it.is_absolute()));
         let lines: Vec<String> = drop_in(&written).iter().map(|line| quoted(line)).collect();
         if !lines.is_empty() {
             steps.push(format!("mkdir -p {DROP_INS}"));
@@ -88,7 +94,7 @@ impl Installation<'_> {
             steps.push("systemctl daemon-reload".to_owned());
         }
         steps.push("systemctl enable --now howdah".to_owned());
-        steps.join("; ")
+        steps
     }
 }
 
@@ -149,9 +155,18 @@ pub(super) fn quoted(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn command(dir: &Path, name: &str, host: &str, created_later: &[&Path]) -> String {
-        let member = &MemberArg::parse("main", &format!("{name}={host}"), false).unwrap();
-        Installation { dir, member, created_later, backups: None }.command()
+    fn command(dir: &Path, name: &str, host: &str, dirs: &[&Path]) -> String {
+        let member = MemberArg::parse("main", &format!("{name}={host}"), false).unwrap();
+        let (data_dir, raft_dir) = (Some(dirs[0].to_owned()), dirs[dirs.len() - 1].to_owned());
+        Installation {
+            dir: dir.to_owned(),
+            member,
+            raft_dir,
+            data_dir,
+            postgres_port: None,
+            backups: None,
+        }
+        .command()
     }
 
     #[test]
@@ -171,7 +186,7 @@ mod tests {
         let line = command(Path::new("main"), "n1", "10.0.0.1", &dirs);
         assert_eq!(
             line,
-            "tar -C main -cf - n1 | ssh root@10.0.0.1 'set -e; mkdir -p /etc/howdah; \
+            "tar -C main -cf - n1 | ssh root@10.0.0.1 'set -e; umask 022; mkdir -p /etc/howdah; \
              tar -C /etc/howdah --strip-components=1 --no-same-owner -xf -; \
              chown root:postgres /etc/howdah/howdah.yml; chmod 0640 /etc/howdah/howdah.yml; \
              chown -R postgres: /etc/howdah/tls; \

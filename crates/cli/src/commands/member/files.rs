@@ -38,10 +38,10 @@ const NOT_FOR_WITNESS: [&str; 6] =
     ["postgresql", "proxy", "pgbouncer", "vip", "backup", "bootstrap"];
 
 pub(super) struct NewMember {
-    member: MemberArg,
+    pub installation: install::Installation,
+    /// Of its gRPC port.
+    pub address: String,
     scope: String,
-    /// The directory of the cluster.
-    dir: PathBuf,
     document: Value,
     text: String,
     pub view: FilesView,
@@ -100,42 +100,36 @@ impl NewMember {
         if member.is_witness && document["tls"]["cert"].is_string() {
             warnings.push(init::renewal_by_hand(&dir, &member.name));
         }
-        let dirs = ["postgresql", "raft"].map(|section| document[section]["data_dir"].as_str());
-        let dirs: Vec<&Path> = dirs.into_iter().flatten().map(Path::new).collect();
-        let backups = document["backup"]["destination_path"].as_str();
+        let (address, installation) = (address.to_owned(), installation(&document, &dir, &member));
         let view = FilesView {
             dry_run: args.dry_run,
             name: member.name.clone(),
             dir: Some(dir.join(&member.name)),
             like: Some(like),
-            install: Some(
-                install::Installation { dir: &dir, member: &member, created_later: &dirs, backups }
-                    .command(),
-            ),
+            install: Some(installation.command()),
+            installed: false,
             warnings,
             outlook: None,
         };
-        Ok(Self { member, scope: status.scope.clone(), dir, document, text, view })
+        Ok(Self { installation, address, scope: status.scope.clone(), document, text, view })
     }
 
     pub fn lacks_backup(&self) -> bool {
-        !self.member.is_witness && self.document["backup"].is_null()
+        !self.installation.member.is_witness && self.document["backup"].is_null()
     }
 
     /// The member's directory appears only when it is complete. An earlier one is kept as `.NAME.old`.
-    pub fn write(self) -> Result<FilesView, Failure> {
-        if self.view.dry_run {
-            return Ok(self.view);
-        }
-        let (name, failed) = (&self.member.name, || Failure::io(self.dir.display()));
+    pub fn write(&self) -> Result<(), Failure> {
+        let dir = &self.installation.dir;
+        let (name, failed) = (&self.installation.member.name, || Failure::io(dir.display()));
         let mut builder = tempfile::Builder::new();
         builder.prefix(".howdah-member-").permissions(Permissions::from_mode(0o700));
-        let temporary = builder.tempdir_in(&self.dir).map_err(failed())?;
+        let temporary = builder.tempdir_in(dir).map_err(failed())?;
         let (home, tls) = (temporary.path().join(name), &self.document["tls"]);
         if tls["cert"].is_string() {
-            self.member.issue(
+            self.installation.member.issue(
                 &self.scope,
-                &self.dir.join(PKI),
+                &dir.join(PKI),
                 &home,
                 tls["ca_key"].is_string(),
             )?;
@@ -143,7 +137,7 @@ impl NewMember {
         let written = files::make_dir(&home.join(TLS))
             .and_then(|()| files::write(&home.join(CONFIG), &self.text, 0o600));
         written.map_err(|why| Failure::Error(why.to_string()))?;
-        let (target, old) = (self.dir.join(name), self.dir.join(format!(".{name}.old")));
+        let (target, old) = (dir.join(name), dir.join(format!(".{name}.old")));
         if target.exists() {
             if old.exists() {
                 fs::remove_dir_all(&old).map_err(failed())?;
@@ -151,8 +145,21 @@ impl NewMember {
             fs::rename(&target, &old).map_err(failed())?;
         }
         fs::rename(&home, &target).map_err(failed())?;
-        fs::File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(failed())?;
-        Ok(self.view)
+        fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed())
+    }
+}
+
+fn installation(document: &Value, dir: &Path, member: &MemberArg) -> install::Installation {
+    let text = |section: &str, key: &str| document[section][key].as_str();
+    let port = text("postgresql", "listen")
+        .and_then(|listen| howdah_config::HostList::parse(listen)?.port);
+    install::Installation {
+        dir: dir.to_owned(),
+        member: member.clone(),
+        raft_dir: text("raft", "data_dir").unwrap_or_default().into(),
+        data_dir: text("postgresql", "data_dir").map(PathBuf::from),
+        postgres_port: (!member.is_witness).then_some(port.unwrap_or(5432)),
+        backups: text("backup", "destination_path").map(str::to_owned),
     }
 }
 
