@@ -113,6 +113,9 @@ fn seconds(ms: u64) -> Value {
     json!(std::time::Duration::from_millis(ms).as_secs_f64())
 }
 
+/// The lines that `howdah init` gives a cluster.
+pub const INITIAL_HBA: [&str; 2] = ["local all all peer", "hostssl all all all scram-sha-256"];
+
 /// The values with which a member overrides the cluster's, in the same form.
 pub fn overrides(config: &Config, for_admin: bool) -> Value {
     let (parameters, pg_hba) =

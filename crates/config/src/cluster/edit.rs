@@ -48,6 +48,11 @@ pub fn edit(
 ) -> Result<Edited, Vec<Finding>> {
     let mut wanted = match edit {
         Edit::Patch(patch) => merged(document(current), with_usual_names(patch)),
+        // Before version 0.5.0, these lines were in the members' files. Documents for such clusters do not repeat them, and would
+        // lock all clients out.
+        Edit::Replace(new) if current.pg_hba == super::INITIAL_HBA => {
+            merged(json!({ "postgresql": { "pg_hba": current.pg_hba } }), with_usual_names(new))
+        }
         Edit::Replace(new) => with_usual_names(new),
         // An earlier version neither undoes a promotion nor causes one.
         Edit::Restore(mut settings) => {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
+use howdah_config::cluster::INITIAL_HBA;
 use howdah_config::{Config, ConfigError, Finding, HostPort};
 use howdah_pki::Paths;
 use howdah_pki::files::CA_KEY;
@@ -17,17 +18,18 @@ use crate::member_file::{Address, MemberFile, quoted as yaml_text};
 /// The end of the section `postgresql`, and the settings of the new cluster.
 const TAIL: &str = "  # Lets psql find the local socket.
   system_socket: true
-  # Clients log in over TLS with a password. On the local socket, operating system users can log in
-  # only as the role with their own name.
-  pg_hba:
-    - local all all peer
-    - hostssl all all all scram-sha-256
 bootstrap:
   dcs:
     # With `on` or `quorum`, a failover loses no acknowledged write. While no standby is connected,
     # only the leader has new writes; with `synchronous_mode_strict: true`, they wait instead.
     # Use the same values in every member's file. `howdah edit-config` changes them later.
     synchronous_mode: ";
+
+const HBA: &str = "    postgresql:
+      # Clients log in over TLS with a password. On the local socket, operating system users can log in
+      # only as the role with their own name.
+      pg_hba:
+";
 
 /// Returns the configuration of each member.
 pub(super) fn configurations(
@@ -52,6 +54,8 @@ pub(super) fn configurations(
     tail += TAIL;
     // Of two members, neither takes over automatically.
     tail += if members.len() >= 3 && args.members.len() >= 2 { "quorum\n" } else { "off\n" };
+    tail += HBA;
+    tail.extend(INITIAL_HBA.map(|line| format!("        - {line}\n")));
     tail.extend(source.map(|it| it.settings));
     members.iter().map(|member| yaml(args, members, member, &tail)).collect()
 }
