@@ -1,6 +1,6 @@
 //! The cluster-wide settings as a document with Patroni's names and units, for `/config`, `show-config` and `edit-config`.
 
-mod edit;
+pub(crate) mod edit;
 mod risks;
 
 use std::collections::BTreeMap;

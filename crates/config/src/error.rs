@@ -98,6 +98,13 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
+    /// Whether each mistake is in a key that names a file, which may not exist yet.
+    pub fn concerns_only_files(&self) -> bool {
+        let names_file =
+            |key: &str| key.ends_with("file") || key.ends_with("_ca") || key.ends_with(".ca");
+        matches!(self, Self::Invalid { findings, .. } if findings.iter().all(|finding| names_file(&finding.key)))
+    }
+
     pub(super) fn read(file: &Path, source: std::io::Error) -> Self {
         let file = file.to_owned();
         match source.kind() {

@@ -13,6 +13,7 @@ pub mod backup;
 mod bootstrap;
 mod check;
 pub mod cluster;
+pub mod common;
 pub mod desired;
 mod env;
 mod error;
@@ -76,7 +77,7 @@ pub use rest::{Allowed, Allowlist, Anonymous, BasicAuth, PATRONI_VERSION, RestCo
 pub use secret::{Secret, shown_change};
 pub use separate_proxy::SeparateProxyConfig;
 use source::Replacement;
-pub use source::{SourceFile, Sources, backup_section, default_path};
+pub use source::{SourceFile, Sources, default_path};
 pub use tags::{KNOWN_TAGS, Tags};
 pub use units::duration as parse_duration;
 pub use value::Place;

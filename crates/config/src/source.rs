@@ -42,22 +42,6 @@ impl SourceFile {
     }
 }
 
-/// The section `backup` as the files at `path` have it, for the file of another member. It is null if there is none.
-///
-/// # Errors
-/// If a file cannot be read.
-pub fn backup_section(path: &Path) -> Result<serde_json::Value, ConfigError> {
-    let mut section = serde_json::Value::Null;
-    for file in Sources::read(path)?.files {
-        let mut document = crate::cluster::from_yaml(&file.path, &file.text)?;
-        let keys = document.get_mut("backup").and_then(|it| it.as_object_mut()).map(std::mem::take);
-        for (key, value) in keys.into_iter().flatten().filter(|(key, _)| key != "bootstrap") {
-            section[key] = value;
-        }
-    }
-    Ok(section)
-}
-
 /// Cluster-wide settings that take the place of `bootstrap.dcs`.
 pub(super) enum Replacement {
     OfPatroni(Node),

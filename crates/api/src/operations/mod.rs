@@ -311,9 +311,12 @@ impl Control for ControlService {
         &self,
         _: Request<BackupSectionRequest>,
     ) -> Answer<BackupSectionResponse> {
-        let section = howdah_config::backup_section(&self.0.configured().file)
+        let common = howdah_config::common::document(&self.0.configured().file)
             .map_err(|why| ErrorReason::Refused.status(why.to_string()))?;
-        Ok(Response::new(BackupSectionResponse { json: section.to_string() }))
+        Ok(Response::new(BackupSectionResponse {
+            json: common["backup"].to_string(),
+            common_json: common.to_string(),
+        }))
     }
 
     type AddMemberStream = Steps;

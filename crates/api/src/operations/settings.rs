@@ -74,10 +74,17 @@ impl ForAudit<Success> for EditConfigResponse {
 pub(super) fn current(node: &NodeHandle, caller: &Caller) -> GetConfigResponse {
     let (state, is_admin) = (node.state(), caller.has_role(Role::Admin));
     let json = if is_admin { cluster::to_json(&state) } else { cluster::to_public_json(&state) };
+    let mut overrides = cluster::overrides(&node.configured(), is_admin);
+    if let Some(own) = overrides["postgresql"].as_object_mut().filter(|_| !state.own_hba_replaces) {
+        own.remove("pg_hba");
+    }
+    let common = is_admin
+        .then(|| serde_json::json!(howdah_config::common::values(&node.configured())).to_string());
     GetConfigResponse {
+        common_json: common.unwrap_or_default(),
         json: json.to_string(),
         version: state.settings_history.version(),
-        overrides_json: cluster::overrides(&node.configured(), is_admin).to_string(),
+        overrides_json: overrides.to_string(),
     }
 }
 

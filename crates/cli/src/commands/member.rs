@@ -6,8 +6,8 @@ mod site;
 
 use std::path::PathBuf;
 
-use howdah_core::report::{ClusterReport, MemberReport};
-use howdah_core::status::MemberState;
+use howdah_core::report::ClusterReport;
+use howdah_core::status::{MemberReport, MemberState};
 use howdah_rpc::control::{BackupSectionRequest, BackupsRequest, MemberRequest, Progress};
 use serde::Serialize;
 use tonic::Streaming;
@@ -19,7 +19,7 @@ use crate::args::Global;
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::output;
-use files::NewMember;
+use files::{NewMember, Running};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum MemberCommand {
@@ -70,7 +70,7 @@ pub struct FileArgs {
     /// The directory that `howdah init` has created (default: the one that contains --keys, or ./SCOPE)
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Copy the configuration of this member in DIR, or this file (default: the member's own, or the newest in DIR)
+    /// Copy the configuration of this member in DIR, or this file (default: the member's own, or the newest in DIR, with the leader's present settings)
     #[arg(long, value_name = "MEMBER|FILE")]
     pub like: Option<String>,
     /// Value of the tag `zone`
@@ -225,7 +225,7 @@ async fn until_ready(
     Ok(FilesView { installed: true, ..view })
 }
 
-/// The files of `howdah init` lack a section `backup` that was added on the members later.
+/// The files of `howdah init` lack what was added on the members later.
 async fn plan(
     global: &Global,
     args: &FileArgs,
@@ -234,10 +234,8 @@ async fn plan(
 ) -> Result<NewMember, Failure> {
     super::switchover::require_sites(&reached.status, args.site.as_deref().unwrap_or_default())?;
     site::check(&reached.status, &member.name, args.site.as_deref())?;
-    let section = reached.client.backup_section(BackupSectionRequest {}).await.ok();
-    let section = section.and_then(|it| serde_json::from_str(&it.into_inner().json).ok());
-    let section = section.filter(serde_json::Value::is_object);
-    let mut new = NewMember::plan(global, args, &reached.status, member, section)?;
+    let running = running_configuration(global, args, reached).await?;
+    let mut new = NewMember::plan(global, args, &reached.status, member, running)?;
     // The call fails if that member has no backups.
     if new.lacks_backup()
         && reached.client.backups(BackupsRequest { tasks_only: true }).await.is_ok()
@@ -247,6 +245,27 @@ async fn plan(
         new.view.warnings.push(text.to_owned());
     }
     Ok(new)
+}
+
+/// Asks the leader, because a witness lacks most sections, and a standby can have a special purpose.
+async fn running_configuration(
+    global: &Global,
+    args: &FileArgs,
+    reached: &mut Reached,
+) -> Result<Running, Failure> {
+    let ask =
+        async |client: &mut client::Client| client.backup_section(BackupSectionRequest {}).await;
+    let leader = reached.status.members.iter().find(|member| member.leads());
+    let address = leader.map_or(&reached.address, |leader| &leader.control_address);
+    let answer = match client::ask_one(address, &client::endpoints(global)?, ask).await {
+        Ok(answer) => answer,
+        Err(_) => {
+            ask(&mut reached.client).await.map(tonic::Response::into_inner).unwrap_or_default()
+        }
+    };
+    let object = |json: &str| serde_json::from_str(json).ok().filter(serde_json::Value::is_object);
+    let common = object(&answer.common_json).filter(|_| args.like.is_none() && leader.is_some());
+    Ok(common.map_or_else(|| Running::Backup(object(&answer.json)), Running::Common))
 }
 
 pub(super) async fn admit(reached: &mut Reached, name: &str) -> Result<(), Failure> {

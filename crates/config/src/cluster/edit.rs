@@ -228,7 +228,7 @@ fn with_usual_names(mut document: Json) -> Json {
     document
 }
 
-fn merged(target: Json, patch: Json) -> Json {
+pub(crate) fn merged(target: Json, patch: Json) -> Json {
     let Json::Object(patch) = patch else { return patch };
     let mut target = if let Json::Object(target) = target { target } else { Map::new() };
     for (key, value) in patch {

@@ -135,8 +135,12 @@ pub(in crate::commands) fn check_files(
     let mut all_warnings = Vec::new();
     for (member, text) in members.iter().zip(files) {
         let file = Path::new(&member.name).join(CONFIG);
-        let (_, warnings) = Config::from_text(&file, text, 0o600, &variables)
-            .map_err(|error| invalid(&member.name, &error))?;
+        let warnings = match Config::from_text(&file, text, 0o600, &variables) {
+            Ok((_, warnings)) => warnings,
+            // These files are on the members, too.
+            Err(error) if error.concerns_only_files() => Vec::new(),
+            Err(error) => return Err(invalid(&member.name, &error)),
+        };
         for warning in warnings {
             let text = without_position(&warning);
             if !all_warnings.contains(&text) {

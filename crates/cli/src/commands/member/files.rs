@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use howdah_config::HostPort;
 use howdah_config::cluster::from_yaml;
+use howdah_config::{HostPort, common};
 use howdah_core::cluster::sites::SITE;
 use howdah_core::cluster::tags::ZONE;
 use howdah_core::report::ClusterReport;
@@ -47,18 +47,25 @@ pub(super) struct NewMember {
     pub view: FilesView,
 }
 
+/// What a running member has told about its configuration.
+pub(super) enum Running {
+    Common(Value),
+    /// With `--like`, or before version 0.5.0, only this section is copied.
+    Backup(Option<Value>),
+}
+
 fn refused(text: String) -> Failure {
     Failure::Refused(text)
 }
 
 impl NewMember {
-    /// Checks everything that can be checked here, and writes nothing. `backup` is the section of a running member.
+    /// Checks everything that can be checked here, and writes nothing.
     pub fn plan(
         global: &Global,
         args: &FileArgs,
         status: &ClusterReport,
         member: MemberArg,
-        backup: Option<Value>,
+        running: Running,
     ) -> Result<Self, Failure> {
         let dir = cluster_dir(global, args, &status.scope)?;
         let like = template(args, status, &dir, &member)?;
@@ -71,10 +78,24 @@ impl NewMember {
             );
             return Err(refused(text));
         }
-        let copied = backup.filter(|_| document["backup"].is_null() && !member.is_witness);
-        if let Some(section) = &copied {
-            document["backup"] = section.clone();
-        }
+        let mut warnings = match running {
+            Running::Common(mut common) => {
+                NOT_FOR_WITNESS
+                    .into_iter()
+                    .filter(|_| member.is_witness)
+                    .for_each(|section| remove(&mut common, "", section));
+                common::take_over(&mut document, &common)
+            }
+            Running::Backup(Some(section))
+                if document["backup"].is_null() && !member.is_witness =>
+            {
+                let mut copied = json!({});
+                let warnings = common::take_over(&mut copied, &json!({ "backup": section }));
+                document["backup"] = copied["backup"].take();
+                warnings
+            }
+            Running::Backup(_) => Vec::new(),
+        };
         adapt(&mut document, &member, status, args);
         let address = document["raft"]["self_addr"].as_str().unwrap_or_default();
         if let Some(other) = status
@@ -89,14 +110,8 @@ impl NewMember {
         let yaml =
             serde_saphyr::to_string(&document).map_err(|why| Failure::Error(why.to_string()))?;
         let text = format!("{HEAD}{yaml}");
-        let mut warnings =
-            init::check_files(std::slice::from_ref(&member), std::slice::from_ref(&text))?;
-        let keys = copied.iter().filter_map(Value::as_object).flatten();
-        warnings.extend(keys.filter(|(key, _)| key.ends_with("_file")).map(|(key, file)| {
-            format!(
-                "backup.{key} names {file}; copy this file from a running member to the new one"
-            )
-        }));
+        warnings
+            .extend(init::check_files(std::slice::from_ref(&member), std::slice::from_ref(&text))?);
         if member.is_witness && document["tls"]["cert"].is_string() {
             warnings.push(init::renewal_by_hand(&dir, &member.name));
         }
