@@ -54,6 +54,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
         ignored: new.bootstrap.ignored_keys(&howdah_config::cluster::to_json(&postgres.state())),
     };
     let mut config = (*old).clone();
+    config.values.reload(&new.values);
     config.tags = new.tags;
     config.proxy.allowlist = new.proxy.allowlist;
     config.postgresql.parameters = new.postgresql.parameters;

@@ -17,6 +17,10 @@ impl std::fmt::Debug for Values {
     }
 }
 
+fn requires(path: &str, change: ChangeRequires) -> bool {
+    keys::find(path).is_some_and(|key| key.change_requires == change)
+}
+
 impl Values {
     /// The sections, or the keys of `postgresql`, in which `new` differs, and which are read only at the start.
     pub fn changes_that_need_a_restart(&self, new: &Values) -> Vec<String> {
@@ -30,6 +34,14 @@ impl Values {
             keys::KEYS.iter().filter(needs_restart).filter(differs).map(group).collect();
         groups.dedup();
         groups
+    }
+
+    /// Takes the values of `new` that a reload puts in force, or reports as ignored.
+    pub fn reload(&mut self, new: &Values) {
+        self.0.retain(|path, _| requires(path, ChangeRequires::Restart));
+        self.0.extend(
+            new.0.clone().into_iter().filter(|(path, _)| !requires(path, ChangeRequires::Restart)),
+        );
     }
 
     /// All values, without passwords.

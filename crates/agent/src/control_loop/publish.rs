@@ -102,6 +102,9 @@ impl ControlLoop {
             has_checksums: postgres
                 .checks
                 .with_statistics(|statistics| Some(statistics.server.as_ref()?.has_checksums)),
+            untuned_memory_mb: postgres
+                .checks
+                .with_statistics(|statistics| statistics.server.as_ref()?.untuned_memory_mb),
             delays: None,
             clients: postgres
                 .checks

@@ -224,19 +224,43 @@ async fn cluster_settings(endpoints: &Endpoints) -> Result<serde_json::Value, Fa
     document(&client.get_config(GetConfigRequest {}).await?.into_inner().json)
 }
 
-/// Asks each member with which values it overrides the cluster's. Members that do not answer are left out.
+/// Asks each server for its configuration. Members that do not answer are left out.
+pub(super) async fn configurations<'a>(
+    status: &'a ClusterReport,
+    endpoints: &Endpoints,
+) -> Vec<(&'a howdah_core::status::MemberReport, howdah_rpc::control::GetConfigResponse)> {
+    let mut all = Vec::new();
+    for member in status.members.iter().filter(|member| member.state != MemberState::Unreachable) {
+        let ask = async |client: &mut Client| client.get_config(GetConfigRequest {}).await;
+        all.extend(
+            client::ask_one(&member.control_address, endpoints, ask)
+                .await
+                .map(|answer| (member, answer)),
+        );
+    }
+    all
+}
+
+/// The values with which each member overrides the cluster's.
 pub(super) async fn overrides(
     status: &ClusterReport,
     endpoints: &Endpoints,
 ) -> Vec<(String, BTreeMap<String, String>)> {
-    let mut all = Vec::new();
-    for member in status.members.iter().filter(|member| member.state != MemberState::Unreachable) {
-        let ask = async |client: &mut Client| client.get_config(GetConfigRequest {}).await;
-        let answer = client::ask_one(&member.control_address, endpoints, ask).await.ok();
-        let own = answer.and_then(|answer| document(&answer.overrides_json).ok());
-        all.extend(own.map(|own| (member.name.0.clone(), howdah_config::cluster::values(&own))));
-    }
-    all
+    let all = configurations(status, endpoints).await.into_iter();
+    all.filter_map(|(member, answer)| {
+        Some((
+            member.name.0.clone(),
+            howdah_config::cluster::values(&document(&answer.overrides_json).ok()?),
+        ))
+    })
+    .collect()
+}
+
+/// The warning for a cluster-wide key that has no effect on this member.
+pub(super) fn overridden(key: &str, member: &str) -> String {
+    format!(
+        "{key}: {member} uses the value in its own configuration; remove the key there, and run `howdah reload`"
+    )
 }
 
 pub(super) fn document(json: &str) -> Result<serde_json::Value, Failure> {

@@ -1,13 +1,15 @@
 //! `howdah doctor`: lists the problems of the cluster and, on a member, of its configuration.
 
-use howdah_config::{Config, ConfigError, default_path};
+use std::collections::BTreeMap;
+
+use howdah_config::{Config, ConfigError, common, default_path};
 use howdah_core::Problem;
 use howdah_core::cluster::journal::Severity;
 use howdah_core::report::{AppliedLog, ClusterReport, Summary, different_states};
 use howdah_rpc::control::{ConfigHistoryRequest, LogRequest};
 use serde::Serialize;
 
-use super::config::{FindingView, document};
+use super::config::{FindingView, configurations, document};
 use crate::args::Global;
 use crate::client::{self, Client, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
@@ -64,6 +66,11 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
                 }
                 let logs = logs(&reached.status, &endpoints).await;
                 findings.extend(different_states(&logs).iter().map(ProblemView::of_cluster));
+                let advice = differences(&reached.status, &endpoints)
+                    .await
+                    .into_iter()
+                    .chain(default_memory(&reached.status));
+                findings.extend(advice.map(|problem| ProblemView::of_cluster(&problem)));
                 if let Some(config) = config.filter(|_| !reached.status.members.is_empty()) {
                     findings.extend(ignored_settings(&config, &mut reached.client).await);
                 }
@@ -76,6 +83,38 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
     }
     findings.sort_by_key(|problem| (problem.severity, problem.advice));
     Ok(DoctorView { healthy: doctor::is_healthy(&findings), findings, left_behind, summary })
+}
+
+fn default_memory(status: &ClusterReport) -> Option<Problem> {
+    // A machine with 4 GB has somewhat less for programs.
+    const LARGE_MB: u64 = 3500;
+    let memory_mb = status.members.iter().map(|member| member.facts.untuned_memory_mb).min()??;
+    (memory_mb >= LARGE_MB).then_some(Problem::DefaultMemory { memory_mb })
+}
+
+/// Compares each member that may lead with the leader.
+async fn differences(status: &ClusterReport, endpoints: &Endpoints) -> Vec<Problem> {
+    let answers = configurations(status, endpoints).await.into_iter();
+    let all: Vec<(_, BTreeMap<String, String>)> = answers
+        .filter_map(|(member, answer)| {
+            Some((member, serde_json::from_str(&answer.common_json).ok()?))
+        })
+        .collect();
+    let Some((leader, of_leader)) = all.iter().find(|(member, _)| member.leads()) else {
+        return Vec::new();
+    };
+    let mut found = Vec::new();
+    for (member, values) in all.iter().filter(|(member, _)| !member.has_tag("nofailover")) {
+        let keys = common::differences(values, of_leader);
+        if !keys.is_empty() {
+            found.push(Problem::ConfigurationDiffers {
+                member: member.name.clone(),
+                leader: leader.name.clone(),
+                keys,
+            });
+        }
+    }
+    found
 }
 
 /// An upgrade of the package does not restart the member. Members of version 0.3.0 or later report this themselves.

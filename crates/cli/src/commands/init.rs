@@ -289,6 +289,7 @@ fn for_people(view: &InitView, started: Option<&MemberArg>) -> String {
     format!(
         "Created {dir} for cluster {} with {members}; {renewal}.\n\n\
          {next} With `ui` instead of `list`, the command serves its web page on this machine.\n\n{}\n\n\
+         PostgreSQL begins with its small defaults for memory; `howdah doctor` suggests values for these machines.\n\n\
          Protect {dir}/{PKI}/{CA_KEY}, which can create members and administrators, and {dir}/{ADMIN},\n\
          which is the certificate of an administrator.\n",
         view.scope, view.list_command

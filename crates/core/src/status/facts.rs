@@ -35,6 +35,9 @@ pub struct MemberFacts {
     /// On a primary: how long its last checkpoint needed to flush the files to disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint_sync_ms: Option<u64>,
+    /// The memory of its machine or container, as long as `shared_buffers` has PostgreSQL's default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub untuned_memory_mb: Option<u64>,
     /// Whether data checksums are on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub has_checksums: Option<bool>,

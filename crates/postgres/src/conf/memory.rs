@@ -97,13 +97,26 @@ fn needed_bytes(values: &Values) -> u128 {
 }
 
 fn total_bytes() -> Option<u128> {
-    let meminfo = read_to_string("/proc/meminfo").ok()?;
-    let kb = |key| {
-        meminfo
-            .lines()
-            .find_map(|it| it.strip_prefix(key)?.split_whitespace().next()?.parse::<u128>().ok())
-    };
-    Some((kb("MemTotal:")? + kb("SwapTotal:")?) << 10)
+    Some(u128::from(meminfo_kb("MemTotal:")? + meminfo_kb("SwapTotal:")?) << 10)
+}
+
+fn meminfo_kb(key: &str) -> Option<u64> {
+    read_to_string("/proc/meminfo")
+        .ok()?
+        .lines()
+        .find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse().ok())
+}
+
+/// The memory of this machine, or the lowest limit of this process's control groups.
+pub(crate) fn usable_mb() -> Option<u64> {
+    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let own =
+        PathBuf::from(groups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/"));
+    let files =
+        own.ancestors().map(|group| format!("/sys/fs/cgroup{}/memory.max", group.display()));
+    let files = files.chain(["/sys/fs/cgroup/memory/memory.limit_in_bytes".to_owned()]);
+    let limits = files.filter_map(|file| read_to_string(file).ok()?.trim().parse::<u64>().ok());
+    Some(limits.fold(meminfo_kb("MemTotal:")? << 10, u64::min) >> 20)
 }
 
 /// Those in use count, too, because the running server may have them.

@@ -7,7 +7,7 @@ pub mod args;
 pub mod hba;
 pub mod judge;
 pub mod limits;
-mod memory;
+pub(crate) mod memory;
 pub mod passfile;
 pub mod prepare;
 pub mod running;

@@ -70,6 +70,8 @@ pub struct ServerStatistics {
     pub checkpoint_write_ms: u64,
     pub checkpoint_sync_ms: u64,
     pub has_checksums: bool,
+    /// See `MemberFacts::untuned_memory_mb`.
+    pub untuned_memory_mb: Option<u64>,
     /// Those that retain the most WAL.
     pub slots: Vec<SlotStatistics>,
 }
@@ -199,7 +201,8 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
     } else {
         CHECKPOINTS_BEFORE_17
     };
-    let now = "SELECT (extract(epoch FROM now()) * 1000)::int8, (current_setting('data_checksums') = 'on')::int";
+    let now = "SELECT (extract(epoch FROM now()) * 1000)::int8, (current_setting('data_checksums') = 'on')::int,
+        (current_setting('shared_buffers') = '128MB')::int";
     require_own_server(postgres).await?;
     let (session, slots) =
         (postgres.sessions.for_checks(QUERY_LIMIT).await?, format!("{SLOTS} LIMIT {MAX_LISTED}"));
@@ -242,8 +245,14 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
         it.checkpoint_write_ms,
         it.checkpoint_sync_ms,
     ] = numbers(checkpoints)?;
-    let [now, checksums] = numbers(now)?;
+    let [now, checksums, default_buffers] = numbers(now)?;
     it.has_checksums = checksums == 1;
+    let (state, own) = (postgres.state(), postgres.context.current_config());
+    let is_chosen = [&state.settings.parameters, &own.parameters]
+        .iter()
+        .any(|all| all.contains_key("shared_buffers"));
+    it.untuned_memory_mb =
+        (default_buffers == 1 && !is_chosen).then(crate::conf::memory::usable_mb).flatten();
     Ok((it, WallTime(now)))
 }
 

@@ -147,6 +147,15 @@ fn overrides(first: &[SyncCommitOverride], others: usize) -> String {
     shown.join(", ")
 }
 
+/// The usual starting values for a dedicated server.
+fn memory_options(memory_mb: u64) -> String {
+    let (buffers, maintenance) = (memory_mb / 4, (memory_mb / 32).min(1024));
+    format!(
+        "-p shared_buffers={buffers}MB -p effective_cache_size={}MB -p maintenance_work_mem={maintenance}MB",
+        3 * buffers
+    )
+}
+
 impl Display for Refusals {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let mut shown: Vec<String> =

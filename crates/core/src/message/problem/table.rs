@@ -6,7 +6,10 @@
 //! The page shows `{path}` as `PATH`, so choose names that a user understands. It omits values whose names begin with an
 //! underscore. `{member}` is the name of the member that has the problem.
 
-use super::{Definition, Description, SeverityRule, kind_of_ids, overrides, step_before_vacuum};
+use super::{
+    Definition, Description, SeverityRule, kind_of_ids, memory_options, overrides,
+    step_before_vacuum,
+};
 use crate::cluster::backup::{BackupProblem as Backup, Task};
 use crate::message::{postgres_version, seconds as time};
 use crate::status::Problem;
@@ -306,6 +309,20 @@ problems! {
     }
 
     "Configuration" {
+        /// Only `howdah doctor` reports this, for the role admin. It leaves out members that never lead, and compares no secrets.
+        ConfigurationDiffers = "configuration_differs", Advice, Problem::ConfigurationDiffers { member: name, leader, keys } => {
+            let keys = keys.join(", ");
+            "after a failover to {name}, the cluster would behave differently, because its configuration differs from that of \
+             {leader} in: {keys}",
+            "unless this is intended, give both files the same values, and run `howdah reload`"
+        }
+        /// Only `howdah doctor` reports this, if each server has 3.5 GB or more, or its container has such a limit. Any value of
+        /// `shared_buffers` in Howdah's configuration ends the advice. With the chart or `apply`, set the values there.
+        DefaultMemory = "default_memory", Advice, Problem::DefaultMemory { memory_mb: size } => {
+            let values = memory_options(*size);
+            "PostgreSQL has its default of 128 MB for shared_buffers, although each server has {size} MB of memory",
+            "if that memory is meant for one server alone, run `howdah edit-config {values}`"
+        }
         /// `howdah doctor` checks the file on its own machine. With an error, Howdah does not start or reload.
         ConfigurationError = "configuration_error", Error,
         Problem::Configuration { is_error: true, what: message, remedy } => {

@@ -282,6 +282,16 @@ pub enum Problem {
     DifferentVersions([(u32, MemberName); 2]),
     /// Data checksums are off on this member, but on for another one.
     NoChecksums(MemberName),
+    /// The configuration of `member` differs from the leader's in these keys.
+    ConfigurationDiffers {
+        member: MemberName,
+        leader: MemberName,
+        keys: Vec<String>,
+    },
+    /// The smallest of the members has this much memory.
+    DefaultMemory {
+        memory_mb: u64,
+    },
     Unreachable(String),
     Fenced,
     Stopped,
