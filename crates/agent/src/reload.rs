@@ -53,6 +53,11 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
         needs_restart: Vec::new(),
         ignored: new.bootstrap.ignored_keys(&howdah_config::cluster::to_json(&postgres.state())),
     };
+    reloaded.ignored.extend(ignored_changes(&old, &new, &postgres.state()));
+    let unused = postgres.configuration.edited_unused_files().into_iter();
+    reloaded.ignored.extend(unused.map(|name| {
+        format!("{name}.conf in the data directory (write its lines in postgresql.{name})")
+    }));
     let mut config = (*old).clone();
     config.values.reload(&new.values);
     config.tags = new.tags;
@@ -92,6 +97,24 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
         ))),
         None => Ok(reloaded),
     }
+}
+
+/// The changed keys that even a restart does not put in force, each with what to do instead.
+fn ignored_changes(old: &Config, new: &Config, state: &howdah_core::ClusterState) -> Vec<String> {
+    let of_creation = old.values.changes_for_a_new_cluster(&new.values).map(|key| {
+        match key.contains("superuser.password") {
+            true => format!("{key} (set the new password with ALTER ROLE, too)"),
+            false => format!("{key} (only a new cluster uses it)"),
+        }
+    });
+    let is_overridden = |key: &&str| {
+        key.strip_prefix("backup.").is_some_and(|name| state.settings.backup.0.contains_key(name))
+    };
+    of_creation
+        .chain(old.values.changes(&new.values).filter(is_overridden).map(|key| {
+            format!("{key} (the cluster's value overrides it; see `howdah edit-config`)")
+        }))
+        .collect()
 }
 
 /// The changed keys that do not require a restart of Howdah.

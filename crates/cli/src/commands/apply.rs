@@ -24,6 +24,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::act::{Confirm, LOST_CONNECTION, confirm, result, say};
+use super::config::{overridden, overrides};
 use super::edit_config;
 use crate::args::{Format, Global, seconds};
 use crate::client::{self, Endpoints, Reached};
@@ -77,6 +78,9 @@ pub struct ApplyView {
     version: u64,
     #[serde(skip)]
     setting_changes: Vec<SettingChange>,
+    /// The keys of the file for which a member has another value of its own, each with that member.
+    #[serde(skip)]
+    overridden: Vec<(String, String)>,
 }
 
 struct Apply<'a> {
@@ -105,7 +109,9 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
             apply.endpoints.addresses.push(address);
         }
     }
-    let view = apply.difference(&status).await?;
+    let mut view = apply.difference(&status).await?;
+    view.overridden = apply.overridden(&status).await;
+    view.warnings.extend(view.overridden.iter().map(|(key, member)| overridden(key, member)));
     if global.output == Format::Table {
         output::print(&for_people(&view))?;
     }
@@ -123,11 +129,26 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
             }
         }
         let status = apply.compare_again().await?;
-        say(global.output, "The cluster is now as the file describes it.")?;
+        say(
+            global.output,
+            &format!("The cluster is now as the file describes it{}.", exceptions(&view)),
+        )?;
         say(global.output, &status.prospect(None, &view.removed_members).to_string())?;
     }
     output::print(&output::render_one_of_several(global.output, &view, String::new)?)?;
+    let with_own_hba = view.overridden.iter().filter(|(key, _)| key == "postgresql.pg_hba").count();
+    if with_own_hba == status.members.len() && !args.dry_run {
+        return Err(Failure::Refused(
+            "no member uses the pg_hba of this file; remove postgresql.pg_hba from each member's own configuration, and run \
+             `howdah reload`"
+                .to_owned(),
+        ));
+    }
     Ok(DONE)
+}
+
+fn exceptions(view: &ApplyView) -> &'static str {
+    if view.overridden.is_empty() { "" } else { ", except for the values that members override" }
 }
 
 /// A member of version 0.4.0 reports only that some procedure is in progress.
@@ -185,6 +206,21 @@ impl Apply<'_> {
         view.changed =
             view.restart || !view.settings.is_empty() || lists.iter().any(|it| !it.is_empty());
         Ok(view)
+    }
+
+    async fn overridden(&self, status: &ClusterReport) -> Vec<(String, String)> {
+        let Some(wanted) = self.desired.settings.as_ref().map(howdah_config::cluster::values)
+        else {
+            return Vec::new();
+        };
+        let mut found = Vec::new();
+        for (member, own) in overrides(status, &self.endpoints).await {
+            let differing = wanted.iter().filter(|(key, value)| {
+                own.get(&key.to_lowercase()).is_some_and(|own| own != *value)
+            });
+            found.extend(differing.map(|(key, _)| (key.clone(), member.clone())));
+        }
+        found
     }
 
     /// Without the version that the operator has seen, this is a dry run.
@@ -295,7 +331,15 @@ impl Apply<'_> {
 
 fn for_people(view: &ApplyView) -> String {
     if !view.changed {
-        return "The cluster is as the file describes it; nothing was changed.\n".to_owned();
+        let warnings = if view.overridden.is_empty() {
+            String::new()
+        } else {
+            settings::review(&[], &view.warnings)
+        };
+        return format!(
+            "{warnings}The cluster is as the file describes it{}; nothing was changed.\n",
+            exceptions(view)
+        );
     }
     let mut text =
         settings::review(&[], &view.warnings) + &settings::review(&view.setting_changes, &[]);

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::act::{Confirm, confirm};
-use super::config::overrides;
+use super::config::{overridden, overrides};
 use crate::args::{EditConfigArgs, Format, Global, ReviewArgs};
 use crate::client::{self, Reached};
 use crate::failure::{DONE, Failure};
@@ -90,11 +90,8 @@ pub(super) async fn review(
     let mut answer = client.edit_config(check).await?.into_inner();
     let mut warnings = std::mem::take(&mut answer.warnings);
     for (member, own) in overrides(&status, &endpoints).await {
-        let overridden = answer.changes.iter().filter(|change| own.contains_key(&change.key));
-        warnings.extend(
-            overridden
-                .map(|it| format!("{}: {member} uses the value in its own configuration", it.key)),
-        );
+        let ignored = answer.changes.iter().filter(|change| own.contains_key(&change.key));
+        warnings.extend(ignored.map(|change| overridden(&change.key, &member)));
     }
     if global.output == Format::Table {
         output::print(&settings::review(&answer.changes, &warnings))?;

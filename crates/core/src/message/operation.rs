@@ -184,6 +184,9 @@ impl Reloaded {
             self.needs_restart.iter().any(|name| name == parameter)
         };
         let applied = self.applied.iter().filter(|key| !needs_restart(key)).cloned().collect();
+        // Some entries have a remedy of their own, in parentheses.
+        let (with_remedy, of_cluster) =
+            self.ignored.iter().cloned().partition(|key| key.ends_with(')'));
         let mut lists = vec![
             ("applied", applied),
             ("needs a restart of PostgreSQL (`howdah restart`)", self.needs_restart.clone()),
@@ -191,10 +194,8 @@ impl Reloaded {
                 "needs a restart of howdah (`systemctl restart howdah`)",
                 self.needs_howdah_restart.clone(),
             ),
-            (
-                "ignored, because only a new cluster uses it (see `howdah edit-config`)",
-                self.ignored.clone(),
-            ),
+            ("ignored, because only a new cluster uses it (see `howdah edit-config`)", of_cluster),
+            ("ignored", with_remedy),
         ];
         lists.retain(|(_, names)| !names.is_empty());
         lists

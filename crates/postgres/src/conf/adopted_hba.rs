@@ -24,6 +24,25 @@ pub fn mark(data_dir: &Path) -> Result<(), FileError> {
     files::write_atomic(&data_dir.join(MARKER), b"", 0o600)
 }
 
+/// Adds a warning to the files that `initdb` has written, unless their lines apply.
+pub fn label_unused(data_dir: &Path) -> Result<(), FileError> {
+    if files::exists(&data_dir.join(MARKER))? {
+        return Ok(());
+    }
+    for (name, place) in
+        [("pg_hba", "with `howdah edit-config`"), ("pg_ident", "in each member's configuration")]
+    {
+        let file = data_dir.join(format!("{name}.conf"));
+        let label = format!(
+            "# THIS FILE HAS NO EFFECT while Howdah runs this server.\n# Set postgresql.{name} {place} instead.\n\n"
+        );
+        if let Some(text) = files::read_if_there(&file)? {
+            files::write_atomic(&file, &[label.as_bytes(), &text].concat(), 0o600)?;
+        }
+    }
+    Ok(())
+}
+
 /// The lines of the file `name`; `None` if Howdah has created the data, or if the file is missing.
 pub fn lines(data_dir: &Path, name: &str) -> Result<Option<Vec<String>>, FileError> {
     if !files::exists(&data_dir.join(MARKER))? {

@@ -133,6 +133,7 @@ pub(crate) async fn stage(
 pub(crate) fn finish(data_dir: &Path, to: &Destination) -> Result<(), InitdbError> {
     // Distinguishes this data from adopted data; see `adopted_hba`.
     files::write_atomic(&to.new_data().join(crate::conf::hba::HBA_FILE), b"", 0o600)?;
+    crate::conf::adopted_hba::label_unused(&to.new_data())?;
     files::write_atomic(&to.new_data().join(NEW_DATA), b"", 0o600)?;
     check_empty(data_dir)?;
     to.end()?;

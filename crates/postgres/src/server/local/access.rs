@@ -10,7 +10,7 @@ use howdah_pki::tls_store::Loaded;
 
 use super::{Configuration, RequestError, lock};
 use crate::conf::settings::{PgSettings, RoleNames, replaces_tls, tls};
-use crate::conf::sockets;
+use crate::conf::{adopted_hba, sockets};
 use crate::data::SideFile;
 
 impl Configuration {
@@ -94,6 +94,30 @@ impl Configuration {
             spare_database: self.sessions.spare_database(),
             is_standby_cluster: state.is_standby_cluster(),
         }
+    }
+
+    /// Whether no configured lines replace the `pg_hba.conf` of adopted data.
+    pub(super) fn may_use_adopted_hba(&self) -> bool {
+        let was_changed = self.context.state().settings_history.hba_was_changed;
+        self.context.current_config().bootstrap_hba.is_some()
+            && self.own_hba().is_empty()
+            && !was_changed
+    }
+
+    /// `pg_hba` or `pg_ident`, if this file was edited since the server started, although its lines have no effect.
+    pub fn edited_unused_files(&self) -> Vec<&'static str> {
+        let config = self.context.current_config();
+        let modified = |name: &str| config.data_dir.join(name).metadata().ok()?.modified().ok();
+        let Some(started) = modified("postmaster.opts") else { return Vec::new() };
+        let is_in_vain = |(name, may_apply): &(&str, bool)| {
+            let file = format!("{name}.conf");
+            let applies = *may_apply
+                && adopted_hba::lines(&config.data_dir, &file).is_ok_and(|lines| lines.is_some());
+            !applies && modified(&file) > Some(started)
+        };
+        let files =
+            [("pg_hba", self.may_use_adopted_hba()), ("pg_ident", config.pg_ident.is_empty())];
+        files.into_iter().filter(is_in_vain).map(|(name, _)| name).collect()
     }
 
     /// False if PostgreSQL was built without TLS, or if the user's parameters name other certificates or switch TLS off.

@@ -141,8 +141,7 @@ impl Configuration {
         if config.bootstrap_hba.as_ref() == Some(&self.context.state().settings.pg_hba) {
             adopted_hba::mark_if_new(&config.data_dir)?;
         }
-        let was_changed = self.context.state().settings_history.hba_was_changed;
-        if config.bootstrap_hba.is_some() && self.own_hba().is_empty() && !was_changed {
+        if self.may_use_adopted_hba() {
             settings.hba =
                 adopted_hba::lines(&config.data_dir, "pg_hba.conf")?.unwrap_or(settings.hba);
         }
