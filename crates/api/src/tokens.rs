@@ -5,7 +5,7 @@ use std::sync::Arc;
 use howdah_core::{Token, TokenRole, WallTime};
 use howdah_node::{NodeHandle, clock};
 use howdah_pki::{Role, token};
-use howdah_rpc::access::{AuthMethod, Subject, Tokens};
+use howdah_rpc::access::{AuthMethod, Caller, Subject, Tokens};
 
 /// Finds the owner of a token in the replicated state, as this member has applied it.
 pub struct TokenStore(pub Arc<NodeHandle>);
@@ -26,6 +26,10 @@ impl Tokens for TokenStore {
             }
         }
         found
+    }
+
+    fn is_revoked(&self, caller: &Caller) -> bool {
+        caller.certified_viewer().is_some_and(|name| self.0.state().revoked_viewers.contains(name))
     }
 }
 

@@ -33,6 +33,8 @@ fn every_command_has_an_example() {
 const USES: &str = "
     Status: `list`, `topology`, `doctor`, `dsn`, `psql`, `ready`, `member list`, `haproxy config`
     Routes: `proxy`
+    RenewCertificate:
+    RevokeViewer:
     Overview: `top` and `ui`
     History: `history`
     Lost:

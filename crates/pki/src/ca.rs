@@ -11,7 +11,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 
 use crate::certificate_info::{CertificateInfo, wall_clock};
 use crate::files::{self, FileError};
@@ -42,6 +43,8 @@ pub enum CaError {
     /// A certificate that is to be renewed has no valid identity.
     #[error("the certificate has no valid identity: {0}")]
     Identity(#[from] IdentityError),
+    #[error("the certificate {0}")]
+    NotProlonged(&'static str),
     #[error("cannot create the certificate: {0}")]
     Create(#[from] rcgen::Error),
 }
@@ -160,6 +163,52 @@ impl CertificateAuthority {
     /// # Errors
     /// If a host is invalid.
     pub fn issue(&self, request: &CertificateRequest) -> Result<Issued, CaError> {
+        let key = new_key()?;
+        Ok(Issued { cert: self.sign(request, &key)?, key: key.serialize_pem() })
+    }
+
+    /// Issues the certificate `old` of a client again, for the same key. Only the holder of that key can use the result.
+    ///
+    /// # Errors
+    /// Unless it is a valid certificate of this CA for `identity`. A lifetime below the default is meant to end.
+    pub fn prolong(&self, old: &str, identity: &Identity) -> Result<String, CaError> {
+        use x509_parser::prelude::{FromDer as _, X509Certificate};
+        let invalid =
+            || CaError::NotProlonged("is invalid, or belongs to another CA than the member's key");
+        let der = pem::certificates(old).unwrap_or_default().into_iter().next();
+        let der = der.filter(|der| self.accepts(der)).ok_or_else(invalid)?;
+        let info = CertificateInfo::parse(&der).map_err(|_| invalid())?;
+        let lifetime = info.lifetime().saturating_sub(CLOCK_TOLERANCE);
+        if info.identity.as_ref() != Ok(identity) {
+            return Err(CaError::NotProlonged("is not the caller's"));
+        } else if lifetime < LIFETIME {
+            return Err(CaError::NotProlonged("was issued for less than 90 days"));
+        }
+        let (_, parsed) = X509Certificate::from_der(&der).map_err(|_| invalid())?;
+        let key = rcgen::SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?;
+        self.sign(
+            &CertificateRequest { identity: identity.clone(), hosts: Vec::new(), lifetime },
+            &key,
+        )
+    }
+
+    /// Whether this CA has issued the certificate for a client, and it is valid now.
+    fn accepts(&self, certificate: &CertificateDer<'_>) -> bool {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(pem::certificates(&self.cert).unwrap_or_default());
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.into(), crate::crypto_provider())
+                .build();
+        verifier.is_ok_and(|verifier| {
+            verifier.verify_client_cert(certificate, &[], UnixTime::now()).is_ok()
+        })
+    }
+
+    fn sign(
+        &self,
+        request: &CertificateRequest,
+        key: &impl rcgen::PublicKeyData,
+    ) -> Result<String, CaError> {
         let CertificateRequest { identity, hosts, lifetime } = request;
         let mut params = params(&identity.name, *lifetime);
         let uri = identity.uri().try_into()?;
@@ -173,9 +222,7 @@ impl CertificateAuthority {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         params.use_authority_key_identifier_extension = true;
-        let key = new_key()?;
-        let cert = params.signed_by(&key, &self.issuer)?;
-        Ok(Issued { cert: cert.pem(), key: key.serialize_pem() })
+        Ok(params.signed_by(key, &self.issuer)?.pem())
     }
 
     /// Issues a certificate, writes it to `paths`, and adds this CA to the trusted CAs in

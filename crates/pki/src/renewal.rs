@@ -85,6 +85,29 @@ mod tests {
     }
 
     #[test]
+    fn a_client_is_prolonged_only_by_its_own_ca_and_for_its_own_key() {
+        let ((dir, renewal), (_other_dir, other)) = (issued(LIFETIME), issued(LIFETIME));
+        let (ca, viewer) = (renewal.authority().unwrap(), |name| {
+            Identity::new("demo", Role::Viewer, name).unwrap()
+        });
+        let request =
+            |lifetime| CertificateRequest { identity: viewer("app"), hosts: Vec::new(), lifetime };
+        let paths = Paths::in_dir(&dir.path().join("app"));
+        ca.issue_into(&request(LIFETIME), &paths).unwrap();
+        let store = TlsStore::load(paths.clone(), None).unwrap();
+        let old = store.current().certificate();
+        assert!(other.authority().unwrap().prolong(&old, &viewer("app")).is_err());
+        assert!(ca.prolong(&old, &viewer("another")).is_err());
+        assert!(ca.prolong(&ca.issue(&request(DAY)).unwrap().cert, &viewer("app")).is_err());
+        assert!(store.use_certificate(ca.issue(&request(LIFETIME)).unwrap().cert).is_err());
+
+        store.use_certificate(ca.prolong(&old, &viewer("app")).unwrap()).unwrap();
+        store.save_certificate().unwrap();
+        let new = TlsStore::load(paths, None).unwrap().current().certificate();
+        assert!(new != old && ca.prolong(&new, &viewer("app")).is_ok());
+    }
+
+    #[test]
     fn an_expired_certificate_can_be_renewed() {
         let (_dir, renewal) = issued(Duration::ZERO);
         let loaded = || TlsStore::load(renewal.paths.clone(), Some("demo"));

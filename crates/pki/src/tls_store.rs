@@ -90,6 +90,11 @@ impl std::fmt::Debug for Texts {
 }
 
 impl Loaded {
+    /// The own certificate in PEM format.
+    pub fn certificate(&self) -> String {
+        self.chain.first().map(crate::pem::encode).unwrap_or_default()
+    }
+
     /// Writes the files that were loaded to a private directory.
     ///
     /// # Errors
@@ -222,6 +227,26 @@ impl TlsStore {
         accept(&fresh).map_err(|why| content(&self.paths.ca, &why))?;
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(fresh);
         Ok(true)
+    }
+
+    /// Uses another certificate for the present key, without writing it.
+    ///
+    /// # Errors
+    /// If it does not match the key.
+    pub fn use_certificate(&self, certificate: String) -> Result<(), TlsStoreError> {
+        let [ca, _, key] = self.current().texts.0.clone();
+        let fresh = parse(&self.paths, Texts([ca, certificate, key]))?;
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(fresh);
+        Ok(())
+    }
+
+    /// Writes the certificate that is in use, and its key.
+    ///
+    /// # Errors
+    /// If the files cannot be written. They then stay as they are.
+    pub fn save_certificate(&self) -> Result<(), FileError> {
+        let [_, cert, key] = self.current().texts.0.clone();
+        crate::key_pair::write(&self.paths, &crate::ca::Issued { cert, key })
     }
 
     pub fn paths(&self) -> &Paths {

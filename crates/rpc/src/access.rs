@@ -93,6 +93,11 @@ pub trait Tokens: Send + Sync + 'static {
 
     /// The user or program that a valid token identifies; `None` if the token is invalid.
     fn authenticate(&self, token: &str) -> Option<Subject>;
+
+    /// Whether an administrator has revoked the certificate of this caller.
+    fn is_revoked(&self, _: &Caller) -> bool {
+        false
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -132,6 +137,18 @@ impl Caller {
     pub fn from_request<T>(request: &tonic::Request<T>) -> Self {
         let anonymous = Self { principal: Principal::Anonymous, from: None };
         request.extensions().get::<Self>().cloned().unwrap_or(anonymous)
+    }
+
+    /// The name in its certificate, if that has the role viewer.
+    pub fn certified_viewer(&self) -> Option<&str> {
+        match &self.principal {
+            Principal::Authenticated(Subject {
+                role: Role::Viewer,
+                name,
+                by: AuthMethod::Certificate,
+            }) => Some(name),
+            _ => None,
+        }
     }
 
     /// Whether the caller has all permissions of `role`.

@@ -56,7 +56,11 @@ pub fn bearer(headers: &HeaderMap) -> Option<&str> {
 impl Authorizer {
     /// Authenticates the caller by its token, unless its connection identifies it or authentication is off.
     fn authenticate(&self, caller: Caller, headers: &HeaderMap) -> Result<Caller, Status> {
-        if caller.principal != Principal::Anonymous {
+        if self.tokens.is_revoked(&caller) {
+            return Err(Status::unauthenticated(
+                "this certificate was revoked; use one with another name",
+            ));
+        } else if caller.principal != Principal::Anonymous {
             return Ok(caller);
         }
         let Some(token) = bearer(headers) else {

@@ -29,6 +29,7 @@ pub(crate) mod standby_cluster;
 pub(crate) mod switchover;
 mod tokens;
 pub(crate) mod upgrade;
+mod viewers;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -255,6 +256,24 @@ impl Control for ControlService {
 
     async fn list_tokens(&self, _: Request<ListTokensRequest>) -> Answer<ListTokensResponse> {
         Ok(Response::new(tokens::list(&self.0.state())))
+    }
+
+    async fn revoke_viewer(
+        &self,
+        request: Request<RevokeViewerRequest>,
+    ) -> Answer<RevokeTokenResponse> {
+        tokens::check_name(&request.get_ref().name)?;
+        self.run(request).await.map_err(|error| error.status)?;
+        Ok(Response::new(RevokeTokenResponse {}))
+    }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<ViewerCertificate>,
+    ) -> Answer<ViewerCertificate> {
+        viewers::renew(&self.0, &Caller::from_request(&request), request.into_inner().pem)
+            .await
+            .map(Response::new)
     }
 
     async fn revoke_token(

@@ -101,6 +101,9 @@ impl Authorization<'_> {
             return Err(Rejected { answer: Answer::error(403, error, remedy), guessed: false });
         }
         let local = caller.from.is_some_and(|from| from.ip().to_canonical().is_loopback());
+        let is_revoked = self.tokens.is_revoked(&caller);
+        let caller =
+            if is_revoked { Caller { principal: Principal::Anonymous, ..caller } } else { caller };
         let credentials = match &caller.principal {
             Principal::Anonymous => self.credentials(headers, local),
             _ => Ok(None),

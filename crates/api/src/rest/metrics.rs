@@ -109,10 +109,27 @@ impl Page<'_> {
 }
 
 /// The page of `howdah proxy`.
-pub(crate) fn of_proxy(scope: &str, name: &str, ports: &[ListenerStatus]) -> String {
+pub(crate) fn of_proxy(
+    scope: &str,
+    name: &str,
+    ports: &[ListenerStatus],
+    counters: &Metrics,
+) -> String {
     let mut page = Page { text: String::new(), scope, name };
     proxy::render(&mut page, ports);
+    certificates(&mut page, counters);
     page.text
+}
+
+fn certificates(page: &mut Page<'_>, counters: &Metrics) {
+    let (metric, help) = (
+        "howdah_certificate_expiry_timestamp_seconds",
+        "Expiry of the certificate, in seconds since 1970",
+    );
+    page.head(metric, "gauge", help);
+    for (file, end) in counters.certificate_expiry().into_iter().flatten() {
+        page.sample(metric, &[("file", file)], end as f64);
+    }
 }
 
 pub(super) fn render(
@@ -359,14 +376,7 @@ fn agent(page: &mut Page<'_>, counters: &Metrics) {
     }
     let vip = f64::from(u8::from(counters.has_vip()));
     page.gauge("howdah_vip_held", "1 if this machine holds the virtual address", vip);
-    let (metric, help) = (
-        "howdah_certificate_expiry_timestamp_seconds",
-        "Expiry of the certificate, in seconds since 1970",
-    );
-    page.head(metric, "gauge", help);
-    for (file, end) in counters.certificate_expiry().into_iter().flatten() {
-        page.sample(metric, &[("file", file)], end as f64);
-    }
+    certificates(page, counters);
     page.counter(
         "howdah_suspensions_total",
         "Number of times that the guard suspended PostgreSQL because it lacked support",

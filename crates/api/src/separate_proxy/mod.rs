@@ -1,7 +1,8 @@
-//! `howdah proxy`: a proxy that is not a member. It has no PostgreSQL, no vote and no files, and asks all members for
+//! `howdah proxy`: a proxy that is not a member. It has no PostgreSQL and no vote, and asks all members for
 //! the routes.
 
 mod answers;
+mod certificate;
 mod page;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
+use crate::metrics::Metrics;
 use crate::rest::answer::Answer;
 use crate::{ServeError, rest};
 use answers::Answers;
@@ -34,7 +36,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Answers also change their meaning by becoming old.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves clients until `stop` returns.
 ///
@@ -53,8 +54,12 @@ pub async fn run(
         tracing::info!("listening on {} ({})", port.address, port.kind.name());
     }
     let answers = watch::Sender::new(Answers::default());
+    let (expiry, members) = (Arc::new(Metrics::default()), || {
+        [&config.members, answers.borrow().control_addresses(clock::boot())].concat()
+    });
     let serve = async {
-        let router = router(config, access.clone(), proxy.clone(), answers.subscribe());
+        let router =
+            router(config, access.clone(), proxy.clone(), answers.subscribe(), expiry.clone());
         tokio::select! {
             () = rest::serve::serve(listener, Access::Insecure, None, router) => {}
             () = stop => {}
@@ -65,7 +70,7 @@ pub async fn run(
     tokio::select! {
         () = serve => {}
         () = follow(config, &access, &proxy, &answers) => {}
-        () = reload_certificates(&access) => {}
+        () = certificate::keep_valid(&access, members, &expiry) => {}
     }
     Ok(())
 }
@@ -75,6 +80,7 @@ fn router(
     access: Access,
     proxy: Arc<Proxy>,
     answers: watch::Receiver<Answers>,
+    expiry: Arc<Metrics>,
 ) -> Router {
     let web_page = Arc::new(page::Page {
         scope: config.scope.clone(),
@@ -96,7 +102,7 @@ fn router(
             }
         })
     };
-    let page = move || rest::metrics::of_proxy(&scope, &name, &proxy.status());
+    let page = move || rest::metrics::of_proxy(&scope, &name, &proxy.status(), &expiry);
     Router::new()
         .route("/ready", get(move || ready(Answer::readiness(why_not()))))
         .route("/metrics", get(move || ready(Answer::metrics(page()))))
@@ -186,18 +192,5 @@ async fn ask(address: String, access: Access, max_lag_bytes: u64, answers: watch
         }
         (known_version, last_failure) = (0, failure);
         sleep(RETRY_PAUSE).await;
-    }
-}
-
-/// Never returns.
-async fn reload_certificates(access: &Access) {
-    loop {
-        sleep(CERTIFICATE_INTERVAL).await;
-        // A certificate from a password has no files. Until other files fit together, the previous ones stay in use.
-        if let Access::Tls(store) = access.clone()
-            && let Ok(Ok(true)) = howdah_postgres::spawn_blocking(move || store.reload()).await
-        {
-            tracing::info!("loaded new certificates");
-        }
     }
 }

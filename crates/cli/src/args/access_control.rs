@@ -12,8 +12,10 @@ pub enum TokenCommand {
     /// List the tokens
     #[command(after_long_help = "Examples:\n  howdah token list -o json")]
     List,
-    /// Revoke a token
-    #[command(after_long_help = "Examples:\n  howdah token revoke deploy")]
+    /// Revoke a token, or the certificate of a separate proxy
+    #[command(
+        after_long_help = "Examples:\n  howdah token revoke deploy\n  howdah token revoke --certificate app"
+    )]
     Revoke(TokenRevokeArgs),
 }
 
@@ -54,4 +56,7 @@ pub struct TokenCreateArgs {
 pub struct TokenRevokeArgs {
     /// Name of the token
     pub name: String,
+    /// Instead of a token, revoke all certificates with the role viewer and this name, for good
+    #[arg(long)]
+    pub certificate: bool,
 }

@@ -1,7 +1,8 @@
 //! `howdah token`, `howdah audit`, `howdah rotate-passwords`.
 
 use howdah_rpc::control::{
-    AuditRequest, CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, RotateSecretsRequest,
+    AuditRequest, CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, RevokeViewerRequest,
+    RotateSecretsRequest,
 };
 
 use super::act::follow;
@@ -30,11 +31,21 @@ pub(super) async fn list(global: &Global) -> Result<u8, Failure> {
     Ok(DONE)
 }
 
-pub(super) async fn revoke(global: &Global, name: &str) -> Result<u8, Failure> {
+pub(super) async fn revoke(
+    global: &Global,
+    name: &str,
+    is_certificate: bool,
+) -> Result<u8, Failure> {
     let mut reached = client::reach(&client::endpoints(global)?).await?;
-    reached.client.revoke_token(RevokeTokenRequest { name: name.to_owned() }).await?;
+    let what = if is_certificate {
+        reached.client.revoke_viewer(RevokeViewerRequest { name: name.to_owned() }).await?;
+        "each certificate of viewer"
+    } else {
+        reached.client.revoke_token(RevokeTokenRequest { name: name.to_owned() }).await?;
+        "token"
+    };
     let view = access_control::RevokedView { revoked: name.to_owned() };
-    let line = || format!("token {name} is revoked\n");
+    let line = || format!("{what} {name} is revoked\n");
     output::print(&output::render(global.output, &view, line)?)?;
     Ok(DONE)
 }

@@ -361,7 +361,9 @@ async fn run_token(global: &Global, command: &TokenCommand) -> Result<u8, Failur
     match command {
         TokenCommand::Create(args) => access_control::create(global, args).await,
         TokenCommand::List => access_control::list(global).await,
-        TokenCommand::Revoke(args) => access_control::revoke(global, &args.name).await,
+        TokenCommand::Revoke(args) => {
+            access_control::revoke(global, &args.name, args.certificate).await
+        }
     }
 }
 

@@ -292,6 +292,7 @@ impl ClusterState {
             overruled: old.overruled,
             backups: Backups { key, key_exported, ..Backups::default() },
             tokens: old.tokens,
+            revoked_viewers: old.revoked_viewers,
             audits: old.audits,
             events: old.events,
             ..Self::default()

@@ -160,6 +160,9 @@ pub struct ClusterState {
     /// See [`Self::ignores_site_tag`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_own_site_tag: bool,
+    /// The names whose certificates with the role viewer are refused.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub revoked_viewers: BTreeSet<String>,
     pub transfer: Option<Transfer>,
     pub failover: Option<FailoverRequest>,
     /// Maintenance mode is requested. `LeaderRecord::paused` shows whether it is on.

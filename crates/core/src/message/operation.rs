@@ -29,6 +29,7 @@ impl Display for Operation {
             Self::Fence { member } => write!(f, "fence {member}"),
             Self::Unfence { member } => write!(f, "unfence {member}"),
             Self::CreateToken { name, role } => write!(f, "make token {name} for {role}"),
+            Self::RevokeViewer { name } => write!(f, "revoke the certificates of viewer {name}"),
             Self::RevokeToken { name } => write!(f, "revoke token {name}"),
             Self::BackupTask(task) => write!(f, "begin the {task}"),
             Self::AddMember { member } => write!(f, "add member {member}"),
@@ -128,6 +129,7 @@ impl Display for Success {
                 write!(f, "{member} is unfenced: its PostgreSQL is running")
             }
             Self::TokenCreated => f.write_str("the token was created and shown once"),
+            Self::ViewerRevoked => f.write_str("the certificates are no longer valid"),
             Self::TokenRevoked => f.write_str("the token is no longer valid"),
             Self::SettingsInForce { version } => write!(f, "the settings have version {version}"),
             Self::Scheduled { at } => write!(f, "scheduled for {at}"),

@@ -7,7 +7,7 @@ use crate::cluster::access_control::{TOKENS_MAX, Token};
 use crate::cluster::apply::Entry;
 use crate::cluster::{ClusterState, EventDetail, Secrets};
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_1_0, Versioned};
+use crate::level::{V0_1_0, V0_5_0, Versioned};
 
 /// Sets the first secrets; rejected if there are any.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +94,25 @@ impl Apply for GrantToken {
     fn stamp(&mut self, now: WallTime) {
         self.token.made = now;
     }
+}
+
+/// Ends the access of all certificates with the role viewer and this name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokeViewer {
+    pub name: String,
+}
+
+impl Apply for RevokeViewer {
+    const LEVEL: u32 = V0_5_0;
+
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        state.revoked_viewers.insert(self.name);
+        Ok(())
+    }
+
+    fn contents(&self) -> impl Versioned {}
+
+    fn stamp(&mut self, _: WallTime) {}
 }
 
 /// Removes a bearer token.

@@ -88,6 +88,7 @@ commands! {
     RotateSecrets(RotateSecrets),
     GrantToken(GrantToken),
     RevokeToken(RevokeToken),
+    RevokeViewer(RevokeViewer),
     BeginAudit(BeginAudit),
     EndAudit(EndAudit),
     CancelSwitchover(CancelSwitchover),

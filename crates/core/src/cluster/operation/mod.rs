@@ -50,6 +50,9 @@ pub enum Operation {
         name: String,
         role: String,
     },
+    RevokeViewer {
+        name: String,
+    },
     RevokeToken {
         name: String,
     },
@@ -105,6 +108,7 @@ levels!(enum Operation {
     ],
     V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision, Drill(kind)],
     V0_4_0: [BeginProcedure(kind), CancelProcedure, EndSession, Apply, Upgrade, UndoUpgrade, FinishUpgrade, Promote],
+    V0_5_0: [RevokeViewer],
 });
 
 impl Operation {
@@ -136,7 +140,7 @@ impl Operation {
             | Self::Unfence { member } => vec![member],
             Self::CreateToken { name, role } => vec![name, role],
             Self::EndSession { session, .. } => vec![session],
-            Self::RevokeToken { name } => vec![name],
+            Self::RevokeToken { name } | Self::RevokeViewer { name } => vec![name],
             Self::Schedule { operation, .. } | Self::CancelScheduled(operation) => {
                 operation.names_mut()
             }
@@ -189,6 +193,7 @@ pub enum Success {
     },
     TokenCreated,
     TokenRevoked,
+    ViewerRevoked,
     PasswordsReplaced,
     SettingsInForce {
         version: u64,
@@ -250,6 +255,7 @@ levels!(enum Success {
     ],
     V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned, DrillPassed],
     V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled, Applied, RunsVersion, AlreadyRuns, UpgradeFinished, SiteLeadsAlready, StandbyLeaderChanged, Promoted, AlreadyPromoted],
+    V0_5_0: [ViewerRevoked],
 });
 
 /// What a reload of the configuration changed: names of settings.
