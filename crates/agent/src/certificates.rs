@@ -15,10 +15,10 @@ use std::time::{Duration, SystemTime};
 
 use howdah_api::metrics::Metrics;
 use howdah_config::Config;
-use howdah_core::Problem;
 use howdah_core::status::problem::Validity;
 use howdah_core::status::{Authorities, Detector};
 use howdah_core::text::Diagnostic;
+use howdah_core::{ClusterState, Problem, WallTime};
 use howdah_node::NodeHandle;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::tls_store::{Loaded, TlsStoreError};
@@ -80,6 +80,12 @@ pub async fn run(
             Err(why) => Some(Problem::CertificatesNotLoaded(Diagnostic(why))),
         };
         keeper.node.problems.set(Detector::Certificates, problem);
+        let state = keeper.node.state();
+        let leads = state.first_upstream() == Some(&keeper.node.me);
+        keeper.node.problems.set(
+            Detector::Tokens,
+            expiring_token(&state, howdah_node::clock::wall()).filter(|_| leads),
+        );
         tokio::time::sleep_until(howdah_node::clock::next_tick(CHECK_INTERVAL)).await;
     }
 }
@@ -288,6 +294,22 @@ fn todo(
     Todo::Nothing
 }
 
+/// The token that expires first, if its user should get a new one now.
+fn expiring_token(state: &ClusterState, now: WallTime) -> Option<Problem> {
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+    let due = state.tokens.iter().filter_map(|(name, token)| {
+        let end = token.expires.filter(|end| *end > now)?;
+        let lifetime = end.since(token.made);
+        (lifetime >= 8 * DAY && end.since(now) < (lifetime / 3).min(30 * DAY))
+            .then_some((end, name))
+    });
+    let (end, name) = due.min()?;
+    Some(Problem::TokenExpires {
+        name: name.clone(),
+        on: day(SystemTime::UNIX_EPOCH + Duration::from_millis(end.0)),
+    })
+}
+
 fn validity(cert: &CertificateInfo, now: SystemTime) -> Validity {
     match cert.not_before > now {
         true => Validity::Begins(day(cert.not_before)),
@@ -311,6 +333,34 @@ fn day(at: SystemTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_is_reported_in_its_last_weeks() {
+        let at = |day: u64| WallTime(day * 86_400_000);
+        for (days, today, is_reported) in [
+            (365, 330, false),
+            (365, 340, true),
+            (365, 366, false),
+            (30, 15, false),
+            (30, 21, true),
+            (7, 6, false),
+        ] {
+            let (role, mut state) = (howdah_core::TokenRole::Viewer, ClusterState::default());
+            let token = howdah_core::Token {
+                role,
+                hash: String::new(),
+                by: String::new(),
+                made: at(0),
+                expires: Some(at(days)),
+            };
+            state.tokens.insert("grafana".to_owned(), token);
+            assert_eq!(
+                expiring_token(&state, at(today)).is_some(),
+                is_reported,
+                "day {today} of {days}"
+            );
+        }
+    }
 
     const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -204,8 +204,36 @@ pub fn access_in_config(config: &Config) -> Result<Access, Failure> {
 /// # Errors
 /// `Failure::Usage` if they cannot be used.
 pub fn access_in_dir(dir: &Path, scope: Option<&str>) -> Result<Access, Failure> {
-    let store = TlsStore::load(Paths::in_dir(dir), scope);
-    Ok(Access::Tls(store.map_err(|why| Failure::Usage(format!("--keys: {why}")))?))
+    static WARNING: std::sync::Once = std::sync::Once::new();
+    let store = TlsStore::load(Paths::in_dir(dir), scope).map_err(|why| match why {
+        howdah_pki::TlsStoreError::Expired { path } => {
+            format!("--keys: {} has expired; {}", path.display(), how_to_renew(dir))
+        }
+        why => format!("--keys: {why}"),
+    });
+    let (store, now) = (store.map_err(Failure::Usage)?, howdah_pki::certificate_info::wall_clock());
+    let certificate = &store.current().cert;
+    let days = certificate.remaining(now).as_secs() / 86_400;
+    if certificate.is_due(now) && days <= 30 {
+        WARNING.call_once(|| {
+            crate::output::warn(&format!(
+                "your certificate expires in {days} days; {}",
+                how_to_renew(dir)
+            ))
+        });
+    }
+    Ok(Access::Tls(store))
+}
+
+fn how_to_renew(keys: &Path) -> String {
+    let ca = ca_beside(keys).unwrap_or_else(|| "DIRECTORY_OF_THE_CA".into());
+    format!("renew it with `howdah pki renew {} --dir {}`", keys.display(), ca.display())
+}
+
+/// The directory with the CA's key, if `howdah init` or `howdah pki issue` has created `keys` in its usual place.
+pub fn ca_beside(keys: &Path) -> Option<std::path::PathBuf> {
+    let parent = keys.parent()?;
+    [parent.join("pki"), parent.to_owned()].into_iter().find(|dir| dir.join(files::CA_KEY).exists())
 }
 
 /// Parses the addresses in `--endpoint`, if it is set.

@@ -47,6 +47,7 @@ fn follows_leader(code: &Code) -> bool {
             | BackupFailed
             | BackupOverdue
             | KeyNotExported
+            | TokenExpires
     )
 }
 

@@ -783,6 +783,11 @@ problems! {
             "raft.password is so weak that anyone who can connect may guess it and control the cluster",
             "give all members the same output of `head -c 32 /dev/urandom | base64`, and restart them together"
         }
+        /// It is valid for less than 30 days, and less than a third of its lifetime. Tokens for up to a week are not reported.
+        TokenExpires = "token_expires", Advice, Problem::TokenExpires { name, on: date } => {
+            "the token {name} expires on {date}",
+            "give its user a new one from `howdah token create`, then run `howdah token revoke {name}`"
+        }
         /// It is valid for less than 60 days. See [Replace the CA](security.md#replace-the-ca).
         CaExpires = "ca_expires", Warning, Problem::CaExpires { subject: name, on: date } => {
             "the CA {name} expires on {date}",

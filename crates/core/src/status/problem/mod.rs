@@ -292,6 +292,10 @@ pub enum Problem {
     DefaultMemory {
         memory_mb: u64,
     },
+    TokenExpires {
+        name: String,
+        on: String,
+    },
     Unreachable(String),
     Fenced,
     Stopped,
@@ -415,6 +419,7 @@ pub enum Detector {
     OldVersion,
     Statistics,
     DebianCluster,
+    Tokens,
     /// Whether the member has no Raft group, or the cluster has two.
     Group,
     Handshake,
