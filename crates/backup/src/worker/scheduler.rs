@@ -103,6 +103,8 @@ impl Worker {
             })
         });
         match command {
+            // After the section `backup` was added, pgBackRest refuses a backup until PostgreSQL has restarted.
+            Some(BackupCommand::Begin(_)) if self.postgres.lacks_archive_mode().await => Ok(()),
             Some(command) => propose(&self.node, command).await,
             None => Ok(()),
         }

@@ -142,6 +142,17 @@ fn expand(command: &str, file: &str) -> String {
     parts.collect::<Vec<_>>().join("%")
 }
 
+impl LocalPostgres {
+    /// Whether the running server is known to have `archive_mode = off`.
+    pub async fn lacks_archive_mode(&self) -> bool {
+        let Ok(session) = self.sessions.for_checks(std::time::Duration::from_secs(2)).await else {
+            return false;
+        };
+        let row = session.row("SELECT current_setting('archive_mode') = 'off'").await;
+        row.and_then(|row| row.flag(0, "archive_mode")).unwrap_or(false)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #[test]
