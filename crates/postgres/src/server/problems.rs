@@ -5,6 +5,7 @@
 //! when PostgreSQL cannot continue.
 
 mod archive;
+pub(crate) mod damage;
 pub(crate) mod libraries;
 pub(crate) mod replication;
 mod server;

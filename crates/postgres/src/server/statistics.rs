@@ -70,6 +70,9 @@ pub struct ServerStatistics {
     pub checkpoint_write_ms: u64,
     pub checkpoint_sync_ms: u64,
     pub has_checksums: bool,
+    pub checksum_failures: u64,
+    /// The number of databases that had such a failure in the last minute.
+    pub databases_with_new_failure: u64,
     /// See `MemberFacts::untuned_memory_mb`.
     pub untuned_memory_mb: Option<u64>,
     /// Those that retain the most WAL.
@@ -125,7 +128,8 @@ const ACTIVITY: &str = "SELECT count(*) FILTER (WHERE state IS NULL OR state NOT
   greatest(extract(epoch FROM now() - min(xact_start)) * 1000, 0)::int8
 FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name <> 'howdah'";
 
-const TOTALS: &str = "SELECT sum(xact_commit), sum(xact_rollback), sum(deadlocks), sum(temp_bytes), sum(tup_returned)
+const TOTALS: &str = "SELECT sum(xact_commit), sum(xact_rollback), sum(deadlocks), sum(temp_bytes), sum(tup_returned),
+  coalesce(sum(checksum_failures), 0), count(*) FILTER (WHERE checksum_last_failure > now() - interval '1 min')
 FROM pg_stat_database";
 const AGES: &str = "SELECT greatest(max(age(datfrozenxid)), 0), greatest(max(mxid_age(datminmxid)), 0) FROM pg_database";
 const WAL: &str = "SELECT archived_count, failed_count, (SELECT coalesce(sum(size), 0) FROM pg_ls_waldir()) FROM pg_stat_archiver";
@@ -149,6 +153,9 @@ pub(crate) async fn watch(postgres: &LocalPostgres) {
                 .await
                 .inspect_err(|why| tracing::debug!(%why, "cannot read the statistics"))
                 .ok();
+            let has_new_failure =
+                read.as_ref().is_some_and(|(server, _)| server.databases_with_new_failure > 0);
+            super::problems::damage::report(postgres, has_new_failure).await;
             let pause = if read.is_some() { INTERVAL } else { RETRY_PAUSE };
             postgres.checks.statistics.send_modify(|it| {
                 it.read_at = read.as_ref().map(|(_, at)| *at).or(it.read_at);
@@ -236,7 +243,15 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
         it.longest_query_ms,
         it.longest_transaction_ms,
     ] = numbers(activity)?;
-    [it.commits, it.rollbacks, it.deadlocks, it.temp_bytes, it.rows_returned] = numbers(totals)?;
+    [
+        it.commits,
+        it.rollbacks,
+        it.deadlocks,
+        it.temp_bytes,
+        it.rows_returned,
+        it.checksum_failures,
+        it.databases_with_new_failure,
+    ] = numbers(totals)?;
     [it.xid_age, it.multixact_age] = numbers(ages)?;
     [it.archived, it.archive_failures, it.wal_bytes] = numbers(wal)?;
     [

@@ -11,8 +11,9 @@ type Value = fn(&ServerStatistics) -> u64;
 
 /// Name, help text, and value. The values of metrics in seconds are in milliseconds.
 #[rustfmt::skip]
-const SINGLE: [(&str, &str, Value); 12] = [
+const SINGLE: [(&str, &str, Value); 13] = [
     ("howdah_postgres_connections_limit", "Connections that are available to clients", |it| it.connection_limit),
+    ("howdah_postgres_checksum_failures_total", "Reads of pages with an invalid checksum", |it| it.checksum_failures),
     ("howdah_postgres_deadlocks_total", "Deadlocks", |it| it.deadlocks),
     ("howdah_postgres_temp_bytes_total", "Data that queries have written to temporary files", |it| it.temp_bytes),
     ("howdah_postgres_rows_returned_total", "Rows and index entries that scans have returned", |it| it.rows_returned),

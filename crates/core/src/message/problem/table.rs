@@ -279,6 +279,12 @@ problems! {
             "Debian lists its data as a cluster of PostgreSQL {major}, so `pg_dropcluster` would delete the data",
             "run `mv {file} {file}.unused` there; Howdah does not use that file"
         }
+        /// PostgreSQL's log names the file. Each member writes its own pages, so the others usually have this one intact.
+        ChecksumFailures = "checksum_failures", Error, Problem::ChecksumFailures { marker: file } => {
+            "its PostgreSQL has read a damaged page, so queries and copies can fail",
+            "check its disk; if it leads, run `howdah switchover`; then replace its data with `howdah reinit {member}`; if you \
+             have repaired the page in another way, delete {file} there"
+        }
         /// A [major upgrade](major-upgrade.md) needs the same setting on all members.
         NoChecksums = "no_checksums", Advice, Problem::NoChecksums(other) => {
             "its data checksums are off, unlike those of {other}",

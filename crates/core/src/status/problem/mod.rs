@@ -296,6 +296,10 @@ pub enum Problem {
         name: String,
         on: String,
     },
+    /// `marker` is the file in which the member remembers this.
+    ChecksumFailures {
+        marker: String,
+    },
     Unreachable(String),
     Fenced,
     Stopped,
@@ -419,6 +423,7 @@ pub enum Detector {
     OldVersion,
     Statistics,
     DebianCluster,
+    Checksums,
     Tokens,
     /// Whether the member has no Raft group, or the cluster has two.
     Group,
