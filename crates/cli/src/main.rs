@@ -2,11 +2,14 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::FromArgMatches as _;
+use howdah_cli::commands::{Cli, help};
 
 /// Must not start a thread or a runtime, because `howdah run` forks.
 fn main() -> ExitCode {
-    match howdah_cli::commands::Cli::try_parse() {
+    let parsed =
+        help::command_line().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
+    match parsed {
         Ok(cli) => howdah_cli::commands::dispatch(cli),
         Err(error) => howdah_cli::args::report(&error),
     }

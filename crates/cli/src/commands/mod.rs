@@ -18,6 +18,7 @@ mod explain;
 mod external_proxies;
 mod failover;
 mod fence;
+pub mod help;
 mod history;
 mod import;
 pub(crate) mod init;
@@ -100,7 +101,8 @@ pub enum Command {
     /// Run a test cluster of real PostgreSQL servers on this machine
     #[command(after_long_help = "Examples:\n  howdah demo\n  howdah demo --tour --profile fast")]
     Demo(DemoArgs),
-    /// List the members and their states
+    /// List the members and their states; `status` is another name
+    #[command(alias = "status")]
     #[command(
         after_long_help = "Examples:\n  howdah list\n  howdah list -e          # with activities, tags and pending restarts\n  howdah list -o json --endpoint 10.0.0.1:7432,10.0.0.2:7432"
     )]

@@ -62,7 +62,7 @@ pub(super) fn issue(global: &Global, args: &PkiIssueArgs) -> Result<u8, Failure>
         CertificateRole::Operator => Role::Operator,
         CertificateRole::Admin => Role::Admin,
     };
-    let ca = CertificateAuthority::load(&args.dir).map_err(error)?;
+    let ca = load_ca(global, &args.dir)?;
     let scope = scope_of(&ca, &args.dir)?;
     let identity = Identity::new(&scope, role, &args.name);
     let identity = identity.map_err(|why| Failure::Usage(why.to_string()))?;
@@ -91,8 +91,25 @@ pub(super) fn issue(global: &Global, args: &PkiIssueArgs) -> Result<u8, Failure>
     print_written(global, &out, &[CA_CERT, CERT, KEY])
 }
 
+fn load_ca(global: &Global, dir: &Path) -> Result<CertificateAuthority, Failure> {
+    CertificateAuthority::load(dir).map_err(|why| {
+        if dir.exists() {
+            return error(why);
+        }
+        let known = global
+            .keys
+            .as_deref()
+            .and_then(crate::client::ca_beside)
+            .unwrap_or_else(|| "SCOPE/pki".into());
+        Failure::Error(format!(
+            "{why}; for a cluster from `howdah init`, add --dir {}",
+            known.display()
+        ))
+    })
+}
+
 pub(super) fn renew(global: &Global, args: &PkiRenewArgs) -> Result<u8, Failure> {
-    let ca = CertificateAuthority::load(&args.dir).map_err(error)?;
+    let ca = load_ca(global, &args.dir)?;
     for certificate_dir in &args.certificate_dirs {
         let certificate = certificate(&certificate_dir.join(CERT))?;
         let identity = certificate

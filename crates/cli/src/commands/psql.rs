@@ -24,6 +24,11 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         // If stderr is closed, the warning is lost.
         let _ = writeln!(std::io::stderr(), "howdah: warning: {text}");
     }
+    if global.config.as_ref().is_some_and(|file| !file.exists()) {
+        crate::output::warn(
+            "-c names Howdah's configuration; options for psql follow after `--`: howdah psql -- -c 'SELECT 1'",
+        );
+    }
     let status = client::reach(&client::endpoints(global)?).await?.status;
     let (mut target, mut psql) = (target(global, &status, &args.target)?, Command::new("psql"));
     if var_os("PGSSLMODE").is_some() && args.target.sslrootcert.is_none() {

@@ -1,0 +1,59 @@
+//! The list of commands in `howdah --help`, in groups.
+
+use std::fmt::Write as _;
+
+use clap::CommandFactory as _;
+
+use super::Cli;
+
+const GROUPS: [(&str, &str); 8] = [
+    ("Every day", "list doctor top ui psql dsn switchover restart"),
+    ("What has happened", "explain events history topology logs audit report"),
+    ("Settings", "show-config edit-config apply reload config"),
+    ("Backups and repairs", "backup restore failover reinit recover promote adopt"),
+    ("Maintenance", "member upgrade drill pause resume fence unfence flush"),
+    ("Access", "pki token rotate-passwords"),
+    ("Installation", "demo init import run proxy ready haproxy pgbouncer chart"),
+    ("This program", "version completions man help"),
+];
+
+/// The command line, with the grouped list in place of clap's own.
+pub fn command_line() -> clap::Command {
+    let (command, mut list) = (Cli::command(), String::new());
+    for (heading, names) in GROUPS {
+        let _ = writeln!(list, "\n {heading}");
+        for name in names.split(' ') {
+            let about = command
+                .find_subcommand(name)
+                .and_then(|it| it.get_about())
+                .map(ToString::to_string);
+            let _ = writeln!(
+                list,
+                "  {name:<17} {}",
+                about.as_deref().unwrap_or("Print this text, or the help of a command")
+            );
+        }
+    }
+    command.help_template(format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\nCommands:{list}\nOptions:\n{{options}}{{after-help}}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_command_is_in_one_group() {
+        let mut command = Cli::command();
+        command.build();
+        let mut visible: Vec<&str> = command
+            .get_subcommands()
+            .filter(|it| !it.is_hide_set())
+            .map(clap::Command::get_name)
+            .collect();
+        let mut grouped: Vec<&str> =
+            GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, visible);
+    }
+}
