@@ -77,7 +77,11 @@ impl Events {
             name,
             level,
             member: Some(event.member.to_string()).filter(|name| !name.is_empty()),
-            text: plain(&format!("{prefix}{}", event.text())),
+            text: plain(&format!(
+                "{prefix}{}",
+                howdah_core::report::overview::headline(view.state, event)
+                    .unwrap_or_else(|| event.text())
+            )),
             at: event.at,
         })
     }

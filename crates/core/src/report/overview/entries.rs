@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::Entry;
-use crate::cluster::journal::Outage;
-use crate::cluster::{Change, ChangeKind, ClusterState, Event, EventDetail, EventKind, Operation};
+use crate::cluster::journal::{Outage, OutageCause};
+use crate::cluster::{
+    Change, ChangeKind, ClusterState, Event, EventDetail, EventKind, OpenReason, Operation,
+};
 use crate::ids::WallTime;
 use crate::message::{sentence, user_name};
 use crate::text::plain;
@@ -62,6 +64,35 @@ fn stops_writes(operation: &Operation) -> bool {
             | O::Restart { .. }
             | O::Fence { .. }
     )
+}
+
+/// A change of leader in a few words, with its cause. `None` for other events.
+pub fn headline(state: &ClusterState, event: &Event) -> Option<String> {
+    let change = state.changes.iter().rfind(|change| change.epoch == event.epoch)?;
+    let (title, former) = (title(change), change.from.as_ref()?);
+    let released = || {
+        state
+            .events
+            .iter()
+            .rev()
+            .filter(|it| it.index < event.index && it.member == *former)
+            .find_map(|it| match &it.detail {
+                EventDetail::LeaseReleased { reason } => {
+                    Some(OutageCause::Released(reason.clone()))
+                }
+                _ => None,
+            })
+    };
+    let cause = match &event.detail {
+        EventDetail::LeaderElected { opened: OpenReason::Operator, .. } => {
+            Some(OutageCause::FailoverRequested)
+        }
+        EventDetail::LeaderElected { opened: OpenReason::Released, .. } => released(),
+        EventDetail::LeaderElected { .. } => Some(OutageCause::LeaderSilent),
+        EventDetail::LeadershipTransferred { .. } | EventDetail::LeadershipReclaimed => None,
+        _ => return None,
+    };
+    Some(cause.map_or(title.clone(), |cause| format!("{title}: {}", cause.text(former))))
 }
 
 fn title(change: &Change) -> String {

@@ -6,6 +6,7 @@ mod clients;
 mod entries;
 mod writer;
 
+pub use entries::headline;
 use serde::{Deserialize, Serialize};
 
 use super::{Level, Summary};

@@ -448,10 +448,18 @@ impl Writer<'_> {
         let mut members: Vec<_> = others.clone().filter(relevant).collect();
         // Members that are down come first, because they are usually the reason why the others cannot take over.
         members.sort_by_key(|member| member.state.is_up());
+        let headline =
+            match members.first().filter(|member| member.state == MemberState::Unreachable) {
+                Some(member) => format!(
+                    "Accepting writes; {} is down, and no failover is possible now",
+                    member.name
+                ),
+                None => "Accepting writes; no failover is possible now".to_owned(),
+            };
         let details = members.into_iter().take(3).map(|member| self.obstacle(member)).collect();
         let fenced = others.clone().find(|member| member.fenced);
         let command = fenced
             .map_or("howdah doctor".to_owned(), |member| format!("howdah unfence {}", member.name));
-        parts("Accepting writes; no member could take over", details, self.takeover(), command)
+        parts(&headline, details, self.takeover(), command)
     }
 }
