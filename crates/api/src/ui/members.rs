@@ -83,8 +83,8 @@ fn actions(member: &MemberRow) -> Markup {
     };
     html! {
         @if member.fenced { (link("unfence", "Unfence")) } @else {
-            @if !member.leads { (link("switchover", "Make leader")) }
-            (link("restart", "Restart"))
+            @if !member.leads && !member.cannot_lead { (link("switchover", "Make leader")) }
+            @if !member.is_unreachable { (link("restart", "Restart")) }
             (link("fence", "Fence"))
         }
     }

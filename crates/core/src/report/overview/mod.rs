@@ -99,6 +99,9 @@ pub struct MemberRow {
     pub leads: bool,
     pub is_witness: bool,
     pub fenced: bool,
+    pub is_unreachable: bool,
+    /// A switchover to it would be refused, because of its state or its tags.
+    pub cannot_lead: bool,
     pub level: Level,
     pub state: String,
     /// What it is doing.

@@ -115,6 +115,9 @@ impl ClusterView<'_> {
             leads: member.leads(),
             is_witness: member.is_witness(),
             fenced: member.fenced,
+            is_unreachable: member.state == MemberState::Unreachable,
+            cannot_lead: member.state != MemberState::Streaming
+                || !member.restrictions().permit_leading(),
             level,
             state: plain(&state),
             activity: match member.state == MemberState::Unreachable && !member.age.is_zero()
