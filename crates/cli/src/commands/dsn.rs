@@ -31,6 +31,13 @@ pub(super) async fn run(global: &Global, args: &DsnArgs) -> Result<u8, Failure> 
     let mut target = target(global, &status, &args.target)?;
     target.limits_sending = !args.bulk_load;
     let (dsn, warning) = (dsn::render(args.format, &target), advice::warning(args.format, &target));
+    // A proxy with `raft.password` has no file with the CA.
+    let lacks_ca =
+        target.verification.is_none() && !args.target.no_verify && ca_file(global).is_none();
+    let warning = warning.or_else(|| {
+        let text = "this string does not verify the server; give the client a member's ca.crt, and name it with --sslrootcert";
+        (lacks_ca && status.members.iter().all(|member| member.facts.uses_member_certificate)).then(|| text.to_owned())
+    });
     let view = DsnView { dsn, warning };
     output::print(&output::render(global.output, &view, || format!("{}\n", view.dsn))?)?;
     let is_read_by_person = std::io::stdout().is_terminal();
