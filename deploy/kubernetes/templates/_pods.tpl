@@ -44,7 +44,8 @@ securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true
     sources:
       {{- range $file, $it := include "howdah.secrets" $ | fromJson }}
       {{- if not (and $it.role $.Values.rbac.create) }}
-      - secret: { name: {{ quote $it.name }}, optional: {{ or $isJob (hasKey $it "role") }}, items: [{ key: {{ quote $it.key }}, path: {{ $file }} }] }
+      {{- $startsWithout := and $isJob (or $it.generated (not (include "howdah.awaitsSecret" $))) }}
+      - secret: { name: {{ quote $it.name }}, optional: {{ or $startsWithout (hasKey $it "role") }}, items: [{ key: {{ quote $it.key }}, path: {{ $file }} }] }
       {{- end }}
       {{- end }}
 - { name: tmp, emptyDir: { medium: Memory } }
@@ -172,4 +173,18 @@ spec:
     - { name: sockets, emptyDir: { medium: Memory } }
     - { name: shm, emptyDir: { medium: Memory } }
     {{- include "howdah.podVolumes" (list $ false) | nindent 4 }}
+{{- end }}
+
+{{/*
+Not empty if this chart is a dependency, and a Secret that the pods need may still arrive with the release. The first two
+lookups find something unless this is `helm template`; the second is for a namespace that does not exist yet.
+*/}}
+{{- define "howdah.awaitsSecret" -}}
+{{- range $it := include "howdah.secrets" . | fromJson }}
+  {{- if not (or $.Chart.IsRoot $it.generated $it.role) }}
+    {{- if or (lookup "v1" "ServiceAccount" $.Release.Namespace "default") (lookup "v1" "Namespace" "" "default") }}
+      {{- if not (dig "data" $it.key "" (lookup "v1" "Secret" $.Release.Namespace $it.name)) }}yes{{ end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- end }}

@@ -1,13 +1,16 @@
 {{/*
 The Jobs run `howdah chart`, and wait for no member. A rollback has none, because Helm cannot continue after one has failed
-there. Without hooks, as with `kubectl apply`, they run beside the pods, and each change gives them a new name.
+there. Without hooks, as with `kubectl apply`, they run beside the pods, and each change gives them a new name. They also do
+so while a parent chart has yet to create a Secret, because Helm creates nothing else before the hooks have ended.
 */}}
 {{- define "howdah.hook" -}}
+{{- if not (include "howdah.awaitsSecret" (first .)) -}}
 annotations:
   helm.sh/hook: pre-install,pre-upgrade
-  helm.sh/hook-weight: {{ quote . }}
+  helm.sh/hook-weight: {{ quote (last .) }}
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
   helm.sh/hook-output-log-policy: hook-failed
+{{- end }}
 {{- end }}
 
 {{- define "howdah.jobScript" -}}
@@ -24,7 +27,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "howdah.metadata" (list $ "-jobs") | nindent 2 }}
-  {{- include "howdah.hook" 0 | nindent 2 }}
+  {{- include "howdah.hook" (list $ 0) | nindent 2 }}
 data:
   {{- include "howdah.files" . | nindent 2 }}
   {{- include "howdah.poolerFiles" . | nindent 2 }}
@@ -35,13 +38,13 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "howdah.metadata" (list $ "-jobs") | nindent 2 }}
-  {{- include "howdah.hook" 0 | nindent 2 }}
+  {{- include "howdah.hook" (list $ 0) | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   {{- include "howdah.metadata" (list $ "-jobs") | nindent 2 }}
-  {{- include "howdah.hook" 0 | nindent 2 }}
+  {{- include "howdah.hook" (list $ 0) | nindent 2 }}
 rules:
   # Kubernetes cannot limit a creation to names.
   - { apiGroups: [""], resources: [secrets], verbs: [create] }
@@ -56,7 +59,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   {{- include "howdah.metadata" (list $ "-jobs") | nindent 2 }}
-  {{- include "howdah.hook" 0 | nindent 2 }}
+  {{- include "howdah.hook" (list $ 0) | nindent 2 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "howdah.name" . }}-jobs }
 subjects: [{ kind: ServiceAccount, name: {{ include "howdah.name" . }}-jobs }]
 {{- end }}
@@ -66,7 +69,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   {{- include "howdah.metadata" (list $ (printf "-%s-%s" $step (toJson (list $.Values $.Chart.Version) | sha256sum | trunc 6))) | nindent 2 }}
-  {{- include "howdah.hook" $when | nindent 2 }}
+  {{- include "howdah.hook" (list $ $when) | nindent 2 }}
 spec:
   # A refusal is final.
   backoffLimit: 0

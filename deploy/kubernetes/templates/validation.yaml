@@ -71,7 +71,7 @@
   {{- $exists := dig "data" $it.key "" (lookup "v1" "Secret" $namespace $it.name) }}
   {{- if and $it.generated (not $v.rbac.create) }}
     {{- fail (printf "without rbac.create, the chart cannot generate Secrets; create one with the key `password`, and set %s" $it.value) }}
-  {{- else if and $isConnected (not $it.generated) (not $exists) }}
+  {{- else if and $isConnected $.Chart.IsRoot (not $it.generated) (not $exists) }}
     {{- fail (printf "%s: the Secret %s does not exist in the namespace %s, or has no key `%s`; create it" $it.value $it.name $namespace $it.key) }}
   {{- else if and $isRunning (eq $file "raft") (not $exists) }}
     {{- fail (printf "the Secret %[1]s is missing, and a new password would lock the members out; restore it:\n  kubectl -n %[2]s exec %[3]s-1 -- cat /run/secrets/howdah/raft | kubectl -n %[2]s create secret generic %[1]s --from-file=password=/dev/stdin" $it.name $namespace $name) }}

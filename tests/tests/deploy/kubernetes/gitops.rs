@@ -84,6 +84,26 @@ pub(super) fn dependency(shell: &Shell) -> Result<()> {
         helm install shop shop --wait --timeout 4m --set howdah.enabled=true,howdah.fullnameOverride=shop-db \
             --set howdah.image=howdah-test:17,howdah.instances=1"#,
     )?;
+    it.uninstall()?;
+    with_own_secrets(shell)
+}
+
+/// The parent chart creates the Secrets, so none exists when the hooks would run.
+fn with_own_secrets(shell: &Shell) -> Result<()> {
+    let it = Release::named(shell, "own");
+    it.run(
+        r#"rm shop/templates/*; values=howdah.enabled=true,howdah.fullnameOverride=own,howdah.image=howdah-test:17,howdah.instances=1
+        for name in raft app superuser; do
+            kubectl create secret generic own-$name --from-literal=password=$name-for-tests-0123456789 \
+                --dry-run=client -o yaml >shop/templates/$name.yaml
+            values+=,howdah.$name.existingSecret=own-$name
+        done
+        helm install own shop --wait --wait-for-jobs --timeout 4m --set $values
+        kubectl exec own-1 -- howdah chart wait
+        kubectl get secret own-ca
+        helm upgrade own shop --wait --timeout 4m --set $values
+        kubectl exec own-1 -- psql 'host=own-rw user=app password=app-for-tests-0123456789' -c 'SELECT 1'"#,
+    )?;
     it.uninstall()
 }
 
