@@ -88,6 +88,7 @@ async fn stop(context: &Context, attempt: &Attempt) -> Result<(), RequestError> 
     let postgres = &context.postgres;
     let pid = postgres.server.postmaster().await?;
     let session = postgres.sessions.any_session(postgres.timings().checkpoint_login).await?;
+    let _databases = upgrade::hold_databases(postgres).await;
     hand_over::hold_connections(context, attempt.epoch).await;
     end_sessions::end_long_queries(postgres, &session).await?;
     let obstacle = upgrade::stop(postgres, pid, session).await?;

@@ -55,9 +55,20 @@ pub async fn prepare(postgres: &LocalPostgres, id: u64, to: u32) -> Result<(), R
     for _ in 0..2 {
         checkpoint::complete(postgres).await?;
     }
-    let relations = survey::relations(postgres).await?;
+    let relations = survey::despite_drops(postgres, || survey::relations(postgres)).await?;
     *postgres.upgrade.prepared.lock().await = Some(Prepared { id, shop, relations });
     Ok(())
+}
+
+/// A shutdown during `DROP DATABASE` leaves an invalid database, which `pg_upgrade` refuses. This waits for such a statement, and
+/// delays further ones while the result exists. If that fails, the upgrade can still succeed.
+pub async fn hold_databases(postgres: &LocalPostgres) -> Option<Session> {
+    let session = postgres.sessions.session(survey::LIMIT).await.ok()?;
+    session
+        .execute("BEGIN; SET LOCAL lock_timeout = '10s'; LOCK pg_database IN SHARE MODE")
+        .await
+        .ok()
+        .map(|_| session)
 }
 
 /// Shuts the primary down, after it has sent all WAL to the members and to the consumers of logical slots. Returns why it

@@ -35,7 +35,7 @@ pub(crate) use bundle::parse_links;
 pub use checks::{Findings, findings, format_of};
 pub(crate) use kept::rewind_would_delete_old_data;
 pub use kept::{find_old, prepare_undo, swap, swap_back, tidy};
-pub use leader::{convert, prepare, stop};
+pub use leader::{convert, hold_databases, prepare, stop};
 pub use obstacles::debian_cluster;
 pub use rehearsal::{Rehearsal, rehearse, with_empty_cluster};
 pub use stage::{add_files, last_checkpoint, link};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::survey::{LIMIT, databases};
+use super::survey::{LIMIT, databases, despite_drops};
 use super::workshop::{self, Workshop};
 use super::{failed, leader, schema};
 use crate::data::layout::{Place, Stage};
@@ -26,7 +26,7 @@ pub struct Rehearsal {
 }
 
 pub async fn rehearse(postgres: &LocalPostgres, to: u32) -> Result<Rehearsal, RequestError> {
-    check_lock_table(postgres).await?;
+    despite_drops(postgres, || check_lock_table(postgres)).await?;
     in_private_dir(postgres, async |dir| {
         run(postgres, &leader::workshop(postgres, to, dir, PORT).await?).await
     })
@@ -81,11 +81,11 @@ async fn in_private_dir<T>(
 
 async fn run(postgres: &LocalPostgres, shop: &Workshop) -> Result<Rehearsal, RequestError> {
     let schema = shop.dir.join("schema.sql");
-    schema::dump(postgres, shop, Tool::new(&shop.from, "pg_dumpall"), &schema)
-        .arg("--schema-only")
-        .arg("--no-role-passwords")
-        .run(|_| ())
-        .await?;
+    let dump = || async {
+        let tool = schema::dump(postgres, shop, Tool::new(&shop.from, "pg_dumpall"), &schema);
+        Ok(tool.arg("--schema-only").arg("--no-role-passwords").run(|_| ()).await?)
+    };
+    despite_drops(postgres, dump).await?;
     shop.initdb(&shop.from, &shop.old()).await?;
     shop.initdb(&shop.to, &shop.new_data()).await?;
     shop.start(&shop.from, "old", "").await?;
@@ -112,7 +112,7 @@ async fn run(postgres: &LocalPostgres, shop: &Workshop) -> Result<Rehearsal, Req
     let began = Instant::now();
     let mut warnings = shop.pg_upgrade().await?;
     let pg_upgrade_ms = howdah_core::millis(began.elapsed());
-    // An ordinary dump has tidied the catalogs of that copy, and has created its extensions anew.
+    // An ordinary dump has tidied the catalogs of that copy, and has created its extensions again.
     warnings.extend(Box::pin(schema::restore(postgres, shop, left_out.is_some())).await?);
     Ok(Rehearsal { pg_upgrade_ms, left_out, warnings })
 }

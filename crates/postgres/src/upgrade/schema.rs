@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::survey::{LIMIT, databases, texts};
+use super::survey::{LIMIT, databases, despite_drops, texts};
 use super::workshop::Workshop;
 use super::{exclusively, failed};
 use crate::files;
@@ -41,8 +41,8 @@ pub(super) async fn restore(
     exclusively(postgres, move |_| Ok(files::remove_tree(&upgraded)?)).await?;
     shop.initdb(&shop.to, &shop.new_data()).await?;
     shop.start(&shop.to, "new", "-b").await?;
-    let dump = |name: &str| {
-        dump(postgres, shop, Tool::new(&shop.to, name), &file)
+    let dump = |name: &str, file: &Path| {
+        dump(postgres, shop, Tool::new(&shop.to, name), file)
             .arg("--binary-upgrade")
             .arg("--quote-all-identifiers")
     };
@@ -50,34 +50,44 @@ pub(super) async fn restore(
         |database: &str| shop.client(&shop.to, "psql").env("PGDATABASE", database).arg("-XqAt");
 
     // The dump does not create the role with which it runs.
-    let roles = dump("pg_dumpall").arg("--roles-only").arg("--no-role-passwords");
-    run(roles.arg(format!("--role={}", shop.source.owner))).await?;
-    run(psql("template1").arg("--set=ON_ERROR_STOP=on").path_arg("--file", &file)).await?;
+    let roles_file = shop.dir.join("roles.sql");
+    let dump_roles = || {
+        let tool = dump("pg_dumpall", &roles_file).arg("--roles-only").arg("--no-role-passwords");
+        run(tool.arg(format!("--role={}", shop.source.owner)))
+    };
+    let mut known_roles = roles(postgres).await?;
+    dump_roles().await?;
+    run(psql("template1").arg("--set=ON_ERROR_STOP=on").path_arg("--file", &roles_file)).await?;
 
     let mut warnings = Vec::new();
     let mut all = databases(&postgres.sessions.session(LIMIT).await?).await?;
     all.sort_by_key(|name| (name != "template1", name != "postgres"));
     for database in all {
-        let session = postgres.sessions.session_in(&database, LIMIT).await?.for_long_work().await?;
-        let sql = format!("SELECT count(*) > {MAX_LARGE_OBJECTS} FROM pg_largeobject_metadata");
-        if !is_required && session.row(&sql).await?.flag(0, "large objects")? {
-            warnings.push(format!("the database {database} has many large objects, so its extensions and collations were not rehearsed"));
-            continue;
+        let tool = || {
+            dump("pg_dump", &file)
+                .arg("--schema-only")
+                .arg("--format=custom")
+                .env("PGDATABASE", &database)
+        };
+        let before = match despite_drops(postgres, || {
+            read(postgres, &database, tool(), is_required)
+        })
+        .await?
+        {
+            Ok(collations) => collations,
+            Err(why) => {
+                warnings.push(format!("the database {database} {why}, so its extensions and collations were not rehearsed"));
+                continue;
+            }
+        };
+        // A client can have created a role meanwhile. The statements for the other roles fail, which does no harm.
+        let present_roles = roles(postgres).await?;
+        if present_roles != known_roles {
+            known_roles = present_roles;
+            dump_roles().await?;
+            run(psql("template1").path_arg("--file", &roles_file)).await?;
         }
-        let before = texts(&session, COLLATIONS).await?;
-        drop(session);
-        run(dump("pg_dump")
-            .arg("--schema-only")
-            .arg("--format=custom")
-            .env("PGDATABASE", &database))
-        .await?;
-        let other =
-            if database == "template1" { "--dbname=postgres" } else { "--dbname=template1" };
-        let exists = ["template1", "postgres"].contains(&&*database);
-        let options = [other, "--create", "--no-tablespaces", "--exit-on-error"]
-            .into_iter()
-            .chain(exists.then_some("--clean"));
-        run(options.fold(shop.client(&shop.to, "pg_restore"), Tool::arg).arg(&file)).await?;
+        run(pg_restore(shop, &database).arg(&file)).await?;
         let after = run(psql(&database).arg("--command").arg(COLLATIONS)).await?;
         for name in changed_collations(&before, &after) {
             warnings.push(format!(
@@ -88,6 +98,41 @@ pub(super) async fn restore(
     }
     shop.stop(&shop.to, "new").await?;
     Ok(warnings)
+}
+
+fn pg_restore(shop: &Workshop, database: &str) -> Tool {
+    let other = if database == "template1" { "--dbname=postgres" } else { "--dbname=template1" };
+    let exists = ["template1", "postgres"].contains(&database);
+    let options = [other, "--create", "--no-tablespaces", "--exit-on-error"]
+        .into_iter()
+        .chain(exists.then_some("--clean"));
+    options.fold(shop.client(&shop.to, "pg_restore"), Tool::arg)
+}
+
+async fn roles(postgres: &LocalPostgres) -> Result<Vec<String>, RequestError> {
+    Ok(texts(&postgres.sessions.session(LIMIT).await?, "SELECT rolname FROM pg_authid ORDER BY 1")
+        .await?)
+}
+
+/// Runs `dump`, and returns the result of [`COLLATIONS`]; or else why the database is skipped.
+async fn read(
+    postgres: &LocalPostgres,
+    database: &String,
+    dump: Tool,
+    is_required: bool,
+) -> Result<Result<Vec<String>, &'static str>, RequestError> {
+    if !databases(&postgres.sessions.session(LIMIT).await?).await?.contains(database) {
+        return Ok(Err("was dropped"));
+    }
+    let session = postgres.sessions.session_in(database, LIMIT).await?.for_long_work().await?;
+    let sql = format!("SELECT count(*) > {MAX_LARGE_OBJECTS} FROM pg_largeobject_metadata");
+    if !is_required && session.row(&sql).await?.flag(0, "large objects")? {
+        return Ok(Err("has many large objects"));
+    }
+    let collations = texts(&session, COLLATIONS).await?;
+    drop(session);
+    run(dump).await?;
+    Ok(Ok(collations))
 }
 
 async fn run(tool: Tool) -> Result<String, RequestError> {

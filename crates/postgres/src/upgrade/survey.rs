@@ -91,6 +91,33 @@ pub(super) async fn databases(session: &Session) -> Result<Vec<String>, SessionE
     .await
 }
 
+/// Repeats `work` if it has failed while a client dropped a database.
+pub(super) async fn despite_drops<T, F: Future<Output = Result<T, RequestError>>>(
+    postgres: &LocalPostgres,
+    work: impl Fn() -> F,
+) -> Result<T, RequestError> {
+    const ATTEMPTS: usize = 10;
+    let existing = || async {
+        texts(
+            &postgres.sessions.session(LIMIT).await?,
+            "SELECT oid FROM pg_database WHERE datconnlimit <> -2",
+        )
+        .await
+    };
+    for _ in 1..ATTEMPTS {
+        let before = existing().await?;
+        let why = match Box::pin(work()).await {
+            Ok(result) => return Ok(result),
+            Err(why) => why,
+        };
+        let after = existing().await?;
+        if before.iter().all(|oid| after.contains(oid)) {
+            return Err(why);
+        }
+    }
+    Box::pin(work()).await
+}
+
 pub(super) async fn source(postgres: &LocalPostgres) -> Result<Source, RequestError> {
     let session = postgres.sessions.session(LIMIT).await?;
     let sql = "SELECT (SELECT rolname FROM pg_authid WHERE oid = 10), pg_encoding_to_char(encoding), datcollate, datctype
@@ -126,6 +153,10 @@ pub(super) async fn relations(postgres: &LocalPostgres) -> Result<Relations, Req
 }
 
 pub async fn survey(postgres: &LocalPostgres, to: u32) -> Result<Survey, RequestError> {
+    despite_drops(postgres, || survey_once(postgres, to)).await
+}
+
+async fn survey_once(postgres: &LocalPostgres, to: u32) -> Result<Survey, RequestError> {
     let (session, from) = (postgres.sessions.session(LIMIT).await?, postgres.install().major);
     let mut survey = Survey { obstacles: obstacles(&session).await?, ..Survey::default() };
     for slot in session.probe().await?.slots {
@@ -215,7 +246,9 @@ async fn obstacles(session: &Session) -> Result<Vec<String>, SessionError> {
         ("SELECT datname FROM pg_database WHERE datallowconn AND datname = 'template0'", |name| {
             format!("the database {name} is open; run ALTER DATABASE {name} ALLOW_CONNECTIONS false")
         }),
-        ("SELECT datname FROM pg_database WHERE datconnlimit = -2", |name| {
+        // A database is also invalid while it is being dropped.
+        ("SELECT datname FROM pg_database WHERE datconnlimit = -2
+            AND NOT EXISTS (SELECT FROM pg_locks WHERE classid = 'pg_database'::regclass AND objid = oid)", |name| {
             format!("the database {name} is invalid; run DROP DATABASE {}", identifier(name))
         }),
         (
