@@ -14,6 +14,7 @@ mod slow;
 mod standbys;
 mod storage;
 mod takeover;
+mod unnoticed;
 
 use anyhow::{Result, ensure};
 use howdah_tests::{Cluster, Member, wait_for};
