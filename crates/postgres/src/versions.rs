@@ -109,6 +109,11 @@ pub fn decodes_on_demand(major: u32) -> bool {
     major >= 19
 }
 
+/// The slot that PostgreSQL itself creates for subscriptions with `retain_dead_tuples`.
+pub fn conflict_slot(major: u32) -> Option<&'static str> {
+    (major >= 19).then_some("pg_conflict_detection")
+}
+
 /// Whether `ssl_sni` exists, with which `pg_hosts.conf` replaces the server's certificates.
 pub fn has_sni(major: u32) -> bool {
     major >= 19

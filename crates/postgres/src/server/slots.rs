@@ -10,6 +10,7 @@ use howdah_core::cluster::settings::PermanentSlot;
 use howdah_core::member::cascade;
 use howdah_core::{ClusterState, Lsn, MemberName};
 
+use crate::files::{self, FileError, IoContext as _};
 use crate::server::session::{Session, SessionError, Slot};
 
 const PREFIX: &str = "howdah_";
@@ -42,6 +43,18 @@ pub fn slot_name(member: &MemberName) -> String {
 
 pub fn is_of_member(slot: &Slot) -> bool {
     slot.physical && slot.name.starts_with(PREFIX)
+}
+
+/// Removes the directory of a slot from the data of a stopped server, if it exists.
+pub(crate) fn remove_files(slot: &std::path::Path) -> Result<(), FileError> {
+    if !files::exists(slot)? {
+        return Ok(());
+    }
+    // PostgreSQL removes a directory with the suffix `.tmp`, but does not start with a part of a slot.
+    let dropped = files::beside(slot, ".dropped.tmp");
+    std::fs::rename(slot, &dropped).context("rename", slot)?;
+    files::sync_parent(&dropped)?;
+    files::remove_tree(&dropped)
 }
 
 /// Whether a permanent slot can have this name.

@@ -10,9 +10,10 @@ use super::{exclusively, failed, file_name, inventory, rehearsal, workshop};
 use crate::data::control::ControlData;
 use crate::data::layout::{Layout, Place, Stage, entries, remove_stage, tablespace_links};
 use crate::data::swap;
-use crate::files::{self, IoContext as _};
+use crate::files;
 use crate::install::data_major;
 use crate::server::local::{LocalPostgres, RequestError};
+use crate::server::slots;
 use crate::wal::history;
 use crate::wal::walscan::WalScan;
 
@@ -45,14 +46,7 @@ pub(super) fn use_old(data_dir: &Path, id: u64) -> Result<(), RequestError> {
 /// An undo moves the WAL position back. A consumer would ask its slot for the position that it has reached, and skip all
 /// commits before it.
 fn drop_slots(old: &Path) -> Result<(), RequestError> {
-    for slot in entries(&old.join("pg_replslot"))? {
-        // PostgreSQL removes a directory with this suffix, but does not start with a part of a slot.
-        let dropped = files::beside(&slot, ".undone.tmp");
-        std::fs::rename(&slot, &dropped).context("rename", &slot)?;
-        files::sync_parent(&dropped)?;
-        files::remove_tree(&dropped)?;
-    }
-    Ok(())
+    Ok(entries(&old.join("pg_replslot"))?.iter().try_for_each(|slot| slots::remove_files(slot))?)
 }
 
 /// Like [`find_old`]. A keeper that still has the old data in place does not call [`swap_back`], so it drops its slots now.

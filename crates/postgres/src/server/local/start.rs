@@ -56,6 +56,10 @@ impl LocalPostgres {
                 self.server.disarm(armed.epoch, armed.renewals, true).await?;
             }
             signals::write_standby_signal(&data_dir)?;
+            // Nothing advances or drops this slot on a standby, so it would keep the leader from vacuuming. A primary creates it again.
+            if let Some(name) = crate::versions::conflict_slot(self.install().major) {
+                crate::server::slots::remove_files(&data_dir.join("pg_replslot").join(name))?;
+            }
         }
         self.configuration.keep_adopted_values().await?;
         self.configuration.judge_parameters().await?;
