@@ -34,7 +34,8 @@ wal_init_zero = off
 wal_log_hints = on
 ";
 /// Overrides the settings of a database or of a role.
-const NO_TIME_LIMITS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0";
+const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0 \
+    -c role=none";
 const MAX_JOBS: usize = 8;
 /// How many lines of pg_upgrade's reports an error contains.
 const REPORTED_LINES: usize = 6;
@@ -212,7 +213,7 @@ impl Workshop {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_JOBS);
         let tool = Tool::new(&self.to, "pg_upgrade")
             .urgent()
-            .env("PGOPTIONS", NO_TIME_LIMITS)
+            .env("PGOPTIONS", SESSION_OPTIONS)
             .in_dir(&self.dir)
             .path_arg("--old-bindir", &self.from.bin_dir)
             .path_arg("--new-bindir", &self.to.bin_dir)
