@@ -19,6 +19,14 @@ pub async fn run(context: Arc<Context>) {
     if context.node.statuses.own_changes().wait_for(|own| own.is_known()).await.is_err() {
         return;
     }
+    // The member's own file may have changed since the previous agent read it. A standby writes its files when it follows.
+    while context.node.with_view(|view| view.own.is_primary())
+        && let Err(why) = reconfigure(&context).await
+    {
+        tracing::debug!(%why, "cannot put this member's configuration in force yet");
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    context.postgres.context.probe_soon();
     let (mut applied, mut old) =
         (context.node.log.applied(), context.node.state().settings.clone());
     loop {
@@ -39,16 +47,19 @@ pub async fn run(context: Arc<Context>) {
     }
 }
 
+async fn reconfigure(context: &Context) -> Result<(), RequestError> {
+    let _one_at_a_time = context.reloading.lock().await;
+    context.postgres.reconfigure(local_config(&context.node.configured())).await.map(drop)
+}
+
 async fn apply(context: &Context, old: &Settings, new: &Settings) -> Result<(), RequestError> {
-    let (postgres, _one_at_a_time) = (&context.postgres, context.reloading.lock().await);
-    let config = local_config(&context.node.configured());
-    postgres.reconfigure(config).await?;
+    reconfigure(context).await?;
     // Runs the callback for reloads.
     context.node.current_config.send_modify(|_| ());
     // While members of version 0.2.0 remain, the log does not record that a slot must be dropped.
     let is_recorded = context.node.state().feature_level >= level::V0_3_0;
     for name in old.slots.keys().filter(|name| !is_recorded && !new.slots.contains_key(*name)) {
-        if let Err(why) = postgres.slots.drop_slot(name).await {
+        if let Err(why) = context.postgres.slots.drop_slot(name).await {
             tracing::warn!(slot = name, %why, "cannot drop a slot that is no longer permanent");
         }
     }

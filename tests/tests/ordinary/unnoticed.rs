@@ -23,6 +23,7 @@ async fn each_is_reported_or_repaired() -> Result<()> {
     cluster.start_all().await?;
     ask!(
         cluster,
+        a_new_agent_applies_its_file,
         changes_without_effect_are_named,
         a_proxy_is_renewed_until_it_is_revoked,
         a_damaged_page_is_reported_until_the_repair
@@ -34,11 +35,31 @@ fn doctor(cluster: &Cluster) -> Result<String> {
     Ok(String::from_utf8(cluster.howdah_command(&["doctor"]).output()?.stdout)?)
 }
 
+/// The cluster-wide settings have never been changed.
+async fn a_new_agent_applies_its_file(cluster: &mut Cluster) -> Result<()> {
+    cluster
+        .members
+        .iter_mut()
+        .for_each(|member| member.parameters = "    work_mem: 5MB\n".to_owned());
+    cluster.configure()?;
+    cluster.howdah(&["restart", "--agents", "--yes"])?;
+    for member in &mut cluster.members {
+        superuser_gets(member, "SHOW work_mem", "5MB").await?;
+        member.parameters.clear();
+    }
+    Ok(())
+}
+
 async fn changes_without_effect_are_named(cluster: &mut Cluster) -> Result<()> {
-    let own = "  pg_hba: [host all tester 127.0.0.0/8 scram-sha-256]\n  authentication: { superuser: { password: another } }\n";
+    let secret = cluster.test_env.dir.join("password");
+    cluster.test_env.write_private(&secret, "another")?;
+    let own = format!(
+        "  pg_hba: [host all tester 127.0.0.0/8 scram-sha-256]\n  authentication: {{ superuser: {{ password_file: {} }} }}\n",
+        secret.display()
+    );
     fs::write(cluster.members[0].data.join("pg_hba.conf"), "host all tester all reject\n")?;
     for (index, differs) in [(0, true), (1, false)] {
-        cluster.members[index].parameters = own.to_owned();
+        cluster.members[index].parameters.clone_from(&own);
         cluster.configure()?;
         let text = cluster.howdah(&["reload"])?;
         ensure!(
@@ -46,7 +67,7 @@ async fn changes_without_effect_are_named(cluster: &mut Cluster) -> Result<()> {
             "{text}"
         );
         let text = doctor(cluster)?;
-        ensure!(text.contains("in: postgresql.pg_hba") == differs, "{text}");
+        ensure!(text.contains("postgresql.pg_hba") == differs, "{text}");
     }
     let file = cluster.test_env.dir.join("cluster.yml");
     let ttl = cluster.options.ttl;
