@@ -82,3 +82,14 @@ fn what_show_config_prints_can_be_sent_back_without_losing_secrets() {
     let errors = edit(&current, Edit::Replace(document), None).unwrap_err();
     assert!(errors[0].what.contains("but was changed"), "{errors:?}");
 }
+
+#[test]
+fn only_the_lines_of_init_outlast_a_document_without_pg_hba() {
+    for (lines, remaining) in [(&crate::cluster::INITIAL_HBA[..], 2), (&["local all all peer"], 0)]
+    {
+        let pg_hba = lines.iter().map(|line| (*line).to_owned()).collect();
+        let current = Settings { pg_hba, ..Settings::default() };
+        let edited = edit(&current, Edit::Replace(json!({ "ttl": 10 })), None).unwrap();
+        assert_eq!(edited.settings.pg_hba.len(), remaining);
+    }
+}

@@ -35,6 +35,8 @@ pub(super) async fn check(postgres: &LocalPostgres) {
     let major = postgres.install().major;
     let find = move || {
         crate::data::modes::repair(&data);
+        // During a copy from another version, the programs are no longer those of the data.
+        let major = crate::install::data_major(&data).unwrap_or(major);
         (VolumeProblems::find(&data, &raft), missing_tablespace(&data, major))
     };
     if let Ok((found, missing)) = crate::spawn_blocking(find).await {
