@@ -30,7 +30,22 @@ fn waldump(server: &Server, wal: &Path, from: Lsn, timeline: Timeline) -> (Lsn, 
     };
     let last = text.lines().rev().find_map(|line| lsn(line, "lsn: "));
     let end = errors.lines().find_map(|line| lsn(line, "invalid record length at "));
+    // If the crash has torn a later record, such as one of autovacuum, the error does not say where that record begins.
+    let end = end.or_else(|| {
+        let lengths = text.lines().last()?.split_once("(rec/tot):")?.1;
+        Some(after_record(last?, lengths.split(['/', ',']).nth(1)?.trim().parse().ok()?))
+    });
     (last.unwrap_or_else(|| panic!("pg_waldump found no record: {errors}")), end)
+}
+
+/// The end of a record in segments of 1 MB.
+fn after_record(Lsn(mut at): Lsn, mut bytes: u64) -> Lsn {
+    while bytes > PAGE - at % PAGE {
+        bytes -= PAGE - at % PAGE;
+        at = at.next_multiple_of(PAGE);
+        at += if at.is_multiple_of(1 << 20) { 40 } else { 24 };
+    }
+    Lsn((at + bytes).next_multiple_of(8))
 }
 
 fn scan(
