@@ -136,7 +136,10 @@ async fn leader_that_fails_before_its_first_checkpoint_is_rewound(
     let checkpointer =
         promoted.psql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")?;
     promoted.signal(checkpointer.parse()?, Signal::SIGSTOP)?;
-    cluster.switchover(&promoted.name).await?;
+    tokio::try_join!(
+        cluster.switchover(&promoted.name),
+        let_checkpointer_answer(promoted, checkpointer.parse()?)
+    )?;
     // The cluster does not settle, because the commit quorum grows only after that checkpoint.
     let streaming =
         "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn = pg_current_wal_lsn()";
@@ -152,6 +155,26 @@ async fn leader_that_fails_before_its_first_checkpoint_is_rewound(
     ensure!(cluster.copies() == copies, "the data was copied");
     check_lost_commit(cluster, old).await?;
     Ok(())
+}
+
+/// Since version 19, a promotion waits for an answer of the suspended checkpointer. It runs only to give that answer.
+async fn let_checkpointer_answer(member: &howdah_tests::Member, checkpointer: i32) -> Result<()> {
+    if std::fs::read_to_string(member.data.join("PG_VERSION"))?.trim().parse::<u32>()? < 19 {
+        return Ok(());
+    }
+    let sql = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'ProcSignalBarrier'";
+    let startup: i32 =
+        wait_for("the promotion waits", || async { Ok(member.psql(sql)?.parse()?) }).await?;
+    member.signal(startup, Signal::SIGSTOP)?;
+    member.signal(checkpointer, Signal::SIGCONT)?;
+    wait_for("the checkpointer sleeps again", || async {
+        let stat = std::fs::read_to_string(format!("/proc/{checkpointer}/stat"))?;
+        ensure!(stat.contains(") S "), "{stat}");
+        Ok(())
+    })
+    .await?;
+    member.signal(checkpointer, Signal::SIGSTOP)?;
+    member.signal(startup, Signal::SIGCONT)
 }
 
 /// Lets the leader diverge, with some WAL segments between its last checkpoint and the fork point. The new leader

@@ -81,7 +81,8 @@ async fn until_promoted(
 ) -> Result<Probe, RequestError> {
     let limit = postgres.timings().promotion_failed;
     let (mut replayed, mut examined) = (String::new(), Instant::now());
-    let mut activity = Activity::of(Work::Promotion);
+    let (mut activity, mut checkpointer) =
+        (Activity::of(Work::Promotion), Activity::of(Work::Sync));
     loop {
         let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()::text \
                    ELSE 'promoted' END";
@@ -94,8 +95,13 @@ async fn until_promoted(
             activity.note_progress();
         } else if examined.elapsed() >= EXAMINATION_INTERVAL {
             // While it waits for another process, it wakes up regularly, which is no progress.
-            let has_stalled = match session.startup_wait().await? {
+            let has_stalled = match session.startup_wait().await?.as_deref() {
                 None => activity.has_stalled(&postgres.server, limit).await,
+                // Since version 19, each promotion needs an answer from all processes.
+                Some("ProcSignalBarrier") if checkpointer.observe(&postgres.server).await => {
+                    activity.note_progress();
+                    false
+                }
                 Some(_) => activity.idle() >= limit,
             };
             if has_stalled {

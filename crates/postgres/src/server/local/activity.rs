@@ -22,6 +22,8 @@ pub(crate) enum Work {
     Recovery,
     /// A restartpoint can run beside it for minutes, and must not hide a startup process that hangs.
     Promotion,
+    /// The checkpointer syncs or removes files. Meanwhile, it does not answer the startup process.
+    Sync,
     Checkpoint,
     Shutdown,
     /// A shutdown after which the candidate must have all WAL. No other shutdown is prolonged for a slow standby.
@@ -31,7 +33,7 @@ pub(crate) enum Work {
 impl Work {
     fn is_done_by(self, kind: Kind) -> bool {
         match kind {
-            Kind::Startup => self != Self::Checkpoint,
+            Kind::Startup => !matches!(self, Self::Checkpoint | Self::Sync),
             Kind::Checkpointer => self != Self::Promotion,
             Kind::WalSender => self == Self::Switchover,
             _ => false,
@@ -80,6 +82,8 @@ impl Sample {
         match kind {
             // It syncs or removes one file after the other. A process that hangs, or is in an endless loop, begins no new wait.
             _ if work == Work::Promotion => self.waits > before.waits,
+            // Between the writes of a spread restartpoint, it sleeps and answers.
+            _ if work == Work::Sync => is_busy && self.waits > before.waits,
             // It also runs to send keepalive messages, but reads no WAL for them.
             Kind::WalSender => self.read_bytes >= before.read_bytes + WAL_PAGE_BYTES,
             // An idle one runs rarely.
@@ -255,6 +259,19 @@ mod tests {
         assert!(!spins.shows_progress(&Sample::default(), Kind::Startup, Work::Promotion));
         assert!(reads.shows_progress(&Sample::default(), Kind::WalSender, Work::Switchover));
         assert!(!syncs.shows_progress(&Sample::default(), Kind::WalSender, Work::Switchover));
+    }
+
+    #[test]
+    fn only_a_checkpointer_that_works_without_a_pause_prolongs_a_promotion() {
+        let spins = Sample { has_run: true, ..Sample::default() };
+        let syncs = Sample { waits: 1, ..spins.clone() };
+        let spreads = Sample { sleeps: true, ..syncs.clone() };
+        let counts =
+            |now: Sample| now.shows_progress(&Sample::default(), Kind::Checkpointer, Work::Sync);
+        assert_eq!(
+            [syncs, spreads, spins, Sample::default()].map(counts),
+            [true, false, false, false]
+        );
     }
 
     #[test]
