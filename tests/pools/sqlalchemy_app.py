@@ -26,7 +26,15 @@ def write(row: int) -> None:
 
 
 def sleep(seconds: int) -> None:
-    with engine.begin() as connection:
+    # Unlike the other pools, this one does not repeat a login that has timed out.
+    while True:
+        try:
+            connection = engine.connect()
+            break
+        except OperationalError as error:
+            print(error, file=sys.stderr)
+            time.sleep(0.05)
+    with connection:
         connection.execute(text("SELECT pg_sleep(:seconds)"), {"seconds": seconds})
 
 
