@@ -137,7 +137,12 @@ async fn measure(case: Case) -> Result<Figures> {
     };
     // The upgrade must not wait for the writes of the copies by hand.
     printed(&mut std::process::Command::new("sync"))?;
-    let upgraded = versions::upgrade(&cluster, case.versions.1, &["--max-pause", "5min"]).await?;
+    let mut options = vec!["--max-pause", "5min"];
+    if matches!(case.data, Data::Sparse(_)) {
+        // No standby has room for a copy.
+        options.extend(["--keep-old", "none"]);
+    }
+    let upgraded = versions::upgrade(&cluster, case.versions.1, &options).await?;
     let memory = highest_memory_mb(cluster.members[leader].agent()?)?;
     cluster.check_logs()?;
     Ok([
